@@ -16,7 +16,8 @@ class Launch:
     ranks : int
         MPI ranks that run pytest together; 0 runs it without MPI.
     device : str
-        Where models are stored and how they are exchanged; see ``worlds.DEVICE``.
+        Where models are stored and how they are exchanged; see
+        ``worlds.DEVICE_VARIABLE``.
     parallel : bool
         Whether tests may run side by side; false where they share a cluster, a GPU,
         a page or an environment.

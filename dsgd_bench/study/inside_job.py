@@ -81,7 +81,7 @@ def _run_trial_on_ranks(
 
     The outcome is finished or stopped, since a failure on any rank aborts the job.
     """
-    trial_fabric = fabric.part(range(job.trial.ranks))
+    trial_fabric = fabric.split(range(job.trial.ranks))
     with rank_process.watch_trial(
         watchdog, fabric, trial_fabric, folder, job.machine.watchdog
     ):

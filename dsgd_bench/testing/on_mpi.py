@@ -74,7 +74,7 @@ class LaunchedRanks:
     ) -> list[Any]:
         del seed, network
         fabric, results = self._fabric, None
-        group = fabric.part(range(size))  # has its own ledger
+        group = fabric.split(range(size))  # has its own ledger
         self.in_local_work = True
         with rank_process.watch_trial(
             self._watchdog, fabric, group, None, WATCHDOG_SECONDS

@@ -24,9 +24,13 @@ from dsgd_bench.testing.harness import (
     zero_gradient,
 )
 from dsgd_bench.trial.optimizer import Optimizer
-from tests.support.hostile import SCHEDULES, hostile
+from tests.support.adversarial import SCHEDULE_COUNT, adversarial_seeds
 from tests.support.worlds import Ranks
-from tests.unit.exchanges.test_replicas import Hasty, nothing, on_schedules
+from tests.unit.exchanges.test_replicas import (
+    MinimalWorker,
+    no_update,
+    run_on_schedules,
+)
 
 QUICK = AdversarialNetwork(latency=1e-12, bandwidth=1e18)
 """A network so fast that exchanges never overlap; gradient times set the order."""
@@ -69,7 +73,7 @@ def test_with_kappa_zero_it_is_adpsgd_bit_for_bit(
     def run(kind: str, **settings: Any) -> list[bytes]:
         def work(fabric: VirtualFabric) -> bytes:
             x = initial_model(fabric.rank, small_blocks)
-            hasty: Any = Hasty(fabric, x.size, quadratic_gradient)
+            hasty: Any = MinimalWorker(fabric, x.size, quadratic_gradient)
             hasty.update = Optimizer(spec, x).update
             models = hasty.walk(kind, x, steps=12, graph="ring", **settings)
             return np.array([*models, x]).tobytes()
@@ -84,7 +88,7 @@ def test_with_kappa_zero_it_is_adpsgd_bit_for_bit(
 # --- conserved sums
 
 
-@hostile
+@adversarial_seeds
 @pytest.mark.slow
 def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
     small_blocks: int, seeds: range
@@ -96,7 +100,7 @@ def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
 
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
         x = initial_model(fabric.rank, small_blocks)
-        hasty, g = Hasty(fabric, x.size, quadratic_gradient), np.zeros(x.size)
+        hasty, g = MinimalWorker(fabric, x.size, quadratic_gradient), np.zeros(x.size)
         more: dict[str, Any] = {"kappa": 0.3, "alpha": 1.9}  # as on a ring of 16
         sums = []
         with noting_sums(fabric, x, hasty.update, sums, **more) as replicas:
@@ -107,7 +111,7 @@ def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
         np.testing.assert_array_equal(x, sums[0][0])
         return sums[0], hasty.spent
 
-    for seed, ranks in on_schedules(work, seeds):
+    for seed, ranks in run_on_schedules(work, seeds):
         starts = sum(initial_model(rank, small_blocks) for rank in range(len(ranks)))
         expected = starts - 0.1 * sum(spent for _, spent in ranks)
         lost = np.abs(sum(both for both, _ in ranks) - expected).max()
@@ -144,7 +148,7 @@ def test_ends_mixed_up_to_different_times_would_lose_the_sums(
     )
     with pytest.raises(AssertionError, match="schedule"):
         test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
-            small_blocks, range(SCHEDULES)
+            small_blocks, range(SCHEDULE_COUNT)
         )
 
 
@@ -158,7 +162,7 @@ def test_exchanging_without_locks_would_lose_the_sums(
     )
     with pytest.raises(Exception, match=r"schedule|held it|inf|nan"):
         test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
-            one_block, range(SCHEDULES)
+            one_block, range(SCHEDULE_COUNT)
         )
 
 
@@ -188,7 +192,7 @@ def test_an_exchange_moves_models_by_half_and_copies_by_alpha(world: Ranks) -> N
     def work(fabric: Fabric) -> Array:
         x, found = initial_model(fabric.rank, size), []
         more: dict[str, Any] = {"kappa": 0.7, "alpha": alpha}
-        with noting_sums(fabric, x, nothing, found, **more) as replicas:
+        with noting_sums(fabric, x, no_update, found, **more) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)
             fabric.barrier()
@@ -215,7 +219,7 @@ def test_both_ends_are_mixed_for_the_time_since_their_last_event() -> None:
         x, found = np.array([float(fabric.rank)]), []
         zero = np.zeros(1)
         more: dict[str, Any] = {"kappa": kappa, "alpha": alpha}
-        with noting_sums(fabric, x, nothing, found, **more) as replicas:
+        with noting_sums(fabric, x, no_update, found, **more) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)  # at time 1
                 for _ in range(3):
@@ -249,7 +253,7 @@ def test_time_is_the_mean_number_of_gradients_though_one_worker_is_slow() -> Non
                 times.extend(self._local_words[[TALLY, TIME]].tolist())
                 super()._finalize()
 
-        with Noting(fabric, x, nothing, kappa=0.5, alpha=0.6) as replicas:
+        with Noting(fabric, x, no_update, kappa=0.5, alpha=0.6) as replicas:
             for step in range(10 if fabric.rank == 0 else 100):
                 fabric.pause(0.1 if fabric.rank == 0 else 0.01)
                 replicas.average_with((fabric.rank + 1 + step % 3) % 4)
@@ -267,14 +271,14 @@ def test_time_is_the_mean_number_of_gradients_though_one_worker_is_slow() -> Non
 
 @pytest.mark.parametrize("graph", ["ring", "torus", "complete", "star"])
 def test_many_exchanges_end_and_conserve_the_sum(world: Ranks, graph: str) -> None:
-    size, steps = world.most, 60
+    size, steps = world.max_ranks, 60
     kappa, alpha = momentum_constants(graphs.make(graph, size))
 
     def work(fabric: Fabric) -> Array:
         x = initial_model(fabric.rank)
         near = graphs.make(graph, size).neighbors[fabric.rank]
         more: dict[str, Any] = {"kappa": kappa, "alpha": alpha}
-        with AcceleratedReplicas(fabric, x, nothing, **more) as replicas:
+        with AcceleratedReplicas(fabric, x, no_update, **more) as replicas:
             for step in range(steps):
                 if near:
                     replicas.average_with(near[step * 7 % 5 % len(near)])

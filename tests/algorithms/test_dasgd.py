@@ -23,9 +23,13 @@ from dsgd_bench.testing.harness import (
     run_rank,
 )
 from dsgd_bench.trace.staleness import staleness
-from tests.support.hostile import hostile
+from tests.support.adversarial import adversarial_seeds
 from tests.support.worlds import Ranks
-from tests.unit.exchanges.test_replicas import HOSTILE, Hasty, on_schedules
+from tests.unit.exchanges.test_replicas import (
+    ADVERSARIAL_NETWORK,
+    MinimalWorker,
+    run_on_schedules,
+)
 
 STEPS = 7
 """Not a multiple of 3, so that the last sum has fewer gradients."""
@@ -96,18 +100,18 @@ def test_one_worker_counts_its_own_gradients_as_delivered(world: Ranks) -> None:
     assert w.column("bytes_out").sum() == w.column("bytes_in").sum() == 0
 
 
-@hostile
+@adversarial_seeds
 @pytest.mark.parametrize("every", [1, 2])
 def test_sums_are_conserved_under_a_thousand_hostile_schedules(
     every: int, seeds: range
 ) -> None:
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
         x = initial_model(0)
-        hasty = Hasty(fabric, x.size, quadratic_gradient)
+        hasty = MinimalWorker(fabric, x.size, quadratic_gradient)
         hasty.walk("dasgd", x, steps=3, every=every)
         return x, hasty.spent
 
-    for seed, ranks in on_schedules(work, seeds[: len(seeds) // 2]):
+    for seed, ranks in run_on_schedules(work, seeds[: len(seeds) // 2]):
         expected = initial_model(0) - 0.1 * sum(spent for _, spent in ranks)
         # rounding error of at most 15 sums on models of order one
         lost = max(np.abs(x - expected).max() for x, _ in ranks)
@@ -171,7 +175,7 @@ def test_a_model_holds_at_least_the_gradients_that_its_counters_say() -> None:
         return held
 
     for seed in range(100):
-        for held in World(4, HOSTILE, seed).run(work):
+        for held in World(4, ADVERSARIAL_NETWORK, seed).run(work):
             assert all(held), f"schedule {seed}"
 
 

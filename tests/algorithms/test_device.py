@@ -137,7 +137,7 @@ def test_slow_links_slow_down_whatever_carries_them(world: Ranks) -> None:
         slow.average(x)
         return slow.now() - started
 
-    size = min(2, world.most)
+    size = min(2, world.max_ranks)
     for seconds in world.together(size, work):
         assert seconds >= 0.02 * (size > 1)
 
@@ -147,7 +147,7 @@ def test_the_transport_is_what_was_asked_for_and_says_why(world: Ranks) -> None:
         transport = getattr(fabric, "transport", None)
         return transport and asdict(transport)
 
-    size = min(3, world.most)
+    size = min(3, world.max_ranks)
     found, *others = world.together(size, work)
     assert all(other == found for other in others)
     device, _, asked = os.environ.get("DSGD_BENCH_TEST_DEVICE", "").partition(":")

@@ -26,7 +26,7 @@ from dsgd_bench.spec.ranges import GraphName
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.testing.violations import ContractError
-from tests.support.hostile import SCHEDULES
+from tests.support.adversarial import SCHEDULE_COUNT
 from tests.unit.exchanges import test_replicas as replica_contracts
 
 FAILURES = (AssertionError, ContractError, FabricError)
@@ -287,7 +287,7 @@ def test_averaging_without_locks_is_caught(
     )
     mass = partial(
         replica_contracts.test_no_mass_is_lost_under_a_thousand_hostile_schedules,
-        seeds=range(SCHEDULES),
+        seeds=range(SCHEDULE_COUNT),
     )
     torn = replica_contracts.test_no_read_is_torn_under_hostile_schedules
     for kind in replica_contracts.LOCKED:

@@ -116,13 +116,13 @@ def test_by_layer_each_weight_is_a_matrix_of_its_own(world: Ranks, size: int) ->
 
 def test_by_layer_factors_and_what_is_no_larger_are_sent(world: Ranks) -> None:
     """With r = 2: factors of 2 (6 + 5) and 2 (3 + 8), and 5 + 4 + 1 uncompressed."""
-    for w in by_layer(world, world.most, 2):
+    for w in by_layer(world, world.max_ranks, 2):
         assert (w.column("bytes_out") == 8 * (22 + 22 + 10)).all()
         assert (w.column("messages_out") == 2).all()
 
 
 def test_by_layer_it_is_allreduce_where_factors_save_nothing(world: Ranks) -> None:
-    walks = by_layer(world, world.most, 3)
+    walks = by_layer(world, world.max_ranks, 3)
     for step in range(5):
         mean = np.mean([w.gradients[step] for w in walks], axis=0)
         for w in walks:

@@ -299,7 +299,7 @@ def test_a_server_carries_a_model_each_way_per_gradient(world: Ranks) -> None:
         out, into = w.column("bytes_out").sum(), w.column("bytes_in").sum()
         return w.serves, float(out), float(into), len(w.rows)
 
-    size = world.most
+    size = world.max_ranks
     for serves, out, into, rows in world.together(size, work):
         messages = 5 * (size - 1) if serves else 5
         assert (out, into) == (messages * 8 * DIMENSION,) * 2

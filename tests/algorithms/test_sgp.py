@@ -32,7 +32,7 @@ from dsgd_bench.testing.harness import (
     run_rank,
     zero_gradient,
 )
-from tests.support.hostile import hostile
+from tests.support.adversarial import adversarial_seeds
 from tests.support.worlds import Ranks
 
 LR = 0.1
@@ -162,7 +162,7 @@ def test_with_overlap_the_weight_is_below_one_although_the_graph_is_regular() ->
 def test_on_an_irregular_digraph_z_meets_the_true_mean_and_x_does_not(
     world: Ranks, kind: str, folder: Path
 ) -> None:
-    size = min(4, world.most)
+    size = min(4, world.max_ranks)
     if size == 1:
         pytest.skip("one rank has no irregular graph")
     ablation = {"weights": False}
@@ -184,7 +184,7 @@ def test_weights_repair_a_graph_that_is_irregular_and_changes(
     monkeypatch: pytest.MonkeyPatch, world: Ranks
 ) -> None:
     monkeypatch.setattr(graphs, "make", lambda name, size: changing(size))
-    size = min(4, world.most)
+    size = min(4, world.max_ranks)
     right = walks(world, size, "sgp", steps=90)
     wrong = walks(world, size, "sgp", steps=90, settings={"weights": False})
     mean = starts(size).mean(0)
@@ -284,7 +284,7 @@ def test_on_quadratics_and_an_irregular_digraph_the_mean_of_z_is_the_optimum(
     world: Ranks, kind: str, folder: Path
 ) -> None:
     """f_i = 1/4 ||x - c_i||^2: the optimum is the mean of the c_i, for any lr."""
-    size = min(4, world.most)
+    size = min(4, world.max_ranks)
     if size == 1:
         pytest.skip("one rank has no irregular graph")
     steps = 800 if kind == "sgp" or world.kind == "virtual" else 200
@@ -518,7 +518,7 @@ def on_schedules(work: Callable[..., Any], seeds: Iterable[int]) -> Any:
         yield seed, world.run(partial(work, seed=seed))
 
 
-@hostile
+@adversarial_seeds
 @pytest.mark.slow
 def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
     seeds: range,
@@ -543,7 +543,7 @@ def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
     assert late == 0.0  # staleness never exceeds tau, and some message reaches it
 
 
-@hostile
+@adversarial_seeds
 @pytest.mark.slow
 def test_osgp_keeps_ones_bit_for_bit_under_a_thousand_hostile_schedules(
     seeds: range,
@@ -608,7 +608,7 @@ def test_weights_held_and_in_flight_add_up_at_every_moment(
 def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
     world: Ranks, tau: int
 ) -> None:
-    size = min(4, world.most)
+    size = min(4, world.max_ranks)
     slow = SlowdownSpec("transient", factor=5.0, probability=0.4)
     network: dict[str, Any] = {"latency": 2e-3, "jitter": 4.0, "pieces": 2}
     settings: dict[str, Any] = {"graph": "exponential", "tau": tau}

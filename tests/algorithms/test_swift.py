@@ -164,7 +164,7 @@ def test_stamps_give_the_age_of_the_models_averaged() -> None:
 
 
 def test_a_slow_worker_slows_nobody_and_its_models_are_old(world: Ranks) -> None:
-    size = min(4, world.most)
+    size = min(4, world.max_ranks)
 
     def work(fabric: Fabric) -> RankRecord:
         slow = SlowdownSpec("constant", ranks=(0,), factor=6.0)

@@ -42,9 +42,9 @@ def _stream() -> list[Callable[[], None]]:
 
 def finish() -> None:
     """Run this thread's pending operations."""
-    started = _stream()
-    while started:
-        started.pop(0)()
+    pending = _stream()
+    while pending:
+        pending.pop(0)()
 
 
 class Vector(NDArrayOperatorsMixin):
@@ -56,23 +56,23 @@ class Vector(NDArrayOperatorsMixin):
     def __array_ufunc__(
         self, ufunc: Any, method: str, *inputs: Any, **options: Any
     ) -> Any:
-        out, operands = options.pop("out", ()), [*map(_bare, inputs)]
+        out, operands = options.pop("out", ()), [*map(_unwrap, inputs)]
         compute = getattr(ufunc, method)
         if out:
-            bare = tuple(map(_bare, out))
-            _stream().append(lambda: compute(*operands, out=bare, **options))
+            unwrapped = tuple(map(_unwrap, out))
+            _stream().append(lambda: compute(*operands, out=unwrapped, **options))
             return out[0]
         return _deferred(lambda: compute(*operands, **options), operands)
 
     def __array_function__(
         self, function: Any, _types: Any, args: Any, options: Any
     ) -> Any:
-        operands = [*map(_bare, args)]
-        bare = {key: _bare(value) for key, value in options.items()}
+        operands = [*map(_unwrap, args)]
+        unwrapped = {key: _unwrap(value) for key, value in options.items()}
         if function is np.copyto or options.get("out") is not None:
-            _stream().append(lambda: function(*operands, **bare))
+            _stream().append(lambda: function(*operands, **unwrapped))
             return options.get("out")
-        return _deferred(lambda: function(*operands, **bare), operands)
+        return _deferred(lambda: function(*operands, **unwrapped), operands)
 
     def __array__(self, *_: Any, **__: Any) -> Any:
         raise TypeError("implicit conversion of a vector on the GPU to NumPy")
@@ -84,7 +84,7 @@ class Vector(NDArrayOperatorsMixin):
         return Vector(self.values[keys])
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        target, source = self[key].values, _bare(value)
+        target, source = self[key].values, _unwrap(value)
         _stream().append(lambda: np.copyto(target, source))
 
     def __float__(self) -> float:
@@ -131,12 +131,12 @@ class Vector(NDArrayOperatorsMixin):
         return Vector(self.values.reshape(*shape))
 
 
-def _bare(value: Any) -> Any:
+def _unwrap(value: Any) -> Any:
     """Unwrap an operand for NumPy; reject NumPy arrays, as CuPy does."""
     if isinstance(value, np.ndarray) and value.ndim:
         raise TypeError("a vector on the host meets one on the GPU")
     if type(value) in (list, tuple):
-        return type(value)(map(_bare, value))
+        return type(value)(map(_unwrap, value))
     return value.values if isinstance(value, Vector) else value
 
 
@@ -203,15 +203,15 @@ CODECS = {"bfloat16": "bfloat16", "half": "half", "signs": "sign", "largest": "t
 """Format name used by the kernels -> name of the matching codec."""
 
 
-def _coding(way: str, what: str) -> Callable[..., None]:
+def _codec_kernel(direction: str, format_name: str) -> Callable[..., None]:
     """Return a function that encodes or decodes a vector with a host codec."""
     from dsgd_bench.exchanges import codecs
 
     def work(source: NDArray[Any], target: NDArray[Any], count: int = 0) -> None:
-        vector = source if way == "write" else target
-        make: Any = codecs.CODECS[CODECS[what]]  # type: ignore[index]
+        vector = source if direction == "write" else target
+        make: Any = codecs.CODECS[CODECS[format_name]]  # type: ignore[index]
         codec = make(vector, count / max(vector.size, 1))
-        (codec.encode if way == "write" else codec.decode)(source, target, 0)
+        (codec.encode if direction == "write" else codec.decode)(source, target, 0)
 
     return work
 
@@ -223,38 +223,40 @@ class Kernels:
         from dsgd_bench import arrays
         from dsgd_bench.arrays import updates
 
-        way, _, what = name.partition("_")
-        host_form = (
-            _coding(way, what)
-            if what in CODECS and way in ("write", "read")
+        direction, _, format_name = name.partition("_")
+        host_function = (
+            _codec_kernel(direction, format_name)
+            if format_name in CODECS and direction in ("write", "read")
             else getattr(updates, name, None) or getattr(arrays, name)
         )
 
         def launch(*operands: Any) -> None:
-            bare = [*map(_bare, operands)]
-            _check_kernel_operands(name, bare)
+            unwrapped = [*map(_unwrap, operands)]
+            _check_kernel_operands(name, unwrapped)
             if name == "compensate_adaptively":  # the host adds the constant itself
-                bare[-1] = bare[-1][:2]
-            scratch = inspect.signature(host_form).parameters.get("scratch")
+                unwrapped[-1] = unwrapped[-1][:2]
+            scratch = inspect.signature(host_function).parameters.get("scratch")
             if scratch is not None:
                 pair = scratch.annotation is updates.ScratchPair
                 make = updates.ScratchPair.like if pair else arrays.Scratch
-                bare.append(
-                    make(bare[1] if name in ("axpy", "accumulate") else bare[0])
+                unwrapped.append(
+                    make(
+                        unwrapped[1] if name in ("axpy", "accumulate") else unwrapped[0]
+                    )
                 )
-            lock = one_at_a_time if name == "accumulate" else nullcontext
-            _stream().append(lambda: _under(lock, host_form, bare))
+            lock = interprocess_lock if name == "accumulate" else nullcontext
+            _stream().append(lambda: _run_locked(lock, host_function, unwrapped))
 
         return launch
 
 
-def _under(lock: Any, work: Callable[..., None], operands: list[Any]) -> None:
+def _run_locked(lock: Any, work: Callable[..., None], operands: list[Any]) -> None:
     with lock():
         work(*operands)
 
 
 @contextmanager
-def one_at_a_time() -> Iterator[None]:
+def interprocess_lock() -> Iterator[None]:
     """Exclude other processes, because additions on a GPU are atomic."""
     with (Path(tempfile.gettempdir()) / "dsgd-bench-stand-in.lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -334,7 +336,7 @@ class IpcVector:
     def close(self) -> None:
         del self.vector
         self._memory.unlink()
-        _let_go(self._memory)
+        _close_segment(self._memory)
 
 
 class PeerIpcVector:
@@ -346,10 +348,10 @@ class PeerIpcVector:
 
     def close(self) -> None:
         del self.vector
-        _let_go(self._memory)
+        _close_segment(self._memory)
 
 
-def _let_go(memory: shared_memory.SharedMemory) -> None:
+def _close_segment(memory: shared_memory.SharedMemory) -> None:
     try:
         memory.close()
     except BufferError:  # a view still exists; the process will exit soon

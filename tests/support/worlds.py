@@ -12,9 +12,9 @@ from dsgd_bench.testing import ranks
 from dsgd_bench.testing.ranks import RankFunction
 from dsgd_bench.testing.shrinking import SIZES
 
-NAP = 1e-3
+POLL_SECONDS = 1e-3
 
-DEVICE = "DSGD_BENCH_TEST_DEVICE"
+DEVICE_VARIABLE = "DSGD_BENCH_TEST_DEVICE"
 """Environment variable that selects the device and transport of the contract tests,
 such as ``stand-in:ipc`` or ``cuda:staged``. The default is the host.
 """
@@ -24,16 +24,16 @@ class Ranks(ranks.RankBackend, Protocol):
     """The interface of the `world` fixture."""
 
     @property
-    def most(self) -> int:
+    def max_ranks(self) -> int:
         """The maximum number of ranks."""
 
 
 class VirtualRanks(ranks.VirtualRanks):
-    most = max(SIZES)
+    max_ranks = max(SIZES)
 
 
 @cache
-def first_ranks(size: int) -> Any:
+def first_ranks_comm(size: int) -> Any:
     """Return a communicator of the first ranks, cached because many tests reuse it."""
     from mpi4py import MPI
 
@@ -44,7 +44,7 @@ class MpiRanks:
     kind = "mpi"
 
     @property
-    def most(self) -> int:
+    def max_ranks(self) -> int:
         from mpi4py import MPI
 
         return int(MPI.COMM_WORLD.size)
@@ -58,24 +58,24 @@ class MpiRanks:
     ) -> list[Any]:
         from mpi4py import MPI
 
-        everybody = MPI.COMM_WORLD
-        group, results = first_ranks(size), None
-        if everybody.rank < size:
+        world = MPI.COMM_WORLD
+        group, results = first_ranks_comm(size), None
+        if world.rank < size:
             results = self._work(group, work)
-        request = everybody.Ibarrier()
+        request = world.Ibarrier()
         while not request.Test():  # do not spin: the ranks share cores
-            time.sleep(NAP)
-        return everybody.bcast(results)
+            time.sleep(POLL_SECONDS)
+        return world.bcast(results)
 
     def _work(self, group: Any, work: RankFunction) -> list[Any]:
         from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
         try:
             fabric = MpiFabric(group)
-            reaching = on_device(fabric)
-            results = fabric.gather(work(reaching))
-            if reaching is not fabric:
-                reaching.close()
+            device_fabric = create_device_fabric(fabric)
+            results = fabric.gather(work(device_fabric))
+            if device_fabric is not fabric:
+                device_fabric.close()
             fabric.close()
         except BaseException:  # the other ranks would wait for this one
             traceback.print_exc(file=sys.__stderr__)
@@ -84,18 +84,19 @@ class MpiRanks:
         return results
 
 
-def on_device(fabric: Fabric) -> Any:
-    """Return a fabric for the device that `DEVICE` selects, by default the host.
+def create_device_fabric(fabric: Fabric) -> Any:
+    """Return a fabric for the device that `DEVICE_VARIABLE` selects, by default the host.
 
-    On the host, ranks use shared memory, or only MPI calls if `DEVICE` is ``mpi``.
+    On the host, ranks use shared memory, or only MPI calls if `DEVICE_VARIABLE` is
+    ``mpi``.
     """
-    way = os.environ.get(DEVICE, "")
-    if way in ("", "mpi"):
+    setting = os.environ.get(DEVICE_VARIABLE, "")
+    if setting in ("", "mpi"):
         from dsgd_bench.fabric.mpi.shared_memory_fabric import create_host_fabric
 
-        asked = "mpi" if way or len(fabric.near) == 1 else "shared"
-        return create_host_fabric(cast(Any, fabric), cast(Any, asked), 0)
-    device, _, transport = way.partition(":")
+        requested = "mpi" if setting or len(fabric.near) == 1 else "shared"
+        return create_host_fabric(cast(Any, fabric), cast(Any, requested), 0)
+    device, _, transport = setting.partition(":")
     if device == "stand-in":
         from tests.support import stand_in_gpu
 

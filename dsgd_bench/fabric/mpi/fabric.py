@@ -306,7 +306,7 @@ class MpiFabric(Communicator):
                 self.comm.Dup(), period, self._select_device
             )
 
-    def part(self, ranks: Collection[int]) -> "MpiFabric | None":
+    def split(self, ranks: Collection[int]) -> "MpiFabric | None":
         """Return a fabric over `ranks`, or None on all other ranks; collective.
 
         The caller must close the new fabric before this one.

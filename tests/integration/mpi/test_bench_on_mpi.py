@@ -35,7 +35,7 @@ def pair():
         comm.Free()
 
 
-def moved(x, g):
+def sgd_update(x, g):
     x -= 0.1 * g
 
 
@@ -43,27 +43,27 @@ def moved(x, g):
 def test_both_forms_end_with_the_same_average(pair, situation):
     if pair is None:
         return
-    mine = np.random.default_rng(pair.rank).random(LENGTH, np.float32)
+    model = np.random.default_rng(pair.rank).random(LENGTH, np.float32)
     first, second = (
         np.random.default_rng(rank).random(LENGTH, np.float32) for rank in range(2)
     )
-    with Replicas(pair, mine.copy(), moved) as replicas:
-        bare = RawPairAverage(pair.comm, mine)
-        for nbytes in (1000, mine.nbytes):
-            bare.memory[:] = mine
+    with Replicas(pair, model.copy(), sgd_update) as replicas:
+        baseline = RawPairAverage(pair.comm, model)
+        for nbytes in (1000, model.nbytes):
+            baseline.memory[:] = model
             pair.barrier()
-            forms = (
+            implementations = (
                 partial(replicas.average_with, 1 - pair.rank),
-                partial(bare.average, bare.blocks(nbytes)),
+                partial(baseline.average, baseline.blocks(nbytes)),
             )
-            times = SITUATIONS[situation](pair, forms, 3, 1)
+            times = SITUATIONS[situation](pair, implementations, 3, 1)
             assert [len(series) for series in times] == [3, 3]
-            out = np.empty_like(mine)
+            out = np.empty_like(model)
             replicas.read(out)
             np.testing.assert_array_equal(out, (first + second) * np.float32(0.5))
-            np.testing.assert_array_equal(out, bare.memory)
+            np.testing.assert_array_equal(out, baseline.memory)
             pair.barrier()
-        bare.close()
+        baseline.close()
 
 
 def test_a_bare_step_averages_then_updates_then_copies(pair):
@@ -71,15 +71,15 @@ def test_a_bare_step_averages_then_updates_then_copies(pair):
         return
     x = np.full(5, 2.0 * pair.rank, np.float32)
     out, g = np.zeros(5, np.float32), np.ones(5, np.float32)
-    bare = RawPairAverage(pair.comm, x)
+    baseline = RawPairAverage(pair.comm, x)
     if pair.rank == 0:
-        bare.step(g, out, 0.25)
+        baseline.step(g, out, 0.25)
     pair.barrier()
-    np.testing.assert_array_equal(bare.memory, 0.75 if pair.rank == 0 else 1.0)
+    np.testing.assert_array_equal(baseline.memory, 0.75 if pair.rank == 0 else 1.0)
     if pair.rank == 0:
         np.testing.assert_array_equal(out, 0.75)
     pair.barrier()
-    bare.close()
+    baseline.close()
 
 
 def test_average_prints_the_documented_lines(pair, capsys):
@@ -116,9 +116,9 @@ def test_steps_are_compared_for_each_kind_of_exchange(pair, capsys):
     assert lines[0].startswith("# dsgd-bench steps")
     rows = {line.split()[0]: line.split()[1:3] for line in lines if "#" not in line}
     for algorithm in ("allreduce", "adpsgd"):
-        framework, bare = map(float, rows[algorithm])
+        framework, baseline = map(float, rows[algorithm])
         assert framework > 0
-        assert bare > 0
+        assert baseline > 0
     assert lines[-1] == "dsgd-bench bench steps -i 3 -x 1"
 
 
@@ -152,18 +152,20 @@ def test_recording_prints_the_documented_lines(pair, capsys, tmp_path, monkeypat
 
 
 @pytest.fixture
-def everybody():
+def world_fabric():
     """Yield a fabric of all ranks."""
     fabric = MpiFabric(MPI.COMM_WORLD)
     yield fabric
     fabric.close()
 
 
-def test_every_form_of_traffic_runs_on_all_ranks_and_prints_a_line(everybody, capsys):
-    words = ["-n", str(everybody.size), "-i", "2", "-m", "1K"]
-    links(everybody, LinkOptions.from_argv(words))
+def test_every_form_of_traffic_runs_on_all_ranks_and_prints_a_line(
+    world_fabric, capsys
+):
+    words = ["-n", str(world_fabric.size), "-i", "2", "-m", "1K"]
+    links(world_fabric, LinkOptions.from_argv(words))
     lines = capsys.readouterr().out.splitlines()
-    if everybody.rank != 0:
+    if world_fabric.rank != 0:
         assert not lines
         return
     assert lines[0].startswith("# dsgd-bench links")
@@ -174,10 +176,12 @@ def test_every_form_of_traffic_runs_on_all_ranks_and_prints_a_line(everybody, ca
     assert lines[-1] == "dsgd-bench bench links " + " ".join(words)
 
 
-def test_bare_traffic_stops_when_it_has_taken_long_enough(everybody):
-    found = time_patterns(everybody, ["ring"], 1024, iterations=50, budget_seconds=0.0)
-    assert everybody.gather(found) == [found] * everybody.size
-    assert len(found["ring"]) == 1
+def test_bare_traffic_stops_when_it_has_taken_long_enough(world_fabric):
+    samples = time_patterns(
+        world_fabric, ["ring"], 1024, iterations=50, budget_seconds=0.0
+    )
+    assert world_fabric.gather(samples) == [samples] * world_fabric.size
+    assert len(samples["ring"]) == 1
 
 
 def test_links_refuses_a_single_rank():

@@ -66,7 +66,7 @@ def one_preflight() -> Iterator[None]:
         yield
 
 
-def recorded(kind: str, warm_up: int | None, folder: Path) -> Trace | None:
+def run_trial(kind: str, warm_up: int | None, folder: Path) -> Trace | None:
     """Run a trial on all ranks, rank 0 slowed; return its trace on rank 0."""
     world = MPI.COMM_WORLD
     folder.mkdir(exist_ok=True)  # on every rank, so that none writes before it exists
@@ -85,12 +85,12 @@ def recorded(kind: str, warm_up: int | None, folder: Path) -> Trace | None:
     return open_trace(folder / "trace.h5") if world.rank == 0 else None
 
 
-def described(trace: Trace) -> dict[str, str]:
+def analyze(trace: Trace) -> dict[str, str]:
     """Return the analysis of a run, without the values that vary between runs."""
     lines = compare_configs(group_runs([summarize(trace)]))
     hosts = tuple(map(str, range(trace.trial.ranks)))
-    tabled = [results.results_table(lines), results.details_table(lines)]
-    said = {
+    tables = [results.results_table(lines), results.details_table(lines)]
+    analysis = {
         "verification": [
             (check.name, check.passed) for check in verify_trace(trace).checks
         ],
@@ -100,17 +100,17 @@ def described(trace: Trace) -> dict[str, str]:
         ],
         "bound": step_time_bound(trace.trial, 1000, HostLinks(hosts, 1e6, {})),
         "workers": int((trace["serves"] == 0).sum()),
-        "columns": [column.name for table in tabled for column in table.columns],
+        "columns": [column.name for table in tables for column in table.columns],
         "filled": [
             # in a short asynchronous run, some cells may be empty by chance
             [cell != MISSING for cell in row]
-            for table in tabled
+            for table in tables
             for row in table.cells
             if ALGORITHMS[trace.trial.algorithm.kind].synchronous
         ],
         "labels": [line.algorithm for line in lines],
     }
-    return {name: repr(value) for name, value in said.items()}
+    return {name: repr(value) for name, value in analysis.items()}
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
@@ -119,9 +119,9 @@ def test_the_same_is_said_of_an_algorithm_and_of_its_copy(
 ) -> None:
     monkeypatch.setitem(ALGORITHMS, COPY, replace(ALGORITHMS[kind], name=COPY))
     warm_up = 3 if "warmup" in ALGORITHMS[kind].settings else None
-    traces = [recorded(name, warm_up, folder / name) for name in (kind, COPY)]
+    traces = [run_trial(name, warm_up, folder / name) for name in (kind, COPY)]
     if all(traces):  # on rank 0
-        original, copy = map(described, traces)
+        original, copy = map(analyze, traces)
         assert "False" not in copy["verification"]
         for name in original:
             assert copy[name].replace(COPY, kind) == original[name], name

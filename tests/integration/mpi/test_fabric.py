@@ -30,17 +30,17 @@ pytestmark = pytest.mark.mpi
 MIB = 2**20
 
 
-def nothing(x: Array, g: Array) -> None:
+def no_update(x: Array, g: Array) -> None:
     pass
 
 
 @pytest.fixture
 def all_ranks(world: Ranks) -> Callable[[Callable[[Any], Any]], list[Any]]:
     """Run ``work(fabric)`` on every rank and return all results."""
-    return lambda work: world.together(world.most, work)
+    return lambda work: world.together(world.max_ranks, work)
 
 
-def shared(all_ranks: Any, value: Any) -> set[Any]:
+def values_on_all_ranks(all_ranks: Any, value: Any) -> set[Any]:
     """Return the set of all ranks' values, so that all ranks fail together."""
     return set(all_ranks(lambda fabric: value))
 
@@ -187,7 +187,7 @@ def test_no_read_is_torn_while_another_rank_writes_all_the_time(
         x = np.full(4 * MIB // 8, float(fabric.rank))
         start = float(x[0])
         whole = True
-        with Replicas(fabric, x, nothing) as replicas:
+        with Replicas(fabric, x, no_update) as replicas:
             for _ in range(20):
                 if fabric.rank:
                     replicas.average_with(0)
@@ -203,7 +203,7 @@ def test_no_read_is_torn_while_another_rank_writes_all_the_time(
     assert any(moved for _, moved in results)
 
 
-HURRIED: dict[str, dict[str, Any]] = {
+NO_PAUSE_SETTINGS: dict[str, dict[str, Any]] = {
     "adpsgd-waitfree": {"interval": 0.0},
     "odsgd": {"warmup": 2},
 }
@@ -223,8 +223,8 @@ def test_no_mass_is_lost_in_a_hurry(all_ranks: Any, kind: str) -> None:
     def work(fabric: Fabric) -> tuple[Array, Array, Array]:
         apart = 0.0 if "eventually-identical" in ALGORITHMS[kind].traits else 10.0
         start = np.sin(np.arange(dimension) + apart * fabric.rank)
-        x, worker = start.copy(), Hurried(fabric, dimension, kind)
-        walking = ALGORITHMS[kind].steps(x, worker, **HURRIED.get(kind, {}))
+        x, worker = start.copy(), InstantWorker(fabric, dimension, kind)
+        walking = ALGORITHMS[kind].steps(x, worker, **NO_PAUSE_SETTINGS.get(kind, {}))
         for _ in range(steps + 1):
             next(walking)
         walking.close()
@@ -236,7 +236,7 @@ def test_no_mass_is_lost_in_a_hurry(all_ranks: Any, kind: str) -> None:
     assert np.abs(lost).max() < 1e-12
 
 
-class Hurried:
+class InstantWorker:
     """A worker whose gradients take no time but differ from step to step."""
 
     epochs = 0.0
@@ -277,7 +277,7 @@ class Hurried:
     def graph(self, name: str, *, late: int = 0) -> graphs.Graph:
         return graphs.make(name, self.workers)
 
-    def neighbors(self, graph: str) -> "Hurried":
+    def neighbors(self, graph: str) -> "InstantWorker":
         return self
 
     def draw(self) -> int | None:
@@ -288,15 +288,15 @@ class Hurried:
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
 def test_a_step_allocates_nothing_of_the_models_size(world: Ranks, kind: str) -> None:
-    CONTRACTS["memory"].holds(Case(kind, world.most, ranks=world))
+    CONTRACTS["memory"].holds(Case(kind, world.max_ranks, ranks=world))
 
 
 def test_both_kinds_of_replicas_can_be_open_at_once(all_ranks: Any) -> None:
     def work(fabric: Fabric) -> float:
         x, y = np.full(3, float(fabric.rank)), np.full(3, -float(fabric.rank))
         with (
-            Replicas(fabric, x, nothing) as one,
-            LockFreeReplicas(fabric, y, nothing) as other,
+            Replicas(fabric, x, no_update) as one,
+            LockFreeReplicas(fabric, y, no_update) as other,
         ):
             for _ in range(10):
                 if fabric.size > 1:
@@ -325,9 +325,9 @@ def test_the_preflight_has_a_verdict_for_every_operation(all_ranks: Any) -> None
         assert pair.origin == 0
         operations = pair.operations
         assert set(operations) == {"put", "get", "accumulate", "fetch_and_op"}
-        for found in operations.values():
-            assert found.verdict in {"passive", "with-thread", "waits"}
-            assert found.seconds > 0
+        for result in operations.values():
+            assert result.verdict in {"passive", "with-thread", "waits"}
+            assert result.seconds > 0
 
 
 @pytest.mark.mpi(min_size=2)
@@ -345,7 +345,9 @@ def test_a_progress_thread_that_is_asked_for_runs_until_the_end(
         return verdict.thread, fabric.progress_running, len(started)
 
     assert set(all_ranks(work)) == {(True, True, 1)}
-    assert shared(all_ranks, len(set(threading.enumerate()) - before)) == {0}
+    assert values_on_all_ranks(all_ranks, len(set(threading.enumerate()) - before)) == {
+        0
+    }
 
 
 @pytest.mark.mpi(min_size=2)
@@ -378,8 +380,8 @@ def test_the_preflight_notices_a_window_that_waits_for_its_target(
         return verdict
 
     verdict = all_ranks(work)[0]
-    found = verdict.pairs["same_node"].operations
-    assert "waits" in {operation.verdict for operation in found.values()}
+    result = verdict.pairs["same_node"].operations
+    assert "waits" in {operation.verdict for operation in result.values()}
     assert not verdict.thread
 
 
@@ -394,21 +396,21 @@ def test_what_a_helper_thread_raises_is_raised_by_whoever_joins_it(
 
     def work(fabric: Fabric) -> list[str]:
         helper = fabric.helper()
-        said = []
-        helper.start(lambda: said.append("worked"))
+        events = []
+        helper.start(lambda: events.append("worked"))
         helper.join()
         helper.check()
         helper.start(fail)
-        for look in (helper.join, helper.check):
+        for call in (helper.join, helper.check):
             try:
-                look()
+                call()
             except ZeroDivisionError:
-                said.append("raised")
+                events.append("raised")
         helper.close()
-        return said
+        return events
 
-    for said in all_ranks(work):
-        assert said == ["worked", "raised", "raised"]
+    for events in all_ranks(work):
+        assert events == ["worked", "raised", "raised"]
 
 
 def test_closing_a_fabric_leaves_no_communicator_and_no_thread(world: Ranks) -> None:
@@ -421,10 +423,10 @@ def test_closing_a_fabric_leaves_no_communicator_and_no_thread(world: Ranks) -> 
         fabric.start_progress()
         kept.append(fabric)
 
-    world.together(world.most, work)
+    world.together(world.max_ranks, work)
     fabric = getattr(kept[0], "_fabric", kept[0])
     left = len(set(threading.enumerate()) - before)
-    open_still = fabric.comm != MPI.COMM_NULL or fabric.progress_running
-    assert shared(
-        lambda work: world.together(world.most, work), (left, open_still)
+    still_open = fabric.comm != MPI.COMM_NULL or fabric.progress_running
+    assert values_on_all_ranks(
+        lambda work: world.together(world.max_ranks, work), (left, still_open)
     ) == {(0, False)}

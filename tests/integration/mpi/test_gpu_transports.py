@@ -13,7 +13,7 @@ pytestmark = pytest.mark.mpi
 
 
 @pytest.fixture
-def on_gpus():
+def gpu_fabric_factory():
     with stand_in_gpu.installed():
         from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
@@ -31,9 +31,9 @@ def fabric():
 
 
 @pytest.mark.parametrize("asked", ["auto", "gpu-aware"])
-def test_iallreduce_gets_host_memory_only(on_gpus, fabric, asked):
+def test_iallreduce_gets_host_memory_only(gpu_fabric_factory, fabric, asked):
     stand_in_gpu.make_gpu_aware(fabric)
-    device = on_gpus(fabric, stand_in_gpu.Gpu(), asked)
+    device = gpu_fabric_factory(fabric, stand_in_gpu.Gpu(), asked)
     assert device.transport.messages == "gpu-aware"
     x = device.gpu.put(np.full(11, float(fabric.rank)))
     with pytest.raises(TypeError), fabric.averaging(x):  # where Open MPI crashes
@@ -43,13 +43,16 @@ def test_iallreduce_gets_host_memory_only(on_gpus, fabric, asked):
     np.testing.assert_allclose(x.get(), (fabric.size - 1) / 2)
 
 
-def test_ipc_is_chosen_if_additions_are_atomic(on_gpus, fabric):
-    assert on_gpus(fabric, stand_in_gpu.Gpu(), "auto").transport.windows == "ipc"
+def test_ipc_is_chosen_if_additions_are_atomic(gpu_fabric_factory, fabric):
+    assert (
+        gpu_fabric_factory(fabric, stand_in_gpu.Gpu(), "auto").transport.windows
+        == "ipc"
+    )
 
 
 @pytest.mark.mpi(min_size=2)
 def test_two_ranks_detect_peer_additions_that_are_not_atomic(
-    on_gpus, fabric, monkeypatch
+    gpu_fabric_factory, fabric, monkeypatch
 ):
     """A peer reads before the owner's additions of a round, and writes after them."""
     from dsgd_bench.fabric.gpu import fabric as module
@@ -80,13 +83,15 @@ def test_two_ranks_detect_peer_additions_that_are_not_atomic(
     monkeypatch.setattr(module, "accumulate", accumulate)
     monkeypatch.setattr(module.cuda, "finish", end_round)
     monkeypatch.setattr(fabric, "barrier", start_round)
-    transport = on_gpus(fabric, stand_in_gpu.Gpu(), "auto").transport
+    transport = gpu_fabric_factory(fabric, stand_in_gpu.Gpu(), "auto").transport
     assert transport.windows == ("staged" if fabric.size > 1 else "ipc")
     assert ("not atomic" in transport.why) == (fabric.size > 1)
 
 
 @pytest.mark.mpi(min_size=2)
-def test_all_ranks_fall_back_if_one_cannot_open_a_peer(on_gpus, fabric, monkeypatch):
+def test_all_ranks_fall_back_if_one_cannot_open_a_peer(
+    gpu_fabric_factory, fabric, monkeypatch
+):
     from dsgd_bench.arrays import memory
 
     def refuse(*_):
@@ -94,12 +99,14 @@ def test_all_ranks_fall_back_if_one_cannot_open_a_peer(on_gpus, fabric, monkeypa
 
     if fabric.rank == 1:
         monkeypatch.setattr(memory, "PeerIpcVector", refuse)
-    transport = on_gpus(fabric, stand_in_gpu.Gpu(), "auto").transport
+    transport = gpu_fabric_factory(fabric, stand_in_gpu.Gpu(), "auto").transport
     assert ("no peer access" in transport.why) == (fabric.size > 1)
 
 
 @pytest.mark.parametrize("started_before", [False, True])
-def test_the_progress_thread_selects_the_ranks_gpu(on_gpus, fabric, started_before):
+def test_the_progress_thread_selects_the_ranks_gpu(
+    gpu_fabric_factory, fabric, started_before
+):
     selected = threading.Event()
 
     class Gpu(stand_in_gpu.Gpu):
@@ -109,5 +116,5 @@ def test_the_progress_thread_selects_the_ranks_gpu(on_gpus, fabric, started_befo
 
     if started_before:
         fabric.start_progress()
-    on_gpus(fabric, Gpu(), "staged").start_progress()
+    gpu_fabric_factory(fabric, Gpu(), "staged").start_progress()
     assert selected.wait(30)

@@ -161,7 +161,7 @@ def test_vectors_that_do_not_fit_are_refused_with_the_figure(fabric, folder):
 
 def test_a_part_is_of_the_ranks_named(fabric):
     last = fabric.size - 1
-    part = fabric.part([0, last])
+    part = fabric.split([0, last])
     assert (part is not None) == (fabric.rank in (0, last))
     if part is not None:
         assert part.size == 2

@@ -45,10 +45,10 @@ def test_no_read_finds_part_of_an_averaging(world: Ranks) -> None:
                 torn += int((out != out[0]).any())
         return torn, float(x[0])
 
-    found = world.together(world.most, work)
-    assert [torn for torn, _ in found] == [0] * len(found)
-    total = sum(value for _, value in found)  # conserved
-    assert total == pytest.approx(len(found) * (len(found) + 1) / 2, rel=1e-12)
+    result = world.together(world.max_ranks, work)
+    assert [torn for torn, _ in result] == [0] * len(result)
+    total = sum(value for _, value in result)  # conserved
+    assert total == pytest.approx(len(result) * (len(result) + 1) / 2, rel=1e-12)
 
 
 def test_ranks_of_several_nodes_have_one_mean() -> None:
@@ -61,19 +61,19 @@ def test_ranks_of_several_nodes_have_one_mean() -> None:
         x = nodes.zeros_like(np.zeros(LENGTH))
         x[:] = np.arange(LENGTH) + 10.0 * mpi.rank
         nodes.average(x)
-        found, reach = x.copy(), nodes.reach
+        result, reach = x.copy(), nodes.reach
         window = nodes.vectors(3, np.zeros(0))
-        far = [rank for rank in range(mpi.size) if rank not in reach]
-        reached = [window.within_reach(rank) is None for rank in far]
+        remote = [rank for rank in range(mpi.size) if rank not in reach]
+        reached = [window.within_reach(rank) is None for rank in remote]
         mpi.barrier()
         window.free()
         nodes.close()
-        return found, all(reached)
+        return result, all(reached)
 
     size = MPI.COMM_WORLD.size
-    for found, reached in MpiRanks().together(size, work):
+    for result, reached in MpiRanks().together(size, work):
         expected = np.arange(LENGTH) + 10.0 * (size - 1) / 2
-        np.testing.assert_allclose(found, expected, rtol=1e-12)
+        np.testing.assert_allclose(result, expected, rtol=1e-12)
         assert reached
 
 
@@ -91,19 +91,19 @@ def test_too_little_room_is_a_sentence_or_the_library(
     monkeypatch.setattr(shared_memory, "free_bytes", lambda *_: 2**20)
     fabric = MpiFabric(MPI.COMM_WORLD)
     model = 2**20
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as error:
         create_host_fabric(fabric, "shared", model)
-    sentence = str(refused.value)
+    message = str(error.value)
     need = 4 * fabric.size
-    assert sentence.startswith(f"transport is 'shared', but {fabric.size} ranks ")
-    assert f"need about {need} MiB of shared memory" in sentence
-    assert "has only 1.0 MiB free" in sentence
-    by_library = create_host_fabric(fabric, "auto", model)
-    assert by_library is fabric
+    assert message.startswith(f"transport is 'shared', but {fabric.size} ranks ")
+    assert f"need about {need} MiB of shared memory" in message
+    assert "has only 1.0 MiB free" in message
+    fallback = create_host_fabric(fabric, "auto", model)
+    assert fallback is fabric
     assert fabric.transport.vectors == "mpi"
     assert "has only 1.0 MiB free" in fabric.transport.why
     with pytest.raises(FabricError, match="MiB free"):
-        by_library.vectors(2**20, np.zeros(0))
+        fallback.vectors(2**20, np.zeros(0))
     fabric.close()
 
 
@@ -120,8 +120,8 @@ def test_memory_that_is_not_the_same_is_noticed(
 
     monkeypatch.setattr(shared_memory_fabric, "SharedSegment", Private)
     fabric = MpiFabric(MPI.COMM_WORLD)
-    by_library = create_host_fabric(fabric, "auto", 0)
-    assert by_library is fabric
+    fallback = create_host_fabric(fabric, "auto", 0)
+    assert fallback is fabric
     assert "do not see each other's writes" in fabric.transport.why
     with pytest.raises(ConfigError, match="use 'mpi', or 'auto'"):
         create_host_fabric(fabric, "shared", 0)
@@ -132,10 +132,10 @@ def test_where_one_rank_cannot_share_memory_all_go_on_without(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def failing(node: MPI.Intracomm, nbytes: int, unit: int) -> MPI.Win:
-        found = shared(node, nbytes, unit)
+        result = shared(node, nbytes, unit)
         if node.rank == 1:
             raise MPI.Exception(MPI.ERR_NO_MEM)
-        return found
+        return result
 
     shared = node_memory.allocate_node_window
     monkeypatch.setattr(node_memory, "allocate_node_window", failing)

@@ -10,11 +10,11 @@ from dsgd_bench.fabric.mpi.communicator import Communicator
 
 pytestmark = pytest.mark.mpi
 
-LOOK_SECONDS = 1e-5
+POLL_COST_SECONDS = 1e-5
 """Duration of one poll on the fake clock."""
 
 
-class Waiting(Communicator):
+class FakeClockCommunicator(Communicator):
     """`Communicator` with a fake clock that advances when it sleeps or polls."""
 
     def __init__(self) -> None:
@@ -27,23 +27,23 @@ class Waiting(Communicator):
     def pause(self, seconds: float) -> None:
         self.time += seconds
 
-    def noticed(self, end: float) -> tuple[float, int]:
+    def wait_until(self, end: float) -> tuple[float, int]:
         """Wait until `end`; return the wake-up delay and the number of polls."""
-        self._poll(lambda: self._look() >= end)
+        self._poll(lambda: self._timed_poll() >= end)
         return self.time - end, self.polls
 
-    def _look(self) -> float:
+    def _timed_poll(self) -> float:
         self.polls += 1
-        self.time += LOOK_SECONDS
+        self.time += POLL_COST_SECONDS
         return self.time
 
 
 def test_a_rank_with_a_core_of_its_own_never_sleeps() -> None:
     """Sleeping would delay noticing another rank's store to shared memory."""
-    waiting = Waiting()
+    waiting = FakeClockCommunicator()
     waiting.oversubscribed = False
-    waiting.until(lambda: waiting._look() >= 0.1)
-    assert waiting.time - 0.1 <= LOOK_SECONDS
+    waiting.until(lambda: waiting._timed_poll() >= 0.1)
+    assert waiting.time - 0.1 <= POLL_COST_SECONDS
     assert waiting.heartbeats == 1  # one heartbeat
 
 
@@ -51,16 +51,19 @@ def test_a_rank_with_a_core_of_its_own_never_sleeps() -> None:
 def test_a_rank_notices_the_end_of_a_wait_within_a_small_share_of_it(
     seconds: float,
 ) -> None:
-    late, _ = Waiting().noticed(seconds)
-    least = communicator.MIN_POLL_SECONDS + LOOK_SECONDS
+    late, _ = FakeClockCommunicator().wait_until(seconds)
+    least = communicator.MIN_POLL_SECONDS + POLL_COST_SECONDS
     assert late <= max(least, 1.01 * communicator.POLL_FRACTION * seconds)
-    assert late <= communicator.MAX_POLL_SECONDS + LOOK_SECONDS
+    assert late <= communicator.MAX_POLL_SECONDS + POLL_COST_SECONDS
 
 
 def test_a_rank_that_waits_long_polls_ever_more_rarely() -> None:
     """After one second of waiting, ten ranks use less than 2 % of one core."""
-    (_, first), (_, both) = Waiting().noticed(1.0), Waiting().noticed(2.0)
-    assert 10 * (both - first) * LOOK_SECONDS < 0.02
+    (_, first), (_, both) = (
+        FakeClockCommunicator().wait_until(1.0),
+        FakeClockCommunicator().wait_until(2.0),
+    )
+    assert 10 * (both - first) * POLL_COST_SECONDS < 0.02
 
 
 @pytest.mark.parametrize("crowded", [False, True])
@@ -69,8 +72,8 @@ def test_a_rank_that_waits_long_polls_ever_more_rarely() -> None:
 )
 def test_a_rank_that_waits_on_shared_memory_drives_mpi_progress(crowded, size, delay):
     """The awaited rank may be blocked in a flush that needs this rank to enter MPI."""
-    waiting = Waiting()
+    waiting = FakeClockCommunicator()
     waiting.oversubscribed, waiting.size = crowded, size
-    waiting.until(lambda: waiting._look() >= 0.1)
-    assert waiting.probes[0] == pytest.approx(delay, abs=2 * LOOK_SECONDS)
+    waiting.until(lambda: waiting._timed_poll() >= 0.1)
+    assert waiting.probes[0] == pytest.approx(delay, abs=2 * POLL_COST_SECONDS)
     assert waiting.probes[-1] > 0.09

@@ -22,15 +22,15 @@ SETTINGS = (
 )
 
 
-def platform(question):
+def create_platform(request):
     """Create the hosts, the links, and a route between each pair of hosts."""
     zone = simgrid.NetZone.create_full_zone("cluster")
-    hosts = [zone.create_host(f"node{k}", 1e9) for k in range(question["nodes"])]
+    hosts = [zone.create_host(f"node{k}", 1e9) for k in range(request["nodes"])]
     links = [
         zone.create_link(f"link{k}", rate).set_latency(0).seal()
-        for k, rate in enumerate(question["links"])
+        for k, rate in enumerate(request["links"])
     ]
-    for source, target, route in question["routes"]:
+    for source, target, route in request["routes"]:
         ends = hosts[source].netpoint, hosts[target].netpoint
         through = [simgrid.LinkInRoute(links[k]) for k in route]
         zone.add_route(*ends, None, None, through, False)
@@ -38,18 +38,18 @@ def platform(question):
     return hosts, links
 
 
-def carry(hosts, flows, ended):
+def run_flows(hosts, flows, ended):
     """Start each flow at its start time and record its completion time."""
-    under_way = []
+    in_flight = []
     for source, target, size, start in flows:
         simgrid.this_actor.sleep_until(start)
-        under_way.append(simgrid.Comm.sendto_async(hosts[source], hosts[target], size))
-    for flow in under_way:
+        in_flight.append(simgrid.Comm.sendto_async(hosts[source], hosts[target], size))
+    for flow in in_flight:
         flow.wait()
         ended.append(flow.finish_time)
 
 
-def change(links, changes):
+def apply_bandwidth_changes(links, changes):
     """Apply the scheduled changes of link bandwidth."""
     for moment, number, rate in changes:
         simgrid.this_actor.sleep_until(moment)
@@ -58,11 +58,13 @@ def change(links, changes):
 
 def main():
     engine = simgrid.Engine(["simgrid", *(f"--cfg={setting}" for setting in SETTINGS)])
-    question = json.load(sys.stdin)
-    hosts, links = platform(question)
+    request = json.load(sys.stdin)
+    hosts, links = create_platform(request)
     ended = []
-    simgrid.Actor.create("all", hosts[0], carry, hosts, question["flows"], ended)
-    simgrid.Actor.create("changes", hosts[0], change, links, question["changes"])
+    simgrid.Actor.create("all", hosts[0], run_flows, hosts, request["flows"], ended)
+    simgrid.Actor.create(
+        "changes", hosts[0], apply_bandwidth_changes, links, request["changes"]
+    )
     engine.run()
     Path(sys.argv[1]).write_text(json.dumps(ended))
 

@@ -15,10 +15,10 @@ from dsgd_bench.fabric.virtual.flows import FlowAllocator, Link
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
 
 SIMULATE = Path(__file__).with_name("simulate.py")
-NODES, SETS, APART = 16, 125, 1000.0
-FAR = LinkSpec(rate=10e9)
+NODES, SETS, SET_SPACING_SECONDS = 16, 125, 1000.0
+INTER_NODE_LINK = LinkSpec(rate=10e9)
 
-UNEVEN = (
+IRREGULAR_LINKS = (
     "0-4,a,5e9",
     "5-9,b",
     "10-14,c",
@@ -51,19 +51,19 @@ def python() -> str:
     pytest.skip("no Python here has SimGrid: install Debian's python3-simgrid")
 
 
-def drawn(random: np.random.Generator) -> list[Message]:
+def draw_messages(random: np.random.Generator) -> list[Message]:
     """Draw sets of 2 to 200 messages; different sets do not overlap in time."""
-    found = []
+    messages = []
     for k in range(SETS):
         starts = np.sort(random.uniform(0, 0.2, random.integers(2, 201)))
         for start in starts.tolist():
             source, target = random.choice(NODES, 2, replace=False).tolist()
             size = int(10 ** random.uniform(5, 8))
-            found.append((source, target, size, k * APART + start))
-    return found
+            messages.append((source, target, size, k * SET_SPACING_SECONDS + start))
+    return messages
 
 
-def falling() -> tuple[str, ...]:
+def falling_bandwidths() -> tuple[str, ...]:
     """Draw node bandwidths that fall while the messages of a set are in flight.
 
     They rise again only between sets, because in SimGrid a flow never exceeds the
@@ -71,11 +71,11 @@ def falling() -> tuple[str, ...]:
     """
     random = np.random.default_rng(1)
     return tuple(
-        f"{k * APART + moment:.6f},{node},{rate:.0f}"
+        f"{k * SET_SPACING_SECONDS + moment:.6f},{node},{rate:.0f}"
         for k in range(SETS)
         for node in range(0, NODES, 3)
         for moment, rate in zip(
-            [-APART / 2, *np.sort(random.uniform(0, 5, 4))],
+            [-SET_SPACING_SECONDS / 2, *np.sort(random.uniform(0, 5, 4))],
             [10e9, *-np.sort(-random.uniform(1e9, 10e9, 4))],
             strict=True,
         )
@@ -83,7 +83,7 @@ def falling() -> tuple[str, ...]:
     )
 
 
-@pytest.mark.parametrize("rates", [(), falling()], ids=["steady", "falling"])
+@pytest.mark.parametrize("rates", [(), falling_bandwidths()], ids=["steady", "falling"])
 @pytest.mark.parametrize(
     "topology",
     [
@@ -91,16 +91,16 @@ def falling() -> tuple[str, ...]:
         TopologySpec("two-level", group=4, oversubscription=2.5),
         TopologySpec("fat-tree", group=4, oversubscription=1.5, spines=3),
         TopologySpec("dragonfly", group=4, oversubscription=2.0),
-        TopologySpec("cables", cables=UNEVEN),
+        TopologySpec("cables", cables=IRREGULAR_LINKS),
     ],
     ids=lambda topology: topology.kind,
 )
 def test_they_do(
     python: str, topology: TopologySpec, rates: tuple[str, ...], tmp_path: Path
 ) -> None:
-    spec = NetworkSpec(far=FAR, topology=topology, rates=rates)
+    spec = NetworkSpec(far=INTER_NODE_LINK, topology=topology, rates=rates)
     network = FlowInterconnect(spec, NODES)
-    messages = drawn(np.random.default_rng(0))
+    messages = draw_messages(np.random.default_rng(0))
     pairs = [(a, b) for a in range(NODES) for b in range(NODES) if a != b]
     routes = {pair: network.route(*pair) for pair in pairs}
 
@@ -109,14 +109,14 @@ def test_they_do(
     while flows.next < inf:
         flows.advance(flows.next)
 
-    theirs = simulated(python, routes, messages, tmp_path / "ended.json")
+    reference = run_simgrid(python, routes, messages, tmp_path / "ended.json")
     starts = np.array([start for *_, start in messages])
-    took = np.array([flow.ended for flow in ours]) - starts
-    off = np.abs(took / (theirs - starts) - 1)
-    assert off.max() < PRECISION
+    durations = np.array([flow.ended for flow in ours]) - starts
+    relative_error = np.abs(durations / (reference - starts) - 1)
+    assert relative_error.max() < PRECISION
 
 
-def changes(link: Link) -> Iterator[tuple[float, float]]:
+def bandwidth_changes(link: Link) -> Iterator[tuple[float, float]]:
     """Yield the times at which a link's bandwidth changes, and the new bandwidth."""
     until = 0.0
     while link.available_fraction is not None and until < inf:
@@ -124,7 +124,7 @@ def changes(link: Link) -> Iterator[tuple[float, float]]:
         yield now, left * link.rate
 
 
-def simulated(
+def run_simgrid(
     python: str,
     routes: dict[tuple[int, int], list[Link]],
     messages: list[Message],
@@ -132,18 +132,18 @@ def simulated(
 ) -> np.ndarray:
     """Return the completion times of the flows in SimGrid, on the same links."""
     links = list(dict.fromkeys(link for route in routes.values() for link in route))
-    question = {
+    request = {
         "nodes": NODES,
         "links": [link.rate for link in links],
-        "routes": [[*pair, [*map(links.index, way)]] for pair, way in routes.items()],
+        "routes": [[*pair, [*map(links.index, path)]] for pair, path in routes.items()],
         "flows": messages,
         "changes": sorted(
             (now, k, rate)
             for k, link in enumerate(links)
-            for now, rate in changes(link)
+            for now, rate in bandwidth_changes(link)
         ),
     }
     subprocess.run(
-        [python, SIMULATE, out], input=json.dumps(question), text=True, check=True
+        [python, SIMULATE, out], input=json.dumps(request), text=True, check=True
     )
     return np.array(json.loads(out.read_text()))

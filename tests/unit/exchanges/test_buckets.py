@@ -16,17 +16,17 @@ from dsgd_bench.spec.trial import SlowdownSpec, SlowLinksSpec
 from dsgd_bench.testing.harness import RankRecord, quadratic_gradient, run_rank
 from tests.support.worlds import Ranks
 
-COMPUTE = 0.03
+GRADIENT_SECONDS = 0.03
 """Emulated gradient time in seconds."""
 
 ELEMENTS = 900
 
 
-def start(rank: int = 0) -> np.ndarray:
+def initial_model(rank: int = 0) -> np.ndarray:
     return np.sin(np.arange(float(ELEMENTS)))
 
 
-def network() -> MLP:
+def small_mlp() -> MLP:
     return MLP(
         data="generated", samples=1024, features=9, hidden=(8, 7), dtype="float64"
     )
@@ -35,7 +35,7 @@ def network() -> MLP:
 @pytest.mark.parametrize("nbytes", [1, 400, 10**9])
 def test_the_steps_are_those_of_one_piece(world: Ranks, size: int, nbytes: int) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
-        problem: Problem = network()
+        problem: Problem = small_mlp()
         one = run_rank(fabric, "allreduce", problem=problem)
         settings = {"bucket_bytes": nbytes}
         return one, run_rank(
@@ -43,17 +43,17 @@ def test_the_steps_are_those_of_one_piece(world: Ranks, size: int, nbytes: int) 
         )
 
     for one, other in world.together(size, work):
-        for expected, found in zip(one.models, other.models, strict=True):
+        for expected, actual in zip(one.models, other.models, strict=True):
             if world.kind == "virtual":
-                np.testing.assert_array_equal(found, expected)
+                np.testing.assert_array_equal(actual, expected)
             else:  # MPI may sum a bucket in a different order than the whole vector
-                np.testing.assert_allclose(found, expected, rtol=1e-12)
+                np.testing.assert_allclose(actual, expected, rtol=1e-12)
         np.testing.assert_array_equal(
             other.column("bytes_out"), one.column("bytes_out")
         )
 
 
-def buckets_of(nbytes: int) -> float:
+def count_buckets(nbytes: int) -> float:
     """Return the messages of a step with one hidden layer: 9 x 8 + 8, 8 x 10 + 10."""
 
     def work(fabric: Fabric) -> RankRecord:
@@ -69,18 +69,23 @@ def buckets_of(nbytes: int) -> float:
 
 
 def test_layers_share_a_bucket_until_it_is_full() -> None:
-    assert buckets_of(8 * 90) == 2
-    assert buckets_of(8 * 90 + 1) == 1
+    assert count_buckets(8 * 90) == 2
+    assert count_buckets(8 * 90 + 1) == 1
 
 
-def step_times(kind: str, transfer: float, **more: Any) -> np.ndarray:
+def step_times(kind: str, transfer: float, **options: Any) -> np.ndarray:
     """Return the step times on two ranks if the all-reduce takes `transfer` seconds."""
     bandwidth = 8 * ELEMENTS / transfer
     settings = {"bucket_bytes": 1} if kind == "allreduce-bucketed" else {}
 
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(
-            fabric, kind, start=start(), settings=settings, compute=COMPUTE, **more
+            fabric,
+            kind,
+            start=initial_model(),
+            settings=settings,
+            compute=GRADIENT_SECONDS,
+            **options,
         )
 
     walks = World(2, AdversarialNetwork(latency=0.0, bandwidth=bandwidth)).run(work)
@@ -94,23 +99,23 @@ def test_what_is_ready_early_hides_behind_the_rest() -> None:
     takes 1 + 1/2. With two, the first ends at 2/3 + 1/4, and the second starts at 1 and
     ends at 1 + 1/4.
     """
-    one = step_times("allreduce", COMPUTE / 2)
-    two = step_times("allreduce-bucketed", COMPUTE / 2)
-    np.testing.assert_allclose(one, 1.5 * COMPUTE, rtol=1e-6)
-    np.testing.assert_allclose(two, 1.25 * COMPUTE, rtol=1e-6)
+    one = step_times("allreduce", GRADIENT_SECONDS / 2)
+    two = step_times("allreduce-bucketed", GRADIENT_SECONDS / 2)
+    np.testing.assert_allclose(one, 1.5 * GRADIENT_SECONDS, rtol=1e-6)
+    np.testing.assert_allclose(two, 1.25 * GRADIENT_SECONDS, rtol=1e-6)
 
 
 def test_buckets_share_the_network_one_after_the_other() -> None:
     """Each bucket takes 1; the second waits for the first, which ends at 2/3 + 1."""
-    two = step_times("allreduce-bucketed", 2 * COMPUTE)
-    np.testing.assert_allclose(two, (2 / 3 + 2) * COMPUTE, rtol=1e-6)
+    two = step_times("allreduce-bucketed", 2 * GRADIENT_SECONDS)
+    np.testing.assert_allclose(two, (2 / 3 + 2) * GRADIENT_SECONDS, rtol=1e-6)
 
 
 def test_a_slow_rank_is_late_with_every_bucket() -> None:
     """A 3x straggler has its buckets ready at times 2 and 3, and all ranks wait."""
     slow = SlowdownSpec(kind="constant", ranks=(1,), factor=3.0)
-    two = step_times("allreduce-bucketed", COMPUTE / 2, slowdown=slow)
-    np.testing.assert_allclose(two, 3.25 * COMPUTE, rtol=1e-6)
+    two = step_times("allreduce-bucketed", GRADIENT_SECONDS / 2, slowdown=slow)
+    np.testing.assert_allclose(two, 3.25 * GRADIENT_SECONDS, rtol=1e-6)
 
 
 def test_slow_links_carry_one_bucket_after_the_other() -> None:
@@ -121,17 +126,17 @@ def test_slow_links_carry_one_bucket_after_the_other() -> None:
         settings = SlowLinksSpec(rate=rate, seconds=seconds)
         links = SlowLinkFabric(fabric, settings)
         x = np.ones(elements)
-        began = fabric.now()
+        started = fabric.now()
         with BucketedAllReduce(links, x, 8) as ready:
             ready(slice(elements // 2, elements))
             ready(slice(0, elements // 2))
-        return fabric.now() - began
+        return fabric.now() - started
 
     network = AdversarialNetwork(latency=0.0, bandwidth=1e15)
-    for took in World(2, network).run(work):
+    for elapsed in World(2, network).run(work):
         # serialization time of all bytes, plus the latency of two messages
         expected = 8 * elements * 8 / rate + 2 * seconds
-        assert took == pytest.approx(expected, rel=1e-6)
+        assert elapsed == pytest.approx(expected, rel=1e-6)
 
 
 def test_parts_out_of_order_are_refused() -> None:
@@ -152,7 +157,7 @@ def test_computing_is_booked_without_what_the_buckets_take() -> None:
         )
 
     for walked in World(3, AdversarialNetwork(latency=1e-4)).run(work):
-        spans = walked.column("compute") + walked.column("transfer")
+        timed = walked.column("compute") + walked.column("transfer")
         np.testing.assert_allclose(
-            spans + walked.column("update"), walked.column("duration"), rtol=1e-9
+            timed + walked.column("update"), walked.column("duration"), rtol=1e-9
         )

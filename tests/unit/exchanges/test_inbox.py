@@ -17,55 +17,62 @@ from dsgd_bench.exchanges.inbox import Inbox
 from dsgd_bench.exchanges.latest_mailbox import LatestMailbox
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
-from tests.support.hostile import hostile
+from tests.support.adversarial import adversarial_seeds
 from tests.support.worlds import Ranks
 
-HOSTILE = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
+ADVERSARIAL_NETWORK = AdversarialNetwork(
+    latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2
+)
 
 
-SIZES = (2, 3, 2, 3, 4)
+RANK_COUNTS = (2, 3, 2, 3, 4)
 
 DIMENSION = 6
 
 
-def others(fabric: Fabric) -> list[int]:
+def other_ranks(fabric: Fabric) -> list[int]:
     return [rank for rank in range(fabric.size) if rank != fabric.rank]
 
 
-def message(rank: int, stamp: int, length: int = DIMENSION) -> Array:
+def stamped_vector(rank: int, stamp: int, length: int = DIMENSION) -> Array:
     """Return a constant vector, so that a torn message is detectable."""
     return np.full(length, 1000.0 * rank + stamp)
 
 
-def on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
+def run_on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
     for seed in seeds:
-        yield seed, World(SIZES[seed % len(SIZES)], HOSTILE, seed).run(work)
+        yield (
+            seed,
+            World(RANK_COUNTS[seed % len(RANK_COUNTS)], ADVERSARIAL_NETWORK, seed).run(
+                work
+            ),
+        )
 
 
 # --- Inbox: first in, first out, lossless
 
 
-def converse(
-    fabric: Fabric, messages: int, *, slots: int = 2, nap: float = 3e-5
+def exchange_messages(
+    fabric: Fabric, messages: int, *, slots: int = 2, max_pause: float = 3e-5
 ) -> Any:
     """Push `messages` to all ranks; return everything received until all ranks exit."""
-    near = others(fabric)
-    hurry = random.Random(fabric.rank)
+    neighbors = other_ranks(fabric)
+    rng = random.Random(fabric.rank)
     taken: list[tuple[int, int, Array]] = []
     buffer = np.zeros(DIMENSION)
 
     def take() -> None:
-        found = inbox.take(buffer)
-        if found is None:
+        arrival = inbox.take(buffer)
+        if arrival is None:
             fabric.pause(1e-6)
         else:
-            taken.append((*found, buffer.copy()))
+            taken.append((*arrival, buffer.copy()))
 
-    with Inbox(fabric, buffer, near, near, slots=slots) as inbox:
+    with Inbox(fabric, buffer, neighbors, neighbors, slots=slots) as inbox:
         for stamp in range(messages):
-            fabric.pause(nap * hurry.random())
-            for target in near:
-                while not inbox.push(target, message(fabric.rank, stamp), stamp):
+            fabric.pause(max_pause * rng.random())
+            for target in neighbors:
+                while not inbox.push(target, stamped_vector(fabric.rank, stamp), stamp):
                     take()
         inbox.leave()
         while not inbox.exhausted:
@@ -73,50 +80,58 @@ def converse(
     return taken
 
 
-def check_conversation(ranks: list[Any], messages: int, what: str) -> None:
+def check_delivery(ranks: list[Any], messages: int, context: str) -> None:
     for rank, taken in enumerate(ranks):
         for source in set(range(len(ranks))) - {rank}:
-            stamps = [stamp for who, stamp, _ in taken if who == source]
+            stamps = [stamp for sender, stamp, _ in taken if sender == source]
             # no loss, no duplicates, and in the order sent
-            assert stamps == list(range(messages)), what
+            assert stamps == list(range(messages)), context
         for source, stamp, values in taken:
-            np.testing.assert_array_equal(values, message(source, stamp), what)
+            np.testing.assert_array_equal(
+                values, stamped_vector(source, stamp), context
+            )
 
 
-@hostile
+@adversarial_seeds
 @pytest.mark.slow
 def test_nothing_is_lost_doubled_torn_or_overtaken_under_a_thousand_schedules(
     seeds: range,
 ) -> None:
-    for seed, ranks in on_schedules(lambda fabric: converse(fabric, 4), seeds):
-        check_conversation(ranks, 4, f"schedule {seed}")
+    for seed, ranks in run_on_schedules(
+        lambda fabric: exchange_messages(fabric, 4), seeds
+    ):
+        check_delivery(ranks, 4, f"schedule {seed}")
 
 
 def test_messages_arrive_once_whole_and_in_order(world: Ranks, size: int) -> None:
-    ranks = world.together(size, lambda fabric: converse(fabric, 12), jitter=1.0)
-    check_conversation(ranks, 12, "")
+    ranks = world.together(
+        size, lambda fabric: exchange_messages(fabric, 12), jitter=1.0
+    )
+    check_delivery(ranks, 12, "")
 
 
 @pytest.mark.parametrize("slots", [1, 2, 3])
 def test_a_full_ring_refuses_the_next_message_and_sends_nothing(
     world: Ranks, slots: int
 ) -> None:
-    size = min(2, world.most)
+    size = min(2, world.max_ranks)
 
     def work(fabric: Fabric) -> list[Any]:
-        near, buffer = others(fabric), np.zeros(DIMENSION)
-        said: list[Any] = []
-        with Inbox(fabric, buffer, near, near, slots=slots) as inbox:
-            for target in near:
+        neighbors, buffer = other_ranks(fabric), np.zeros(DIMENSION)
+        outcomes: list[Any] = []
+        with Inbox(fabric, buffer, neighbors, neighbors, slots=slots) as inbox:
+            for target in neighbors:
                 for stamp in range(slots + 2):
-                    said.append(inbox.push(target, message(0, stamp), stamp))
+                    outcomes.append(inbox.push(target, stamped_vector(0, stamp), stamp))
             fabric.barrier()  # both are full
-            said += [found and found[1] for found in map(inbox.take, [buffer] * slots)]
-            said.append(inbox.take(buffer))
+            outcomes += [
+                arrival and arrival[1] for arrival in map(inbox.take, [buffer] * slots)
+            ]
+            outcomes.append(inbox.take(buffer))
             fabric.barrier()  # both are empty
-            said += [inbox.push(target, buffer, 9) for target in near]
+            outcomes += [inbox.push(target, buffer, 9) for target in neighbors]
             sent = fabric.ledger.traffic.messages_out
-        return [*said, sent]
+        return [*outcomes, sent]
 
     [left, *right] = world.together(size, work)
     assert all(other == left for other in right)
@@ -136,10 +151,10 @@ def test_sources_take_turns() -> None:
         with Inbox(fabric, buffer, sources, targets) as inbox:
             if not receives:
                 for stamp in range(3):
-                    inbox.push(2, message(fabric.rank, stamp), stamp)
+                    inbox.push(2, stamped_vector(fabric.rank, stamp), stamp)
             fabric.barrier()
-            while found := inbox.take(buffer):
-                turns.append(found)
+            while arrival := inbox.take(buffer):
+                turns.append(arrival)
         return turns
 
     turns = World(3).run(work)[2]
@@ -148,12 +163,12 @@ def test_sources_take_turns() -> None:
 
 def test_one_source_can_be_asked_for_alone() -> None:
     def work(fabric: VirtualFabric) -> list[Any]:
-        near, buffer = others(fabric), np.zeros(DIMENSION)
-        with Inbox(fabric, buffer, near, near) as inbox:
-            for target in near:
-                inbox.push(target, message(fabric.rank, 5), 5)
+        neighbors, buffer = other_ranks(fabric), np.zeros(DIMENSION)
+        with Inbox(fabric, buffer, neighbors, neighbors) as inbox:
+            for target in neighbors:
+                inbox.push(target, stamped_vector(fabric.rank, 5), 5)
             fabric.barrier()
-            return [inbox.take(buffer, near[1]), inbox.take(buffer, near[1])]
+            return [inbox.take(buffer, neighbors[1]), inbox.take(buffer, neighbors[1])]
 
     assert World(3).run(work)[0] == [(2, 5), None]
 
@@ -162,13 +177,13 @@ def test_traffic_of_an_inbox_is_booked_where_it_leaves_and_where_it_is_taken(
     world: Ranks, size: int
 ) -> None:
     def work(fabric: Fabric) -> tuple[float, ...]:
-        converse(fabric, 3)
+        exchange_messages(fabric, 3)
         t = fabric.ledger.traffic
         return t.messages_out, t.messages_in, t.bytes_out, t.bytes_in
 
     expected = 3 * (size - 1)
-    for booked in world.together(size, work):
-        assert booked == (expected,) * 2 + (expected * DIMENSION * 8,) * 2
+    for counters in world.together(size, work):
+        assert counters == (expected,) * 2 + (expected * DIMENSION * 8,) * 2
 
 
 @pytest.mark.parametrize("kind", [Inbox, LatestMailbox])
@@ -197,30 +212,30 @@ def test_ranks_that_expect_what_nobody_sends_are_told_so() -> None:
 # --- Newest
 
 
-def gossip(fabric: Fabric, messages: int, *, slots: int = 3) -> Any:
+def publish_and_read(fabric: Fabric, messages: int, *, slots: int = 3) -> Any:
     """Rank 0 publishes back to back; the others read from all and also publish."""
-    near = others(fabric)
-    hurry = random.Random(fabric.rank)
+    neighbors = other_ranks(fabric)
+    rng = random.Random(fabric.rank)
     reads: list[tuple[int, int, Array]] = []
     buffer = np.zeros(DIMENSION)
 
     def read() -> None:
-        for source in near:
+        for source in neighbors:
             stamp = models.newest(source, buffer)
             reads.append((source, stamp, buffer.copy()))
 
     with LatestMailbox(
-        fabric, message(fabric.rank, 0), near, near, slots=slots
+        fabric, stamped_vector(fabric.rank, 0), neighbors, neighbors, slots=slots
     ) as models:
         read()
         fabric.barrier()
         for stamp in range(1, messages + 1):
             if fabric.rank == 0:
-                for target in near:
-                    models.publish(target, message(0, stamp), stamp)
+                for target in neighbors:
+                    models.publish(target, stamped_vector(0, stamp), stamp)
             else:
-                models.broadcast(message(fabric.rank, stamp), stamp)
-                fabric.pause(1e-5 * hurry.random())
+                models.broadcast(stamped_vector(fabric.rank, stamp), stamp)
+                fabric.pause(1e-5 * rng.random())
                 read()
         models._overlapped.join()
         fabric.barrier()
@@ -228,70 +243,87 @@ def gossip(fabric: Fabric, messages: int, *, slots: int = 3) -> Any:
     return reads, dict(fabric.ledger.counts)
 
 
-def check_gossip(ranks: list[Any], messages: int, what: str) -> None:
+def check_reads(ranks: list[Any], messages: int, context: str) -> None:
     for rank, (reads, _) in enumerate(ranks):
         for source in set(range(len(ranks))) - {rank}:
-            stamps = [stamp for who, stamp, _ in reads if who == source]
+            stamps = [stamp for sender, stamp, _ in reads if sender == source]
             assert stamps[0] == 0  # the initial model, before any arrival
-            assert stamps == sorted(stamps), what  # never decreasing
+            assert stamps == sorted(stamps), context  # never decreasing
             if source == 0:
-                assert stamps[-1] == messages, what
+                assert stamps[-1] == messages, context
         for source, stamp, values in reads:
-            np.testing.assert_array_equal(values, message(source, stamp), what)
+            np.testing.assert_array_equal(
+                values, stamped_vector(source, stamp), context
+            )
 
 
-RUSH = AdversarialNetwork(latency=0.0, bandwidth=2e7, jitter=3.0, pieces=2)
+ZERO_LATENCY_NETWORK = AdversarialNetwork(
+    latency=0.0, bandwidth=2e7, jitter=3.0, pieces=2
+)
 """A network on which two messages can be written during one read."""
 
 
-def on_rushes(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
+def run_with_races(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
     for seed in seeds:
-        yield seed, World(SIZES[seed % len(SIZES)], RUSH, seed).run(work)
+        yield (
+            seed,
+            World(RANK_COUNTS[seed % len(RANK_COUNTS)], ZERO_LATENCY_NETWORK, seed).run(
+                work
+            ),
+        )
 
 
-@hostile
+@adversarial_seeds
 @pytest.mark.parametrize("slots", [2, 3])
 @pytest.mark.slow
 def test_the_newest_is_whole_and_never_older_under_a_thousand_schedules(
     slots: int, seeds: range
 ) -> None:
     retries, half = 0, seeds[: len(seeds) // 2]
-    for seed, ranks in on_rushes(lambda f: gossip(f, 6, slots=slots), half):
-        check_gossip(ranks, 6, f"schedule {seed}")
+    for seed, ranks in run_with_races(
+        lambda f: publish_and_read(f, 6, slots=slots), half
+    ):
+        check_reads(ranks, 6, f"schedule {seed}")
         retries += sum(counts.get("slot_retries", 0) for _, counts in ranks)
     assert retries > 0  # otherwise no read would have raced with a write
 
 
 def test_the_newest_is_whole_and_never_older(world: Ranks, size: int) -> None:
-    check_gossip(world.together(size, lambda fabric: gossip(fabric, 50)), 50, "")
+    check_reads(
+        world.together(size, lambda fabric: publish_and_read(fabric, 50)), 50, ""
+    )
 
 
 def test_without_the_look_afterwards_some_reads_would_be_torn(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Show that the schedules cause torn reads unless the version is rechecked."""
-    monkeypatch.setattr(LatestMailbox, "newest", careless)
+    monkeypatch.setattr(LatestMailbox, "newest", read_without_recheck)
 
     def whole(reads: Any) -> bool:
-        return all((values == message(who, k)).all() for who, k, values in reads)
+        return all(
+            (values == stamped_vector(sender, k)).all() for sender, k, values in reads
+        )
 
-    rushes = on_rushes(lambda fabric: gossip(fabric, 6, slots=2), range(300))
-    assert not all(whole(reads) for _, ranks in rushes for reads, _ in ranks)
+    runs = run_with_races(
+        lambda fabric: publish_and_read(fabric, 6, slots=2), range(300)
+    )
+    assert not all(whole(reads) for _, ranks in runs for reads, _ in ranks)
 
 
-def careless(models: LatestMailbox, source: int, out: Array) -> int:
-    place = models._source_index[source]
-    return models._read_slot(place, int(models._fetch_versions()[place]) - 1, out)
+def read_without_recheck(models: LatestMailbox, source: int, out: Array) -> int:
+    index = models._source_index[source]
+    return models._read_slot(index, int(models._fetch_versions()[index]) - 1, out)
 
 
 def test_what_nobody_read_is_counted_and_was_received_all_the_same() -> None:
     def work(fabric: VirtualFabric) -> Any:
-        near, x = others(fabric), np.zeros(DIMENSION)
-        with LatestMailbox(fabric, x, near, near) as models:
+        neighbors, x = other_ranks(fabric), np.zeros(DIMENSION)
+        with LatestMailbox(fabric, x, neighbors, neighbors) as models:
             for stamp in range(1, 6):
-                models.publish(near[0], message(fabric.rank, stamp), stamp)
+                models.publish(neighbors[0], stamped_vector(fabric.rank, stamp), stamp)
             fabric.barrier()
-            stamp = models.newest(near[0], x)
+            stamp = models.newest(neighbors[0], x)
         traffic = fabric.ledger.traffic
         return stamp, fabric.ledger.counts["overwritten"], traffic.messages_in
 
@@ -302,15 +334,15 @@ def test_broadcasts_that_would_pile_up_are_left_out() -> None:
     """A model takes one second to arrive, but the broadcast does not block."""
 
     def work(fabric: VirtualFabric) -> Any:
-        near, x = others(fabric), np.zeros(DIMENSION)
-        with LatestMailbox(fabric, x, near, near) as models:
+        neighbors, x = other_ranks(fabric), np.zeros(DIMENSION)
+        with LatestMailbox(fabric, x, neighbors, neighbors) as models:
             fabric.ledger.open()
             for stamp in range(1, 9):
                 models.broadcast(x, stamp)
                 fabric.pause(1.0)
-            spans = fabric.ledger.training
+            timers = fabric.ledger.training
         counts = fabric.ledger.counts
-        return spans.transfer + spans.waiting, counts["unpublished"] + sum(
+        return timers.transfer + timers.waiting, counts["unpublished"] + sum(
             fabric.ledger.exchanges.values()
         )
 

@@ -14,21 +14,23 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.testing.harness import initial_model, quadratic_gradient
 from tests.support.worlds import Ranks
-from tests.unit.exchanges.test_replicas import Hasty
+from tests.unit.exchanges.test_replicas import MinimalWorker
 
-HOSTILE = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
+ADVERSARIAL_NETWORK = AdversarialNetwork(
+    latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2
+)
 
-LONG = 3 * BLOCK_BYTES // 8 + 5
+MULTI_BLOCK_LENGTH = 3 * BLOCK_BYTES // 8 + 5
 """Length of a model with several blocks, the last one partial."""
 
 SCHEDULES = 200
 
-IN_STEP = ("dpsgd", "dpsgd-atc", "gossip-pga", "sgp")
+SHARED_MEMORY_ALGORITHMS = ("dpsgd", "dpsgd-atc", "gossip-pga", "sgp")
 """Algorithms whose synchronous exchanges have a shared-memory implementation."""
 
 
-class InStep(Hasty):
-    """A variant of `Hasty` for graph-based algorithms."""
+class GraphWorker(MinimalWorker):
+    """A variant of `MinimalWorker` for graph-based algorithms."""
 
     def graph(self, name: str) -> graphs.Graph:
         return graphs.make(name, self.size)
@@ -39,35 +41,35 @@ def test_the_mean_of_vectors_in_memory_is_that_of_any_others(
     world: Ranks, dtype: DTypeLike
 ) -> None:
     def work(fabric: Fabric) -> tuple[Array, Array]:
-        anywhere = np.sin(np.arange(LONG, dtype=dtype) + fabric.rank)
-        lent = fabric.zeros_like(anywhere)
-        assert not lent.any()
+        private = np.sin(np.arange(MULTI_BLOCK_LENGTH, dtype=dtype) + fabric.rank)
+        shared = fabric.zeros_like(private)
+        assert not shared.any()
         for _ in range(3):
-            lent[:] = np.sin(np.arange(LONG, dtype=dtype) + fabric.rank)
-            fabric.average(lent)
-        fabric.average(anywhere)
-        return lent.copy(), anywhere
+            shared[:] = np.sin(np.arange(MULTI_BLOCK_LENGTH, dtype=dtype) + fabric.rank)
+            fabric.average(shared)
+        fabric.average(private)
+        return shared.copy(), private
 
-    results = world.together(world.most, work)
-    for lent, anywhere in results:
-        np.testing.assert_allclose(lent, anywhere, atol=10 * np.finfo(dtype).eps)
-        np.testing.assert_array_equal(lent, results[0][0])  # bit for bit on all ranks
+    results = world.together(world.max_ranks, work)
+    for shared, private in results:
+        np.testing.assert_allclose(shared, private, atol=10 * np.finfo(dtype).eps)
+        np.testing.assert_array_equal(shared, results[0][0])  # bit for bit on all ranks
 
 
 def test_a_vector_that_is_lent_again_is_zeros(world: Ranks) -> None:
     def work(fabric: Fabric) -> bool:
         for _ in range(3):
-            x = fabric.zeros_like(np.ones(LONG))
+            x = fabric.zeros_like(np.ones(MULTI_BLOCK_LENGTH))
             if x.any():
                 return False
             x[:] = 1.0
             fabric.reclaim()
         return True
 
-    assert all(world.together(world.most, work))
+    assert all(world.together(world.max_ranks, work))
 
 
-@pytest.mark.parametrize("kind", IN_STEP)
+@pytest.mark.parametrize("kind", SHARED_MEMORY_ALGORITHMS)
 @pytest.mark.slow
 def test_steps_in_memory_are_those_by_messages_under_hostile_schedules(
     kind: str, monkeypatch: pytest.MonkeyPatch
@@ -75,23 +77,28 @@ def test_steps_in_memory_are_those_by_messages_under_hostile_schedules(
     """A vector that is read too early or too late would show in a later model."""
     add_up = SharedMemorySum._sum_blocks
 
-    def later(sums: Any, *arguments: Any) -> None:
+    def delayed(sums: Any, *arguments: Any) -> None:
         sums._fabric.pause(1e-4 * (sums._fabric.rank == 0))  # its neighbors run ahead
         add_up(sums, *arguments)
 
-    monkeypatch.setattr(SharedMemorySum, "_sum_blocks", later)
+    monkeypatch.setattr(SharedMemorySum, "_sum_blocks", delayed)
 
     def work(fabric: Fabric) -> list[Array]:
         x = initial_model(fabric.rank, 6)
-        return [*InStep(fabric, x.size, quadratic_gradient).walk(kind, x, steps=5), x]
+        return [
+            *GraphWorker(fabric, x.size, quadratic_gradient).walk(kind, x, steps=5),
+            x,
+        ]
 
     for seed in range(SCHEDULES):
         size = 2 + seed % 4
-        near, far = (
-            World(size, replace(HOSTILE, one_node=one_node), seed).run(work)
+        in_memory, by_messages = (
+            World(size, replace(ADVERSARIAL_NETWORK, one_node=one_node), seed).run(work)
             for one_node in (True, False)
         )
-        np.testing.assert_allclose(near, far, rtol=1e-13, err_msg=f"schedule {seed}")
+        np.testing.assert_allclose(
+            in_memory, by_messages, rtol=1e-13, err_msg=f"schedule {seed}"
+        )
 
 
 def test_a_sum_waits_for_its_vectors_and_for_its_readers(world: Ranks) -> None:
@@ -100,22 +107,24 @@ def test_a_sum_waits_for_its_vectors_and_for_its_readers(world: Ranks) -> None:
     def work(fabric: Fabric) -> list[float]:
         if not all_share_memory(fabric):
             return []
-        found = []
+        totals = []
         after, before = (fabric.rank + 1) % fabric.size, (fabric.rank - 1) % fabric.size
-        with SharedMemorySum(fabric, np.full(LONG, float(fabric.rank))) as sums:
+        with SharedMemorySum(
+            fabric, np.full(MULTI_BLOCK_LENGTH, float(fabric.rank))
+        ) as sums:
             for step in range(20):
                 if step % fabric.size == fabric.rank:
                     fabric.pause(1e-3)
                 sums.local[:] = 100.0 * step + fabric.rank
                 sums.publish()
                 sums.combine({fabric.rank: 0.5, before: 0.5}, [after])
-                found += np.unique(sums.local).tolist()
-        return found
+                totals += np.unique(sums.local).tolist()
+        return totals
 
-    for rank, found in enumerate(world.together(world.most, work)):
-        if found:
-            mean = (rank + (rank - 1) % world.most) / 2
-            assert found == [100.0 * step + mean for step in range(20)]
+    for rank, totals in enumerate(world.together(world.max_ranks, work)):
+        if totals:
+            mean = (rank + (rank - 1) % world.max_ranks) / 2
+            assert totals == [100.0 * step + mean for step in range(20)]
 
 
 def test_peers_are_the_vectors_of_the_ranks_in_reach(world: Ranks) -> None:
@@ -127,6 +136,6 @@ def test_peers_are_the_vectors_of_the_ranks_in_reach(world: Ranks) -> None:
         fabric.barrier()
         return seen if set(seen) == fabric.reach else {}
 
-    for rank, seen in enumerate(world.together(world.most, work)):
+    for rank, seen in enumerate(world.together(world.max_ranks, work)):
         assert seen[rank] == rank
         assert seen == {other: other for other in seen}

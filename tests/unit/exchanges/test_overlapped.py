@@ -9,76 +9,76 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import CategoryTimers
 from tests.support.worlds import Ranks
 
-SECONDS = 0.02
+TASK_SECONDS = 0.02
 """Duration of one task."""
 
-PATIENCE = 20.0
+TIMEOUT_SECONDS = 20.0
 """Timeout in seconds when one thread waits for another."""
 
 
-def communicating(fabric: Fabric) -> Any:
+def timed_task(fabric: Fabric) -> Any:
     """Return a task that takes some time and records it."""
 
-    def work(account: CategoryTimers) -> None:
+    def work(timers: CategoryTimers) -> None:
         started = fabric.now()
-        fabric.pause(SECONDS)
-        account.transfer += fabric.now() - started
+        fabric.pause(TASK_SECONDS)
+        timers.transfer += fabric.now() - started
 
     return work
 
 
 def test_work_is_booked_apart_and_the_wait_for_it_where_it_ends(world: Ranks) -> None:
     def work(fabric: Fabric) -> Any:
-        overlapped, waited, running = CommunicationThread(fabric), [], []
+        thread, waited, running = CommunicationThread(fabric), [], []
 
-        def after_the_look(account: CategoryTimers) -> None:
+        def delayed_task(timers: CategoryTimers) -> None:
             """Keep the task from finishing before the check on a busy machine."""
-            ends = fabric.now() + PATIENCE
+            ends = fabric.now() + TIMEOUT_SECONDS
             while not running and fabric.now() < ends:
-                fabric.pause(SECONDS / 10)
-            communicating(fabric)(account)
+                fabric.pause(TASK_SECONDS / 10)
+            timed_task(fabric)(timers)
 
-        def book(started: float) -> None:
+        def record_wait(started: float) -> None:
             waited.append((started, fabric.now()))
 
-        with overlapped.during(after_the_look, book):
-            fabric.pause(SECONDS / 4)
+        with thread.during(delayed_task, record_wait):
+            fabric.pause(TASK_SECONDS / 4)
             computed = fabric.now()
-            running.append(overlapped.running)
-        running.append(overlapped.running)
-        overlapped.join()  # nothing is left, so this returns at once
-        overlapped.close()
+            running.append(thread.running)
+        running.append(thread.running)
+        thread.join()  # nothing is left, so this returns at once
+        thread.close()
         ledger = fabric.ledger
-        booked = ledger.overlapped.transfer, ledger.training.transfer
-        return computed, waited, booked, running
+        recorded = ledger.overlapped.transfer, ledger.training.transfer
+        return computed, waited, recorded, running
 
-    for computed, [(started, ended)], booked, running in world.together(1, work):
+    for computed, [(started, ended)], recorded, running in world.together(1, work):
         assert computed <= started < ended
-        least = SECONDS - 1e-9  # differences of clock readings are rounded
-        assert ended - computed >= least
-        assert booked[0] >= least
-        assert booked[1] == 0.0
+        minimum = TASK_SECONDS - 1e-9  # differences of clock readings are rounded
+        assert ended - computed >= minimum
+        assert recorded[0] >= minimum
+        assert recorded[1] == 0.0
         assert running == [True, False]
         if world.kind == "virtual":
-            assert started < computed + SECONDS / 2, "booked from before the wait"
+            assert started < computed + TASK_SECONDS / 2, "booked from before the wait"
 
 
 def test_a_piece_of_work_begins_when_the_last_one_has_ended(world: Ranks) -> None:
     def work(fabric: Fabric) -> list[str]:
-        overlapped, seen = CommunicationThread(fabric), []
+        thread, seen = CommunicationThread(fabric), []
 
-        def piece(name: str) -> Any:
+        def make_task(name: str) -> Any:
             def do(_account: CategoryTimers) -> None:
                 seen.append(f"{name} begins")
-                fabric.pause(SECONDS)
+                fabric.pause(TASK_SECONDS)
                 seen.append(f"{name} ends")
 
             return do
 
-        overlapped.begin(piece("one"))
-        overlapped.begin(piece("two"))
-        overlapped.join()
-        overlapped.close()
+        thread.begin(make_task("one"))
+        thread.begin(make_task("two"))
+        thread.join()
+        thread.close()
         return seen
 
     expected = ["one begins", "one ends", "two begins", "two ends"]
@@ -87,14 +87,14 @@ def test_a_piece_of_work_begins_when_the_last_one_has_ended(world: Ranks) -> Non
 
 def test_a_block_that_fails_waits_for_no_work(world: Ranks) -> None:
     def work(fabric: Fabric) -> list[float]:
-        overlapped, waited = CommunicationThread(fabric), []
+        thread, waited = CommunicationThread(fabric), []
         with (
             pytest.raises(ZeroDivisionError),
-            overlapped.during(communicating(fabric), waited.append),
+            thread.during(timed_task(fabric), waited.append),
         ):
             raise ZeroDivisionError
-        overlapped.join()
-        overlapped.close()
+        thread.join()
+        thread.close()
         return waited
 
     assert world.together(1, work) == [[]]

@@ -36,42 +36,49 @@ from dsgd_bench.testing.harness import (
     quadratic_gradient,
     run_rank,
 )
-from tests.support.hostile import hostile
+from tests.support.adversarial import adversarial_seeds
 from tests.support.worlds import Ranks
 
-HOSTILE = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
-"""An exchange takes about as long as a `Hasty` gradient or a lock's backoff."""
+ADVERSARIAL_NETWORK = AdversarialNetwork(
+    latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2
+)
+"""An exchange takes about as long as a `MinimalWorker` gradient or a lock's backoff."""
 
-SIZES = (2, 3, 2, 3, 4, 2, 3, 2, 3, 5)
+RANK_COUNTS = (2, 3, 2, 3, 4, 2, 3, 2, 3, 5)
 
 
-def above(*classes: type[Any]) -> list[str]:
+def algorithms_using(*classes: type[Any]) -> list[str]:
     """Return the algorithms whose module uses one of these replica classes."""
     return [
         name
         for name, algorithm in ALGORITHMS.items()
         if any(
-            inspect.isclass(named) and named in classes
-            for named in vars(inspect.getmodule(algorithm.steps)).values()
+            inspect.isclass(member) and member in classes
+            for member in vars(inspect.getmodule(algorithm.steps)).values()
         )
     ]
 
 
-LOCKED = above(Replicas, WaitFreeReplicas, AcceleratedReplicas, QuantizedReplicas)
-AVERAGING = [*LOCKED, *above(LockFreeReplicas)]
+LOCKED = algorithms_using(
+    Replicas, WaitFreeReplicas, AcceleratedReplicas, QuantizedReplicas
+)
+AVERAGING = [*LOCKED, *algorithms_using(LockFreeReplicas)]
 
-KINDS = [Replicas, LockFreeReplicas]
+REPLICA_CLASSES = [Replicas, LockFreeReplicas]
 
 UNDIRECTED = ("ring", "torus", "complete", "star", "bipartite-exponential")
 
-BRISK = {"adpsgd-waitfree": {"interval": 1e-5}, "adpsgd-coded": {"theta": 1.0}}
-"""Settings that make an algorithm average as often as `Hasty` computes a gradient.
+FREQUENT_AVERAGING = {
+    "adpsgd-waitfree": {"interval": 1e-5},
+    "adpsgd-coded": {"theta": 1.0},
+}
+"""Settings that make an algorithm average as often as `MinimalWorker` computes a gradient.
 
 They also make the quantized residues often move by their full range.
 """
 
 
-class Hasty:
+class MinimalWorker:
     """A minimal worker, so that many schedules run quickly."""
 
     serves = False
@@ -102,7 +109,7 @@ class Hasty:
     def descend(self, x: Array, g: Array, scale: float = 1.0) -> None:
         x -= scale * self.lr * g
 
-    def neighbors(self, graph: str) -> "Hasty":
+    def neighbors(self, graph: str) -> "MinimalWorker":
         return self
 
     def draw(self) -> int:
@@ -110,27 +117,32 @@ class Hasty:
 
     def walk(self, kind: str, x: Array, steps: int, **settings: Any) -> list[Array]:
         """Return the yielded models; the final model is left in `x`."""
-        settings = {**BRISK.get(kind, {}), **settings}
+        settings = {**FREQUENT_AVERAGING.get(kind, {}), **settings}
         walking = ALGORITHMS[kind].steps(x, self, **settings)
         models = [next(walking).copy() for _ in range(steps + 1)]
         walking.close()
         return models
 
 
-def nothing(x: Array, g: Array) -> None:
+def no_update(x: Array, g: Array) -> None:
     pass
 
 
-def on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
+def run_on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
     """Yield the results of all ranks for each schedule."""
     for seed in seeds:
-        yield seed, World(SIZES[seed % len(SIZES)], HOSTILE, seed).run(work)
+        yield (
+            seed,
+            World(RANK_COUNTS[seed % len(RANK_COUNTS)], ADVERSARIAL_NETWORK, seed).run(
+                work
+            ),
+        )
 
 
 # --- mass conservation
 
 
-@hostile
+@adversarial_seeds
 @pytest.mark.parametrize("kind", AVERAGING)
 @pytest.mark.slow
 def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
@@ -141,11 +153,11 @@ def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
 
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
         x = initial_model(fabric.rank, small_blocks)
-        hasty = Hasty(fabric, x.size, quadratic_gradient)
-        hasty.walk(kind, x, steps=2)
-        return x, hasty.spent
+        worker = MinimalWorker(fabric, x.size, quadratic_gradient)
+        worker.walk(kind, x, steps=2)
+        return x, worker.spent
 
-    for seed, ranks in on_schedules(work, seeds):
+    for seed, ranks in run_on_schedules(work, seeds):
         starts = sum(initial_model(rank, small_blocks) for rank in range(len(ranks)))
         lost = starts - sum(x + 0.1 * spent for x, spent in ranks)
         # rounding error of a dozen averagings and gradients on models of order one
@@ -162,10 +174,10 @@ def test_no_read_is_torn_under_hostile_schedules(kind: str, small_blocks: int) -
 
     def work(fabric: VirtualFabric) -> list[Array]:
         x = np.full(small_blocks, float(fabric.rank))
-        hasty = Hasty(fabric, x.size, lambda rank, step, x: 1.0 + rank + step)
-        return [*hasty.walk(kind, x, steps=3), x]
+        worker = MinimalWorker(fabric, x.size, lambda rank, step, x: 1.0 + rank + step)
+        return [*worker.walk(kind, x, steps=3), x]
 
-    for seed, ranks in on_schedules(work, range(100)):
+    for seed, ranks in run_on_schedules(work, range(100)):
         for walked in ranks:
             models = np.array(walked)
             assert (models == models[:, :1]).all(), f"schedule {seed}"
@@ -179,7 +191,7 @@ def test_mixed_reads_of_differences_happen_and_are_all_counted(
     def work(fabric: VirtualFabric, delay: float) -> list[tuple[bool, bool]]:
         x = np.full(small_blocks, float(fabric.rank))
         reads = []
-        with LockFreeReplicas(fabric, x, nothing) as replicas:
+        with LockFreeReplicas(fabric, x, no_update) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)
             fabric.pause(delay)
@@ -192,7 +204,7 @@ def test_mixed_reads_of_differences_happen_and_are_all_counted(
 
     torn = 0
     for seed in range(50):
-        world = World(2, HOSTILE, seed)
+        world = World(2, ADVERSARIAL_NETWORK, seed)
         reads = world.run(partial(work, delay=seed * 1e-6))[0]
         assert all(counted for is_torn, counted in reads if is_torn)
         assert not all(counted for _, counted in reads)
@@ -203,13 +215,13 @@ def test_mixed_reads_of_differences_happen_and_are_all_counted(
 # --- both ends
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", REPLICA_CLASSES)
 def test_both_ends_are_equal_right_after_an_exchange(
     world: Ranks, kind: type[Replicas]
 ) -> None:
     def work(fabric: Fabric) -> Array:
         x = initial_model(fabric.rank, 40_000)  # two blocks
-        with kind(fabric, x, nothing) as replicas:
+        with kind(fabric, x, no_update) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)
         return x
@@ -228,7 +240,7 @@ def test_two_differences_that_overlap_entirely_swap_the_models() -> None:
 
     def work(fabric: Fabric) -> Array:
         x = np.full(3, float(fabric.rank))
-        with LockFreeReplicas(fabric, x, nothing) as replicas:
+        with LockFreeReplicas(fabric, x, no_update) as replicas:
             replicas.average_with(1 - fabric.rank)
         return x
 
@@ -242,7 +254,7 @@ def test_differences_that_overlap_entirely_on_a_star_drive_it_apart() -> None:
 
     def work(fabric: Fabric) -> Array:
         x = np.full(3, 0.0 if fabric.rank else 4.0)
-        with LockFreeReplicas(fabric, x, nothing) as replicas:
+        with LockFreeReplicas(fabric, x, no_update) as replicas:
             replicas.average_with(0 if fabric.rank else 1)
         return x
 
@@ -254,7 +266,7 @@ def test_differences_that_overlap_entirely_on_a_star_drive_it_apart() -> None:
 
 # --- deadlock
 
-ON_TWO_AND_FOUR = [
+SMALL_GRAPHS = [
     name
     for name in EXAMPLES
     if name != "random-regular:3" and not graphs.make(name, 4).directed
@@ -262,23 +274,23 @@ ON_TWO_AND_FOUR = [
 """Graphs for two ranks and for four."""
 
 
-@pytest.mark.parametrize("graph", ON_TWO_AND_FOUR)
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("graph", SMALL_GRAPHS)
+@pytest.mark.parametrize("kind", REPLICA_CLASSES)
 @pytest.mark.slow
 def test_many_exchanges_end_on_every_graph(
     world: Ranks, kind: type[Replicas], graph: str
 ) -> None:
     """No circular wait occurs, even on odd cycles and complete graphs."""
-    size = 4 if world.kind == "virtual" else 2 * (world.most // 2)
+    size = 4 if world.kind == "virtual" else 2 * (world.max_ranks // 2)
     exchanges = 2000 // size
-    near = graphs.make(graph, size).neighbors
+    neighbors = graphs.make(graph, size).neighbors
 
     def work(fabric: Fabric) -> tuple[int, Array, float]:
         x = initial_model(fabric.rank)
         replica, largest = np.empty_like(x), 1.0
         draws = StepDraws(5, "neighbor", fabric.rank)
-        choice = near[fabric.rank]
-        with kind(fabric, x, nothing) as replicas:
+        choice = neighbors[fabric.rank]
+        with kind(fabric, x, no_update) as replicas:
             for k in range(exchanges):
                 replicas.average_with(choice[int(draws[k] * len(choice))])
                 replicas.read(replica)
@@ -300,15 +312,15 @@ def test_many_exchanges_end_on_every_graph(
 @pytest.mark.parametrize("graph", ["ring", "bipartite-exponential"])
 def test_a_hundred_thousand_exchanges_at_random_moments_end(graph: str) -> None:
     size = 8
-    near = graphs.make(graph, size).neighbors
+    neighbors = graphs.make(graph, size).neighbors
 
     def work(fabric: Fabric) -> Array:
         x = initial_model(fabric.rank, 3)
-        choice = near[fabric.rank]
+        choice = neighbors[fabric.rank]
         draws, delays = (
             StepDraws(5, name, fabric.rank) for name in ("neighbor", "pause")
         )
-        with Replicas(fabric, x, nothing) as replicas:
+        with Replicas(fabric, x, no_update) as replicas:
             for k in range(100_000 // size):
                 fabric.pause(2e-5 * delays[k])
                 replicas.average_with(choice[int(draws[k] * len(choice))])
@@ -326,13 +338,13 @@ def test_every_rank_has_its_turn_where_exchanges_take_longer_than_gradients(
 ) -> None:
     """A rank that just released its own lock is always first to request it again."""
     dimension, exchange = 1000, 0.1  # seconds
-    far = LinkSpec(latency=1e-4, overhead=1e-5, rate=64 * dimension / exchange)
-    network = Interconnect(NetworkSpec(far=far, progress="thread"), size)
+    link = LinkSpec(latency=1e-4, overhead=1e-5, rate=64 * dimension / exchange)
+    network = Interconnect(NetworkSpec(far=link, progress="thread"), size)
 
     def work(fabric: VirtualFabric) -> int:
         x, steps = np.zeros(dimension), 0
         neighbors = random.Random(fabric.rank)
-        with Replicas(fabric, x, nothing) as replicas:
+        with Replicas(fabric, x, no_update) as replicas:
             while fabric.now() < 100 * exchange:
                 hops = neighbors.randrange(1, size)
                 with replicas.averaging((fabric.rank + hops) % size):
@@ -348,7 +360,7 @@ def test_every_rank_has_its_turn_where_exchanges_take_longer_than_gradients(
 # --- staleness
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", REPLICA_CLASSES)
 def test_staleness_counts_the_changes_between_reading_and_applying(
     kind: type[Replicas],
 ) -> None:
@@ -357,7 +369,7 @@ def test_staleness_counts_the_changes_between_reading_and_applying(
     def work(fabric: VirtualFabric) -> list[float]:
         x = np.zeros(3)
         staleness = []
-        with kind(fabric, x, nothing) as replicas:
+        with kind(fabric, x, no_update) as replicas:
             for _ in range(2):
                 replicas.read(x)
                 if fabric.rank == 1:
@@ -378,7 +390,7 @@ def test_staleness_of_a_gradient_handed_over_counts_changes_since_its_copy() -> 
 
     def work(fabric: VirtualFabric) -> float:
         x = np.zeros(3)
-        with WaitFreeReplicas(fabric, x, nothing, repair=nothing) as replicas:
+        with WaitFreeReplicas(fabric, x, no_update, repair=no_update) as replicas:
             replicas.take_over()
             y = replicas.pull()
             if fabric.rank == 1:
@@ -405,8 +417,8 @@ def test_a_neighbor_that_stands_still_ages_by_one_per_own_step(
 
     def work(fabric: VirtualFabric) -> list[float]:
         x, g, ages = np.zeros(3), np.ones(3), []
-        more: dict[type[Replicas], dict[str, Any]] = {
-            WaitFreeReplicas: {"repair": nothing},
+        options: dict[type[Replicas], dict[str, Any]] = {
+            WaitFreeReplicas: {"repair": no_update},
             AcceleratedReplicas: {"kappa": 0.5, "alpha": 0.5},
         }
 
@@ -417,7 +429,7 @@ def test_a_neighbor_that_stands_still_ages_by_one_per_own_step(
             else:
                 replicas.apply(g, out=x)
 
-        with kind(fabric, x, nothing, **more.get(kind, {})) as replicas:
+        with kind(fabric, x, no_update, **options.get(kind, {})) as replicas:
             if fabric.rank == 1:
                 apply()
             fabric.pause(1.0)
@@ -455,42 +467,44 @@ def test_ages_are_in_the_trace_of_every_step_that_averaged(kind: str) -> None:
 
 # --- blocking time of the training thread
 
-SLOW = AdversarialNetwork(latency=1.0)
+SLOW_NETWORK = AdversarialNetwork(latency=1.0)
 """A control word takes one second on this network; a gradient takes 0.01 s."""
 
-COMPUTE = 0.01
+GRADIENT_SECONDS = 0.01
 
 
-def blocked_on_a_slow_network(kind: str, size: int = 3) -> list[RankRecord]:
-    return World(size, SLOW).run(
-        lambda fabric: run_rank(fabric, kind, steps=400, compute=COMPUTE)
+def run_on_slow_network(kind: str, size: int = 3) -> list[RankRecord]:
+    return World(size, SLOW_NETWORK).run(
+        lambda fabric: run_rank(fabric, kind, steps=400, compute=GRADIENT_SECONDS)
     )
 
 
 def test_wait_free_computing_never_waits_for_the_network() -> None:
-    for w in blocked_on_a_slow_network("adpsgd-waitfree"):
+    for w in run_on_slow_network("adpsgd-waitfree"):
         assert w.column("waiting").sum() == 0.0
         assert w.column("transfer").sum() == 0.0
         # as fast as without communication: gradients run back to back
-        np.testing.assert_allclose(w.column("duration"), COMPUTE, rtol=1e-9)
+        np.testing.assert_allclose(w.column("duration"), GRADIENT_SECONDS, rtol=1e-9)
     assert w.column("overlapped").sum() > 0.0
 
 
 def test_overlapped_computing_waits_for_its_exchange() -> None:
-    w = World(2, SLOW).run(
-        lambda fabric: run_rank(fabric, "adpsgd-overlapped", steps=3, compute=COMPUTE)
+    w = World(2, SLOW_NETWORK).run(
+        lambda fabric: run_rank(
+            fabric, "adpsgd-overlapped", steps=3, compute=GRADIENT_SECONDS
+        )
     )[0]
     # Lock, get, put and release take one second each and overlap the gradient. Exposed
     # time counts as waiting if it is spent on locks, and otherwise as transfer.
     exposed = w.column("waiting") + w.column("transfer")
-    assert (exposed >= 4.0 - COMPUTE).all()
-    assert (w.column("transfer") >= 3.0 - COMPUTE).all()
+    assert (exposed >= 4.0 - GRADIENT_SECONDS).all()
+    assert (w.column("transfer") >= 3.0 - GRADIENT_SECONDS).all()
     assert (w.column("compute") + exposed <= w.column("duration")).all()
 
 
 def test_inline_computing_moves_for_as_long_as_its_exchange() -> None:
-    w = World(2, SLOW).run(
-        lambda fabric: run_rank(fabric, "adpsgd", steps=3, compute=COMPUTE)
+    w = World(2, SLOW_NETWORK).run(
+        lambda fabric: run_rank(fabric, "adpsgd", steps=3, compute=GRADIENT_SECONDS)
     )[0]
     # a get, a put and a release, a second each
     assert (w.column("transfer") >= 3.0).all()
@@ -525,5 +539,5 @@ def test_a_copy_lacks_at_most_the_gradient_that_was_handed_over_last() -> None:
                     replicas.hand_over(g)
         return read
 
-    read = World(2, SLOW).run(work)[0]
+    read = World(2, SLOW_NETWORK).run(work)[0]
     assert read == [-float(k) for k in range(12)]

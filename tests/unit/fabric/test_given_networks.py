@@ -27,13 +27,15 @@ from dsgd_bench.spec.network import (
 )
 from dsgd_bench.spec.trial import Trial
 
-BYTES = 200_000
+MESSAGE_BYTES = 200_000
 """Size of a message that takes 20 ms without contention, at 100 ns per byte."""
 
-FAR = LinkSpec(rate=8e7)
+INTER_NODE_LINK = LinkSpec(rate=8e7)
 
-TREE = tuple(f"leaf{leaf},spine{spine},4e7" for leaf in range(4) for spine in range(3))
-NODES = tuple(f"{3 * leaf}-{3 * leaf + 2},leaf{leaf}" for leaf in range(4))
+SPINE_LINKS = tuple(
+    f"leaf{leaf},spine{spine},4e7" for leaf in range(4) for spine in range(3)
+)
+NODE_LINKS = tuple(f"{3 * leaf}-{3 * leaf + 2},leaf{leaf}" for leaf in range(4))
 
 STUDY: dict[str, Any] = {
     "study": {"ranks": 4, "budget": {"steps": 9}},
@@ -43,34 +45,34 @@ STUDY: dict[str, Any] = {
 }
 
 
-def network(*cables: str, model: Any = "flows", **more: Any) -> NetworkSpec:
+def network_spec(*cables: str, model: Any = "flows", **options: Any) -> NetworkSpec:
     topology = TopologySpec("cables", cables=cables) if cables else TopologySpec()
-    return NetworkSpec(far=FAR, model=model, topology=topology, **more)
+    return NetworkSpec(far=INTER_NODE_LINK, model=model, topology=topology, **options)
 
 
-def arrivals(
+def arrivals_ms(
     spec: NetworkSpec, *messages: tuple[int, int], ranks: int = 4
 ) -> list[float]:
     """Return the arrival times in ms of messages that start simultaneously."""
-    wires = create_interconnect(spec, ranks)
+    interconnect = create_interconnect(spec, ranks)
 
     def work(fabric: Fabric) -> list[float]:
         if fabric.rank:
             return []
-        sent = [wires.message(*ends, BYTES, 0.0)[1] for ends in messages]
+        sent = [interconnect.message(*ends, MESSAGE_BYTES, 0.0)[1] for ends in messages]
         return [1e3 * completion_time(when) for when in sent]
 
-    return World(ranks, wires).run(work)[0]
+    return World(ranks, interconnect).run(work)[0]
 
 
 # --- links
 
 
-def shape(spec: NetworkSpec, ranks: int) -> list[list[tuple[int, float]]]:
+def describe_routes(spec: NetworkSpec, ranks: int) -> list[list[tuple[int, float]]]:
     """Return the route of every pair of nodes: link numbers and their bandwidths."""
-    wires, numbers = FlowInterconnect(spec, ranks), {}
+    interconnect, numbers = FlowInterconnect(spec, ranks), {}
     pairs = [(a, b) for a in range(ranks) for b in range(ranks) if a != b]
-    routes = [wires.route(*pair) for pair in pairs]
+    routes = [interconnect.route(*pair) for pair in pairs]
     for route in routes:
         for link in route:
             numbers.setdefault(id(link), len(numbers))
@@ -79,17 +81,19 @@ def shape(spec: NetworkSpec, ranks: int) -> list[list[tuple[int, float]]]:
 
 def test_a_fat_tree_given_cable_by_cable_is_that_fat_tree() -> None:
     tree = TopologySpec("fat-tree", group=3, spines=3, oversubscription=2.0)
-    known = NetworkSpec(far=FAR, model="flows", topology=tree)
-    assert shape(network(*TREE, *NODES), 12) == shape(known, 12)
+    built_in = NetworkSpec(far=INTER_NODE_LINK, model="flows", topology=tree)
+    assert describe_routes(
+        network_spec(*SPINE_LINKS, *NODE_LINKS), 12
+    ) == describe_routes(built_in, 12)
 
 
 def test_messages_take_the_shortest_way_and_share_its_cables() -> None:
     ring = ("a,b,4e7", "b,c,4e7", "c,d,4e7", "d,a,4e7", "0,a", "1,b", "2,c", "3,d")
-    assert arrivals(network(*ring), (0, 1), (3, 2)) == pytest.approx([40, 40])
+    assert arrivals_ms(network_spec(*ring), (0, 1), (3, 2)) == pytest.approx([40, 40])
     # d reaches b via c or a; traffic to node 1 takes the second route
-    assert arrivals(network(*ring), (3, 1), (2, 1)) == pytest.approx([40, 40])
-    assert arrivals(network(*ring), (3, 1), (0, 1)) == pytest.approx([80, 80])
-    assert arrivals(network(*ring), (1, 0), (0, 1)) == pytest.approx([40, 40])
+    assert arrivals_ms(network_spec(*ring), (3, 1), (2, 1)) == pytest.approx([40, 40])
+    assert arrivals_ms(network_spec(*ring), (3, 1), (0, 1)) == pytest.approx([80, 80])
+    assert arrivals_ms(network_spec(*ring), (1, 0), (0, 1)) == pytest.approx([40, 40])
 
 
 def test_ports_of_three_levels_are_all_used() -> None:
@@ -97,32 +101,34 @@ def test_ports_of_three_levels_are_all_used() -> None:
     pods = [f"edge{k},agg{k}{a}" for k in range(2) for a in range(2)]
     cores = [f"agg{k}{a},core{a}{c}" for k in range(2) for a in range(2) for c in "01"]
     nodes = ["0-3,edge0", "4-7,edge1"]
-    spec = network(*pods, *cores, *nodes)
-    wires = FlowInterconnect(spec, 8)
-    assert wires.link_graph is not None
-    seen = {wires.link_graph.path(0, target)[1][1] for target in range(4, 8)}
+    spec = network_spec(*pods, *cores, *nodes)
+    interconnect = FlowInterconnect(spec, 8)
+    assert interconnect.link_graph is not None
+    seen = {interconnect.link_graph.path(0, target)[1][1] for target in range(4, 8)}
     assert seen == {"core00", "core01", "core10", "core11"}
 
 
 def test_a_slow_cable_makes_the_port_of_its_node_slow() -> None:
-    spec = network("0,top,4e7", "1-3,top")
-    assert arrivals(spec, (0, 1), (2, 3)) == pytest.approx([40, 20])
-    wires = create_interconnect(spec, 4)
-    even = create_interconnect(network("0-3,top"), 4)
-    assert sum(wires.collective("all-reduce", BYTES, 1, 0.0)) == pytest.approx(
-        2 * sum(even.collective("all-reduce", BYTES, 1, 0.0))
-    )
+    spec = network_spec("0,top,4e7", "1-3,top")
+    assert arrivals_ms(spec, (0, 1), (2, 3)) == pytest.approx([40, 20])
+    interconnect = create_interconnect(spec, 4)
+    even = create_interconnect(network_spec("0-3,top"), 4)
+    assert sum(
+        interconnect.collective("all-reduce", MESSAGE_BYTES, 1, 0.0)
+    ) == pytest.approx(2 * sum(even.collective("all-reduce", MESSAGE_BYTES, 1, 0.0)))
 
 
 def test_cables_slow_down_an_all_reduce_that_crosses_them() -> None:
     """The ring crosses the 4x slower link with one message per direction at a time."""
     ring = AllReduceSpec("ring")
-    took = [
-        sum(create_interconnect(spec, 4).collective("all-reduce", BYTES, 0, 0.0))
+    durations = [
+        sum(
+            create_interconnect(spec, 4).collective("all-reduce", MESSAGE_BYTES, 0, 0.0)
+        )
         for rate in ("8e7", "2e7")
-        for spec in [network("0-1,a", "2-3,b", f"a,b,{rate}", allreduce=ring)]
+        for spec in [network_spec("0-1,a", "2-3,b", f"a,b,{rate}", allreduce=ring)]
     ]
-    assert took == pytest.approx([0.03, 0.12])
+    assert durations == pytest.approx([0.03, 0.12])
 
 
 # --- rails
@@ -131,30 +137,32 @@ def test_cables_slow_down_an_all_reduce_that_crosses_them() -> None:
 @pytest.mark.parametrize("model", ["flows", "ports"])
 def test_ranks_of_a_node_are_dealt_to_its_rails(model: Any) -> None:
     for rails, last in ((1, 40), (2, 20)):
-        spec = network(model=model, ranks_per_node=2, rails=rails)
-        assert max(arrivals(spec, (0, 2), (1, 3))) == pytest.approx(last)
-    spec = network(model=model, ranks_per_node=3, rails=2)
+        spec = network_spec(model=model, ranks_per_node=2, rails=rails)
+        assert max(arrivals_ms(spec, (0, 2), (1, 3))) == pytest.approx(last)
+    spec = network_spec(model=model, ranks_per_node=3, rails=2)
     # ranks 0 and 2 share a rail
-    there = arrivals(spec, (0, 3), (2, 5), (1, 4), ranks=6)
-    assert sorted(there) == pytest.approx(
+    arrival = arrivals_ms(spec, (0, 3), (2, 5), (1, 4), ranks=6)
+    assert sorted(arrival) == pytest.approx(
         [20, 40, 40] if model == "flows" else [20, 20, 40]
     )
 
 
 def test_an_all_reduce_uses_all_rails() -> None:
     one, two = (
-        create_interconnect(network(ranks_per_node=2, rails=rails), 4)
+        create_interconnect(network_spec(ranks_per_node=2, rails=rails), 4)
         for rails in (1, 2)
     )
-    spent = [sum(each.collective("all-reduce", BYTES, 0, 0.0)) for each in (one, two)]
-    assert spent[1] < spent[0]
+    durations = [
+        sum(each.collective("all-reduce", MESSAGE_BYTES, 0, 0.0)) for each in (one, two)
+    ]
+    assert durations[1] < durations[0]
 
 
 def test_every_rail_may_have_switches_of_its_own() -> None:
     cables = ("0-1,red", "0-1,blue", "red,blue,4e7")
-    spec = network(*cables, ranks_per_node=2, rails=2)
-    assert arrivals(spec, (0, 2), (1, 3)) == pytest.approx([20, 20])
-    assert arrivals(spec, (0, 3)) == pytest.approx([40])
+    spec = network_spec(*cables, ranks_per_node=2, rails=2)
+    assert arrivals_ms(spec, (0, 2), (1, 3)) == pytest.approx([20, 20])
+    assert arrivals_ms(spec, (0, 3)) == pytest.approx([40])
 
 
 # --- time-varying bandwidth
@@ -162,17 +170,19 @@ def test_every_rail_may_have_switches_of_its_own() -> None:
 
 @pytest.mark.parametrize("model", ["flows", "ports"])
 def test_a_port_has_the_rate_that_was_recorded(model: Any) -> None:
-    def there(*rates: str) -> float:
-        return arrivals(network(model=model, rates=rates), (0, 1))[0]
+    def arrival(*rates: str) -> float:
+        return arrivals_ms(network_spec(model=model, rates=rates), (0, 1))[0]
 
-    assert there("0.01,0,4e7") == pytest.approx(30)
-    assert there("0.01,1,4e7", "0.02,1,8e7") == pytest.approx(25)
-    assert there("0,1,4e7") == pytest.approx(40), "the last line holds to the end"
-    assert there("0,1,1e12") == pytest.approx(20), "a port is never quicker than it is"
-    assert there("0,2,4e7", "0,77,4e7") == pytest.approx(20)
+    assert arrival("0.01,0,4e7") == pytest.approx(30)
+    assert arrival("0.01,1,4e7", "0.02,1,8e7") == pytest.approx(25)
+    assert arrival("0,1,4e7") == pytest.approx(40), "the last line holds to the end"
+    assert arrival("0,1,1e12") == pytest.approx(20), (
+        "a port is never quicker than it is"
+    )
+    assert arrival("0,2,4e7", "0,77,4e7") == pytest.approx(20)
 
 
-HALVED: dict[str, Any] = {
+HALF_BANDWIDTH: dict[str, Any] = {
     "far": LinkSpec(rate=4e7),
     "rates": tuple(f"0,{node},4e7" for node in range(4)),
     "background": BackgroundSpec(share=0.5, probability=1.0),
@@ -180,50 +190,52 @@ HALVED: dict[str, Any] = {
 """Three ways to specify that all NICs have half their bandwidth."""
 
 
-def halved(key: str, **more: Any) -> NetworkSpec:
-    return structs.replace(network(**more), **{key: HALVED[key]})
+def half_bandwidth_spec(key: str, **options: Any) -> NetworkSpec:
+    return structs.replace(network_spec(**options), **{key: HALF_BANDWIDTH[key]})
 
 
-def all_reduces(spec: NetworkSpec, at_once: int) -> float:
+def all_reduces_ms(spec: NetworkSpec, concurrent: int) -> float:
     """Return the completion times in ms of all-reduces on four ranks."""
 
     def work(fabric: Fabric) -> float:
-        with ExitStack() as under_way:
-            for x in np.zeros((at_once, BYTES // 8)):
-                under_way.enter_context(fabric.averaging(x))
+        with ExitStack() as stack:
+            for x in np.zeros((concurrent, MESSAGE_BYTES // 8)):
+                stack.enter_context(fabric.averaging(x))
         return 1e3 * fabric.now()
 
     return max(World(4, create_interconnect(spec, 4)).run(work))
 
 
-@pytest.mark.parametrize("key", HALVED)
+@pytest.mark.parametrize("key", HALF_BANDWIDTH)
 @pytest.mark.parametrize(("duplex", "ms"), [(2.0, 40), (1.6, 50), (1.0, 80)])
 def test_a_slower_port_is_slower_both_ways_at_once(
     key: str, duplex: float, ms: float
 ) -> None:
-    there = arrivals(halved(key, duplex=duplex), (0, 1), (1, 0))
-    assert there == pytest.approx([ms, ms])
+    arrival = arrivals_ms(half_bandwidth_spec(key, duplex=duplex), (0, 1), (1, 0))
+    assert arrival == pytest.approx([ms, ms])
 
 
-@pytest.mark.parametrize("key", HALVED)
+@pytest.mark.parametrize("key", HALF_BANDWIDTH)
 @pytest.mark.parametrize("model", ["flows", "ports"])
-@pytest.mark.parametrize("at_once", [1, 3])
+@pytest.mark.parametrize("concurrent", [1, 3])
 @pytest.mark.parametrize(("cap", "ms"), [(0.0, 60), (4e7, 60), (1.6e7, 100)])
 def test_all_reduces_take_the_longer_of_what_links_and_library_allow(
-    key: str, model: str, at_once: int, cap: float, ms: float
+    key: str, model: str, concurrent: int, cap: float, ms: float
 ) -> None:
     """A ring sends 1.5 vectors per NIC in 60 ms; the two caps give 40 and 100 ms."""
-    spec = halved(key, model=model, allreduce=AllReduceSpec("ring", rate=cap))
-    assert all_reduces(spec, at_once) == pytest.approx(at_once * ms)
+    spec = half_bandwidth_spec(
+        key, model=model, allreduce=AllReduceSpec("ring", rate=cap)
+    )
+    assert all_reduces_ms(spec, concurrent) == pytest.approx(concurrent * ms)
 
 
 def test_a_faster_network_has_faster_cables_and_rates() -> None:
-    spec = network("0-1,a", "2-3,b,4e7", "a,b,5e7", rates=("0,0,2e7",))
-    slow, quick = (
-        arrivals(each, (0, 2), (1, 3)) for each in (spec, faster(spec, 10.0))
+    spec = network_spec("0-1,a", "2-3,b,4e7", "a,b,5e7", rates=("0,0,2e7",))
+    slow, fast = (
+        arrivals_ms(each, (0, 2), (1, 3)) for each in (spec, faster(spec, 10.0))
     )
     assert slow == pytest.approx([80, 160 / 3])
-    assert quick == pytest.approx([each / 10 for each in slow])
+    assert fast == pytest.approx([each / 10 for each in slow])
 
 
 # --- files
@@ -238,21 +250,21 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def trial(**network: Any) -> Trial:
+def read_trial(**network: Any) -> Trial:
     table = {"network": {"preset": "ethernet-10", **network}}
     return read_study(STUDY | table).trials[0]
 
 
 def test_what_files_say_is_in_the_trial(folder: Path) -> None:
     topology = {"kind": "cables", "cables": "cables.csv"}
-    found = trial(topology=topology, rates="rates.csv").network
-    assert found is not None
-    assert found.topology.cables == ("0-1,a", "2-3,b", "a,b,1e9")
-    assert found.rates == ("0,1,1e9", "60,1,2e9")
+    spec = read_trial(topology=topology, rates="rates.csv").network
+    assert spec is not None
+    assert spec.topology.cables == ("0-1,a", "2-3,b", "a,b,1e9")
+    assert spec.rates == ("0,1,1e9", "60,1,2e9")
 
 
 @pytest.mark.parametrize(
-    ("cables", "said"),
+    ("cables", "message"),
     [
         ("none.csv", "network.topology.cables: none.csv cannot be read"),
         ("rates.csv", 'begins with "seconds,node,rate" and has no header'),
@@ -273,15 +285,15 @@ def test_what_files_say_is_in_the_trial(folder: Path) -> None:
     ],
 )
 def test_cables_that_make_no_network_are_refused(
-    folder: Path, cables: object, said: str
+    folder: Path, cables: object, message: str
 ) -> None:
-    with pytest.raises(ConfigError) as refused:
-        trial(topology={"kind": "cables", "cables": cables})
-    assert said in str(refused.value)
+    with pytest.raises(ConfigError) as error:
+        read_trial(topology={"kind": "cables", "cables": cables})
+    assert message in str(error.value)
 
 
 @pytest.mark.parametrize(
-    ("table", "said"),
+    ("table", "message"),
     [
         ({"rates": "none.csv"}, "network.rates: none.csv cannot be read"),
         (
@@ -305,10 +317,10 @@ def test_cables_that_make_no_network_are_refused(
     ],
 )
 def test_what_no_network_has_is_refused(
-    folder: Path, table: dict[str, Any], said: str
+    folder: Path, table: dict[str, Any], message: str
 ) -> None:
     if isinstance(cables := table.get("topology"), list):
         table = table | {"topology": {"kind": "cables", "cables": cables}}
-    with pytest.raises(ConfigError) as refused:
-        trial(**table)
-    assert said in str(refused.value)
+    with pytest.raises(ConfigError) as error:
+        read_trial(**table)
+    assert message in str(error.value)

@@ -10,18 +10,18 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from tests.support.worlds import Ranks
 
-LARGE = 200_000
+LARGE_LENGTH = 200_000
 """A vector length above the eager limit of MPI libraries."""
 
 
-@pytest.mark.parametrize("length", [3, LARGE])
+@pytest.mark.parametrize("length", [3, LARGE_LENGTH])
 def test_messages_arrive_whole_and_in_the_order_sent(
     world: Ranks, size: int, length: int
 ) -> None:
     def work(fabric: Fabric) -> list[float]:
         messages = fabric.messages()
         right, left = (fabric.rank + 1) % size, (fabric.rank - 1) % size
-        got = []
+        received = []
         for step in range(5):
             out = np.empty(length)
             if size > 1:
@@ -29,13 +29,13 @@ def test_messages_arrive_whole_and_in_the_order_sent(
                 messages.send(np.full(length, 10.0 * fabric.rank + step), right)
                 messages.wait()
                 np.testing.assert_array_equal(out, out[0])
-                got.append(out[0])
+                received.append(out[0])
         messages.close()
-        return got
+        return received
 
-    for rank, got in enumerate(world.together(size, work, jitter=2.0)):
+    for rank, received in enumerate(world.together(size, work, jitter=2.0)):
         left = (rank - 1) % size
-        assert got == [10.0 * left + step for step in range(5)][: 5 * (size > 1)]
+        assert received == [10.0 * left + step for step in range(5)][: 5 * (size > 1)]
 
 
 def test_one_rank_takes_what_anybody_sends(world: Ranks, size: int) -> None:
@@ -49,10 +49,10 @@ def test_one_rank_takes_what_anybody_sends(world: Ranks, size: int) -> None:
                 messages.send(np.full(count, float(fabric.rank)), 0)
                 messages.wait()
         else:
-            room = np.empty(4)
+            buffer = np.empty(4)
             for _ in range(3 * (size - 1)):
-                source, count = messages.take(room)
-                taken.append((source, room[:count].tolist()))
+                source, count = messages.take(buffer)
+                taken.append((source, buffer[:count].tolist()))
         messages.close()
         return taken
 
@@ -68,18 +68,21 @@ def test_an_answer_may_be_on_its_way_while_the_next_message_is_taken(
 ) -> None:
     def work(fabric: Fabric) -> float:
         messages = fabric.messages()
-        answer, question = np.zeros(LARGE), np.full(LARGE, float(fabric.rank))
+        reply, request = (
+            np.zeros(LARGE_LENGTH),
+            np.full(LARGE_LENGTH, float(fabric.rank)),
+        )
         if fabric.rank == 0:
-            answers = [np.full(LARGE, float(rank)) for rank in range(size)]
+            replies = [np.full(LARGE_LENGTH, float(rank)) for rank in range(size)]
             for _ in range(size - 1):
-                source, _ = messages.take(answer)
-                messages.send(answers[source], source)
+                source, _ = messages.take(reply)
+                messages.send(replies[source], source)
         else:
-            messages.receive(answer, 0)
-            messages.send(question, 0)
+            messages.receive(reply, 0)
+            messages.send(request, 0)
         messages.wait()
         messages.close()
-        return float(answer[-1])
+        return float(reply[-1])
 
     results = world.together(size, work, jitter=2.0)
     assert results[1:] == [float(rank) for rank in range(1, size)]
@@ -88,8 +91,8 @@ def test_an_answer_may_be_on_its_way_while_the_next_message_is_taken(
 # --- stricter than MPI
 
 
-def refused(work: object, why: str) -> None:
-    with pytest.raises(FabricError, match=why):
+def assert_rejected(work: object, message: str) -> None:
+    with pytest.raises(FabricError, match=message):
         World(2, AdversarialNetwork()).run(work)  # type: ignore[arg-type]
 
 
@@ -99,7 +102,7 @@ def test_a_send_that_nobody_receives_is_a_deadlock_by_name() -> None:
         messages.send(np.zeros(3), 1 - fabric.rank)
         messages.wait()
 
-    refused(work, "rank 0 waits for its message to be received")
+    assert_rejected(work, "rank 0 waits for its message to be received")
 
 
 def test_a_receive_of_what_nobody_sends_is_a_deadlock_by_name() -> None:
@@ -108,7 +111,7 @@ def test_a_receive_of_what_nobody_sends_is_a_deadlock_by_name() -> None:
         messages.receive(np.zeros(3), 1 - fabric.rank)
         messages.wait()
 
-    refused(work, "rank 1 waits for a message from rank 0")
+    assert_rejected(work, "rank 1 waits for a message from rank 0")
 
 
 @pytest.mark.parametrize("which", ["send", "receive"])
@@ -121,7 +124,7 @@ def test_a_buffer_touched_while_it_is_lent_is_caught(which: str) -> None:
         (values if which == "send" else out)[1] = 5.0
         messages.wait()
 
-    refused(work, f"modified the buffer of a {which}")
+    assert_rejected(work, f"modified the buffer of a {which}")
 
 
 def test_a_buffer_of_the_wrong_size_is_caught() -> None:
@@ -132,7 +135,7 @@ def test_a_buffer_of_the_wrong_size_is_caught() -> None:
         messages.send(np.zeros(3), 1 - fabric.rank)
         messages.wait()
 
-    refused(work, "rank 1 expects 4 elements from rank 0, which sent 3")
+    assert_rejected(work, "rank 1 expects 4 elements from rank 0, which sent 3")
 
 
 def test_messages_that_nobody_took_are_caught_on_closing() -> None:
@@ -143,4 +146,4 @@ def test_messages_that_nobody_took_are_caught_on_closing() -> None:
             messages._sends.clear()  # as an eager library would
         messages.close()
 
-    refused(work, r"unreceived messages from ranks \[0\]")
+    assert_rejected(work, r"unreceived messages from ranks \[0\]")

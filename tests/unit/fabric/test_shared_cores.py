@@ -16,10 +16,10 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.trial.worker import TrialWorker
 
-RATE = 8e6
+BANDWIDTH = 8e6
 
 
-def gradients(transfer: float, share: float, per_node: int = 1) -> list[float]:
+def gradient_times(transfer: float, share: float, per_node: int = 1) -> list[float]:
     """Return the duration of 1 s gradients on three nodes while node 0 sends to 1."""
     trial = Trial(
         ranks=3 * per_node,
@@ -29,10 +29,10 @@ def gradients(transfer: float, share: float, per_node: int = 1) -> list[float]:
         budget=BudgetSpec(steps=1),
     )
     spec = NetworkSpec(
-        far=LinkSpec(rate=RATE),
+        far=LinkSpec(rate=BANDWIDTH),
         model="flows",
         ranks_per_node=per_node,
-        cpu_rate=share and RATE / share,
+        cpu_rate=share and BANDWIDTH / share,
     )
     network, problem = (
         create_interconnect(spec, trial.ranks),
@@ -41,7 +41,7 @@ def gradients(transfer: float, share: float, per_node: int = 1) -> list[float]:
 
     def work(fabric: Fabric) -> float:
         if fabric.rank == 0:
-            network.message(0, per_node, transfer * RATE / 8, 0.0)
+            network.message(0, per_node, transfer * BANDWIDTH / 8, 0.0)
         TrialWorker(trial, problem, fabric).gradient(
             problem.initial(), problem.initial()
         )
@@ -61,8 +61,10 @@ def gradients(transfer: float, share: float, per_node: int = 1) -> list[float]:
     ],
 )
 def test_sender_and_receiver_lose_time_and_no_other_node(transfer, share, seconds):
-    assert gradients(transfer, share) == pytest.approx([seconds, seconds, 1], rel=2e-3)
+    assert gradient_times(transfer, share) == pytest.approx(
+        [seconds, seconds, 1], rel=2e-3
+    )
 
 
 def test_the_ranks_of_a_node_lose_equal_parts():
-    assert gradients(0.5, 0.2, per_node=2) == pytest.approx([1.05] * 4 + [1.0] * 2)
+    assert gradient_times(0.5, 0.2, per_node=2) == pytest.approx([1.05] * 4 + [1.0] * 2)

@@ -26,29 +26,31 @@ from dsgd_bench.spec.network import (
 )
 from dsgd_bench.spec.trial import SlowLinksSpec
 
-LONG = 25_000
+VECTOR_LENGTH = 25_000
 """Length of a vector that takes 20 ms without contention, at 100 ns per byte."""
 
-FAR = LinkSpec(rate=8e7)
+INTER_NODE_LINK = LinkSpec(rate=8e7)
 
 Message = tuple[int, int, float]
 """Source, destination and start time in ms."""
 
 
-def arrivals(
-    *messages: Message, slow: SlowLinksSpec | None = None, **more: Any
+def arrivals_ms(
+    *messages: Message, slow: SlowLinksSpec | None = None, **options: Any
 ) -> list[float]:
     """Return the arrival times in ms of messages whose receives are already posted."""
-    spec = NetworkSpec(far=FAR, model="flows", **more)
+    spec = NetworkSpec(far=INTER_NODE_LINK, model="flows", **options)
     network = FlowInterconnect(spec, 4, slow=slow)
 
     def work(fabric: Fabric) -> dict[int, float]:
-        found = {}
+        result = {}
         for k, (source, target, start) in enumerate(messages):
             if source == fabric.rank:
                 fabric.pause(start * 1e-3 - fabric.now())
-                found[k] = network.message(source, target, 8 * LONG, fabric.now())[1]
-        return {k: completion_time(when) for k, when in found.items()}
+                result[k] = network.message(
+                    source, target, 8 * VECTOR_LENGTH, fabric.now()
+                )[1]
+        return {k: completion_time(when) for k, when in result.items()}
 
     ended: dict[int, float] = {}
     for one in World(4, network).run(work):
@@ -69,38 +71,38 @@ def arrivals(
 def test_each_message_has_its_fair_part(
     messages: list[Message], there: list[float]
 ) -> None:
-    assert arrivals(*messages) == pytest.approx(there)
+    assert arrivals_ms(*messages) == pytest.approx(there)
 
 
 def test_a_port_may_carry_less_both_ways_and_with_several_messages() -> None:
-    assert arrivals((0, 1, 0), (1, 0, 0), duplex=1.6) == pytest.approx([25, 25])
-    assert arrivals((0, 1, 0), duplex=1.0) == pytest.approx([20])
-    assert arrivals((0, 2, 0), (1, 2, 0), crowded=0.8) == pytest.approx([50, 50])
+    assert arrivals_ms((0, 1, 0), (1, 0, 0), duplex=1.6) == pytest.approx([25, 25])
+    assert arrivals_ms((0, 1, 0), duplex=1.0) == pytest.approx([20])
+    assert arrivals_ms((0, 2, 0), (1, 2, 0), crowded=0.8) == pytest.approx([50, 50])
 
 
 def test_slow_links_and_the_traffic_of_others_slow_down_what_crosses_them() -> None:
     wire = SlowLinksSpec(pairs=("0-1",), rate=4e7)
-    assert arrivals((0, 1, 0), (2, 3, 0), slow=wire) == pytest.approx([40, 20])
+    assert arrivals_ms((0, 1, 0), (2, 3, 0), slow=wire) == pytest.approx([40, 20])
     port = SlowLinksSpec(ranks=(1,), rate=4e7)
-    assert arrivals((0, 1, 0), (0, 2, 0), slow=port) == pytest.approx([40, 40])
+    assert arrivals_ms((0, 1, 0), (0, 2, 0), slow=port) == pytest.approx([40, 40])
     always = BackgroundSpec(share=0.5, probability=1.0, period=0.003)
-    assert arrivals((0, 1, 0), background=always) == pytest.approx([40])
+    assert arrivals_ms((0, 1, 0), background=always) == pytest.approx([40])
 
 
 def test_cables_between_groups_are_shared_by_all_that_cross_them() -> None:
     far_apart = [(0, 2, 0), (1, 3, 0)]
     full = TopologySpec("two-level", group=2, oversubscription=2.0)
-    assert arrivals(*far_apart, topology=full) == pytest.approx([40, 40])
-    assert arrivals((0, 1, 0), (2, 3, 0), topology=full) == pytest.approx([20, 20])
+    assert arrivals_ms(*far_apart, topology=full) == pytest.approx([40, 40])
+    assert arrivals_ms((0, 1, 0), (2, 3, 0), topology=full) == pytest.approx([20, 20])
     # the destination node selects the spine, so these two use different spines
     tree = TopologySpec("fat-tree", group=2, spines=2)
-    assert arrivals(*far_apart, topology=tree) == pytest.approx([20, 20])
+    assert arrivals_ms(*far_apart, topology=tree) == pytest.approx([20, 20])
 
 
 def test_a_long_message_crosses_the_network_when_it_is_asked_for() -> None:
     def work(fabric: Fabric) -> float:
         messages = fabric.messages()
-        x = np.zeros(LONG)
+        x = np.zeros(VECTOR_LENGTH)
         if fabric.rank == 0:
             messages.send(x, 1)
         else:
@@ -111,35 +113,37 @@ def test_a_long_message_crosses_the_network_when_it_is_asked_for() -> None:
         messages.close()
         return ended
 
-    for eager, sent in ((0, 0.12), (8 * LONG, 0.02)):
-        spec = NetworkSpec(far=FAR, model="flows", eager=eager)
+    for eager, sent in ((0, 0.12), (8 * VECTOR_LENGTH, 0.02)):
+        spec = NetworkSpec(far=INTER_NODE_LINK, model="flows", eager=eager)
         ended = World(2, create_interconnect(spec, 2)).run(work)
         assert ended == pytest.approx([sent, max(sent, 0.1)])
 
 
 def test_an_all_reduce_meets_other_traffic() -> None:
     def work(fabric: Fabric, *, busy: bool) -> float:
-        window = fabric.vectors(LONG, np.zeros(1))
-        x, started = np.zeros(LONG), fabric.now()
+        window = fabric.vectors(VECTOR_LENGTH, np.zeros(1))
+        x, started = np.zeros(VECTOR_LENGTH), fabric.now()
         with fabric.averaging(x):
             if fabric.rank == 0 and busy:
                 window.put(x.copy(), 1, slice(None))
                 window.flush(1)
-        took = fabric.now() - started
+        elapsed = fabric.now() - started
         window.free()
-        return took
+        return elapsed
 
     ring = AllReduceSpec("ring")
-    crowd = BackgroundSpec(share=0.5, probability=1.0, period=0.003)
-    for busy, others, took in (
+    constant_load = BackgroundSpec(share=0.5, probability=1.0, period=0.003)
+    for busy, others, elapsed in (
         (False, BackgroundSpec(), 0.02),
         (True, BackgroundSpec(), 0.04),
-        (False, crowd, 0.04),
+        (False, constant_load, 0.04),
     ):
-        spec = NetworkSpec(far=FAR, model="flows", allreduce=ring, background=others)
+        spec = NetworkSpec(
+            far=INTER_NODE_LINK, model="flows", allreduce=ring, background=others
+        )
         world = World(2, create_interconnect(spec, 2))
-        for found in world.run(partial(work, busy=busy)):
-            assert found == pytest.approx(took, rel=1e-3)
+        for result in world.run(partial(work, busy=busy)):
+            assert result == pytest.approx(elapsed, rel=1e-3)
 
 
 @pytest.mark.parametrize("model", ["ports", "flows"])
@@ -148,33 +152,40 @@ def test_an_all_reduce_is_on_its_way_while_ranks_compute(model: Any) -> None:
 
     def work(fabric: Fabric) -> float:
         fabric.pause(0.005 * fabric.rank)
-        with fabric.averaging(np.zeros(LONG)):
+        with fabric.averaging(np.zeros(VECTOR_LENGTH)):
             fabric.pause(0.015)
         return fabric.now()
 
-    spec = NetworkSpec(far=FAR, model=model, allreduce=AllReduceSpec("ring"))
+    spec = NetworkSpec(
+        far=INTER_NODE_LINK, model=model, allreduce=AllReduceSpec("ring")
+    )
     for ended in World(2, create_interconnect(spec, 2)).run(work):
         assert ended == pytest.approx(0.025, rel=1e-3)
 
 
-def all_reduce(size: int, algorithm: Any, *beside: Message, **more: Any) -> float:
+def all_reduce_ms(
+    size: int, algorithm: Any, *competing: Message, **options: Any
+) -> float:
     """Return the time in ms of an all-reduce that competes with longer messages."""
     spec = NetworkSpec(
-        far=FAR, model="flows", allreduce=AllReduceSpec(algorithm), **more
+        far=INTER_NODE_LINK,
+        model="flows",
+        allreduce=AllReduceSpec(algorithm),
+        **options,
     )
     network = FlowInterconnect(spec, size)
 
     def work(fabric: Fabric) -> float:
-        for source, target, start in beside:
+        for source, target, start in competing:
             if source == fabric.rank:
-                network.message(source, target, 800 * LONG, start * 1e-3)
-        fabric.average(np.zeros(LONG))
+                network.message(source, target, 800 * VECTOR_LENGTH, start * 1e-3)
+        fabric.average(np.zeros(VECTOR_LENGTH))
         return fabric.now()
 
     return 1e3 * max(World(size, network).run(work))
 
 
-NARROW: dict[str, dict[str, Any]] = {
+BOTTLENECKS: dict[str, dict[str, Any]] = {
     "duplex": {"duplex": 1.2},
     "crowded": {"crowded": 0.7, "ranks_per_node": 2},
     **{
@@ -186,38 +197,42 @@ NARROW: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("size", [2, 5, 8])
 @pytest.mark.parametrize("algorithm", COLLECTIVE_ALGORITHMS["all-reduce"])
-@pytest.mark.parametrize("narrow", NARROW)
+@pytest.mark.parametrize("narrow", BOTTLENECKS)
 def test_an_all_reduce_pays_what_its_messages_would(
     narrow: str, algorithm: str, size: int
 ) -> None:
     """Otherwise costs charged only to gossip would unfairly favor AllReduce-SGD."""
-    spec = NetworkSpec(far=FAR, model="flows", **NARROW[narrow])
+    spec = NetworkSpec(far=INTER_NODE_LINK, model="flows", **BOTTLENECKS[narrow])
     network, flows, now = FlowInterconnect(spec, size), FlowAllocator(), 0.0
     for sources, targets, share, times in ROUND_GENERATORS[algorithm](size):
         for _ in range(times):
             for source, target in zip(sources, targets, strict=True):
                 if network.nodes[source] != network.nodes[target]:
-                    flows.start(network.route(source, target), 8 * LONG * share, now)
+                    flows.start(
+                        network.route(source, target), 8 * VECTOR_LENGTH * share, now
+                    )
             ended = []
             while np.isfinite(flows.next):
                 ended += flows.advance(flows.next)
             now = ended[-1].ended if ended else now
-    assert all_reduce(size, algorithm, **NARROW[narrow]) == pytest.approx(1e3 * now)
+    assert all_reduce_ms(size, algorithm, **BOTTLENECKS[narrow]) == pytest.approx(
+        1e3 * now
+    )
 
 
 def test_only_the_round_that_crosses_a_cable_shares_it() -> None:
     """Two messages of the second round cross the link, and a third one competes."""
     tree = TopologySpec("two-level", group=2, oversubscription=4.0)
-    took = partial(all_reduce, 4, "recursive-doubling", topology=tree)
-    assert took() == pytest.approx(20 + 2 * 40)
-    assert took((0, 3, 20)) == pytest.approx(20 + 3 * 40)
+    elapsed = partial(all_reduce_ms, 4, "recursive-doubling", topology=tree)
+    assert elapsed() == pytest.approx(20 + 2 * 40)
+    assert elapsed((0, 3, 20)) == pytest.approx(20 + 3 * 40)
 
 
 def test_the_quickest_all_reduce_is_that_for_the_topology() -> None:
     """A ring uses one link per group; recursive halving sends less between groups."""
     narrow = TopologySpec("dragonfly", group=4, oversubscription=12.0)
-    took = {
-        algorithm: all_reduce(16, algorithm, topology=narrow)
+    elapsed = {
+        algorithm: all_reduce_ms(16, algorithm, topology=narrow)
         for algorithm in ("auto", *COLLECTIVE_ALGORITHMS["all-reduce"])
     }
-    assert took["auto"] == took["rabenseifner"] < 0.9 * took["ring"]
+    assert elapsed["auto"] == elapsed["rabenseifner"] < 0.9 * elapsed["ring"]

@@ -21,29 +21,31 @@ from dsgd_bench.testing.harness import (
 )
 from tests.support.worlds import Ranks
 
-RATE = 8e6
+BANDWIDTH = 8e6
 """Bandwidth in bit/s: a byte takes a microsecond."""
 
 LENGTH = 1000
 """Number of 8-byte elements, which take 8 ms over a slow link."""
 
-BULK = 8 * LENGTH * 8 / RATE
-LATER = 0.003
-WORD = 8 * 8 / RATE
+VECTOR_SECONDS = 8 * LENGTH * 8 / BANDWIDTH
+LATENCY = 0.003
+WORD_SECONDS = 8 * 8 / BANDWIDTH
 
-QUICK = AdversarialNetwork(latency=1e-9, bandwidth=1e18)
+FAST_NETWORK = AdversarialNetwork(latency=1e-9, bandwidth=1e18)
 """A network with negligible latency and transfer time."""
 
-ROUNDING = 1e-7
-"""Tolerance in seconds for the delays of `QUICK` and for floating-point rounding."""
+TOLERANCE = 1e-7
+"""Tolerance in seconds for the delays of `FAST_NETWORK` and for floating-point rounding."""
 
-LAST = SlowLinksSpec(ranks=(2,), seconds=LATER, rate=RATE)
+LAST_RANK_SLOW = SlowLinksSpec(ranks=(2,), seconds=LATENCY, rate=BANDWIDTH)
 """The last of three ranks has a slow link."""
 
 
-def together(work: Callable[[Fabric], Any], settings: SlowLinksSpec, size: int = 3):
+def run_with_slow_links(
+    work: Callable[[Fabric], Any], settings: SlowLinksSpec, size: int = 3
+):
     """Run `work` on ranks with the given slow-link settings."""
-    return World(size, QUICK).run(
+    return World(size, FAST_NETWORK).run(
         lambda fabric: work(with_slow_links(fabric, settings))
     )
 
@@ -76,18 +78,18 @@ def test_links_are_slow_where_a_chosen_rank_is_at_either_end_or_a_pair_at_both(
         ports = SlowPorts(fabric, settings)
         return [ports.is_slow(rank) for rank in range(3)]
 
-    found = World(3, QUICK).run(work)
+    results = World(3, FAST_NETWORK).run(work)
     for one in range(3):
         for other in range(3):
-            assert found[one][other] is ((min(one, other), max(one, other)) in slow)
+            assert results[one][other] is ((min(one, other), max(one, other)) in slow)
 
 
 def test_where_nothing_is_slow_the_fabric_is_the_same_object() -> None:
     def work(fabric: Fabric) -> bool:
         return with_slow_links(fabric, SlowLinksSpec()) is fabric
 
-    assert all(World(3, QUICK).run(work))
-    alone = World(1, QUICK).run(
+    assert all(World(3, FAST_NETWORK).run(work))
+    alone = World(1, FAST_NETWORK).run(
         lambda f: with_slow_links(f, SlowLinksSpec(rate=1.0)) is f
     )
     assert alone == [True]
@@ -96,7 +98,7 @@ def test_where_nothing_is_slow_the_fabric_is_the_same_object() -> None:
 # --- one-sided operations
 
 
-def bulk(window: Any, kind: str, rank: int) -> None:
+def transfer_vector(window: Any, kind: str, rank: int) -> None:
     values, part = np.ones(LENGTH), slice(0, LENGTH)
     if kind in ("put", "accumulate"):
         getattr(window, kind)(values, rank, part)
@@ -111,20 +113,20 @@ def test_a_transfer_takes_bytes_over_rate_and_the_delay_there_and_back(
 ) -> None:
     def work(fabric: Fabric) -> tuple[float, float, float]:
         window = fabric.vectors(LENGTH, np.zeros(0))
-        slow = quick = own = 0.0
+        slow = fast = local = 0.0
         if fabric.rank == 0:
-            slow = timed(fabric, lambda: bulk(window, kind, 2))
-            quick = timed(fabric, lambda: bulk(window, kind, 1))
-            own = timed(fabric, lambda: bulk(window, kind, 0))
+            slow = timed(fabric, lambda: transfer_vector(window, kind, 2))
+            fast = timed(fabric, lambda: transfer_vector(window, kind, 1))
+            local = timed(fabric, lambda: transfer_vector(window, kind, 0))
         fabric.barrier()
         window.free()
-        return slow, quick, own
+        return slow, fast, local
 
-    slow, quick, own = together(work, LAST)[0]
-    request = WORD if kind in ("get", "fetch") else 0.0
-    assert slow == pytest.approx(request + BULK + 2 * LATER, abs=ROUNDING)
-    assert quick < ROUNDING
-    assert own < ROUNDING
+    slow, fast, local = run_with_slow_links(work, LAST_RANK_SLOW)[0]
+    request = WORD_SECONDS if kind in ("get", "fetch") else 0.0
+    assert slow == pytest.approx(request + VECTOR_SECONDS + 2 * LATENCY, abs=TOLERANCE)
+    assert fast < TOLERANCE
+    assert local < TOLERANCE
 
 
 @pytest.mark.parametrize("kind", ["add", "read", "compare_and_swap"])
@@ -142,7 +144,9 @@ def test_a_control_word_takes_the_delay_there_and_back_and_eight_bytes(
         window.free()
         return spent
 
-    assert together(work, LAST)[0] == pytest.approx(WORD + 2 * LATER, abs=ROUNDING)
+    assert run_with_slow_links(work, LAST_RANK_SLOW)[0] == pytest.approx(
+        WORD_SECONDS + 2 * LATENCY, abs=TOLERANCE
+    )
 
 
 def test_transfers_of_one_direction_queue_and_those_of_two_do_not() -> None:
@@ -161,23 +165,27 @@ def test_transfers_of_one_direction_queue_and_those_of_two_do_not() -> None:
             window.put(first, 2, halves[0])
             window.flush(2)
 
-        def asking_last() -> None:
+        def get_after_put() -> None:
             window.put(first, 2, halves[0])
             window.get(2, halves[1], second)
             window.flush(2)
 
         spent = []
         if fabric.rank == 0:
-            spent = [timed(fabric, do) for do in (one_way, both_ways, asking_last)]
+            spent = [timed(fabric, do) for do in (one_way, both_ways, get_after_put)]
         fabric.barrier()
         window.free()
         return spent
 
-    one_way, both_ways, asking_last = together(work, LAST)[0]
-    assert one_way == pytest.approx(2 * BULK + 2 * LATER, abs=ROUNDING)
-    assert both_ways == pytest.approx(WORD + BULK + 2 * LATER, abs=ROUNDING)
+    one_way, both_ways, get_after_put = run_with_slow_links(work, LAST_RANK_SLOW)[0]
+    assert one_way == pytest.approx(2 * VECTOR_SECONDS + 2 * LATENCY, abs=TOLERANCE)
+    assert both_ways == pytest.approx(
+        WORD_SECONDS + VECTOR_SECONDS + 2 * LATENCY, abs=TOLERANCE
+    )
     # the request waits behind the data of the put
-    assert asking_last == pytest.approx(BULK + WORD + BULK + 2 * LATER, abs=ROUNDING)
+    assert get_after_put == pytest.approx(
+        VECTOR_SECONDS + WORD_SECONDS + VECTOR_SECONDS + 2 * LATENCY, abs=TOLERANCE
+    )
 
 
 def test_the_port_of_a_slow_rank_is_shared_by_its_transfers_to_all_others() -> None:
@@ -196,9 +204,13 @@ def test_the_port_of_a_slow_rank_is_shared_by_its_transfers_to_all_others() -> N
         window.free()
         return spent
 
-    assert together(work, LAST)[2] == pytest.approx(2 * (BULK + LATER), abs=ROUNDING)
-    pairs = SlowLinksSpec(pairs=("0-2", "1-2"), seconds=LATER, rate=RATE)
-    assert together(work, pairs)[2] == pytest.approx(BULK + 2 * LATER, abs=ROUNDING)
+    assert run_with_slow_links(work, LAST_RANK_SLOW)[2] == pytest.approx(
+        2 * (VECTOR_SECONDS + LATENCY), abs=TOLERANCE
+    )
+    pairs = SlowLinksSpec(pairs=("0-2", "1-2"), seconds=LATENCY, rate=BANDWIDTH)
+    assert run_with_slow_links(work, pairs)[2] == pytest.approx(
+        VECTOR_SECONDS + 2 * LATENCY, abs=TOLERANCE
+    )
 
 
 def test_computing_hides_a_slow_transfer() -> None:
@@ -208,35 +220,39 @@ def test_computing_hides_a_slow_transfer() -> None:
         spent = 0.0
         if fabric.rank == 0:
             window.put(values, 2, slice(0, LENGTH))
-            fabric.pause(BULK)
+            fabric.pause(VECTOR_SECONDS)
             spent = timed(fabric, lambda: window.flush(2))
         fabric.barrier()
         window.free()
         return spent
 
-    assert together(work, LAST)[0] == pytest.approx(2 * LATER, abs=ROUNDING)
+    assert run_with_slow_links(work, LAST_RANK_SLOW)[0] == pytest.approx(
+        2 * LATENCY, abs=TOLERANCE
+    )
 
 
 def test_where_the_network_is_slower_it_alone_counts() -> None:
-    network = AdversarialNetwork(latency=0.0, bandwidth=RATE / 8 / 3)
+    network = AdversarialNetwork(latency=0.0, bandwidth=BANDWIDTH / 8 / 3)
 
     def work(fabric: Fabric) -> float:
-        fabric = with_slow_links(fabric, SlowLinksSpec(rate=RATE))
+        fabric = with_slow_links(fabric, SlowLinksSpec(rate=BANDWIDTH))
         window = fabric.vectors(LENGTH, np.zeros(0))
         spent = 0.0
         if fabric.rank == 0:
-            spent = timed(fabric, lambda: bulk(window, "put", 1))
+            spent = timed(fabric, lambda: transfer_vector(window, "put", 1))
         fabric.barrier()
         window.free()
         return spent
 
-    assert World(2, network).run(work)[0] == pytest.approx(3 * BULK, abs=ROUNDING)
+    assert World(2, network).run(work)[0] == pytest.approx(
+        3 * VECTOR_SECONDS, abs=TOLERANCE
+    )
 
 
 # --- two-sided messages
 
 
-def messages(
+def time_messages(
     settings: SlowLinksSpec, edges: list[tuple[int, int]], late: float = 0.0
 ) -> list[tuple[float, float]]:
     """Send a message along every edge; return each rank's receive and finish times.
@@ -246,61 +262,65 @@ def messages(
 
     def work(fabric: Fabric) -> tuple[float, float]:
         channel = fabric.messages()
-        began = fabric.now()
-        ours = [edge for edge in edges if edge[0] == fabric.rank]
+        started = fabric.now()
+        outgoing = [edge for edge in edges if edge[0] == fabric.rank]
         for source, target in edges:
             if target == fabric.rank:
                 channel.receive(np.empty(LENGTH), source)
-        if ours:
+        if outgoing:
             fabric.pause(late)
-        for _, target in ours:
+        for _, target in outgoing:
             channel.send(np.ones(LENGTH), target)
         channel.arrive()
-        arrived = fabric.now() - began
+        arrived = fabric.now() - started
         channel.wait()
-        done = fabric.now() - began
+        done = fabric.now() - started
         channel.close()
         return arrived, done
 
-    return together(work, settings)
+    return run_with_slow_links(work, settings)
 
 
 @pytest.mark.parametrize("late", [0.0, 1.0])
 def test_a_message_arrives_when_its_link_has_carried_it(late: float) -> None:
-    found = messages(LAST, [(0, 2), (2, 1)], late)
+    results = time_messages(LAST_RANK_SLOW, [(0, 2), (2, 1)], late)
     for rank in (1, 2):
-        assert found[rank][0] == pytest.approx(late + BULK + LATER, abs=ROUNDING)
-    assert found[0][1] == pytest.approx(late + BULK, abs=ROUNDING), "has left"
+        assert results[rank][0] == pytest.approx(
+            late + VECTOR_SECONDS + LATENCY, abs=TOLERANCE
+        )
+    assert results[0][1] == pytest.approx(late + VECTOR_SECONDS, abs=TOLERANCE), (
+        "has left"
+    )
 
 
 def test_messages_out_of_one_port_arrive_one_after_the_other() -> None:
-    found = messages(LAST, [(2, 0), (2, 1)])
-    assert found[0][0] == pytest.approx(BULK + LATER, abs=ROUNDING)
-    assert found[1][0] == pytest.approx(2 * BULK + LATER, abs=ROUNDING)
-    assert found[2][1] == pytest.approx(2 * BULK, abs=ROUNDING)
+    results = time_messages(LAST_RANK_SLOW, [(2, 0), (2, 1)])
+    assert results[0][0] == pytest.approx(VECTOR_SECONDS + LATENCY, abs=TOLERANCE)
+    assert results[1][0] == pytest.approx(2 * VECTOR_SECONDS + LATENCY, abs=TOLERANCE)
+    assert results[2][1] == pytest.approx(2 * VECTOR_SECONDS, abs=TOLERANCE)
 
 
 def test_messages_into_one_port_arrive_one_after_the_other() -> None:
-    found = messages(LAST, [(0, 2), (1, 2)])
-    assert found[2][0] == pytest.approx(2 * BULK + LATER, abs=ROUNDING)
+    results = time_messages(LAST_RANK_SLOW, [(0, 2), (1, 2)])
+    assert results[2][0] == pytest.approx(2 * VECTOR_SECONDS + LATENCY, abs=TOLERANCE)
 
 
 def test_a_message_between_two_slow_ports_passes_both_at_once() -> None:
-    found = messages(SlowLinksSpec(rate=RATE), [(0, 1), (1, 2), (2, 0)])
-    for arrived, done in found:
-        assert arrived == pytest.approx(BULK, abs=ROUNDING)
-        assert done == pytest.approx(BULK, abs=ROUNDING)
+    results = time_messages(SlowLinksSpec(rate=BANDWIDTH), [(0, 1), (1, 2), (2, 0)])
+    for arrived, done in results:
+        assert arrived == pytest.approx(VECTOR_SECONDS, abs=TOLERANCE)
+        assert done == pytest.approx(VECTOR_SECONDS, abs=TOLERANCE)
 
 
 def test_messages_of_anybody_are_taken_when_their_link_has_carried_them() -> None:
     def work(fabric: Fabric) -> list[tuple[int, float]]:
         channel = fabric.messages()
-        began, taken = fabric.now(), []
+        started, taken = fabric.now(), []
         if fabric.rank == 0:
             for _ in range(2):
                 source, count = channel.take(np.empty(LENGTH))
                 assert count == LENGTH
-                taken.append((source, fabric.now() - began))
+                taken.append((source, fabric.now() - started))
         else:
             fabric.pause(0.001 * fabric.rank)
             channel.send(np.ones(LENGTH), 0)
@@ -308,10 +328,10 @@ def test_messages_of_anybody_are_taken_when_their_link_has_carried_them() -> Non
         channel.close()
         return taken
 
-    (first, at), (second, later) = together(work, LAST)[0]
+    (first, at), (second, later) = run_with_slow_links(work, LAST_RANK_SLOW)[0]
     assert (first, second) == (1, 2)
-    assert at == pytest.approx(0.001, abs=ROUNDING)
-    assert later == pytest.approx(0.002 + BULK + LATER, abs=ROUNDING)
+    assert at == pytest.approx(0.001, abs=TOLERANCE)
+    assert later == pytest.approx(0.002 + VECTOR_SECONDS + LATENCY, abs=TOLERANCE)
 
 
 # --- collectives
@@ -319,8 +339,8 @@ def test_messages_of_anybody_are_taken_when_their_link_has_carried_them() -> Non
 
 @pytest.mark.parametrize("size", [2, 3, 5])
 def test_an_average_takes_what_a_ring_takes_through_the_slowest_link(size: int) -> None:
-    settings = SlowLinksSpec(pairs=("0-1",), seconds=LATER, rate=RATE)
-    ring = 2 * (size - 1) * LATER + 2 * (size - 1) / size * BULK
+    settings = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY, rate=BANDWIDTH)
+    ring = 2 * (size - 1) * LATENCY + 2 * (size - 1) / size * VECTOR_SECONDS
 
     def work(fabric: Fabric) -> tuple[float, float, float]:
         x = np.full(LENGTH, float(fabric.rank))
@@ -330,15 +350,15 @@ def test_an_average_takes_what_a_ring_takes_through_the_slowest_link(size: int) 
             fabric.pause(ring / 2)
         return x[0], spent, fabric.now() - before
 
-    for mean, spent, beside in together(work, settings, size):
+    for mean, spent, overlapped in run_with_slow_links(work, settings, size):
         assert mean == pytest.approx((size - 1) / 2)
-        assert spent == pytest.approx(ring, abs=ROUNDING)
-        assert beside == pytest.approx(ring, abs=ROUNDING), "computing is hidden"
+        assert spent == pytest.approx(ring, abs=TOLERANCE)
+        assert overlapped == pytest.approx(ring, abs=TOLERANCE), "computing is hidden"
 
 
 @pytest.mark.parametrize("size", [2, 3, 5])
 def test_sending_parts_to_all_takes_half_of_an_average(size: int) -> None:
-    settings = SlowLinksSpec(pairs=("0-1",), seconds=LATER, rate=RATE)
+    settings = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY, rate=BANDWIDTH)
 
     def work(fabric: Fabric) -> tuple[float, float]:
         x = np.zeros(LENGTH // size * size)
@@ -347,28 +367,30 @@ def test_sending_parts_to_all_takes_half_of_an_average(size: int) -> None:
             timed(fabric, lambda: fabric.all_gather(x)),
         )
 
-    expected = (size - 1) * (LATER + BULK * (LENGTH // size) / LENGTH)
-    for spent in together(work, settings, size):
-        assert spent == pytest.approx((expected, expected), abs=ROUNDING)
+    expected = (size - 1) * (LATENCY + VECTOR_SECONDS * (LENGTH // size) / LENGTH)
+    for spent in run_with_slow_links(work, settings, size):
+        assert spent == pytest.approx((expected, expected), abs=TOLERANCE)
 
 
 # --- algorithms over slow links
 
-ALL_SLOW = SlowLinksSpec(seconds=1e-4, rate=RATE)
+ALL_SLOW = SlowLinksSpec(seconds=1e-4, rate=BANDWIDTH)
 
 
-def walks(kind: str, links: SlowLinksSpec, **more: Any) -> list[RankRecord]:
+def walks(kind: str, links: SlowLinksSpec, **options: Any) -> list[RankRecord]:
     """Run an algorithm on four ranks whose links are slow."""
     settings = ALGORITHMS[kind].checked_with
-    return together(
-        lambda fabric: run_rank(fabric, kind, settings=settings, **more), links, size=4
+    return run_with_slow_links(
+        lambda fabric: run_rank(fabric, kind, settings=settings, **options),
+        links,
+        size=4,
     )
 
 
 @pytest.mark.parametrize("kind", [n for n, a in ALGORITHMS.items() if a.synchronous])
 def test_slow_links_change_no_model_of_a_synchronous_algorithm(kind: str) -> None:
-    slow, quick = walks(kind, ALL_SLOW), walks(kind, SlowLinksSpec())
-    for one, other in zip(slow, quick, strict=True):
+    slow, fast = walks(kind, ALL_SLOW), walks(kind, SlowLinksSpec())
+    for one, other in zip(slow, fast, strict=True):
         np.testing.assert_array_equal(one.final, other.final)
         assert one.bytes_submitted == other.bytes_submitted
 
@@ -376,12 +398,12 @@ def test_slow_links_change_no_model_of_a_synchronous_algorithm(kind: str) -> Non
 @pytest.mark.parametrize("kind", ["dpsgd-atc", "sgp"])
 def test_ranks_of_one_node_exchange_alike_where_one_pair_is_slow(kind: str) -> None:
     """Ranks 2 and 3 have no slow link and could use shared memory for all peers."""
-    node = World(4, replace(QUICK, one_node=True))
-    links = SlowLinksSpec(pairs=("0-1",), seconds=LATER)
+    node = World(4, replace(FAST_NETWORK, one_node=True))
+    links = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY)
     slow = node.run(lambda fabric: run_rank(with_slow_links(fabric, links), kind))
     for one, other in zip(slow, walks(kind, SlowLinksSpec()), strict=True):
         np.testing.assert_array_equal(one.final, other.final)
-    assert max(walked.column("transfer").sum() for walked in slow) > LATER
+    assert max(walked.column("transfer").sum() for walked in slow) > LATENCY
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -392,8 +414,8 @@ def test_the_mean_model_moves_by_the_gradients_of_all_over_slow_links(
     world: Ranks, kind: str, seed: int
 ) -> None:
     """One rank has slow links; test both fabrics and adversarial schedules."""
-    size = min(world.most, 4)
-    links = SlowLinksSpec(ranks=(size - 1,), seconds=1e-4, rate=RATE)
+    size = min(world.max_ranks, 4)
+    links = SlowLinksSpec(ranks=(size - 1,), seconds=1e-4, rate=BANDWIDTH)
     # otherwise a stale gradient on a busy machine may be scaled down
     settings = ALGORITHMS[kind].checked_with
 
@@ -407,32 +429,34 @@ def test_the_mean_model_moves_by_the_gradients_of_all_over_slow_links(
             steps=5,
         )
 
-    found = world.together(size, work, seed=seed, jitter=2.0, pieces=3)
+    results = world.together(size, work, seed=seed, jitter=2.0, pieces=3)
     start = np.mean([initial_model_for(kind, rank) for rank in range(size)], axis=0)
-    moved = -0.1 * np.mean([w.gradient_sum for w in worker_records(found)], axis=0)
+    moved = -0.1 * np.mean([w.gradient_sum for w in worker_records(results)], axis=0)
     # every gradient and every averaging adds rounding error to models of order one
     np.testing.assert_allclose(
-        final_global_model(found), start + moved, rtol=0, atol=1e-12
+        final_global_model(results), start + moved, rtol=0, atol=1e-12
     )
 
 
-def spent(found: list[RankRecord], *names: str) -> float:
+def total_seconds(results: list[RankRecord], *names: str) -> float:
     """Return the total seconds in the given columns over all ranks."""
-    return float(sum(w.column(name).sum() for w in found for name in names))
+    return float(sum(w.column(name).sum() for w in results for name in names))
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
 @pytest.mark.slow
 def test_the_time_of_slow_links_is_booked_as_communication(kind: str) -> None:
     """Also try short gradients, because long ones may hide all communication."""
-    names, found = ("transfer", "overlapped", "waiting", "update"), []
+    names, results = ("transfer", "overlapped", "waiting", "update"), []
     for compute in (3e-3, 2e-5):
-        more: dict[str, Any] = {"steps": 6, "compute": compute}
-        slow, quick = (
-            walks(kind, ALL_SLOW, **more),
-            walks(kind, SlowLinksSpec(), **more),
+        options: dict[str, Any] = {"steps": 6, "compute": compute}
+        slow, fast = (
+            walks(kind, ALL_SLOW, **options),
+            walks(kind, SlowLinksSpec(), **options),
         )
-        assert spent(slow, "injected", "injected_asked") == 0.0
-        assert spent(slow, "compute") == pytest.approx(spent(quick, "compute"), rel=0.2)
-        found.append(spent(slow, *names) > spent(quick, *names))
-    assert any(found) != ALGORITHMS[kind].control
+        assert total_seconds(slow, "injected", "injected_asked") == 0.0
+        assert total_seconds(slow, "compute") == pytest.approx(
+            total_seconds(fast, "compute"), rel=0.2
+        )
+        results.append(total_seconds(slow, *names) > total_seconds(fast, *names))
+    assert any(results) != ALGORITHMS[kind].control

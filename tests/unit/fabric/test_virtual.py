@@ -16,7 +16,7 @@ Work = Callable[[VirtualFabric], Any]
 WHOLE = slice(0, 4)
 
 
-def refused(work: Work, words: str, size: int = 2) -> None:
+def assert_rejected(work: Work, words: str, size: int = 2) -> None:
     with pytest.raises(FabricError, match=words):
         World(size).run(work)
 
@@ -32,7 +32,7 @@ def test_unequal_collectives_are_named_with_their_ranks() -> None:
             fabric.average(np.zeros(3))
 
     # the schedule lets rank 1 come first
-    refused(
+    assert_rejected(
         work,
         "collective 0 is all-reduce of 3 x float64 on rank 1 but barrier on rank 0",
     )
@@ -51,7 +51,9 @@ def test_what_all_agree_on_is_computed_once() -> None:
 
 
 def test_averages_of_unequal_length_are_refused() -> None:
-    refused(lambda f: f.average(np.zeros(3 + f.rank)), "all-reduce of 4 x float64")
+    assert_rejected(
+        lambda f: f.average(np.zeros(3 + f.rank)), "all-reduce of 4 x float64"
+    )
 
 
 def test_a_rank_that_leaves_while_others_wait_is_named() -> None:
@@ -59,7 +61,7 @@ def test_a_rank_that_leaves_while_others_wait_is_named() -> None:
         if fabric.rank != 1:
             fabric.barrier()
 
-    refused(
+    assert_rejected(
         work, "deadlock: rank 0 waits in barrier, rank 1 has finished, rank 2 waits", 3
     )
 
@@ -70,7 +72,7 @@ def test_an_array_that_is_being_averaged_must_not_be_touched() -> None:
         with fabric.averaging(x):
             x[1] = 2.0
 
-    refused(work, "modified an array during a non-blocking all-reduce")
+    assert_rejected(work, "modified an array during a non-blocking all-reduce")
 
 
 def test_an_array_that_is_being_averaged_cannot_be_read_by_mistake() -> None:
@@ -89,7 +91,7 @@ def test_a_window_that_only_some_ranks_free_is_a_deadlock() -> None:
         if fabric.rank == 0:
             window.free()
 
-    refused(work, "deadlock: rank 0 waits in window free, rank 1 has finished")
+    assert_rejected(work, "deadlock: rank 0 waits in window free, rank 1 has finished")
 
 
 # --- windows
@@ -107,14 +109,14 @@ def with_window(use: Callable[[VirtualFabric, Any], None]) -> Work:
     return work
 
 
-def touch_sent(fabric: VirtualFabric, window: Any) -> None:
+def modify_put_buffer(fabric: VirtualFabric, window: Any) -> None:
     values = np.ones(4)
     window.put(values, 0, WHOLE)
     values[2] = 5.0
     window.flush(0)
 
 
-def touch_added(fabric: VirtualFabric, window: Any) -> None:
+def modify_accumulate_buffer(fabric: VirtualFabric, window: Any) -> None:
     values = np.ones(4)
     window.accumulate(values, 0, WHOLE)
     values *= 1.0 + 1e-16  # changes nothing
@@ -122,7 +124,7 @@ def touch_added(fabric: VirtualFabric, window: Any) -> None:
     window.flush(0)
 
 
-def touch_received(fabric: VirtualFabric, window: Any) -> None:
+def modify_get_buffer(fabric: VirtualFabric, window: Any) -> None:
     out = np.zeros(4)
     window.get(0, WHOLE, out=out)
     out[0] = 1.0
@@ -136,16 +138,19 @@ def never_flush(fabric: VirtualFabric, window: Any) -> None:
 @pytest.mark.parametrize(
     ("use", "words"),
     [
-        (touch_sent, "rank 1 modified the buffer of an RMA put on rank 0"),
-        (touch_added, "rank 1 modified the buffer of an RMA accumulate on rank 0"),
-        (touch_received, "rank 1 modified the buffer of an RMA get on rank 0"),
+        (modify_put_buffer, "rank 1 modified the buffer of an RMA put on rank 0"),
+        (
+            modify_accumulate_buffer,
+            "rank 1 modified the buffer of an RMA accumulate on rank 0",
+        ),
+        (modify_get_buffer, "rank 1 modified the buffer of an RMA get on rank 0"),
         (never_flush, r"rank 1 freed a window with transfers to ranks \[0\]"),
     ],
 )
 def test_buffers_belong_to_the_fabric_until_they_are_flushed(
     use: Callable[[VirtualFabric, Any], None], words: str
 ) -> None:
-    refused(with_window(use), words)
+    assert_rejected(with_window(use), words)
 
 
 def test_a_buffer_on_its_way_in_cannot_be_read_by_mistake() -> None:
@@ -179,7 +184,7 @@ def test_a_window_is_refused_after_it_was_freed(use: Callable[[Any], None]) -> N
         assert window.memory.size == 0
         use(window)
 
-    refused(work, "used a window .* after freeing it")
+    assert_rejected(work, "used a window .* after freeing it")
 
 
 @pytest.mark.parametrize(
@@ -196,7 +201,7 @@ def test_words_are_refused_after_they_were_freed(use: Callable[[Any], None]) -> 
         words.free()
         use(words)
 
-    refused(work, "used a window .* after freeing it")
+    assert_rejected(work, "used a window .* after freeing it")
 
 
 def test_transfers_in_pieces_are_torn_where_nothing_protects_them() -> None:
@@ -240,7 +245,7 @@ def test_a_lock_that_is_never_released_is_a_spin_forever() -> None:
             if fabric.rank == 1:
                 replicas.average_with(0)
 
-    refused(work, "livelock: rank 0 waits in barrier, rank 1 is polling a lock")
+    assert_rejected(work, "livelock: rank 0 waits in barrier, rank 1 is polling a lock")
 
 
 def test_waiting_long_for_a_slow_network_is_no_spin() -> None:
@@ -274,10 +279,10 @@ def test_the_error_of_work_beside_ends_all() -> None:
         raise ZeroDivisionError
 
     def work(fabric: VirtualFabric) -> None:
-        beside = fabric.helper()
+        helper = fabric.helper()
         if fabric.rank == 0:
-            beside.start(fail)
-            beside.join()
+            helper.start(fail)
+            helper.join()
         fabric.barrier()
 
     with pytest.raises(ZeroDivisionError):
@@ -333,9 +338,11 @@ def test_a_transfer_takes_latency_and_size_over_bandwidth(
         window.free()
         return times[0], times[1]
 
-    for other, own in World(2, AdversarialNetwork(**NETWORK, pieces=pieces)).run(work):
+    for other, local in World(2, AdversarialNetwork(**NETWORK, pieces=pieces)).run(
+        work
+    ):
         assert other == pytest.approx(1e-3 + 8e-3, rel=1e-12)
-        assert own == pytest.approx(8e-3, rel=1e-12)
+        assert local == pytest.approx(8e-3, rel=1e-12)
 
 
 def test_a_word_takes_a_latency() -> None:

@@ -2,15 +2,17 @@
 
 import pytest
 
-SCHEDULES = 1000
+SCHEDULE_COUNT = 1000
 """Number of schedules per test; each seeds a network that stretches every delay."""
 
-hostile = pytest.mark.parametrize(
+adversarial_seeds = pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param(range(SCHEDULES // 4), id="first"),
+        pytest.param(range(SCHEDULE_COUNT // 4), id="first"),
         pytest.param(
-            range(SCHEDULES // 4, SCHEDULES), id="others", marks=pytest.mark.slow
+            range(SCHEDULE_COUNT // 4, SCHEDULE_COUNT),
+            id="others",
+            marks=pytest.mark.slow,
         ),
     ],
 )
