@@ -215,7 +215,7 @@ class Probe:
         """
         from dsgd_bench.fabric.mpi.raw_averaging import sleeping_barrier
 
-        part = self._fabric.part(ranks)
+        part = self._fabric.split(ranks)
         if part is not None:
             part.oversubscribed = self._fabric.oversubscribed
             if thread:

@@ -85,7 +85,7 @@ class MpiRanks:
 
 
 def create_device_fabric(fabric: Fabric) -> Any:
-    """Return a fabric for the device that `DEVICE_VARIABLE` selects, by default the host.
+    """Return a fabric for the device that `DEVICE_VARIABLE` selects (default: host).
 
     On the host, ranks use shared memory, or only MPI calls if `DEVICE_VARIABLE` is
     ``mpi``.

@@ -72,7 +72,7 @@ FREQUENT_AVERAGING = {
     "adpsgd-waitfree": {"interval": 1e-5},
     "adpsgd-coded": {"theta": 1.0},
 }
-"""Settings that make an algorithm average as often as `MinimalWorker` computes a gradient.
+"""Settings with which an algorithm averages once per `MinimalWorker` gradient.
 
 They also make the quantized residues often move by their full range.
 """

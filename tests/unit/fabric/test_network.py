@@ -322,8 +322,8 @@ def test_a_lock_that_is_held_for_long_is_not_polled_a_thousand_times() -> None:
         return now
 
     world = World(2, make_interconnect(2))
-    released, intervals = world.run(work)
-    assert released < intervals < released + 1e-4 + 3 * ONE_WAY_SECONDS
+    released, acquired = world.run(work)
+    assert released < acquired < released + 1e-4 + 3 * ONE_WAY_SECONDS
     assert world.events < 50
 
 

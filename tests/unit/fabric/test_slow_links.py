@@ -35,7 +35,7 @@ FAST_NETWORK = AdversarialNetwork(latency=1e-9, bandwidth=1e18)
 """A network with negligible latency and transfer time."""
 
 TOLERANCE = 1e-7
-"""Tolerance in seconds for the delays of `FAST_NETWORK` and for floating-point rounding."""
+"""Tolerance in seconds for the delays of `FAST_NETWORK` and for rounding errors."""
 
 LAST_RANK_SLOW = SlowLinksSpec(ranks=(2,), seconds=LATENCY, rate=BANDWIDTH)
 """The last of three ranks has a slow link."""
