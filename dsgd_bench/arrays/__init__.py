@@ -9,12 +9,16 @@ Kernels run asynchronously. MPI, other threads and other processes must not read
 output before a call to `finish` or to another function that is documented as blocking.
 """
 
-from functools import cache
-from typing import TYPE_CHECKING, Any
-
-import numpy as np
-from numpy.typing import NDArray
-
+from dsgd_bench.arrays.dispatch import (
+    average,
+    axpy,
+    copy,
+    copy_from_host,
+    finish,
+    get_device,
+    gpu_kernels,
+    to_host,
+)
 from dsgd_bench.arrays.vectors import (
     BLOCK_BYTES,
     HOST,
@@ -26,9 +30,6 @@ from dsgd_bench.arrays.vectors import (
     blocks,
     on_gpu,
 )
-
-if TYPE_CHECKING:
-    from dsgd_bench.arrays.kernels import Kernels
 
 __all__ = [
     "BLOCK_BYTES",
@@ -49,101 +50,3 @@ __all__ = [
     "on_gpu",
     "to_host",
 ]
-
-
-def get_device(
-    kind: str,
-    local_rank: int = 0,
-    precision: str = "float32",
-) -> Device:
-    """Return the compute device: the host or one of its GPUs.
-
-    Parameters
-    ----------
-    kind : str
-        ``"cpu"`` or ``"cuda"``.
-    local_rank : int
-        Node-local rank. Ranks are assigned to GPUs round-robin.
-    precision : str
-        Precision of float32 matrix products on a GPU: ``"float32"``, ``"tf32"`` or
-        ``"bfloat16"``.
-
-    Raises
-    ------
-    ConfigError
-        If no suitable GPU exists, or CuPy is missing or incompatible with the driver.
-    """
-    if kind == "cpu":
-        return HOST
-    from dsgd_bench.arrays import cuda
-
-    return cuda.Gpu(local_rank, precision)
-
-
-def finish(x: NDArray[Any]) -> None:
-    """Wait for all work that this thread has queued on the device of `x`."""
-    if on_gpu(x):
-        from dsgd_bench.arrays import cuda
-
-        cuda.finish()
-
-
-def to_host(x: NDArray[Any]) -> NDArray[Any]:
-    """Return `x` if it is on the host, or else make a blocking copy to the host."""
-    return x.get() if on_gpu(x) else x  # type: ignore[attr-defined]
-
-
-def copy(values: NDArray[Any], out: NDArray[Any]) -> None:
-    """Copy `values` to `out`, on or between any devices, and block until done.
-
-    Both arrays must be contiguous and have the same dtype and size. GPU arrays must be
-    owned by this process or mapped into it.
-    """
-    if not on_gpu(values) and not on_gpu(out):
-        np.copyto(out, values)
-        return
-    from dsgd_bench.arrays import cuda
-
-    cuda.copy(values, out)
-
-
-def copy_from_host(values: NDArray[Any], out: NDArray[Any]) -> None:
-    """Queue a copy of host `values` to `out`, ordered with this thread's kernels.
-
-    The caller may modify `values` as soon as this function returns.
-    """
-    if not on_gpu(out):
-        np.copyto(out, values)
-        return
-    from dsgd_bench.arrays import cuda
-
-    cuda.copy_from_host(values, out)
-
-
-@cache
-def gpu_kernels() -> "Kernels":
-    """Return the GPU kernels of this process, which are compiled on first use."""
-    from dsgd_bench.arrays import cuda
-
-    return cuda.kernels()
-
-
-def axpy(a: float, x: Array, y: Array, scratch: Scratch) -> None:
-    """Compute ``y <- y + a x`` in place."""
-    if on_gpu(y):
-        gpu_kernels().axpy(a, x, y)
-        return
-    for part in blocks(y):
-        ax = scratch[part]
-        np.multiply(x[part], a, out=ax)
-        y_block = y[part]
-        y_block += ax
-
-
-def average(x: Array, y: Array) -> None:
-    """Compute ``y <- (x + y) / 2`` in place."""
-    if on_gpu(y):
-        gpu_kernels().average(x, y)
-        return
-    np.add(x, y, out=y)
-    y *= 0.5

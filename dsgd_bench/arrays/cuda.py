@@ -71,7 +71,7 @@ class Gpu(Device):
     number : int
         Device index among the GPUs visible to this process.
     sharing : int
-        Number of ranks that share this GPU, as passed to `divide`.
+        Number of ranks that share this GPU, as passed to `limit_memory`.
 
     Raises
     ------
@@ -91,11 +91,11 @@ class Gpu(Device):
         self._check_precision()
 
     @property
-    def place(self) -> str:
+    def identifier(self) -> str:
         """PCI bus ID. Ranks on one host with the same ID share the GPU."""
         return str(cupy.cuda.Device(self.number).pci_bus_id)
 
-    def divide(self, ranks: int, share: float) -> None:
+    def limit_memory(self, ranks: int, share: float) -> None:
         """Limit this rank's memory pool to ``share / ranks`` of the GPU's memory."""
         self.sharing = ranks
         _, total = cupy.cuda.runtime.memGetInfo()
@@ -133,7 +133,7 @@ class Gpu(Device):
         return {
             "name": properties["name"].decode(),
             "number": self.number,
-            "pci": self.place,
+            "pci": self.identifier,
             "memory": properties["totalGlobalMem"],
             "ranks": self.sharing,
             "mps": _is_mps_running(),
@@ -143,7 +143,7 @@ class Gpu(Device):
         }
 
     @contextmanager
-    def guard(self, rank: int) -> Iterator[None]:
+    def catch_out_of_memory(self, rank: int) -> Iterator[None]:
         """Convert out-of-memory errors to a `GpuError` that names `rank`."""
         try:
             yield
@@ -315,8 +315,9 @@ def blas() -> Blas:
 
 
 def compile_all() -> None:
-    """Compile the kernels of `kernels` and initialize cuBLAS before timing starts."""
+    """Compile all kernels and initialize cuBLAS before timing starts."""
     kernels().compile_all()
+    conv_kernels().compile_all()
     ones = cupy.ones((1, 1), "float32")
     blas().matmul(ones, ones, cupy.empty_like(ones), "float32")
     finish()

@@ -1,7 +1,7 @@
 """Basic types for host and GPU vectors: arrays, scratch blocks, devices, update rules.
 
-This module imports no other module of the package. `dsgd_bench.arrays` re-exports it
-and adds the operations that dispatch on a vector's device.
+This module imports no other module of the package. `dsgd_bench.arrays` re-exports it,
+together with the operations in `dsgd_bench.arrays.dispatch`.
 """
 
 from collections.abc import Sequence
@@ -76,14 +76,14 @@ class Device:
         return {}
 
     @property
-    def place(self) -> str:
+    def identifier(self) -> str:
         """Device identifier within a host. Ranks with the same one share the device."""
         return self.kind
 
-    def divide(self, ranks: int, share: float) -> None:
+    def limit_memory(self, ranks: int, share: float) -> None:
         """Limit this rank to ``share / ranks`` of a GPU's memory; a no-op on a CPU."""
 
-    def guard(self, rank: int) -> AbstractContextManager[None]:  # noqa: ARG002
+    def catch_out_of_memory(self, rank: int) -> AbstractContextManager[None]:  # noqa: ARG002
         """Return a context that converts GPU out-of-memory errors to `GpuError`."""
         return nullcontext()
 

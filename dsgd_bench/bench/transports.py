@@ -131,7 +131,7 @@ def transports(fabric: "MpiFabric", options: TransportOptions) -> None:
 def _on_gpus(fabric: "MpiFabric", facts: dict[str, str]) -> dict[str, Any]:
     """Return a fabric per working transport; record why the others fail in `facts`."""
     gpu = arrays.get_device("cuda", fabric.rank)
-    gpu.divide(fabric.gather(gpu.place).count(gpu.place), 1.0)
+    gpu.limit_memory(fabric.gather(gpu.identifier).count(gpu.identifier), 1.0)
     from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
     about = gpu.describe()

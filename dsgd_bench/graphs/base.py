@@ -14,7 +14,6 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs import spectrum
 
 Matrix = NDArray[np.float64]
-Vector = NDArray[np.float64]
 
 Edges = tuple[Sequence[int], ...]
 """Adjacency lists: ``edges[rank]`` holds the sorted out-neighbors, excluding `rank`."""
@@ -286,8 +285,8 @@ class Graph:
         ConfigError
             If it is not. The message names the first pair of ranks without a path.
         """
-        reached_from_root = self._reachable_from_root(self.phases[0])
-        reaching_root = self._reachable_from_root(self._sources[0])
+        reached_from_root = reachable_from_root(self.phases[0])
+        reaching_root = reachable_from_root(self._sources[0])
         if len(reaching_root) < self.size:
             raise ConfigError(
                 self._no_path_message(min(set(range(self.size)) - reaching_root), 0)
@@ -296,14 +295,6 @@ class Graph:
             raise ConfigError(
                 self._no_path_message(0, min(set(range(self.size)) - reached_from_root))
             )
-
-    def _reachable_from_root(self, edges: Edges) -> set[int]:
-        """Return the ranks reachable from rank 0 along `edges`, including rank 0."""
-        reached, frontier = {0}, {0}
-        while frontier:
-            frontier = {other for rank in frontier for other in edges[rank]} - reached
-            reached |= frontier
-        return reached
 
     def reach(self) -> int:
         """Return the dissemination time: steps for every rank to reach all others.
@@ -347,3 +338,12 @@ class Graph:
             f"graph '{self.name}' over {self.size} ranks has no path from rank {i} to "
             f"rank {j}: add edges until every rank can reach every other"
         )
+
+
+def reachable_from_root(edges: Edges) -> set[int]:
+    """Return the ranks reachable from rank 0 along `edges`, including rank 0."""
+    reached, frontier = {0}, {0}
+    while frontier:
+        frontier = {other for rank in frontier for other in edges[rank]} - reached
+        reached |= frontier
+    return reached

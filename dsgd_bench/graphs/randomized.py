@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays.rng import generator
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.graphs.base import Edges, Graph
+from dsgd_bench.graphs.base import Edges, Graph, reachable_from_root
 from dsgd_bench.graphs.deterministic import check_edge_count, parse_integer
 
 SWAPS_PER_EDGE = 10
@@ -258,8 +258,4 @@ def _adjacency_from_arrays(size: int, low: Ranks, high: Ranks) -> Edges:
 
 
 def _is_connected(adjacency: Edges) -> bool:
-    reached, frontier = {0}, {0}
-    while frontier:
-        frontier = {j for i in frontier for j in adjacency[i]} - reached
-        reached |= frontier
-    return len(reached) == len(adjacency)
+    return len(reachable_from_root(adjacency)) == len(adjacency)

@@ -147,7 +147,7 @@ def _check_gpu() -> Diagnostic:
         return Diagnostic("GPU", "CuPy is not installed: ranks compute on the CPU", OK)
     try:
         device = arrays.get_device("cuda")
-        with device.guard(0):
+        with device.catch_out_of_memory(0):
             gpu = device.describe()
     except (ConfigError, GpuError) as error:
         return Diagnostic("GPU", str(error), NOTE)

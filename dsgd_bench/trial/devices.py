@@ -19,8 +19,8 @@ def select_device(fabric: Fabric, compute: ComputeSpec, gpu: GpuSpec) -> Device:
     selected = arrays.get_device(
         compute.device, node_ranks.index(fabric.rank), compute.precision
     )
-    assignments = fabric.gather((nodes[fabric.rank], selected.place))
-    selected.divide(assignments.count(assignments[fabric.rank]), gpu.memory)
+    assignments = fabric.gather((nodes[fabric.rank], selected.identifier))
+    selected.limit_memory(assignments.count(assignments[fabric.rank]), gpu.memory)
     return selected
 
 

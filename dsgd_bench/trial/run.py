@@ -138,7 +138,7 @@ class TrialRun(Struct, frozen=True):
             If a GPU has too little memory.
         """
         device = devices.select_device(fabric, self.trial.compute, self.gpu)
-        with device.guard(fabric.rank):
+        with device.catch_out_of_memory(fabric.rank):
             return self._run(fabric, device)
 
     def _run(self, fabric: Fabric, device: Device) -> bool:

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import layers, updates
+from dsgd_bench.arrays import dispatch, layers, updates
 from dsgd_bench.arrays.kernels import Kernels
 from dsgd_bench.exchanges import codecs
 from tests.integration.kernels import on_host
@@ -30,7 +30,7 @@ class OnHost:
 
     def run(self, operate: Operation, *vectors: Any) -> None:
         with self._patch.context() as patch:
-            for module in (arrays, updates, layers, codecs):
+            for module in (dispatch, updates, layers, codecs):
                 patch.setattr(module, "on_gpu", lambda x: True)
                 patch.setattr(module, "gpu_kernels", lambda: self.kernels)
             operate(*vectors)

@@ -8,13 +8,14 @@ import numpy as np
 import pytest
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import HOST, Device, layers, updates, vectors
+from dsgd_bench.arrays import HOST, Device, dispatch, layers, updates, vectors
 from dsgd_bench.arrays.convnet import ConvKernels
 from dsgd_bench.problems import PROBLEMS
 from tests.integration.kernels import on_host
 
 MODULES = (
     arrays,
+    dispatch,
     updates,
     layers,
     vectors,

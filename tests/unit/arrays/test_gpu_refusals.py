@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from dsgd_bench.arrays import convnet, kernels
+
 STUB = """
 from types import SimpleNamespace as Space
 
@@ -109,8 +111,8 @@ def test_a_precision_that_a_gpu_lacks_is_refused(tmp_path):
 def test_exhausted_memory_names_rank_and_free_memory(tmp_path, error):
     stub(tmp_path, count="lambda: 1")
     code = (
-        "import cupy\n"
-        f"    with arrays.get_device('cuda').guard(3):\n        raise {error}"
+        "import cupy; GPU = arrays.get_device('cuda')\n"
+        f"    with GPU.catch_out_of_memory(3):\n        raise {error}"
     )
     text = said(tmp_path, code)
     assert text.startswith("rank 3 ran out of memory on GPU 0: ")
@@ -121,10 +123,10 @@ def test_exhausted_memory_names_rank_and_free_memory(tmp_path, error):
 def test_other_errors_of_the_driver_are_not_taken_for_memory(tmp_path):
     stub(tmp_path, count="lambda: 1")
     code = (
-        "import cupy\n"
+        "import cupy; GPU = arrays.get_device('cuda')\n"
         "    wrong = cupy.cuda.runtime.CUDARuntimeError\n"
         "    try:\n"
-        "        with arrays.get_device('cuda').guard(3):\n"
+        "        with GPU.catch_out_of_memory(3):\n"
         "            raise wrong('cudaErrorLaunch')\n"
         "    except wrong as error:\n"
         "        print(error)"
@@ -150,3 +152,21 @@ def test_a_peers_memory_is_attributed_to_the_current_device(tmp_path):
         "    print(memory.PeerIpcVector(b'', 4, 'float32').vector)"
     )
     assert said(tmp_path, code) == "3"
+
+
+def test_compile_all_compiles_every_source_file(tmp_path):
+    stub(tmp_path)
+    with (tmp_path / "cupy.py").open("a") as file:
+        file.write(
+            "def RawModule(code, options, name_expressions):\n"
+            "    return Space(get_function=lambda name: Space(kernel=print(name)))\n"
+            "empty = empty_like = ones = lambda *arguments: None\n"
+        )
+    code = (
+        "from unittest.mock import Mock\n"
+        "    from dsgd_bench.arrays import cuda\n"
+        "    cuda.blas = cuda.finish = Mock()\n"
+        "    cuda.compile_all()"
+    )
+    expected = [*kernels.name_expressions(), *convnet.name_expressions()]
+    assert said(tmp_path, code).splitlines() == expected

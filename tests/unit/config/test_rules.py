@@ -10,6 +10,7 @@ from dsgd_bench.algorithms.base import algorithm
 from dsgd_bench.algorithms.facts import Facts, to_neighbors
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.graphs import registry as graph_registry
 from dsgd_bench.spec.ranges import GraphName, Servers
 
 HEAD = """
@@ -118,7 +119,9 @@ def test_a_changing_graph_is_refused_too(refusal, monkeypatch):
     assert not changing.directed
     monkeypatch.setitem(graphs.GRAPHS, "ring", lambda size: changing)
     # bypass the cache, which may hold a ring built earlier
-    monkeypatch.setattr(graphs, "_built", graphs._build_cached.__wrapped__)
+    monkeypatch.setattr(
+        graph_registry, "_build_cached", graph_registry._build_cached.__wrapped__
+    )
     assert "is time-varying over 4 workers" in refusal("both-ways", "graph = 'ring'")
 
 

@@ -1,0 +1,92 @@
+"""Registry of problem kinds, their settings, and construction of a problem."""
+
+from collections.abc import Callable, Mapping
+from functools import cache
+
+from dsgd_bench.arrays import HOST, Device
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import input_files
+from dsgd_bench.plugins.registry import Offers
+from dsgd_bench.problems.base import TRIAL_ARGUMENTS, Problem
+from dsgd_bench.problems.plugin import adapt_plugin
+from dsgd_bench.spec.arguments import settings_of
+from dsgd_bench.spec.strict import Keys
+from dsgd_bench.spec.trial import ProblemSpec
+
+PROBLEMS = Offers[Callable[..., Problem]](
+    "dsgd_bench.problems",
+    {
+        "logistic": "logistic.Logistic",
+        "softmax": "softmax.Softmax",
+        "mlp": "mlp.MLP",
+        "lenet": "lenet.LeNet",
+        "resnet20": "resnet20.ResNet20",
+        "transformer": "transformer.Transformer",
+        "quadratic": "quadratic.Quadratic",
+        "message": "message.MessageProblem",
+        "torch": "pytorch.factory.make_torch_problem",
+    },
+    adapt_plugin,
+)
+"""Registry of problems by kind, imported lazily. The settings of a problem are its
+keyword-only arguments."""
+
+
+def settings(kind: str) -> Keys:
+    """Return the type and default of each setting of one kind of problem.
+
+    Raises
+    ------
+    ConfigError
+        For an unknown kind.
+    """
+    if kind not in PROBLEMS:
+        raise ConfigError(f"problem.kind is {kind!r}{_suggestion(kind, PROBLEMS)}")
+    return dict(_settings_of(PROBLEMS[kind]))
+
+
+@cache  # called for each of thousands of trials
+def _settings_of(problem: Callable[..., Problem]) -> Keys:
+    keys = settings_of(problem)
+    return {name: key for name, key in keys.items() if name not in TRIAL_ARGUMENTS}
+
+
+def make(spec: ProblemSpec, seed: int, *, device: Device = HOST) -> Problem:
+    """Build the problem of a trial, identically on every rank.
+
+    Parameters
+    ----------
+    spec : ProblemSpec
+        Kind, dtype and settings of the problem.
+    seed : int
+        Seed of the trial.
+    device : Device
+        Device that stores the data and models and runs the computation.
+
+    Raises
+    ------
+    ConfigError
+        If the kind or a setting is unknown, or a value is invalid.
+    """
+    known = settings(spec.kind)
+    for name in spec.settings:
+        if name not in known:
+            raise ConfigError(
+                f"problem {spec.kind!r} has no setting {name!r}"
+                f"{_suggestion(name, known)}"
+            )
+    return PROBLEMS[spec.kind](
+        **input_files.apply_redirects(spec.settings),
+        dtype=spec.dtype,
+        seed=seed,
+        device=device,
+    )
+
+
+def _suggestion(name: str, known: Mapping[str, object]) -> str:
+    """Return the end of an error message: the closest match and the valid names."""
+    from difflib import get_close_matches  # ranks never need it
+
+    matches = get_close_matches(name, known, n=1)
+    hint = f" (did you mean {matches[0]!r}?)" if matches else ""
+    return f"{hint}; use one of: {', '.join(known)}"
