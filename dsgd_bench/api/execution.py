@@ -20,12 +20,12 @@ def simulate_with_progress(
     TraceError
         If the results folder cannot be written.
     """
-    from dsgd_bench.cli.progress import study_display
+    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import plan, simulation, unhashed_results
 
     plan.check_memory(plan.estimate_costs(study), jobs)
     study = unhashed_results.adopt(study, results)
-    with study_display(study, silent=silent) as display:
+    with show_study_progress(study, silent=silent) as display:
         return simulation.simulate_study(study, results, display, jobs)
 
 

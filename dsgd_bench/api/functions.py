@@ -91,7 +91,7 @@ def run(
     >>> import dsgd_bench as db
     >>> results = db.run("smoke", ranks=2)  # doctest: +SKIP
     """
-    from dsgd_bench.cli.progress import study_display
+    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import plan, runner, unhashed_results
 
     environment.check_integer_variables()
@@ -108,7 +108,7 @@ def run(
     resolved = unhashed_results.adopt(resolved, Path(results))
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))
-    with study_display(resolved, silent=not progress) as display:
+    with show_study_progress(resolved, silent=not progress) as display:
         outcome = runner.run_study(resolved, machine_spec, Path(results), display)
     return results_of(outcome, resolved)
 

@@ -9,8 +9,21 @@ import numpy as np
 
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import KIB, MIB, Options, Parser, short
-from dsgd_bench.bench.output import Row, command, fom, header, spread, table
+from dsgd_bench.bench.flags import (
+    KIB,
+    MIB,
+    BenchmarkOptions,
+    BenchmarkParser,
+    format_exact_size,
+)
+from dsgd_bench.bench.output import (
+    OutputRow,
+    fom,
+    format_command,
+    format_header,
+    format_table,
+    spread_columns,
+)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric import preflight
@@ -21,16 +34,16 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
     from dsgd_bench.fabric.mpi.raw_averaging import RawPairAverage
 
-RATIO_AIM = 1.3
+TARGET_RATIO = 1.3
 """Target for the ratio of the framework's time to the raw-MPI baseline's."""
 
-BLOCKS = (64 * KIB, 128 * KIB, 256 * KIB, 512 * KIB, 1 * MIB)
+BLOCK_SIZES = (64 * KIB, 128 * KIB, 256 * KIB, 512 * KIB, 1 * MIB)
 """Block sizes in bytes that the baseline tries, in addition to the whole model."""
 
-TRIES = 7
+CALIBRATION_RUNS = 7
 """Timings per block size. The size with the lowest median is used."""
 
-BARRIERS = 200
+BARRIER_SAMPLES = 200
 """Number of barriers timed to estimate the latency."""
 
 DESCRIPTION = """\
@@ -39,7 +52,7 @@ ranks, compared with raw MPI calls."""
 
 
 @dataclass(frozen=True)
-class AverageOptions(Options):
+class AverageOptions(BenchmarkOptions):
     """Options of ``dsgd-bench bench average``.
 
     Attributes
@@ -47,15 +60,15 @@ class AverageOptions(Options):
     sizes : tuple of int
         Model sizes in bytes.
     ranks, iterations, warm_up, percentiles, full, words
-        See `flags.Options`.
+        See `flags.BenchmarkOptions`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
 
     @classmethod
-    def from_argv(cls, words: Sequence[str]) -> Self:
+    def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser(
+        parser = BenchmarkParser(
             "average",
             DESCRIPTION,
             example="-m 1M:16M",
@@ -63,23 +76,23 @@ class AverageOptions(Options):
             warm_up=cls.warm_up,
         )
         parser.add_sizes(cls.sizes)
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
 @dataclass(frozen=True)
-class Comparison:
+class AverageTimings:
     """Timings for one size and scenario, in seconds; lists are per iteration."""
 
     nbytes: int
-    situation: str
+    scenario: str
     block: int
     framework: list[float]
-    bare: list[float]
+    raw: list[float]
     memcpy: float
     barrier: float
 
 
-def average(fabric: "MpiFabric", options: AverageOptions) -> None:
+def benchmark_averaging(fabric: "MpiFabric", options: AverageOptions) -> None:
     """Compare pairwise averaging with raw MPI calls; rank 0 prints. Collective.
 
     Raises
@@ -92,173 +105,182 @@ def average(fabric: "MpiFabric", options: AverageOptions) -> None:
             f"the benchmark 'average' runs on 2 ranks, not {fabric.size}: start it as "
             "`dsgd-bench bench average`"
         )
-    lines = _header(fabric, options)
-    compared = [
-        found for nbytes in options.sizes for found in _compare(fabric, nbytes, options)
+    lines = _format_setup(fabric, options)
+    timings = [
+        timing
+        for nbytes in options.sizes
+        for timing in _measure(fabric, nbytes, options)
     ]
     if fabric.rank == 0:
-        printing.print_lines([*lines, *report(compared, options)])
+        printing.print_lines([*lines, *format_results(timings, options)])
 
 
-def _header(fabric: "MpiFabric", options: AverageOptions) -> list[str]:
+def _format_setup(fabric: "MpiFabric", options: AverageOptions) -> list[str]:
     verdict = preflight.preflight(fabric)
-    answers = {
+    verdicts = {
         answer.verdict
         for pair in verdict.pairs.values()
         for answer in pair.operations.values()
     }
-    facts = {
+    setup = {
         "MPI library": fabric.describe()["mpi_library"],
-        "RMA progress": f"{', '.join(sorted(answers))}; progress thread: "
+        "RMA progress": f"{', '.join(sorted(verdicts))}; progress thread: "
         + ("yes" if verdict.thread else "no"),
-        "Sizes": ", ".join(map(short, options.sizes)) + ", float32",
+        "Sizes": ", ".join(map(format_exact_size, options.sizes)) + ", float32",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
         "Framework": "Replicas.average_with; raw MPI: compare-and-swap locks, Get, "
         "Flush, average, Put in blocks",
         "alone": "rank 0 averages while rank 1 idles; both: both ranks average "
         "concurrently, and the slower one is reported",
-        "Target": f"ratio <= {RATIO_AIM}",
+        "Target": f"ratio <= {TARGET_RATIO}",
     }
-    return header(fabric, "average: pairwise averaging vs. raw MPI", facts)
+    return format_header(fabric, "average: pairwise averaging vs. raw MPI", setup)
 
 
-def _compare(
+def _measure(
     fabric: "MpiFabric", nbytes: int, options: AverageOptions
-) -> list[Comparison]:
+) -> list[AverageTimings]:
     """Measure one size, first with one rank averaging and then with both."""
     from dsgd_bench.fabric.mpi.raw_averaging import RawPairAverage
 
     length = max(1, nbytes // 4)
     x = rng.generator(0, "bench", fabric.rank).random(length, np.float32)
-    memcpy = _memcpy(x)
-    compared = []
-    with Replicas(fabric, x.copy(), _unmoved) as replicas:
-        bare = RawPairAverage(fabric.comm, x)
-        for situation, interleaved in SITUATIONS.items():
-            block = _best_block(fabric, bare, nbytes, interleaved)
-            forms = (
+    memcpy = _time_memcpy(x)
+    timings = []
+    with Replicas(fabric, x.copy(), _skip_update) as replicas:
+        raw = RawPairAverage(fabric.comm, x)
+        for scenario, time_variants in SCENARIOS.items():
+            block = _find_best_block(fabric, raw, nbytes, time_variants)
+            variants = (
                 partial(replicas.average_with, 1 - fabric.rank),
-                partial(bare.average, bare.blocks(block)),
+                partial(raw.average, raw.blocks(block)),
             )
-            times = interleaved(fabric, forms, options.iterations, options.warm_up)
-            barrier = _barrier(fabric)
-            compared.append(
-                Comparison(
+            times = time_variants(fabric, variants, options.iterations, options.warm_up)
+            barrier = _time_barrier(fabric)
+            timings.append(
+                AverageTimings(
                     nbytes,
-                    situation,
+                    scenario,
                     block,
                     framework=times[0],
-                    bare=times[1],
+                    raw=times[1],
                     memcpy=memcpy,
                     barrier=barrier,
                 )
             )
-        bare.close()
-    return compared
+        raw.close()
+    return timings
 
 
-def _unmoved(x: object, g: object) -> None:
+def _skip_update(x: object, g: object) -> None:
     """Skip the gradient update, because this benchmark only averages models."""
 
 
-Form = Callable[[], None]
-Times = list[list[float]]
+Variant = Callable[[], None]
+VariantTimes = list[list[float]]
 
 
-def alone(
-    fabric: "MpiFabric", forms: Sequence[Form], iterations: int, warm_up: int
-) -> Times:
-    """Time `forms` interleaved on rank 0 while rank 1 idles; broadcast the times."""
+def time_on_rank_zero(
+    fabric: "MpiFabric", variants: Sequence[Variant], iterations: int, warm_up: int
+) -> VariantTimes:
+    """Time `variants` interleaved on rank 0 while rank 1 idles; broadcast the times."""
     from dsgd_bench.fabric.mpi.raw_averaging import sleeping_barrier
 
-    times: Times = [[] for _ in forms]
+    times: VariantTimes = [[] for _ in variants]
     if fabric.rank == 0:
         stream = rng.generator(0, "order")
         for _ in range(iterations + warm_up):
-            for k in stream.permutation(len(forms)):
+            for k in stream.permutation(len(variants)):
                 started = fabric.now()
-                forms[k]()
+                variants[k]()
                 times[k].append(fabric.now() - started)
     sleeping_barrier(fabric.comm)
-    found: Times = fabric.gather([series[warm_up:] for series in times])[0]
-    return found
+    gathered: VariantTimes = fabric.gather([series[warm_up:] for series in times])[0]
+    return gathered
 
 
-def both(
-    fabric: "MpiFabric", forms: Sequence[Form], iterations: int, warm_up: int
-) -> Times:
-    """Time `forms` interleaved on both ranks at once; keep the slower rank's times."""
-    times: Times = [[] for _ in forms]
+def time_on_both_ranks(
+    fabric: "MpiFabric", variants: Sequence[Variant], iterations: int, warm_up: int
+) -> VariantTimes:
+    """Time `variants` interleaved on both ranks at once; keep the slower rank's times."""
+    times: VariantTimes = [[] for _ in variants]
     stream = rng.generator(0, "order")  # the same on both ranks
     for _ in range(iterations + warm_up):
-        for k in stream.permutation(len(forms)):
+        for k in stream.permutation(len(variants)):
             fabric.barrier()
             started = fabric.now()
-            forms[k]()
+            variants[k]()
             times[k].append(fabric.now() - started)
     gathered = fabric.gather([series[warm_up:] for series in times])
-    slower: Times = np.max(gathered, axis=0).tolist()
+    slower: VariantTimes = np.max(gathered, axis=0).tolist()
     return slower
 
 
-SITUATIONS: dict[str, Callable[..., Times]] = {"alone": alone, "both": both}
+SCENARIOS: dict[str, Callable[..., VariantTimes]] = {
+    "alone": time_on_rank_zero,
+    "both": time_on_both_ranks,
+}
 
 
-def _best_block(
+def _find_best_block(
     fabric: "MpiFabric",
-    bare: "RawPairAverage",
+    raw: "RawPairAverage",
     nbytes: int,
-    interleaved: Callable[..., Times],
+    time_variants: Callable[..., VariantTimes],
 ) -> int:
     """Return the block size in bytes at which the raw-MPI baseline is fastest."""
-    tried = [*(block for block in BLOCKS if block < nbytes), nbytes]
-    forms = [partial(bare.average, bare.blocks(block)) for block in tried]
-    medians = [median(times) for times in interleaved(fabric, forms, TRIES, 1)]
-    return tried[int(np.argmin(medians))]
+    candidates = [*(block for block in BLOCK_SIZES if block < nbytes), nbytes]
+    variants = [partial(raw.average, raw.blocks(block)) for block in candidates]
+    medians = [
+        median(times) for times in time_variants(fabric, variants, CALIBRATION_RUNS, 1)
+    ]
+    return candidates[int(np.argmin(medians))]
 
 
-def _memcpy(x: "np.ndarray[Any, Any]") -> float:
+def _time_memcpy(x: "np.ndarray[Any, Any]") -> float:
     """Return the median time in seconds to copy `x`, with both ranks copying."""
     out, seconds = np.zeros_like(x), []
-    for _ in range(TRIES + 1):
+    for _ in range(CALIBRATION_RUNS + 1):
         started = monotonic()
         np.copyto(out, x)
         seconds.append(monotonic() - started)
     return median(seconds[1:])
 
 
-def _barrier(fabric: "MpiFabric") -> float:
+def _time_barrier(fabric: "MpiFabric") -> float:
     """Return the median barrier time in seconds, an indicator of machine load."""
     seconds = []
-    for _ in range(BARRIERS):
+    for _ in range(BARRIER_SAMPLES):
         started = fabric.now()
         fabric.comm.Barrier()
         seconds.append(fabric.now() - started)
     return median(seconds)
 
 
-def report(compared: Sequence[Comparison], options: AverageOptions) -> list[str]:
+def format_results(
+    timings: Sequence[AverageTimings], options: AverageOptions
+) -> list[str]:
     """Return the tables, the figures of merit and the command, as lines."""
-    lines = table([_row(found, options) for found in compared])
-    for found in compared:
-        name = f"{short(found.nbytes)}_{found.situation}"
-        framework, bare = median(found.framework), median(found.bare)
+    lines = format_table([_format_row(timing, options) for timing in timings])
+    for timing in timings:
+        name = f"{format_exact_size(timing.nbytes)}_{timing.scenario}"
+        framework, raw = median(timing.framework), median(timing.raw)
         lines += [
             fom(f"average_framework_{name}", 1e3 * framework, "ms"),
-            fom(f"average_bare_{name}", 1e3 * bare, "ms"),
-            fom(f"average_ratio_{name}", framework / bare, "1"),
+            fom(f"average_bare_{name}", 1e3 * raw, "ms"),
+            fom(f"average_ratio_{name}", framework / raw, "1"),
         ]
-    return [*lines, command("average", options.words)]
+    return [*lines, format_command("average", options.argv)]
 
 
-def _row(found: Comparison, options: AverageOptions) -> Row:
+def _format_row(timing: AverageTimings, options: AverageOptions) -> OutputRow:
     row = {
-        "Size": str(found.nbytes),
-        "Scenario": found.situation,
-        "Framework(ms)": f"{1e3 * median(found.framework):.4g}",
-        "Raw(ms)": f"{1e3 * median(found.bare):.4g}",
+        "Size": str(timing.nbytes),
+        "Scenario": timing.scenario,
+        "Framework(ms)": f"{1e3 * median(timing.framework):.4g}",
+        "Raw(ms)": f"{1e3 * median(timing.raw):.4g}",
     }
-    ratio = ratio_of_medians(found.framework, found.bare)
+    ratio = ratio_of_medians(timing.framework, timing.raw)
     if ratio is not None:
         row |= {
             "Ratio": f"{ratio.value:.3f}",
@@ -266,10 +288,10 @@ def _row(found: Comparison, options: AverageOptions) -> Row:
             "High": f"{ratio.high:.3f}",
         }
     row |= {
-        "Block": str(found.block),
-        "Memcpy(ms)": f"{1e3 * found.memcpy:.4g}",
-        "Barrier(us)": f"{1e6 * found.barrier:.3g}",
+        "Block": str(timing.block),
+        "Memcpy(ms)": f"{1e3 * timing.memcpy:.4g}",
+        "Barrier(us)": f"{1e6 * timing.barrier:.3g}",
     }
-    for name, times in (("Framework", found.framework), ("Raw", found.bare)):
-        row |= spread(name, times, options.percentiles, full=options.full)
+    for name, times in (("Framework", timing.framework), ("Raw", timing.raw)):
+        row |= spread_columns(name, times, options.percentiles, full=options.full)
     return row

@@ -14,11 +14,11 @@ from dsgd_bench.arrays import rng
 
 LR = 0.1
 
-CENTERS = 1024
+SAMPLE_COUNT = 1024
 """Number of distinct samples. Each gradient uses one."""
 
 
-def run(workers: int, dimension: int, steps: int, seconds: float) -> float:
+def simulate_gossip(workers: int, dimension: int, steps: int, seconds: float) -> float:
     """Simulate workers on a ring that average with a random neighbor in each step.
 
     Parameters
@@ -33,21 +33,21 @@ def run(workers: int, dimension: int, steps: int, seconds: float) -> float:
     float
         Wall-clock time of the simulation, in seconds.
     """
-    drawn = rng.generator(0, "bench")
-    centers = drawn.random((CENTERS, dimension), np.float32)
-    curvature = drawn.random(dimension, np.float32)
+    random = rng.generator(0, "bench")
+    centers = random.random((SAMPLE_COUNT, dimension), np.float32)
+    curvature = random.random(dimension, np.float32)
     total = workers * steps
-    durations = drawn.lognormal(np.log(seconds), 0.2, total).tolist()
-    samples = drawn.integers(CENTERS, size=total).tolist()
-    sides = drawn.choice([-1, 1], total).tolist()
+    durations = random.lognormal(np.log(seconds), 0.2, total).tolist()
+    samples = random.integers(SAMPLE_COUNT, size=total).tolist()
+    directions = random.choice([-1, 1], total).tolist()
     models = np.zeros((workers, dimension), np.float32)
     offset, g = np.empty((2, dimension), np.float32)
     started = perf_counter()
     events = [(durations[k], k) for k in range(workers)]
     heapify(events)
-    for duration, sample, side in zip(durations, samples, sides, strict=True):
+    for duration, sample, direction in zip(durations, samples, directions, strict=True):
         time, k = events[0]
-        x, other = models[k], models[(k + side) % workers]
+        x, other = models[k], models[(k + direction) % workers]
         np.subtract(x, centers[sample], out=offset)
         np.multiply(offset, curvature, out=g)
         np.dot(offset, g)  # twice the loss

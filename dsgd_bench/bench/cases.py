@@ -27,7 +27,7 @@ SAMPLES = 2048
 
 
 @dataclass(frozen=True)
-class Product:
+class MatrixProduct:
     """One layer for one sample, as a product of (rows, n) and (n, m) matrices."""
 
     rows: int
@@ -41,7 +41,7 @@ class Product:
 
 
 @dataclass(frozen=True)
-class Case:
+class NetworkCase:
     """A neural network implemented both in this suite and in PyTorch.
 
     Attributes
@@ -64,7 +64,7 @@ class Case:
     kind: str
     batch: int
     shape: tuple[int, ...]
-    products: Callable[[tuple[int, ...]], list[Product]]
+    products: Callable[[tuple[int, ...]], list[MatrixProduct]]
     settings: Mapping[str, Any] = field(default_factory=dict)
     options: Mapping[str, Any] = field(default_factory=dict)
 
@@ -84,8 +84,8 @@ class Case:
             **sizes,
             **self.settings,
         }
-        asked = {"kind": self.kind, "dtype": dtype, "settings": settings}
-        spec = msgspec.convert(asked, ProblemSpec)
+        fields = {"kind": self.kind, "dtype": dtype, "settings": settings}
+        spec = msgspec.convert(fields, ProblemSpec)
         return problems.make(spec, 0, device=device)
 
     def samples(self, dtype: np.dtype[Any]) -> LabeledData:
@@ -104,60 +104,62 @@ class Case:
 
     def nbytes(self, batch: int, problem: Problem) -> int:
         """Return a lower bound on the bytes that one gradient reads and writes."""
-        numbers = 2 * problem.dimension + batch * math.prod(self.shape)
-        return numbers * problem.dtype.itemsize
+        elements = 2 * problem.dimension + batch * math.prod(self.shape)
+        return elements * problem.dtype.itemsize
 
 
-def dense(*widths: int) -> list[Product]:
+def dense_products(*widths: int) -> list[MatrixProduct]:
     """Return the products of fully connected layers with the given widths."""
-    return [Product(1, n, m) for n, m in pairwise(widths)]
+    return [MatrixProduct(1, n, m) for n, m in pairwise(widths)]
 
 
-def lenet(shape: tuple[int, ...]) -> list[Product]:
+def lenet_products(shape: tuple[int, ...]) -> list[MatrixProduct]:
     """Return the products of LeNet, whose 5 x 5 convolutions use "same" padding."""
     channels, height, width = shape
-    found = [
-        Product(height * width, 25 * channels, 6),
-        Product((height // 2) * (width // 2), 25 * 6, 16),
+    products = [
+        MatrixProduct(height * width, 25 * channels, 6),
+        MatrixProduct((height // 2) * (width // 2), 25 * 6, 16),
     ]
-    return found + dense(16 * (height // 4) * (width // 4), 120, 84, CLASSES)
+    return products + dense_products(
+        16 * (height // 4) * (width // 4), 120, 84, CLASSES
+    )
 
 
-def resnet20(shape: tuple[int, ...]) -> list[Product]:
+def resnet20_products(shape: tuple[int, ...]) -> list[MatrixProduct]:
     """Return the products of ResNet-20: 3 x 3 convolutions; shortcuts add none."""
-    before, pixels = shape[0], shape[1] * shape[2]
-    found = [Product(pixels, 9 * before, 16)]
-    before = 16
+    in_channels, pixels = shape[0], shape[1] * shape[2]
+    products = [MatrixProduct(pixels, 9 * in_channels, 16)]
+    in_channels = 16
     for channels in (16, 32, 64):
         pixels = pixels if channels == 16 else pixels // 4
         for _ in range(6):
-            found.append(Product(pixels, 9 * before, channels))
-            before = channels
-    return found + dense(64, CLASSES)
+            products.append(MatrixProduct(pixels, 9 * in_channels, channels))
+            in_channels = channels
+    return products + dense_products(64, CLASSES)
 
 
-def _mlp(*hidden: int) -> Callable[[tuple[int, ...]], list[Product]]:
-    return lambda shape: dense(*shape, *hidden, CLASSES)
+def _mlp_products(*hidden: int) -> Callable[[tuple[int, ...]], list[MatrixProduct]]:
+    return lambda shape: dense_products(*shape, *hidden, CLASSES)
 
 
-CASES = {
-    "mlp": Case(
+NETWORKS = {
+    "mlp": NetworkCase(
         "mlp",
         32,
         (64,),
-        _mlp(64),
+        _mlp_products(64),
         settings={"hidden": (64,)},
         options={"hidden": (64,)},
     ),
-    "mlp-wide": Case(
+    "mlp-wide": NetworkCase(
         "mlp",
         128,
         (784,),
-        _mlp(1024, 1024),
+        _mlp_products(1024, 1024),
         settings={"hidden": (1024, 1024)},
         options={"hidden": (1024, 1024)},
     ),
-    "lenet": Case("lenet", 64, (3, 32, 32), lenet),
-    "resnet20": Case("resnet20", 32, (3, 32, 32), resnet20),
+    "lenet": NetworkCase("lenet", 64, (3, 32, 32), lenet_products),
+    "resnet20": NetworkCase("resnet20", 32, (3, 32, 32), resnet20_products),
 }
 """Networks by name. ``mlp`` has the size that the bundled studies use."""

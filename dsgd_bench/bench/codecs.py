@@ -17,8 +17,20 @@ import numpy as np
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench import coded_means
-from dsgd_bench.bench.flags import MIB, Options, Parser, short
-from dsgd_bench.bench.output import Row, command, fom, header, spread, table
+from dsgd_bench.bench.flags import (
+    MIB,
+    BenchmarkOptions,
+    BenchmarkParser,
+    format_exact_size,
+)
+from dsgd_bench.bench.output import (
+    OutputRow,
+    fom,
+    format_command,
+    format_header,
+    format_table,
+    spread_columns,
+)
 from dsgd_bench.exchanges.codecs import CODECS, TopKCodec, allocate_encoded
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import provenance
@@ -27,10 +39,10 @@ from dsgd_bench.io import printing
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-SHARE = 0.01
+DENSITY = 0.01
 """Density: the fraction of elements that sparsifying codecs send."""
 
-ZEROS = 0.9
+ZERO_FRACTION = 0.9
 """Fraction of zeros in the sparse test vector, as in a mean of sparsified vectors."""
 
 DESCRIPTION = """\
@@ -40,7 +52,7 @@ all-reduce instead."""
 
 
 @dataclass(frozen=True)
-class CodecOptions(Options):
+class CodecOptions(BenchmarkOptions):
     """Options of ``dsgd-bench bench codecs``.
 
     Attributes
@@ -50,7 +62,7 @@ class CodecOptions(Options):
     machine : Path or None
         Machine file, which defines how ranks are launched.
     ranks, iterations, warm_up, percentiles, full, words
-        See `flags.Options`.
+        See `flags.BenchmarkOptions`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
@@ -60,9 +72,9 @@ class CodecOptions(Options):
     machine: Path | None = None
 
     @classmethod
-    def from_argv(cls, words: Sequence[str]) -> Self:
+    def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser(
+        parser = BenchmarkParser(
             "codecs",
             DESCRIPTION,
             example="-m 4M",
@@ -77,18 +89,18 @@ class CodecOptions(Options):
             help="machine file that defines how ranks are launched (default: this "
             "host)",
         )
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
 @dataclass(frozen=True)
-class Found:
+class CodecTimings:
     """Timings of one codec.
 
     Attributes
     ----------
     codec : str
         Name of the codec.
-    nbytes, coded : int
+    nbytes, encoded_bytes : int
         Size of the vector in bytes, before and after encoding.
     encode, decode, copy : list of float
         Seconds per iteration to encode, decode and copy the vector.
@@ -96,73 +108,77 @@ class Found:
 
     codec: str
     nbytes: int
-    coded: int
+    encoded_bytes: int
     encode: list[float]
     decode: list[float]
     copy: list[float]
 
 
-def codecs(fabric: Fabric, options: CodecOptions) -> None:
+def benchmark_codecs(fabric: Fabric, options: CodecOptions) -> None:
     """Time the codecs, or all-reduces on several ranks; rank 0 prints. Collective."""
-    facts = {
+    setup = {
         "CPU": provenance.describe_host().cpu,
-        "Sizes": ", ".join(map(short, options.sizes)) + ", float32",
+        "Sizes": ", ".join(map(format_exact_size, options.sizes)) + ", float32",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
-        "Density": f"sparsifying codecs send {SHARE:.0%} of the elements",
+        "Density": f"sparsifying codecs send {DENSITY:.0%} of the elements",
     }
     if fabric.size > 1:
-        facts["Uncompressed"] = (
+        setup["Uncompressed"] = (
             "MPI_Allreduce, interleaved with the compressed all-reduce"
         )
-        lines = header(fabric, "codecs: compressed all-reduce", facts)
-        lines += _means(cast("MpiFabric", fabric), options)
+        lines = format_header(fabric, "codecs: compressed all-reduce", setup)
+        lines += _benchmark_allreduce(cast("MpiFabric", fabric), options)
     else:
-        facts["GB/s"] = "throughput in bytes of the uncompressed vector"
-        facts["Copy"] = "memory copy of the vector, interleaved with the codecs"
-        facts["Sparse"] = f"a vector with {ZEROS:.0%} zeros"
-        facts["Time"] = "thread CPU time, which excludes other processes"
-        lines = header(fabric, "codecs: encoding and decoding throughput", facts)
-        found = [one for nbytes in options.sizes for one in measure(nbytes, options)]
-        lines += report(found, options)
+        setup["GB/s"] = "throughput in bytes of the uncompressed vector"
+        setup["Copy"] = "memory copy of the vector, interleaved with the codecs"
+        setup["Sparse"] = f"a vector with {ZERO_FRACTION:.0%} zeros"
+        setup["Time"] = "thread CPU time, which excludes other processes"
+        lines = format_header(fabric, "codecs: encoding and decoding throughput", setup)
+        timings = [
+            timing for nbytes in options.sizes for timing in measure(nbytes, options)
+        ]
+        lines += format_results(timings, options)
     if fabric.rank == 0:
-        printing.print_lines([*lines, command("codecs", options.words)])
+        printing.print_lines([*lines, format_command("codecs", options.argv)])
 
 
-def _means(fabric: "MpiFabric", options: CodecOptions) -> list[str]:
-    found = [
-        one
+def _benchmark_allreduce(fabric: "MpiFabric", options: CodecOptions) -> list[str]:
+    timings = [
+        timing
         for nbytes in options.sizes
-        for one in coded_means.measure(fabric, nbytes, SHARE, options)
+        for timing in coded_means.measure(fabric, nbytes, DENSITY, options)
     ]
-    return coded_means.report(found, options)
+    return coded_means.format_results(timings, options)
 
 
-def measure(nbytes: int, options: CodecOptions) -> list[Found]:
+def measure(nbytes: int, options: CodecOptions) -> list[CodecTimings]:
     """Time all codecs on one vector, interleaved in random order."""
     size, stream = max(1, nbytes // 4), rng.generator(0, "bench")
     values = stream.standard_normal(size, np.float32)
-    read = np.zeros_like(values)
-    forms: dict[str, Callable[[], None]] = {"copy": partial(np.copyto, read, values)}
-    made = {str(name): make(values, SHARE) for name, make in CODECS.items()}
-    vectors = dict.fromkeys(made, values)
+    decoded = np.zeros_like(values)
+    variants: dict[str, Callable[[], None]] = {
+        "copy": partial(np.copyto, decoded, values)
+    }
+    instances = {str(name): make(values, DENSITY) for name, make in CODECS.items()}
+    vectors = dict.fromkeys(instances, values)
     # only the time of top-k selection depends on the values
-    made["top_sparse"] = TopKCodec(values, SHARE)
-    vectors["top_sparse"] = values * (stream.random(size, np.float32) >= ZEROS)
-    for name, codec in made.items():
-        coded = allocate_encoded(codec, values)
-        codec.encode(vectors[name], coded, 0)
-        forms[f"encode {name}"] = partial(codec.encode, vectors[name], coded, 0)
-        forms[f"decode {name}"] = partial(codec.decode, coded, read, 0)
-    times: dict[str, list[float]] = {form: [] for form in forms}
+    instances["top_sparse"] = TopKCodec(values, DENSITY)
+    vectors["top_sparse"] = values * (stream.random(size, np.float32) >= ZERO_FRACTION)
+    for name, codec in instances.items():
+        encoded = allocate_encoded(codec, values)
+        codec.encode(vectors[name], encoded, 0)
+        variants[f"encode {name}"] = partial(codec.encode, vectors[name], encoded, 0)
+        variants[f"decode {name}"] = partial(codec.decode, encoded, decoded, 0)
+    times: dict[str, list[float]] = {variant: [] for variant in variants}
     order = rng.generator(0, "order")
     for _ in range(options.warm_up + options.iterations):
-        for form in order.permutation(list(forms)).tolist():
+        for variant in order.permutation(list(variants)).tolist():
             started = thread_time()
-            forms[form]()
-            times[form].append(thread_time() - started)
-    kept = {form: series[options.warm_up :] for form, series in times.items()}
+            variants[variant]()
+            times[variant].append(thread_time() - started)
+    kept = {variant: series[options.warm_up :] for variant, series in times.items()}
     return [
-        Found(
+        CodecTimings(
             name,
             values.nbytes,
             codec.nbytes,
@@ -170,24 +186,35 @@ def measure(nbytes: int, options: CodecOptions) -> list[Found]:
             decode=kept[f"decode {name}"],
             copy=kept["copy"],
         )
-        for name, codec in made.items()
+        for name, codec in instances.items()
     ]
 
 
-def report(found: Sequence[Found], options: CodecOptions) -> list[str]:
+def format_results(timings: Sequence[CodecTimings], options: CodecOptions) -> list[str]:
     """Return the table and the figures of merit, as lines."""
-    rows: list[Row] = []
+    rows: list[OutputRow] = []
     lines = []
-    for one in found:
-        size, copy = short(one.nbytes), median(one.copy)
-        row = {"Codec": one.codec, "Size": size}
-        row["Encoded(%)"] = f"{100 * one.coded / one.nbytes:.3g}"
-        row["Copy(GB/s)"] = f"{1e-9 * one.nbytes / copy:.4g}"
-        for way, seconds in (("Encode", one.encode), ("Decode", one.decode)):
-            share = 100 * copy / median(seconds)
-            row[f"{way}(GB/s)"] = f"{1e-9 * one.nbytes / median(seconds):.4g}"
-            row[f"{way}/copy(%)"] = f"{share:.1f}"
-            row |= spread(way, seconds, options.percentiles, full=options.full)
-            lines.append(fom(f"{way.lower()}_share_{one.codec}_{size}", share, "%"))
+    for timing in timings:
+        size, copy = format_exact_size(timing.nbytes), median(timing.copy)
+        row = {"Codec": timing.codec, "Size": size}
+        row["Encoded(%)"] = f"{100 * timing.encoded_bytes / timing.nbytes:.3g}"
+        row["Copy(GB/s)"] = f"{1e-9 * timing.nbytes / copy:.4g}"
+        for direction, seconds in (
+            ("Encode", timing.encode),
+            ("Decode", timing.decode),
+        ):
+            percent_of_copy = 100 * copy / median(seconds)
+            row[f"{direction}(GB/s)"] = f"{1e-9 * timing.nbytes / median(seconds):.4g}"
+            row[f"{direction}/copy(%)"] = f"{percent_of_copy:.1f}"
+            row |= spread_columns(
+                direction, seconds, options.percentiles, full=options.full
+            )
+            lines.append(
+                fom(
+                    f"{direction.lower()}_share_{timing.codec}_{size}",
+                    percent_of_copy,
+                    "%",
+                )
+            )
         rows.append(row)
-    return [*table(rows), *lines]
+    return [*format_table(rows), *lines]

@@ -9,9 +9,9 @@ import numpy as np
 
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.exchange import Form, in_turns
-from dsgd_bench.bench.flags import Options, short
-from dsgd_bench.bench.output import Row, fom, spread, table
+from dsgd_bench.bench.exchange import TimedCall, time_interleaved
+from dsgd_bench.bench.flags import BenchmarkOptions, format_exact_size
+from dsgd_bench.bench.output import OutputRow, fom, format_table, spread_columns
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import CODECS, CodecName
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
@@ -19,11 +19,11 @@ from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-PLAIN, CODED = "plain", "coded"
+UNCOMPRESSED, COMPRESSED = "plain", "coded"
 
 
 @dataclass(frozen=True)
-class Found:
+class AllReduceTimings:
     """All-reduce times on the slowest rank, with one codec and without compression.
 
     Attributes
@@ -32,19 +32,19 @@ class Found:
         Name of the codec.
     nbytes : int
         Size of the vector in bytes.
-    plain, coded : list of float
+    uncompressed, compressed : list of float
         Seconds per iteration, uncompressed and compressed; the two were interleaved.
     """
 
     codec: str
     nbytes: int
-    plain: list[float]
-    coded: list[float]
+    uncompressed: list[float]
+    compressed: list[float]
 
 
 def measure(
-    fabric: "MpiFabric", nbytes: int, share: float, options: Options
-) -> Iterator[Found]:
+    fabric: "MpiFabric", nbytes: int, share: float, options: BenchmarkOptions
+) -> Iterator[AllReduceTimings]:
     """Time each codec interleaved with the uncompressed all-reduce. Collective.
 
     Parameters
@@ -55,7 +55,7 @@ def measure(
         Size of the float32 vector in bytes.
     share : float
         Fraction of elements that sparsifying codecs send.
-    options : Options
+    options : BenchmarkOptions
         Numbers of timed and warm-up iterations.
     """
     x = rng.generator(0, "bench", fabric.rank).random(max(1, nbytes // 4), np.float32)
@@ -65,31 +65,35 @@ def measure(
         mean = CompressedAllReduce(
             fabric, vector, codec, share, feedback=True, state=CheckpointState()
         )
-        forms: dict[str, Form] = {
-            PLAIN: partial(fabric.average, x),
-            CODED: partial(mean.average, vector),
+        variants: dict[str, TimedCall] = {
+            UNCOMPRESSED: partial(fabric.average, x),
+            COMPRESSED: partial(mean.average, vector),
         }
-        times = in_turns(fabric, forms, options)
-        yield Found(codec, nbytes, times[PLAIN], times[CODED])
+        times = time_interleaved(fabric, variants, options)
+        yield AllReduceTimings(codec, nbytes, times[UNCOMPRESSED], times[COMPRESSED])
 
 
-def report(found: Sequence[Found], options: Options) -> list[str]:
+def format_results(
+    timings: Sequence[AllReduceTimings], options: BenchmarkOptions
+) -> list[str]:
     """Return the table and the figures of merit, as lines."""
-    rows: list[Row] = []
+    rows: list[OutputRow] = []
     lines = []
-    for one in found:
-        faster = median(one.plain) / median(one.coded)
-        ratio = ratio_of_medians(one.plain, one.coded)
+    for timing in timings:
+        speedup = median(timing.uncompressed) / median(timing.compressed)
+        ratio = ratio_of_medians(timing.uncompressed, timing.compressed)
         row = {
-            "Codec": one.codec,
-            "Size": short(one.nbytes),
-            "Uncompressed(ms)": f"{1e3 * median(one.plain):.4g}",
-            "Compressed(ms)": f"{1e3 * median(one.coded):.4g}",
-            "Speedup": f"{faster:.3f}",
+            "Codec": timing.codec,
+            "Size": format_exact_size(timing.nbytes),
+            "Uncompressed(ms)": f"{1e3 * median(timing.uncompressed):.4g}",
+            "Compressed(ms)": f"{1e3 * median(timing.compressed):.4g}",
+            "Speedup": f"{speedup:.3f}",
             "CI": f"{ratio.low:.2f}-{ratio.high:.2f}" if ratio else "-",
         }
-        row |= spread("Compressed", one.coded, options.percentiles, full=options.full)
+        row |= spread_columns(
+            "Compressed", timing.compressed, options.percentiles, full=options.full
+        )
         rows.append(row)
-        name = f"mean_times_faster_{one.codec}_{short(one.nbytes)}"
-        lines.append(fom(name, faster, "1"))
-    return [*table(rows), *lines]
+        name = f"mean_times_faster_{timing.codec}_{format_exact_size(timing.nbytes)}"
+        lines.append(fom(name, speedup, "1"))
+    return [*format_table(rows), *lines]

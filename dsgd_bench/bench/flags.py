@@ -9,21 +9,21 @@ from dsgd_bench.host import environment
 from dsgd_bench.spec.ranges import LARGEST_SEED, MOST_RANKS
 
 KIB, MIB, GIB = 1024, 1024**2, 1024**3
-LARGEST = 2**40
+MAX_SIZE_BYTES = 2**40
 """Upper limit for sizes, in bytes."""
 
-MOST_SAMPLES = 10**7
+MAX_SAMPLES = 10**7
 """Upper limit for the number of timing samples, all of which are kept in memory."""
 
-DAY = 86_400.0
+SECONDS_PER_DAY = 86_400.0
 """Seconds per day."""
 
-SHOWN = 40
+MAX_QUOTED_CHARS = 40
 """Number of characters of an invalid argument that an error message quotes."""
 
 
 @dataclass(frozen=True)
-class Options:
+class BenchmarkOptions:
     """Options common to all benchmarks; subclasses add options and change defaults.
 
     Attributes
@@ -36,7 +36,7 @@ class Options:
         Percentiles to print in addition to the median.
     full : bool
         Whether to print the minimum, maximum and number of samples.
-    words : tuple of str
+    argv : tuple of str
         The command-line arguments from which the options were parsed.
     """
 
@@ -45,10 +45,10 @@ class Options:
     warm_up: int = 4
     percentiles: tuple[float, ...] = ()
     full: bool = False
-    words: tuple[str, ...] = ()
+    argv: tuple[str, ...] = ()
 
 
-class Parser(argparse.ArgumentParser):
+class BenchmarkParser(argparse.ArgumentParser):
     """Argument parser with the options that all benchmarks share.
 
     Parameters
@@ -79,22 +79,22 @@ class Parser(argparse.ArgumentParser):
             epilog=f"example:\n  {command} {example}",
             formatter_class=argparse.RawDescriptionHelpFormatter,
         )
-        add_samples(self, iterations=iterations, warm_up=warm_up)
+        add_sampling_options(self, iterations=iterations, warm_up=warm_up)
 
-    def add_ranks(self, default: int, what: str = "number of ranks") -> None:
+    def add_ranks(self, default: int, description: str = "number of ranks") -> None:
         """Add ``-n``, the number of ranks."""
         self.add_argument(
             "-n",
             dest="ranks",
-            type=ranks,
+            type=parse_rank_count,
             metavar="N",
             default=default,
-            help=f"{what} (default: {default})",
+            help=f"{description} (default: {default})",
         )
 
     def add_sizes(self, default: tuple[int, ...]) -> None:
         """Add ``-m``, the message or model sizes in bytes."""
-        add_sizes(self, default)
+        add_size_option(self, default)
 
     def add_json(self) -> None:
         """Add ``--json``, which writes all samples rather than only the medians."""
@@ -106,7 +106,7 @@ class Parser(argparse.ArgumentParser):
         )
 
 
-def add_samples(
+def add_sampling_options(
     parser: argparse.ArgumentParser, *, iterations: int, warm_up: int
 ) -> None:
     """Add ``-i`` and ``-x`` (iterations), and ``-z`` and ``-f`` (extra statistics)."""
@@ -114,7 +114,7 @@ def add_samples(
     add(
         "-i",
         dest="iterations",
-        type=samples,
+        type=parse_iterations,
         metavar="N",
         default=iterations,
         help=f"number of timed iterations (default: {iterations})",
@@ -122,7 +122,7 @@ def add_samples(
     add(
         "-x",
         dest="warm_up",
-        type=warm_ups,
+        type=parse_warm_up,
         metavar="N",
         default=warm_up,
         help=f"number of warm-up iterations (default: {warm_up})",
@@ -130,7 +130,7 @@ def add_samples(
     add(
         "-z",
         dest="percentiles",
-        type=percentiles,
+        type=parse_percentiles,
         metavar="P,...",
         default=(),
         help="also print these percentiles, such as 99,90 (default: none)",
@@ -143,20 +143,20 @@ def add_samples(
     )
 
 
-def add_sizes(
+def add_size_option(
     parser: argparse.ArgumentParser,
     default: tuple[int, ...],
-    what: str = "model size",
+    description: str = "model size",
 ) -> None:
     """Add ``-m``, the message or model sizes in bytes."""
     parser.add_argument(
         "-m",
         "--size",
         dest="sizes",
-        type=sizes,
+        type=parse_size_range,
         metavar="[MIN:]MAX",
         default=default,
-        help=f"{what} in bytes; K, M and G are powers of 1024, and MIN:MAX doubles "
+        help=f"{description} in bytes; K, M and G are powers of 1024, and MIN:MAX doubles "
         f"the size from MIN to MAX (default: {_format_sizes(default)})",
     )
 
@@ -164,12 +164,12 @@ def add_sizes(
 def _format_sizes(values: tuple[int, ...]) -> str:
     """Format sizes as MIN:MAX if they are a doubling series, or else as a list."""
     if len(values) > 2 and values == tuple(values[0] << i for i in range(len(values))):
-        return f"{short(values[0])}:{short(values[-1])}"
-    return ", ".join(map(short, values))
+        return f"{format_exact_size(values[0])}:{format_exact_size(values[-1])}"
+    return ", ".join(map(format_exact_size, values))
 
 
-def whole(text: str, least: int, most: int) -> int:
-    """Parse an integer from `least` to `most`, inclusive.
+def parse_integer(text: str, minimum: int, maximum: int) -> int:
+    """Parse an integer from `minimum` to `maximum`, inclusive.
 
     Raises
     ------
@@ -179,115 +179,115 @@ def whole(text: str, least: int, most: int) -> int:
     try:
         value = int(text)
     except ValueError:  # also raised for thousands of digits
-        value = least - 1
-    if not least <= value <= most:
+        value = minimum - 1
+    if not minimum <= value <= maximum:
         raise argparse.ArgumentTypeError(
-            f"{text[:SHOWN]!r} is not an integer from {least} to {most}"
+            f"{text[:MAX_QUOTED_CHARS]!r} is not an integer from {minimum} to {maximum}"
         )
     return value
 
 
-def count(text: str) -> int:
+def parse_count(text: str) -> int:
     """Parse a positive integer."""
-    return whole(text, 1, 10**9)
+    return parse_integer(text, 1, 10**9)
 
 
-def samples(text: str) -> int:
+def parse_iterations(text: str) -> int:
     """Parse a number of timed iterations."""
-    return whole(text, 1, MOST_SAMPLES)
+    return parse_integer(text, 1, MAX_SAMPLES)
 
 
-def warm_ups(text: str) -> int:
+def parse_warm_up(text: str) -> int:
     """Parse a number of warm-up iterations."""
-    return whole(text, 0, MOST_SAMPLES)
+    return parse_integer(text, 0, MAX_SAMPLES)
 
 
-def ranks(text: str) -> int:
+def parse_rank_count(text: str) -> int:
     """Parse a number of ranks."""
-    return whole(text, 1, MOST_RANKS)
+    return parse_integer(text, 1, MOST_RANKS)
 
 
-def rank_counts(text: str) -> list[int]:
+def parse_rank_counts(text: str) -> list[int]:
     """Parse rank counts such as "128,1024"; reject thousands separators ("1,024")."""
-    words = text.split(",")
-    if any(len(word) == 3 and word.startswith("0") for word in words[1:]):
+    items = text.split(",")
+    if any(len(item) == 3 and item.startswith("0") for item in items[1:]):
         raise argparse.ArgumentTypeError(
-            f"{text[:SHOWN]!r} seems to have a thousands separator, but commas "
+            f"{text[:MAX_QUOTED_CHARS]!r} seems to have a thousands separator, but commas "
             "separate numbers of ranks: write 1024 for 1,024"
         )
-    return [ranks(word) for word in words]
+    return [parse_rank_count(item) for item in items]
 
 
-def rank(text: str) -> int:
+def parse_rank(text: str) -> int:
     """Parse a rank index."""
-    return whole(text, 0, MOST_RANKS - 1)
+    return parse_integer(text, 0, MOST_RANKS - 1)
 
 
-def seed(text: str) -> int:
+def parse_seed(text: str) -> int:
     """Parse a seed."""
-    return whole(text, 0, LARGEST_SEED)
+    return parse_integer(text, 0, LARGEST_SEED)
 
 
-def seconds(text: str) -> float:
+def parse_duration(text: str) -> float:
     """Parse a positive time of at most a day; the unit may be s, ms, us or ns."""
     value = quantities.parse_seconds(text)
-    if not 0 < value <= DAY:
+    if not 0 < value <= SECONDS_PER_DAY:
         raise argparse.ArgumentTypeError(
-            f"{text[:SHOWN]!r} is not a number of seconds above 0 and up to {DAY:g}"
+            f"{text[:MAX_QUOTED_CHARS]!r} is not a number of seconds above 0 and up to {SECONDS_PER_DAY:g}"
         )
     return value
 
 
-def percentiles(text: str) -> tuple[float, ...]:
+def parse_percentiles(text: str) -> tuple[float, ...]:
     """Parse "99,90" into (99.0, 90.0)."""
-    found = tuple(float(word) for word in text.split(","))
-    if not all(0 <= value <= 100 for value in found):
+    values = tuple(float(item) for item in text.split(","))
+    if not all(0 <= value <= 100 for value in values):
         raise argparse.ArgumentTypeError(
             f"{text}: percentiles must be between 0 and 100"
         )
-    return found
+    return values
 
 
-def simulated_size(text: str) -> int:
+def parse_size(text: str) -> int:
     """Parse a size such as "4M", "256KiB" or "1000" that need not fit in memory."""
-    found = quantities.parse_bytes(text)
-    if found > LARGEST:
+    nbytes = quantities.parse_bytes(text)
+    if nbytes > MAX_SIZE_BYTES:
         raise argparse.ArgumentTypeError(
-            f"{text} exceeds the limit of {short(LARGEST)}"
+            f"{text} exceeds the limit of {format_exact_size(MAX_SIZE_BYTES)}"
         )
-    return found
+    return nbytes
 
 
-def model_size(text: str) -> int:
+def parse_model_size(text: str) -> int:
     """Parse a simulated model's size in bytes; reject parameter counts like "7B"."""
     quantities.reject_parameter_count(text)
-    return simulated_size(text)
+    return parse_size(text)
 
 
-def size(text: str) -> int:
+def parse_allocatable_size(text: str) -> int:
     """Parse a size in bytes that must fit in the available memory."""
-    found, there = simulated_size(text), environment.available_memory()
-    if there is not None and found > there:
+    nbytes, available = parse_size(text), environment.available_memory()
+    if available is not None and nbytes > available:
         raise argparse.ArgumentTypeError(f"{text} exceeds the available memory")
-    return found
+    return nbytes
 
 
-def sizes(text: str) -> tuple[int, ...]:
+def parse_size_range(text: str) -> tuple[int, ...]:
     """Parse "MAX" into one size, or "MIN:MAX" into MIN, 2 MIN, 4 MIN, ..., MAX."""
-    words = text.split(":")
-    if len(words) > 2:
+    items = text.split(":")
+    if len(items) > 2:
         raise argparse.ArgumentTypeError(f"{text!r} is not [MIN:]MAX")
-    first, last = size(words[0]), size(words[-1])
+    first, last = parse_allocatable_size(items[0]), parse_allocatable_size(items[-1])
     if first > last:
         raise argparse.ArgumentTypeError(f"{text!r}: MIN is larger than MAX")
-    found = []
+    series = []
     while first < last:
-        found.append(first)
+        series.append(first)
         first *= 2
-    return (*found, last)
+    return (*series, last)
 
 
-def short(nbytes: int) -> str:
+def format_exact_size(nbytes: int) -> str:
     """Format a size in the largest binary unit that divides it: "4MiB" or "1000"."""
     for unit, factor in (("GiB", GIB), ("MiB", MIB), ("KiB", KIB)):
         if nbytes % factor == 0:

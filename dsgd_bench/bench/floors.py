@@ -22,36 +22,36 @@ from dsgd_bench.bench.flags import MIB
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.step_timers import monotonic
 
-COPIED = {"cpu": 128 * MIB, "cuda": 512 * MIB}
+COPY_BYTES = {"cpu": 128 * MIB, "cuda": 512 * MIB}
 """Size of the copied vector in bytes, far larger than any cache."""
 
-ORDER = {"cpu": 1024, "cuda": 8192}
+MATRIX_ORDER = {"cpu": 1024, "cuda": 8192}
 """Order of the square matrices, large enough to keep every core busy."""
 
-TRIES = 7
+TIMED_RUNS = 7
 """Number of timed runs, of which the fastest is used."""
 
-STRETCH = 0.05
+MIN_RUN_SECONDS = 0.05
 """Minimum duration of a timed run in seconds. It makes the launch and synchronization
 overhead, about 10 us on a GPU, negligible."""
 
 
 @dataclass(frozen=True)
-class Floor:
+class Roofline:
     """Roofline model of one device, which gives a lower bound on execution time.
 
     Attributes
     ----------
     bandwidth : float
         Bytes read and written per second.
-    rate : float
+    flop_rate : float
         Floating-point operations (additions or multiplications) per second.
     """
 
     bandwidth: float
-    rate: float
+    flop_rate: float
 
-    def seconds(self, *, nbytes: float, operations: float) -> float:
+    def lower_bound(self, *, nbytes: float, operations: float) -> float:
         """Return the lower bound, assuming that arithmetic and memory traffic overlap.
 
         Parameters
@@ -61,10 +61,10 @@ class Floor:
         operations : float
             Additions and multiplications.
         """
-        return max(nbytes / self.bandwidth, operations / self.rate)
+        return max(nbytes / self.bandwidth, operations / self.flop_rate)
 
 
-def copy_bandwidth(
+def measure_copy_bandwidth(
     device: Device = HOST, *, nbytes: int | None = None, threads: int = 1
 ) -> float:
     """Return the peak copy bandwidth, in bytes read plus written per second.
@@ -74,22 +74,24 @@ def copy_bandwidth(
     device : Device
         Device that holds the vector.
     nbytes : int, optional
-        Size of the vector; the default is taken from `COPIED`.
+        Size of the vector; the default is taken from `COPY_BYTES`.
     threads : int
         Number of CPU threads that copy one part each; ignored on a GPU.
     """
-    length = (nbytes or COPIED[device.kind]) // 4
+    length = (nbytes or COPY_BYTES[device.kind]) // 4
     # Fill the arrays, because the OS maps pages only when they are first written.
     x = device.xp.full(length, 1, np.float32)
     out = device.xp.full(length, 0, np.float32)
     if device.kind == "cpu" and threads > 1:
         with ThreadPoolExecutor(threads) as pool:
-            seconds = fastest(device, partial(_copy_parts, pool, threads, x, out))
+            seconds = measure_best_time(
+                device, partial(_copy_parts, pool, threads, x, out)
+            )
     else:
-        seconds = fastest(device, partial(device.xp.copyto, out, x))
+        seconds = measure_best_time(device, partial(device.xp.copyto, out, x))
     if device.kind == "cuda":  # either the driver's copy or a kernel may be faster
         kernel = partial(device.xp.multiply, x, np.float32(1), out=out)
-        seconds = min(seconds, fastest(device, kernel))
+        seconds = min(seconds, measure_best_time(device, kernel))
     return float(2 * x.nbytes / seconds)
 
 
@@ -99,7 +101,7 @@ def _copy_parts(pool: ThreadPoolExecutor, threads: int, x: Array, out: Array) ->
     list(pool.map(np.copyto, targets, sources))
 
 
-def matmul_rate(
+def measure_flop_rate(
     device: Device = HOST,
     dtype: str = "float32",
     precision: str = "float32",
@@ -121,7 +123,7 @@ def matmul_rate(
     precision : str
         Precision of float32 products on a GPU; see `dsgd_bench.arrays.layers.matmul`.
     order : int, optional
-        Order of the matrices. The default is taken from `ORDER`, and doubled for
+        Order of the matrices. The default is taken from `MATRIX_ORDER`, and doubled for
         bfloat16 so that the conversion time is negligible.
     multiply : callable, optional
         ``multiply(a, b, out)``; the default is the `matmul` of the built-in layers.
@@ -141,33 +143,33 @@ def matmul_rate(
             f"precision {precision} is not supported for {dtype} on the device "
             f"{device.kind}; it requires float32 on a GPU"
         )
-    n = order or ORDER[device.kind] * (2 if precision == "bfloat16" else 1)
+    n = order or MATRIX_ORDER[device.kind] * (2 if precision == "bfloat16" else 1)
     stream = np.random.default_rng(0)
-    a, b = (device.put(_matrix(stream, n, dtype)) for _ in range(2))
+    a, b = (device.put(_random_matrix(stream, n, dtype)) for _ in range(2))
     c = device.xp.empty_like(a)
     multiply = multiply or partial(matmul, precision=precision)
-    return 2 * n**3 / fastest(device, partial(multiply, a, b, c))
+    return 2 * n**3 / measure_best_time(device, partial(multiply, a, b, c))
 
 
-def _matrix(stream: np.random.Generator, n: int, dtype: str) -> NDArray[Any]:
+def _random_matrix(stream: np.random.Generator, n: int, dtype: str) -> NDArray[Any]:
     return (stream.random((n, n), np.float32) - np.float32(0.5)).astype(dtype)
 
 
-def fastest(device: Device, work: Callable[[], object]) -> float:
-    """Return the lowest time per call of `work` in seconds, over `TRIES` timed runs.
+def measure_best_time(device: Device, work: Callable[[], object]) -> float:
+    """Return the lowest time per call of `work` in seconds, over `TIMED_RUNS` timed runs.
 
     The calls of a run are launched back to back and synchronized only at the end, so a
     GPU is never idle between them.
     """
-    _stretch(device, work, 1)  # warm-up
+    _time_calls(device, work, 1)  # warm-up
     calls = 1
-    while (seconds := _stretch(device, work, calls)) < STRETCH:
-        calls = max(2 * calls, int(calls * STRETCH / max(seconds, 1e-9)))
-    tries = [_stretch(device, work, calls) for _ in range(TRIES - 1)]
-    return min(seconds, *tries) / calls
+    while (seconds := _time_calls(device, work, calls)) < MIN_RUN_SECONDS:
+        calls = max(2 * calls, int(calls * MIN_RUN_SECONDS / max(seconds, 1e-9)))
+    runs = [_time_calls(device, work, calls) for _ in range(TIMED_RUNS - 1)]
+    return min(seconds, *runs) / calls
 
 
-def _stretch(device: Device, work: Callable[[], object], calls: int) -> float:
+def _time_calls(device: Device, work: Callable[[], object], calls: int) -> float:
     """Return the total time of `calls` calls in seconds, including synchronization."""
     device.finish()
     started = monotonic()

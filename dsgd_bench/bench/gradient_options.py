@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Self
 
 from dsgd_bench.arrays.blas import PRECISIONS
-from dsgd_bench.bench.cases import CASES, SAMPLES
-from dsgd_bench.bench.flags import Options, Parser, count
+from dsgd_bench.bench.cases import NETWORKS, SAMPLES
+from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser, parse_count
 
 DESCRIPTION = """\
 Time the gradients of the built-in neural networks, compared with the roofline
@@ -16,13 +16,13 @@ and with PyTorch."""
 
 
 @dataclass(frozen=True)
-class ProblemOptions(Options):
+class ProblemOptions(BenchmarkOptions):
     """Options of ``dsgd-bench bench problems``.
 
     Attributes
     ----------
     names : tuple of str
-        Names of the networks, from `CASES`.
+        Names of the networks, from `NETWORKS`.
     device : str
         ``"cpu"`` or ``"cuda"``.
     batches : tuple of int
@@ -36,10 +36,10 @@ class ProblemOptions(Options):
     json : Path or None
         Output file for all samples.
     ranks, iterations, warm_up, percentiles, full, words
-        See `flags.Options`.
+        See `flags.BenchmarkOptions`.
     """
 
-    names: tuple[str, ...] = tuple(CASES)
+    names: tuple[str, ...] = tuple(NETWORKS)
     device: str = "cpu"
     batches: tuple[int, ...] = ()
     dtype: str = "float32"
@@ -53,9 +53,9 @@ class ProblemOptions(Options):
     ranks: int = 1
 
     @classmethod
-    def from_argv(cls, words: Sequence[str]) -> Self:
+    def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser(
+        parser = BenchmarkParser(
             "problems",
             DESCRIPTION,
             example="--problem resnet20 --batch 32,128 --threads 4",
@@ -66,7 +66,7 @@ class ProblemOptions(Options):
         add = parser.add_argument
         add(
             "--threads",
-            type=count,
+            type=parse_count,
             metavar="N",
             default=cls.threads,
             help="number of BLAS and PyTorch threads (default: %(default)s)",
@@ -84,10 +84,10 @@ class ProblemOptions(Options):
             help="skip the comparison with torch.compile",
         )
         parser.add_json()
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
     @classmethod
-    def _add_workload(cls, parser: Parser) -> None:
+    def _add_workload(cls, parser: BenchmarkParser) -> None:
         """Add the options that select the device, networks and number formats."""
         add = parser.add_argument
         add(
@@ -99,15 +99,15 @@ class ProblemOptions(Options):
         add(
             "--problem",
             dest="names",
-            type=networks,
+            type=_parse_networks,
             metavar="NAME,...",
             default=cls.names,
-            help=f"networks to time: {', '.join(CASES)} (default: all)",
+            help=f"networks to time: {', '.join(NETWORKS)} (default: all)",
         )
         add(
             "--batch",
             dest="batches",
-            type=counts,
+            type=_parse_batch_sizes,
             metavar="N,...",
             default=(),
             help="batch sizes in samples (default: one size per network)",
@@ -126,22 +126,22 @@ class ProblemOptions(Options):
         )
 
 
-def networks(text: str) -> tuple[str, ...]:
-    """Parse a list of names from `CASES`, such as "mlp,resnet20"."""
+def _parse_networks(text: str) -> tuple[str, ...]:
+    """Parse a list of names from `NETWORKS`, such as "mlp,resnet20"."""
     names = tuple(text.split(","))
     for name in names:
-        if name not in CASES:
+        if name not in NETWORKS:
             raise argparse.ArgumentTypeError(
-                f"unknown network {name!r}; choose from {', '.join(CASES)}"
+                f"unknown network {name!r}; choose from {', '.join(NETWORKS)}"
             )
     return names
 
 
-def counts(text: str) -> tuple[int, ...]:
+def _parse_batch_sizes(text: str) -> tuple[int, ...]:
     """Parse a list of batch sizes, such as "32,128"."""
-    found = tuple(count(word) for word in text.split(","))
-    if max(found) > SAMPLES:
+    sizes = tuple(parse_count(item) for item in text.split(","))
+    if max(sizes) > SAMPLES:
         raise argparse.ArgumentTypeError(
             f"{text}: a batch can have at most {SAMPLES} samples"
         )
-    return found
+    return sizes

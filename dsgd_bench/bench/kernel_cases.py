@@ -11,11 +11,11 @@ from dsgd_bench import arrays
 from dsgd_bench.arrays import Array, Device, Scratch, SgdRule, layers, rng, updates
 from dsgd_bench.arrays.updates import ScratchPair
 
-Form = Callable[[], None]
+Kernel = Callable[[], None]
 
-WIDTH = 256
+ACTIVATION_COLUMNS = 256
 CLASSES = 100
-ROW = 784
+GATHER_COLUMNS = 784
 """Column counts of the activations, the logits and the gathered rows, respectively."""
 
 RULE = SgdRule(1e-3, 0.9, 1e-4, nesterov=True)
@@ -27,7 +27,7 @@ LAYERS = ((784, 1024), (1024, 1024), (1024, 10))
 
 
 @dataclass(frozen=True)
-class Case:
+class KernelCase:
     """One operation with its fused and naive implementations.
 
     Attributes
@@ -43,23 +43,23 @@ class Case:
     """
 
     name: str
-    fused: Form
-    naive: Form
+    fused: Kernel
+    naive: Kernel
     nbytes: int
     operations: int = 0
 
 
-def vector_cases(device: Device, nbytes: int, dtype: str) -> Iterator[Case]:
+def vector_cases(device: Device, nbytes: int, dtype: str) -> Iterator[KernelCase]:
     """Yield the model operations, then the layer operations, on arrays of `nbytes`."""
     random = rng.generator(0, "bench")
     n = max(1, nbytes // np.dtype(dtype).itemsize)
     x, y, g, u, z = (device.put(random.random(n).astype(dtype)) for _ in range(5))
-    yield from _models(x, y, z)
-    yield from _learned(x, y, g, u)
-    yield from _layers(device, x, y)
+    yield from _averaging_cases(x, y, z)
+    yield from _optimizer_cases(x, y, g, u)
+    yield from _layer_cases(device, x, y)
 
 
-def copy_case(device: Device, nbytes: int, dtype: str) -> Case:
+def copy_case(device: Device, nbytes: int, dtype: str) -> KernelCase:
     """Return a vector copy, the bandwidth reference for the other operations."""
     source = device.put(np.ones(max(1, nbytes // np.dtype(dtype).itemsize), dtype))
     out = device.put(np.zeros(source.size, dtype))
@@ -67,11 +67,11 @@ def copy_case(device: Device, nbytes: int, dtype: str) -> Case:
     def copy() -> None:
         np.copyto(out, source)
 
-    return Case("copy", copy, copy, 2 * source.nbytes)
+    return KernelCase("copy", copy, copy, 2 * source.nbytes)
 
 
-def _models(x: Array, y: Array, z: Array) -> Iterator[Case]:
-    one, w = Scratch(x), x[:1].copy()
+def _averaging_cases(x: Array, y: Array, z: Array) -> Iterator[KernelCase]:
+    scratch, w = Scratch(x), x[:1].copy()
     size = x.nbytes
 
     def axpy() -> None:
@@ -86,14 +86,16 @@ def _models(x: Array, y: Array, z: Array) -> Iterator[Case]:
     def debias() -> None:
         z[...] = x / w
 
-    yield Case("axpy", lambda: arrays.axpy(LR, x, y, one), axpy, 3 * size)
-    yield Case("average", lambda: arrays.average(x, y), average, 3 * size)
-    yield Case("average both", lambda: updates.average_both(x, y), both, 4 * size)
-    yield Case("de-bias", lambda: updates.debias(x, w, z), debias, 2 * size)
-    yield Case("accumulate", lambda: updates.accumulate(LR, x, y, one), axpy, 3 * size)
+    yield KernelCase("axpy", lambda: arrays.axpy(LR, x, y, scratch), axpy, 3 * size)
+    yield KernelCase("average", lambda: arrays.average(x, y), average, 3 * size)
+    yield KernelCase("average both", lambda: updates.average_both(x, y), both, 4 * size)
+    yield KernelCase("de-bias", lambda: updates.debias(x, w, z), debias, 2 * size)
+    yield KernelCase(
+        "accumulate", lambda: updates.accumulate(LR, x, y, scratch), axpy, 3 * size
+    )
 
 
-def _update(x: Array, g: Array, u: Array) -> None:
+def _naive_update(x: Array, g: Array, u: Array) -> None:
     """Compute `updates.update` naively, term by term."""
     d = g + DECAY * x
     u *= RULE.momentum
@@ -101,8 +103,10 @@ def _update(x: Array, g: Array, u: Array) -> None:
     x -= LR * (d + RULE.momentum * u)
 
 
-def _learned(x: Array, before: Array, g: Array, u: Array) -> Iterator[Case]:
-    one, pair, size = Scratch(x), ScratchPair.like(x), x.nbytes
+def _optimizer_cases(
+    x: Array, before: Array, g: Array, u: Array
+) -> Iterator[KernelCase]:
+    scratch, pair, size = Scratch(x), ScratchPair.like(x), x.nbytes
 
     def descend() -> None:
         x[...] -= LR * (g + DECAY * x)
@@ -114,22 +118,22 @@ def _learned(x: Array, before: Array, g: Array, u: Array) -> Iterator[Case]:
         u[...] = 0.95 * u + 0.05 * g * g
         g[...] += 0.04 / np.sqrt(u + updates.EPSILON) * g * g * (x - before)
 
-    yield Case(
-        "descend", lambda: updates.descend(x, g, LR, DECAY, one), descend, 3 * size
+    yield KernelCase(
+        "descend", lambda: updates.descend(x, g, LR, DECAY, scratch), descend, 3 * size
     )
-    yield Case(
+    yield KernelCase(
         "update",
         lambda: updates.update(x, g, u, RULE, pair),
-        lambda: _update(x, g, u),
+        lambda: _naive_update(x, g, u),
         5 * size,
     )
-    yield Case(
+    yield KernelCase(
         "compensate",
         lambda: updates.compensate(g, x, before, 0.04, pair),
         compensate,
         4 * size,
     )
-    yield Case(
+    yield KernelCase(
         "compensate adaptively",
         lambda: updates.compensate_adaptively(g, x, before, u, (0.04, 0.95), pair),
         adaptively,
@@ -137,7 +141,7 @@ def _learned(x: Array, before: Array, g: Array, u: Array) -> Iterator[Case]:
     )
 
 
-def _matrix(x: Array, columns: int) -> Array:
+def _as_matrix(x: Array, columns: int) -> Array:
     """View the start of `x` as a matrix with `columns` columns; one row if short."""
     columns = min(columns, x.size)
     rows = x.size // columns
@@ -145,36 +149,38 @@ def _matrix(x: Array, columns: int) -> Array:
     return matrix
 
 
-def _layers(device: Device, x: Array, y: Array) -> Iterator[Case]:
-    h, error = _matrix(x, WIDTH), _matrix(y, WIDTH)
+def _layer_cases(device: Device, x: Array, y: Array) -> Iterator[KernelCase]:
+    h, error = _as_matrix(x, ACTIVATION_COLUMNS), _as_matrix(y, ACTIVATION_COLUMNS)
     b, db = h[0].copy(), h[0].copy()
 
     def bias_relu() -> None:
         h[...] = np.maximum(h + b, 0)
 
-    def back() -> None:
+    def backward() -> None:
         error[...] = error * (h > 0)
         db[...] = error.sum(axis=0)
 
-    yield Case("bias, ReLU", lambda: layers.bias_relu(h, b), bias_relu, 2 * h.nbytes)
-    yield Case(
+    yield KernelCase(
+        "bias, ReLU", lambda: layers.bias_relu(h, b), bias_relu, 2 * h.nbytes
+    )
+    yield KernelCase(
         "bias, ReLU, backward",
         lambda: layers.bias_relu_backward(error, h, db),
-        back,
+        backward,
         3 * h.nbytes,
     )
-    yield _cross_entropy(device, _matrix(y, CLASSES))
-    rows, out = _matrix(x, ROW), _matrix(y, ROW)
+    yield _cross_entropy_case(device, _as_matrix(y, CLASSES))
+    rows, out = _as_matrix(x, GATHER_COLUMNS), _as_matrix(y, GATHER_COLUMNS)
     indices = device.put(rng.generator(0, "order").permutation(len(rows)))
 
     def gather() -> None:
         out[...] = rows[indices]
 
-    fused: Form = lambda: layers.gather(rows, indices, out)  # noqa: E731 (as above)
-    yield Case("gather rows", fused, gather, 2 * out.nbytes + indices.nbytes)
+    fused: Kernel = lambda: layers.gather(rows, indices, out)  # noqa: E731 (as above)
+    yield KernelCase("gather rows", fused, gather, 2 * out.nbytes + indices.nbytes)
 
 
-def _cross_entropy(device: Device, scores: Array) -> Case:
+def _cross_entropy_case(device: Device, scores: Array) -> KernelCase:
     batch, classes = scores.shape
     random = rng.generator(0, "labels")
     labels: NDArray[Any] = device.put(random.integers(classes, size=batch))
@@ -191,27 +197,27 @@ def _cross_entropy(device: Device, scores: Array) -> Case:
         scores[...] = p / batch
 
     moved = 2 * scores.nbytes + labels.nbytes + loss.nbytes
-    fused: Form = lambda: layers.cross_entropy(scores, labels, loss)  # noqa: E731
-    return Case("cross-entropy, both ways", fused, naive, moved)
+    fused: Kernel = lambda: layers.cross_entropy(scores, labels, loss)  # noqa: E731
+    return KernelCase("cross-entropy, both ways", fused, naive, moved)
 
 
-def product_cases(device: Device, dtype: str, side: int) -> Iterator[Case]:
+def product_cases(device: Device, dtype: str, order: int) -> Iterator[KernelCase]:
     """Yield a square matrix product, then each layer's forward and backward products.
 
-    The square matrices have order `side`. The naive version is ``out[...] = a @ b``.
+    The square matrices have order `order`. The naive version is ``out[...] = a @ b``.
     """
     random = rng.generator(0, "bench")
 
     def matrix(rows: int, columns: int) -> Array:
         return device.put(random.random((rows, columns)).astype(dtype))
 
-    def case(name: str, a: Array, b: Array) -> Case:
+    def case(name: str, a: Array, b: Array) -> KernelCase:
         out = device.put(np.empty((a.shape[0], b.shape[1]), dtype))
 
         def naive() -> None:
             out[...] = a @ b
 
-        return Case(
+        return KernelCase(
             name,
             lambda: layers.matmul(a, b, out, device.precision),
             naive,
@@ -219,7 +225,7 @@ def product_cases(device: Device, dtype: str, side: int) -> Iterator[Case]:
             2 * a.shape[0] * a.shape[1] * b.shape[1],
         )
 
-    yield case(f"square {side}", matrix(side, side), matrix(side, side))
+    yield case(f"square {order}", matrix(order, order), matrix(order, order))
     for n, m in LAYERS:
         h, W, error = matrix(BATCH, n), matrix(n, m), matrix(BATCH, m)
         yield case(f"{BATCH} x {n} -> {m}", h, W)

@@ -14,21 +14,26 @@ from typing import Any, Self
 from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import estimate, median, ratio_of_medians
 from dsgd_bench.arrays import Device, rng
-from dsgd_bench.bench.flags import MIB, Options, Parser, short
+from dsgd_bench.bench.flags import (
+    MIB,
+    BenchmarkOptions,
+    BenchmarkParser,
+    format_exact_size,
+)
 from dsgd_bench.bench.kernel_cases import (
-    Case,
-    Form,
+    Kernel,
+    KernelCase,
     copy_case,
     product_cases,
     vector_cases,
 )
 from dsgd_bench.bench.output import (
-    Row,
-    command,
+    OutputRow,
     fom,
-    header,
-    spread,
-    table,
+    format_command,
+    format_header,
+    format_table,
+    spread_columns,
     write_json,
 )
 from dsgd_bench.fabric.base import Fabric
@@ -36,13 +41,13 @@ from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
 
-SHARE_AIM = 0.85
+TARGET_FRACTION = 0.85
 """Target fraction of the copy bandwidth for a model update on a GPU."""
 
 SAMPLE_SECONDS = 2e-3
 """Duration of one timing sample, which amortizes the 10 us of a GPU synchronization."""
 
-SIDES = {"cpu": 1024, "cuda": 4096}
+MATRIX_ORDER = {"cpu": 1024, "cuda": 4096}
 """Order of the matrices in the square product."""
 
 DESCRIPTION = """\
@@ -51,7 +56,7 @@ the roofline: the measured memory bandwidth and flop rate of the device."""
 
 
 @dataclass(frozen=True)
-class KernelOptions(Options):
+class KernelOptions(BenchmarkOptions):
     """Options of ``dsgd-bench bench kernels``.
 
     Attributes
@@ -65,7 +70,7 @@ class KernelOptions(Options):
     json : Path or None
         Output file for all samples, with provenance.
     ranks, iterations, warm_up, percentiles, full, words
-        See `flags.Options`.
+        See `flags.BenchmarkOptions`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
@@ -78,9 +83,9 @@ class KernelOptions(Options):
     ranks: int = 1
 
     @classmethod
-    def from_argv(cls, words: Sequence[str]) -> Self:
+    def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser(
+        parser = BenchmarkParser(
             "kernels",
             DESCRIPTION,
             example="-m 4M --dtype float64",
@@ -108,34 +113,34 @@ class KernelOptions(Options):
             help="element type (default: %(default)s)",
         )
         parser.add_json()
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
 @dataclass(frozen=True)
-class Found:
+class KernelTimings:
     """Timings and memory use of one operation.
 
     Attributes
     ----------
-    case : Case
+    case : KernelCase
         The operation.
     size : str
         Human-readable model size; empty for matrix products.
-    fused, naive, floor : list of float
+    fused, naive, reference : list of float
         Seconds per iteration of the two implementations and of the reference (a copy or
         the square product).
-    floor_amount : int
+    reference_amount : int
         Bytes moved by the reference, or its floating-point operations.
     memory, naive_memory : int
         Peak bytes allocated by one call of the fused and the naive implementation.
     """
 
-    case: Case
+    case: KernelCase
     size: str
     fused: list[float]
     naive: list[float]
-    floor: list[float]
-    floor_amount: int
+    reference: list[float]
+    reference_amount: int
     memory: int
     naive_memory: int
 
@@ -145,33 +150,36 @@ class Found:
         return self.case.operations or self.case.nbytes
 
     @property
-    def share(self) -> float:
+    def roofline_fraction(self) -> float:
         """Fraction of the roofline that the fused implementation achieves."""
-        bound = median(self.floor) * self.amount / self.floor_amount
+        bound = median(self.reference) * self.amount / self.reference_amount
         return bound / median(self.fused)
 
 
-def kernels(fabric: Fabric, options: KernelOptions) -> None:
+def benchmark_kernels(fabric: Fabric, options: KernelOptions) -> None:
     """Time all operations on one device; rank 0 prints. Collective."""
-    facts = {
-        "Sizes": ", ".join(map(short, options.sizes)) + f", {options.dtype}",
+    setup = {
+        "Sizes": ", ".join(map(format_exact_size, options.sizes))
+        + f", {options.dtype}",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}; each lasts "
         f"about {1e3 * SAMPLE_SECONDS:g} ms, or one call if that takes longer",
         "Roofline": "bytes / bandwidth of a model-sized copy; for matrix products, "
         "flops / flop rate of the square product",
-        "Target": f"update at {SHARE_AIM:.0%} of the copy bandwidth on a GPU",
+        "Target": f"update at {TARGET_FRACTION:.0%} of the copy bandwidth on a GPU",
     }
     device = arrays.get_device(options.device, precision=options.precision)
-    about = _about(device)
-    lines = header(fabric, "kernels: operations on one device", about | facts)
+    device_info = _describe_device(device)
+    lines = format_header(
+        fabric, "kernels: operations on one device", device_info | setup
+    )
     if fabric.rank == 0:
-        found = list(measure(device, options))
-        printing.print_lines([*lines, *report(found, options)])
+        timings = list(measure(device, options))
+        printing.print_lines([*lines, *format_results(timings, options)])
         if options.json:
-            _write(options.json, found, about, options)
+            _write_samples(options.json, timings, device_info, options)
 
 
-def _about(device: Device) -> dict[str, str]:
+def _describe_device(device: Device) -> dict[str, str]:
     if device.kind == "cpu":
         return {"CPU": provenance.describe_host().cpu}
     from dsgd_bench.arrays import cuda
@@ -180,135 +188,150 @@ def _about(device: Device) -> dict[str, str]:
     return {**cuda.describe(), "Products": device.precision}
 
 
-def measure(device: Device, options: KernelOptions) -> Iterable[Found]:
+def measure(device: Device, options: KernelOptions) -> Iterable[KernelTimings]:
     """Measure the operations one after another and yield their results."""
     for nbytes in options.sizes:
-        floor = copy_case(device, nbytes, options.dtype)
+        reference = copy_case(device, nbytes, options.dtype)
         for case in vector_cases(device, nbytes, options.dtype):
-            yield _compare(device, case, floor, short(nbytes), options)
-    products = product_cases(device, options.dtype, SIDES[device.kind])
+            yield _measure_case(
+                device, case, reference, format_exact_size(nbytes), options
+            )
+    products = product_cases(device, options.dtype, MATRIX_ORDER[device.kind])
     square = next(iter(products))
-    yield _compare(device, square, square, "", options)
+    yield _measure_case(device, square, square, "", options)
     for case in products:
-        yield _compare(device, case, square, "", options)
+        yield _measure_case(device, case, square, "", options)
 
 
-def _compare(
-    device: Device, case: Case, floor: Case, size: str, options: KernelOptions
-) -> Found:
+def _measure_case(
+    device: Device,
+    case: KernelCase,
+    reference: KernelCase,
+    size: str,
+    options: KernelOptions,
+) -> KernelTimings:
     """Time both implementations and the reference, interleaved in random order."""
-    forms = (case.fused, case.naive, floor.fused)
-    calls = [_calls(device, form) for form in forms]
-    memory = [temporaries(device, form) for form in forms[:2]]
+    kernels = (case.fused, case.naive, reference.fused)
+    calls = [_calibrate_calls(device, kernel) for kernel in kernels]
+    memory = [measure_temporary_bytes(device, kernel) for kernel in kernels[:2]]
     times: list[list[float]] = [[], [], []]
     order = rng.generator(0, "order")
     for _ in range(options.iterations + options.warm_up):
-        for k in order.permutation(len(forms)):
-            times[k].append(_sample(device, forms[k], calls[k]))
+        for k in order.permutation(len(kernels)):
+            times[k].append(_time_calls(device, kernels[k], calls[k]))
     kept = [series[options.warm_up :] for series in times]
-    return Found(
+    return KernelTimings(
         case,
         size,
         fused=kept[0],
         naive=kept[1],
-        floor=kept[2],
-        floor_amount=floor.operations or floor.nbytes,
+        reference=kept[2],
+        reference_amount=reference.operations or reference.nbytes,
         memory=memory[0],
         naive_memory=memory[1],
     )
 
 
-def _sample(device: Device, form: Form, calls: int) -> float:
+def _time_calls(device: Device, kernel: Kernel, calls: int) -> float:
     """Return the mean time in seconds of `calls` consecutive calls."""
     device.finish()
     started = monotonic()
     for _ in range(calls):
-        form()
+        kernel()
     device.finish()
     return (monotonic() - started) / calls
 
 
-def _calls(device: Device, form: Form) -> int:
+def _calibrate_calls(device: Device, kernel: Kernel) -> int:
     """Return the number of calls per sample, after a warm-up call for lazy setup."""
-    _sample(device, form, 1)
-    once = min(_sample(device, form, 1), _sample(device, form, 1))
-    return max(1, round(SAMPLE_SECONDS / once))
+    _time_calls(device, kernel, 1)
+    call_seconds = min(_time_calls(device, kernel, 1), _time_calls(device, kernel, 1))
+    return max(1, round(SAMPLE_SECONDS / call_seconds))
 
 
-def temporaries(device: Device, form: Form) -> int:
-    """Return the peak bytes that one call of `form` allocates on the device."""
+def measure_temporary_bytes(device: Device, kernel: Kernel) -> int:
+    """Return the peak bytes that one call of `kernel` allocates on the device."""
     if device.kind == "cuda":
         from dsgd_bench.arrays import cuda
 
-        with cuda.AllocationTracker() as made:
-            form()
-        return int(made.peak)
+        with cuda.AllocationTracker() as allocations:
+            kernel()
+        return int(allocations.peak)
     tracemalloc.start()
-    form()
+    kernel()
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     return peak
 
 
-def report(found: Sequence[Found], options: KernelOptions) -> list[str]:
+def format_results(
+    timings: Sequence[KernelTimings], options: KernelOptions
+) -> list[str]:
     """Return the tables, the figures of merit and the command, as lines."""
-    vectors = [one for one in found if not one.case.operations]
-    products = [one for one in found if one.case.operations]
+    vectors = [timing for timing in timings if not timing.case.operations]
+    products = [timing for timing in timings if timing.case.operations]
     lines = []
-    for some in (vectors, products):
-        if some:
-            lines += table([_row(one, options) for one in some])
-    for one in found:
-        name = "_".join([_slug(one.case.name), *([one.size] if one.size else [])])
-        lines.append(fom(f"kernel_share_{name}", 100 * one.share, "%"))
-    return [*lines, command("kernels", options.words)]
+    for group in (vectors, products):
+        if group:
+            lines += format_table([_format_row(timing, options) for timing in group])
+    for timing in timings:
+        name = "_".join(
+            [_slug(timing.case.name), *([timing.size] if timing.size else [])]
+        )
+        lines.append(fom(f"kernel_share_{name}", 100 * timing.roofline_fraction, "%"))
+    return [*lines, format_command("kernels", options.argv)]
 
 
 def _slug(name: str) -> str:
     return "_".join(name.replace(",", " ").replace("-", " ").split())
 
 
-def _row(one: Found, options: KernelOptions) -> Row:
-    product = bool(one.case.operations)
-    time, faster = estimate(one.fused), ratio_of_medians(one.naive, one.fused)
-    row = {"Product": one.case.name} if product else {"Kernel": one.case.name}
+def _format_row(timing: KernelTimings, options: KernelOptions) -> OutputRow:
+    product = bool(timing.case.operations)
+    time, speedup = estimate(timing.fused), ratio_of_medians(timing.naive, timing.fused)
+    row = {"Product": timing.case.name} if product else {"Kernel": timing.case.name}
     if not product:
-        row["Size"] = one.size
+        row["Size"] = timing.size
     if time is not None:
         row |= {
             "Time(us)": f"{1e6 * time.value:.4g}",
             "Low": f"{1e6 * time.low:.4g}",
             "High": f"{1e6 * time.high:.4g}",
         }
-    rate = 1e-9 * one.amount / median(one.fused)
+    rate = 1e-9 * timing.amount / median(timing.fused)
     row["GFLOP/s" if product else "GB/s"] = f"{rate:.4g}"
-    row["Roofline(%)"] = f"{100 * one.share:.1f}"
-    row["Naive(us)"] = f"{1e6 * median(one.naive):.4g}"
-    if faster is not None:
-        row["Speedup"] = f"{faster.value:.2f} [{faster.low:.2f}, {faster.high:.2f}]"
-    row |= {"Temp(KiB)": f"{one.memory / 1024:.0f}"}
-    row |= {"Naive temp(KiB)": f"{one.naive_memory / 1024:.0f}"}
-    return row | spread("Time", one.fused, options.percentiles, full=options.full)
+    row["Roofline(%)"] = f"{100 * timing.roofline_fraction:.1f}"
+    row["Naive(us)"] = f"{1e6 * median(timing.naive):.4g}"
+    if speedup is not None:
+        row["Speedup"] = f"{speedup.value:.2f} [{speedup.low:.2f}, {speedup.high:.2f}]"
+    row |= {"Temp(KiB)": f"{timing.memory / 1024:.0f}"}
+    row |= {"Naive temp(KiB)": f"{timing.naive_memory / 1024:.0f}"}
+    return row | spread_columns(
+        "Time", timing.fused, options.percentiles, full=options.full
+    )
 
 
-def _write(
-    path: Path, found: Sequence[Found], about: dict[str, str], options: KernelOptions
+def _write_samples(
+    path: Path,
+    timings: Sequence[KernelTimings],
+    device_info: dict[str, str],
+    options: KernelOptions,
 ) -> None:
     """Write all samples, rather than only the medians, as JSON."""
     rows: list[dict[str, Any]] = [
         {
-            "kernel": one.case.name,
-            "size": one.size,
-            "bytes": one.case.nbytes,
-            "operations": one.case.operations,
-            "seconds": one.fused,
-            "naive_seconds": one.naive,
-            "floor_seconds": one.floor,
-            "floor_amount": one.floor_amount,
-            "share": one.share,
-            "temporary_bytes": one.memory,
-            "naive_temporary_bytes": one.naive_memory,
+            "kernel": timing.case.name,
+            "size": timing.size,
+            "bytes": timing.case.nbytes,
+            "operations": timing.case.operations,
+            "seconds": timing.fused,
+            "naive_seconds": timing.naive,
+            "floor_seconds": timing.reference,
+            "floor_amount": timing.reference_amount,
+            "share": timing.roofline_fraction,
+            "temporary_bytes": timing.memory,
+            "naive_temporary_bytes": timing.naive_memory,
         }
-        for one in found
+        for timing in timings
     ]
-    write_json(path, command("kernels", options.words), about, rows)
+    write_json(path, format_command("kernels", options.argv), device_info, rows)

@@ -14,22 +14,22 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import provenance
 from dsgd_bench.io.files import write_text
 
-Row = dict[str, str]
+OutputRow = dict[str, str]
 """One table row: a mapping from column heading to cell text."""
 
 
-def header(fabric: Fabric, title: str, facts: dict[str, str]) -> list[str]:
+def format_header(fabric: Fabric, title: str, setup: dict[str, str]) -> list[str]:
     """Return the header lines: title, ranks and hosts, and setup details."""
     hosts = ", ".join(dict.fromkeys(fabric.nodes()))
-    return heading(title, {"Ranks": f"{fabric.size} on {hosts}", **facts})
+    return format_plain_header(title, {"Ranks": f"{fabric.size} on {hosts}", **setup})
 
 
-def heading(title: str, facts: dict[str, str]) -> list[str]:
+def format_plain_header(title: str, setup: dict[str, str]) -> list[str]:
     """Return the header lines of a benchmark that launches its own ranks."""
-    return [f"# dsgd-bench {title}", *(f"# {key}: {facts[key]}" for key in facts)]
+    return [f"# dsgd-bench {title}", *(f"# {key}: {setup[key]}" for key in setup)]
 
 
-def table(rows: Sequence[Row]) -> list[str]:
+def format_table(rows: Sequence[OutputRow]) -> list[str]:
     """Return a heading line that starts with ``#``, and one aligned line per row."""
     names = list(rows[0])
     lines = [["# " + names[0], *names[1:]], *([row[n] for n in names] for row in rows)]
@@ -43,19 +43,19 @@ def table(rows: Sequence[Row]) -> list[str]:
     ]
 
 
-def spread(
+def spread_columns(
     name: str,
     seconds: Sequence[float],
     percentiles: Sequence[float],
     *,
     full: bool,
-    per_second: float = 1e3,
-) -> Row:
+    scale: float = 1e3,
+) -> OutputRow:
     """Return the columns that ``-z`` and ``-f`` add for one series of times.
 
-    Times are multiplied by `per_second`, so the default unit is milliseconds.
+    Times are multiplied by `scale`, so the default unit is milliseconds.
     """
-    times = per_second * np.asarray(seconds)
+    times = scale * np.asarray(seconds)
     row = {
         f"{name} P{p:g}": f"{quantile(times.tolist(), p / 100):.4g}"
         for p in percentiles
@@ -67,13 +67,16 @@ def spread(
     return row
 
 
-def command(name: str, words: Sequence[str]) -> str:
+def format_command(name: str, argv: Sequence[str]) -> str:
     """Return the command line that reproduces a benchmark run."""
-    return shlex.join(["dsgd-bench", "bench", name, *words])
+    return shlex.join(["dsgd-bench", "bench", name, *argv])
 
 
 def write_json(
-    path: Path, line: str, device: dict[str, str], rows: Sequence[dict[str, Any]]
+    path: Path,
+    command_line: str,
+    device: dict[str, str],
+    rows: Sequence[dict[str, Any]],
 ) -> None:
     """Write the measurements and their provenance to a JSON file.
 
@@ -81,8 +84,8 @@ def write_json(
     ----------
     path : Path
         Output file. Its folder is created if necessary.
-    line : str
-        The command line, from `command`.
+    command_line : str
+        The command line, from `format_command`.
     device : dict
         Description of the hardware and the setup.
     rows : sequence of dict
@@ -94,7 +97,7 @@ def write_json(
         If the file cannot be written.
     """
     content = {
-        "command": line,
+        "command": command_line,
         "device": device,
         "provenance": provenance.collect(),
         "rows": rows,

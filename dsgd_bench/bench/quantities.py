@@ -4,7 +4,7 @@ import argparse
 import math
 import string
 
-SHOWN = 40
+MAX_QUOTED_CHARS = 40
 """Characters of a value that a message quotes."""
 
 BYTE_UNITS: dict[str, float] = {
@@ -21,14 +21,14 @@ RATE_UNITS: dict[str, float] = {
 }
 """Bit/s per unit, keyed by the lowercase unit."""
 
-PER_SECOND = {"": 1, "s": 1, "ms": 10**3, "us": 10**6, "\u03bcs": 10**6, "ns": 10**9}
+TIME_UNITS = {"": 1, "s": 1, "ms": 10**3, "us": 10**6, "\u03bcs": 10**6, "ns": 10**9}
 """Units per second, keyed by the time unit."""
 
-MOST_BILLIONS = 2000
+MAX_BILLIONS = 2000
 """Up to this number, the suffix B of a model size may mean billions of parameters."""
 
 
-def _split(text: str) -> tuple[float, str]:
+def _split_unit(text: str) -> tuple[float, str]:
     """Return the number, or NaN if there is none, and the unit after it."""
     text = text.strip().replace("\N{MICRO SIGN}", "\u03bc")
     number = text.rstrip(f"{string.ascii_letters}/\u03bc")
@@ -38,8 +38,8 @@ def _split(text: str) -> tuple[float, str]:
         return math.nan, text[len(number) :]
 
 
-def _error(text: str, problem: str) -> argparse.ArgumentTypeError:
-    return argparse.ArgumentTypeError(f"{text[:SHOWN]!r} {problem}")
+def _argument_error(text: str, problem: str) -> argparse.ArgumentTypeError:
+    return argparse.ArgumentTypeError(f"{text[:MAX_QUOTED_CHARS]!r} {problem}")
 
 
 def parse_bytes(text: str) -> int:
@@ -50,13 +50,15 @@ def parse_bytes(text: str) -> int:
     argparse.ArgumentTypeError
         If it is not a size of at least one byte.
     """
-    number, unit = _split(text)
+    number, unit = _split_unit(text)
     scale = BYTE_UNITS.get(unit.lower(), math.nan)
     # "1.000" is a thousand in some locales.
-    plain = "." not in text or "e" in text.lower()
-    whole = scale > 1 or (plain and number.is_integer())
-    if not (whole and 1 <= number * scale < math.inf):
-        raise _error(text, "is not a size; write bytes, or a number with K, M or G")
+    unambiguous = "." not in text or "e" in text.lower()
+    integral = scale > 1 or (unambiguous and number.is_integer())
+    if not (integral and 1 <= number * scale < math.inf):
+        raise _argument_error(
+            text, "is not a size; write bytes, or a number with K, M or G"
+        )
     return round(number * scale)
 
 
@@ -68,9 +70,9 @@ def reject_parameter_count(text: str) -> None:
     argparse.ArgumentTypeError
         If `text` looks like a parameter count.
     """
-    number, unit = _split(text)
-    if unit.lower() in ("b", "bn") and 0 < number <= MOST_BILLIONS:
-        raise _error(
+    number, unit = _split_unit(text)
+    if unit.lower() in ("b", "bn") and 0 < number <= MAX_BILLIONS:
+        raise _argument_error(
             text,
             f"looks like {number:g} billion parameters, but the size is in bytes: "
             f"write {2 * number:g}e9 for 16-bit or {4 * number:g}e9 for 32-bit "
@@ -86,9 +88,9 @@ def parse_bit_rate(text: str) -> float:
     argparse.ArgumentTypeError
         If the unit means, or may mean, bytes per second.
     """
-    number, unit = _split(text)
+    number, unit = _split_unit(text)
     if "B" in unit or unit.lower().endswith(("b", "ib/s")):
-        raise _error(
+        raise _argument_error(
             text,
             "may be in bytes per second, but rates are in bit/s: write 8G for 1 GB/s, "
             "and 1G for 1 Gbit/s",
@@ -98,5 +100,5 @@ def parse_bit_rate(text: str) -> float:
 
 def parse_seconds(text: str) -> float:
     """Parse "0.3", "0.3s", "300ms" or "50us" into seconds, or NaN if invalid."""
-    number, unit = _split(text)
-    return number / PER_SECOND.get(unit, math.nan)
+    number, unit = _split_unit(text)
+    return number / TIME_UNITS.get(unit, math.nan)

@@ -14,8 +14,20 @@ from dsgd_bench import trace
 from dsgd_bench.algorithms.adpsgd import adpsgd
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import Options, Parser, count, seconds
-from dsgd_bench.bench.output import Row, command, fom, header, spread, table
+from dsgd_bench.bench.flags import (
+    BenchmarkOptions,
+    BenchmarkParser,
+    parse_count,
+    parse_duration,
+)
+from dsgd_bench.bench.output import (
+    OutputRow,
+    fom,
+    format_command,
+    format_header,
+    format_table,
+    spread_columns,
+)
 from dsgd_bench.errors import TraceError
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric
@@ -37,13 +49,13 @@ from dsgd_bench.trial.budget import Budget
 from dsgd_bench.trial.snapshots import Snapshots, snapshot_capacity
 from dsgd_bench.trial.worker import TrialWorker, run_steps
 
-SHARE_AIM = 0.01
+TARGET_FRACTION = 0.01
 """Target for both the tracing overhead and the timer error, as a fraction of a step."""
 
 DIMENSION = 1024
 """Model dimension, small enough that only the tracing adds measurable time."""
 
-CLOSINGS = 100
+CLOSE_STEP_CALLS = 100
 """Number of `close_step` calls per timing sample, and the number of samples."""
 
 DESCRIPTION = """\
@@ -51,7 +63,7 @@ Measure the overhead of tracing per step, and the accuracy of the step timers.""
 
 
 @dataclass(frozen=True)
-class RecordingOptions(Options):
+class RecordingOptions(BenchmarkOptions):
     """Options of ``dsgd-bench bench recording``.
 
     Attributes
@@ -63,7 +75,7 @@ class RecordingOptions(Options):
     folder : Path or None
         Folder in which shards are written; None selects the temporary folder.
     ranks, iterations, warm_up, percentiles, full, words
-        See `flags.Options`.
+        See `flags.BenchmarkOptions`.
     """
 
     ranks: int = 1
@@ -74,9 +86,9 @@ class RecordingOptions(Options):
     folder: Path | None = None
 
     @classmethod
-    def from_argv(cls, words: Sequence[str]) -> Self:
+    def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser(
+        parser = BenchmarkParser(
             "recording",
             DESCRIPTION,
             example="--steps 500 --seconds 2ms",
@@ -87,13 +99,13 @@ class RecordingOptions(Options):
         parser.add_ranks(cls.ranks)
         add(
             "--steps",
-            type=count,
+            type=parse_count,
             default=cls.steps,
             help="number of steps per rank in each run (default: %(default)s)",
         )
         add(
             "--seconds",
-            type=seconds,
+            type=parse_duration,
             default=cls.seconds,
             help="emulated compute time per step in seconds (default: %(default)s)",
         )
@@ -103,34 +115,34 @@ class RecordingOptions(Options):
             default=None,
             help="folder for the per-rank trace files (default: a temporary folder)",
         )
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
 @dataclass
-class Found:
+class RecordingMeasurements:
     """Measurements from the runs of one rank.
 
     Attributes
     ----------
-    without, recorded : list of float
+    untraced, traced : list of float
         Median seconds per step of each run, without and with tracing.
-    gaps : list of float
-        Relative timer error of each traced step; see `span_gaps`.
+    timer_errors : list of float
+        Relative timer error of each traced step; see `compute_timer_errors`.
     flushes : list of float
         Duration of each flush, in seconds.
-    driven : float
+    traced_seconds : float
         Total duration of the traced runs, in seconds.
     """
 
-    without: list[float] = field(default_factory=list)
-    recorded: list[float] = field(default_factory=list)
-    gaps: list[float] = field(default_factory=list)
+    untraced: list[float] = field(default_factory=list)
+    traced: list[float] = field(default_factory=list)
+    timer_errors: list[float] = field(default_factory=list)
     flushes: list[float] = field(default_factory=list)
-    driven: float = 0.0
+    traced_seconds: float = 0.0
 
 
 @dataclass
-class Witness(StepTimers):
+class TimestampingLedger(StepTimers):
     """Ledger that takes independent timestamps before and after closing each step.
 
     Attributes
@@ -163,7 +175,7 @@ class Witness(StepTimers):
         return after - self.origin
 
 
-def recording(fabric: Fabric, options: RecordingOptions) -> None:
+def benchmark_recording(fabric: Fabric, options: RecordingOptions) -> None:
     """Interleave runs with and without tracing; rank 0 prints. Collective."""
     trial = Trial(
         ranks=fabric.size,
@@ -172,48 +184,59 @@ def recording(fabric: Fabric, options: RecordingOptions) -> None:
         compute=ComputeSpec("emulated", options.seconds),
         budget=BudgetSpec(steps=options.steps),
     )
-    found = Found()
+    measurements = RecordingMeasurements()
     stream = rng.generator(0, "order")  # the same on all ranks
-    with _folder(fabric, options) as folder:
+    with _temporary_folder(fabric, options) as folder:
         for number in range(options.iterations + options.warm_up):
-            kept = found if number >= options.warm_up else Found()
-            for recorded in stream.permutation([False, True]):
-                _run(fabric, trial, folder if recorded else None, kept)
-    closing = closing_cost(fabric.ledger)
-    everybody = fabric.gather(found)
-    facts = {
+            kept = (
+                measurements if number >= options.warm_up else RecordingMeasurements()
+            )
+            for traced in stream.permutation([False, True]):
+                _run(fabric, trial, folder if traced else None, kept)
+    close_seconds = time_close_step(fabric.ledger)
+    by_rank = fabric.gather(measurements)
+    setup = {
         "Steps": f"{options.steps} per run and rank, emulated compute "
         f"{1e3 * options.seconds:g} ms each",
         "Iterations": f"{options.iterations} runs each with and without tracing, "
         f"warm-up {options.warm_up}",
         "Recording": f"one row per step, flushed every {FLUSH_PERIOD_SECONDS} s, to "
         f"{options.folder or tempfile.gettempdir()}",
-        "Target": f"overhead <= {SHARE_AIM:.0%} of a step, "
-        f"timer error <= {SHARE_AIM:.0%}",
+        "Target": f"overhead <= {TARGET_FRACTION:.0%} of a step, "
+        f"timer error <= {TARGET_FRACTION:.0%}",
     }
-    lines = header(fabric, "recording: tracing overhead", facts)
+    lines = format_header(fabric, "recording: tracing overhead", setup)
     if fabric.rank == 0:
-        printing.print_lines([*lines, *report(everybody, closing, options)])
+        printing.print_lines([*lines, *format_results(by_rank, close_seconds, options)])
 
 
 @contextmanager
-def _folder(fabric: Fabric, options: RecordingOptions) -> Iterator[Path]:
+def _temporary_folder(fabric: Fabric, options: RecordingOptions) -> Iterator[Path]:
     """Create a temporary folder for this rank's shards."""
     try:
-        made = tempfile.TemporaryDirectory(dir=options.folder, prefix="dsgd-bench-")
+        temporary = tempfile.TemporaryDirectory(
+            dir=options.folder, prefix="dsgd-bench-"
+        )
     except OSError as error:
         raise TraceError(
             f"rank {fabric.rank} cannot write to {options.folder} ({error}): choose "
             "another --folder"
         ) from None
-    with made as folder:
+    with temporary as folder:
         yield Path(folder)
 
 
-def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> None:
-    """Do one run, traced to `folder` if given, and add its measurements to `found`."""
+def _run(
+    fabric: Fabric,
+    trial: Trial,
+    folder: Path | None,
+    measurements: RecordingMeasurements,
+) -> None:
+    """Do one run, traced to `folder` if given, and add its measurements to `measurements`."""
     ledger = fabric.ledger
-    fabric.ledger = witness = Witness(fabric.now, recorded=folder is not None)
+    fabric.ledger = stamping = TimestampingLedger(
+        fabric.now, recorded=folder is not None
+    )
     problem = MessageProblem(dimension=DIMENSION)
     worker = TrialWorker(trial, problem, fabric)
     with TerminationCounters(fabric) as board:
@@ -230,20 +253,22 @@ def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> Non
         snapshots = Snapshots(
             x, snapshot_capacity(MeasureSpec(target_loss=0.0), x.nbytes)
         )
-        with _shard(fabric, trial, folder) as shard, shard.recording():
+        with _open_shard(fabric, trial, folder) as shard, shard.recording():
             run_steps(steps, worker, budget, snapshots.record, 1)
         steps.close()
     fabric.ledger = ledger
-    stamps = np.array(witness.stamps)
+    stamps = np.array(stamping.stamps)
     per_step = median(np.diff(stamps[:, 0]).tolist())
     if folder is None:
-        found.without.append(per_step)
+        measurements.untraced.append(per_step)
     else:
-        found.recorded.append(per_step)
-        _check(trace.Shard.read(shard_path(folder, fabric.rank)), stamps, found)
+        measurements.recorded.append(per_step)
+        _check_shard(
+            trace.Shard.read(shard_path(folder, fabric.rank)), stamps, measurements
+        )
 
 
-class _NoShard:
+class _NullShardWriter:
     """Null shard writer for runs without tracing."""
 
     def recording(self) -> nullcontext[None]:
@@ -251,11 +276,11 @@ class _NoShard:
 
 
 @contextmanager
-def _shard(
+def _open_shard(
     fabric: Fabric, trial: Trial, folder: Path | None
-) -> Iterator[trace.ShardWriter | _NoShard]:
+) -> Iterator[trace.ShardWriter | _NullShardWriter]:
     if folder is None:
-        yield _NoShard()
+        yield _NullShardWriter()
         return
     facts = trace.TrialMetadata(
         trial=trial,
@@ -272,8 +297,10 @@ def _shard(
         yield shard
 
 
-def _check(shard: trace.Shard, stamps: NDArray[np.float64], found: Found) -> None:
-    """Compare the steps read back from a shard with the `Witness` timestamps."""
+def _check_shard(
+    shard: trace.Shard, stamps: NDArray[np.float64], measurements: RecordingMeasurements
+) -> None:
+    """Compare the steps read back from a shard with the `TimestampingLedger` timestamps."""
     if shard.steps != len(stamps) - 1:
         raise TraceError(
             f"{len(stamps) - 1} steps were taken but {shard.steps} were recorded: "
@@ -281,12 +308,12 @@ def _check(shard: trace.Shard, stamps: NDArray[np.float64], found: Found) -> Non
         )
     columns = shard.columns
     duration, flushing = columns["duration"], columns["flushing"]
-    found.gaps += span_gaps(columns, stamps).tolist()
-    found.flushes += flushing[flushing > 0].tolist()
-    found.driven += float(duration.sum())
+    measurements.timer_errors += compute_timer_errors(columns, stamps).tolist()
+    measurements.flushes += flushing[flushing > 0].tolist()
+    measurements.traced_seconds += float(duration.sum())
 
 
-def span_gaps(
+def compute_timer_errors(
     columns: Mapping[str, NDArray[np.float64]], stamps: NDArray[np.float64]
 ) -> NDArray[np.float64]:
     """Return the relative error of each step's timers, including 'other'.
@@ -301,69 +328,73 @@ def span_gaps(
     """
     duration = columns["duration"]
     spans = np.sum([columns[name] for name in TIME_CATEGORIES], axis=0)
-    overbooked = spans - duration  # where positive, 'other' would be negative
+    excess = spans - duration  # where positive, 'other' would be negative
     shortest = stamps[1:, 0] - stamps[:-1, 1]
     longest = stamps[1:, 1] - stamps[:-1, 0]
-    missed = np.maximum(shortest - duration, duration - longest)
-    gaps: NDArray[np.float64] = np.maximum(np.maximum(overbooked, missed), 0.0)
-    return gaps / duration
+    outside_bounds = np.maximum(shortest - duration, duration - longest)
+    errors: NDArray[np.float64] = np.maximum(np.maximum(excess, outside_bounds), 0.0)
+    return errors / duration
 
 
-def closing_cost(ledger: StepTimers) -> float:
+def time_close_step(ledger: StepTimers) -> float:
     """Return the median seconds per `close_step` call. This reopens the ledger."""
     ledger.open()
     seconds = []
-    for _ in range(CLOSINGS):
+    for _ in range(CLOSE_STEP_CALLS):
         started = ledger.now()
-        for _ in range(CLOSINGS):
+        for _ in range(CLOSE_STEP_CALLS):
             ledger.close_step(loss=0.0, samples=1)
-        seconds.append((ledger.now() - started) / CLOSINGS)
+        seconds.append((ledger.now() - started) / CLOSE_STEP_CALLS)
         ledger.rows.clear()
     return median(seconds)
 
 
-def report(
-    everybody: Sequence[Found], closing: float, options: RecordingOptions
+def format_results(
+    by_rank: Sequence[RecordingMeasurements],
+    close_seconds: float,
+    options: RecordingOptions,
 ) -> list[str]:
     """Return the tables, the figures of merit and the command, as lines.
 
     Parameters
     ----------
-    everybody : sequence of Found
+    by_rank : sequence of RecordingMeasurements
         Measurements by rank.
-    closing : float
+    close_seconds : float
         Seconds per `close_step` call.
     options : RecordingOptions
         The benchmark's options.
     """
-    without = [step for found in everybody for step in found.without]
-    recorded = [step for found in everybody for step in found.recorded]
-    flushes = [seconds for found in everybody for seconds in found.flushes]
-    driven = sum(found.driven for found in everybody)
-    gap = max(gap for found in everybody for gap in found.gaps)
-    flushing = sum(flushes) / driven
-    direct = closing / median(without) + flushing
-    row: Row = {
+    untraced = [step for measurements in by_rank for step in measurements.untraced]
+    traced = [step for measurements in by_rank for step in measurements.recorded]
+    flushes = [seconds for measurements in by_rank for seconds in measurements.flushes]
+    traced_seconds = sum(measurements.traced_seconds for measurements in by_rank)
+    error = max(
+        error for measurements in by_rank for error in measurements.timer_errors
+    )
+    flush_fraction = sum(flushes) / traced_seconds
+    direct_fraction = close_seconds / median(untraced) + flush_fraction
+    row: OutputRow = {
         "Step(ms)": f"{1e3 * options.seconds:g}",
-        "Untraced(ms)": f"{1e3 * median(without):.5g}",
-        "Traced(ms)": f"{1e3 * median(recorded):.5g}",
+        "Untraced(ms)": f"{1e3 * median(untraced):.5g}",
+        "Traced(ms)": f"{1e3 * median(traced):.5g}",
     }
-    ratio = ratio_of_medians(recorded, without)
+    ratio = ratio_of_medians(traced, untraced)
     if ratio is not None:
         row |= {
             "Overhead(%)": f"{100 * (ratio.value - 1):.3f}",
             "Low": f"{100 * (ratio.low - 1):.3f}",
             "High": f"{100 * (ratio.high - 1):.3f}",
         }
-    for name, times in (("Untraced", without), ("Traced", recorded)):
-        row |= spread(name, times, options.percentiles, full=options.full)
+    for name, times in (("Untraced", untraced), ("Traced", traced)):
+        row |= spread_columns(name, times, options.percentiles, full=options.full)
     return [
-        *table([row]),
-        fom("recording_share", 100 * (median(recorded) / median(without) - 1), "%"),
-        fom("recording_share_direct", 100 * direct, "%"),
-        fom("close_step", 1e6 * closing, "us"),
+        *format_table([row]),
+        fom("recording_share", 100 * (median(traced) / median(untraced) - 1), "%"),
+        fom("recording_share_direct", 100 * direct_fraction, "%"),
+        fom("close_step", 1e6 * close_seconds, "us"),
         fom("flush", 1e3 * (median(flushes) if flushes else 0.0), "ms"),
-        fom("flushing_share", 100 * flushing, "%"),
-        fom("span_gap", 100 * gap, "%"),
-        command("recording", options.words),
+        fom("flushing_share", 100 * flush_fraction, "%"),
+        fom("span_gap", 100 * error, "%"),
+        format_command("recording", options.argv),
     ]

@@ -11,8 +11,15 @@ from typing import Self
 
 from dsgd_bench.algorithms.allreduce import allreduce
 from dsgd_bench.analysis.stats.medians import median
-from dsgd_bench.bench.flags import Options, Parser, rank_counts
-from dsgd_bench.bench.output import Row, command, fom, heading, spread, table
+from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser, parse_rank_counts
+from dsgd_bench.bench.output import (
+    OutputRow,
+    fom,
+    format_command,
+    format_plain_header,
+    format_table,
+    spread_columns,
+)
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment, milestones
 from dsgd_bench.io import printing
@@ -21,7 +28,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
 from dsgd_bench.study import launch, runner
 
-LIBRARIES = "from mpi4py import MPI; import numpy, h5py"
+BASELINE_PROGRAM = "from mpi4py import MPI; import numpy, h5py"
 """Baseline program: the imports that any comparable program needs."""
 
 PHASES = ("imports", "MPI_Init", "preflight", "trial", "merging", "ending")
@@ -35,7 +42,7 @@ of a single step."""
 
 
 @dataclass(frozen=True)
-class StartupOptions(Options):
+class StartupOptions(BenchmarkOptions):
     """Options of ``dsgd-bench bench startup``.
 
     Attributes
@@ -43,8 +50,8 @@ class StartupOptions(Options):
     sizes : tuple of int
         Numbers of ranks.
     ranks, iterations, warm_up, percentiles, full, words
-        See `flags.Options`. Only the very first trial tests asynchronous RMA progress;
-        later trials reuse its result.
+        See `flags.BenchmarkOptions`. Only the very first trial tests asynchronous RMA
+        progress; later trials reuse its result.
     """
 
     sizes: tuple[int, ...] = (2, 16)
@@ -53,9 +60,9 @@ class StartupOptions(Options):
     ranks: int = 0  # this benchmark launches its own ranks
 
     @classmethod
-    def from_argv(cls, words: Sequence[str]) -> Self:
+    def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser(
+        parser = BenchmarkParser(
             "startup",
             DESCRIPTION,
             example="-n 2,4 -i 3",
@@ -70,26 +77,26 @@ class StartupOptions(Options):
             default=cls.sizes,
             help=f"numbers of ranks (default: {','.join(map(str, cls.sizes))})",
         )
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
 def _sizes(text: str) -> tuple[int, ...]:
-    return tuple(rank_counts(text))
+    return tuple(parse_rank_counts(text))
 
 
 @dataclass(frozen=True)
-class Found:
+class StartupTimings:
     """Measurements for one number of ranks.
 
     Attributes
     ----------
-    libraries : list of float
+    baseline : list of float
         Seconds for the baseline ranks to launch, import the libraries and exit.
     phases : list of dict
         Seconds spent in each of `PHASES`, per trial.
     """
 
-    libraries: list[float]
+    baseline: list[float]
     phases: list[dict[str, float]]
 
     @property
@@ -100,10 +107,10 @@ class Found:
     @property
     def ratio(self) -> float:
         """Ratio of the median trial time to the median baseline time."""
-        return median(self.trials) / median(self.libraries)
+        return median(self.trials) / median(self.baseline)
 
 
-def startup(_: None, options: StartupOptions) -> None:
+def benchmark_startup(_: None, options: StartupOptions) -> None:
     """Alternate import-only launches and one-step trials; print the results.
 
     Raises
@@ -111,28 +118,32 @@ def startup(_: None, options: StartupOptions) -> None:
     LaunchError
         If ranks cannot be started, or a trial fails.
     """
-    facts = {
+    setup = {
         "Trial": "one step of AllReduce-SGD, quadratic, 10 parameters; no report",
-        "Libraries": f"{LIBRARIES}, on the same number of ranks, alternating with "
+        "Libraries": f"{BASELINE_PROGRAM}, on the same number of ranks, alternating with "
         "the trials",
         "Cores": f"{len(os.sched_getaffinity(0))}",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
     }
-    printing.print_lines(heading("startup: launch and shutdown time", facts))
-    found = {size: _measure(size, options) for size in options.sizes}
-    printing.print_lines(report(found, options))
+    printing.print_lines(
+        format_plain_header("startup: launch and shutdown time", setup)
+    )
+    timings = {size: _measure(size, options) for size in options.sizes}
+    printing.print_lines(format_results(timings, options))
 
 
-def _measure(size: int, options: StartupOptions) -> Found:
-    trials = tuple(_trial(size, k) for k in range(options.warm_up + options.iterations))
+def _measure(size: int, options: StartupOptions) -> StartupTimings:
+    trials = tuple(
+        _one_step_trial(size, k) for k in range(options.warm_up + options.iterations)
+    )
     with environment.scratch_folder() as folder:
-        timer = _Timer(size, folder)
+        timer = _TrialTimer(size, folder)
         study = Study("startup", folder, trials)
         runner.run_study(study, timer.machine, folder, timer)
-    return timer.found(options.warm_up)
+    return timer.timings(options.warm_up)
 
 
-class _Timer:
+class _TrialTimer:
     """`StudyDisplay` that times each trial, and the import-only baseline before it.
 
     Parameters
@@ -147,46 +158,53 @@ class _Timer:
         self._file = folder / "milestones"
         self.machine = Machine(env={milestones.FILE_VARIABLE: str(self._file)})
         starter = launch.launcher_command(size, self.machine, sys.executable)
-        self._words = [*starter, sys.executable, "-m", "mpi4py", "-c", LIBRARIES]
+        self._command = [
+            *starter,
+            sys.executable,
+            "-m",
+            "mpi4py",
+            "-c",
+            BASELINE_PROGRAM,
+        ]
         self._variables = launch.launcher_environment(
             size, self.machine, sys.executable
         )
-        self._libraries: list[float] = []
+        self._baseline: list[float] = []
         self._trials: list[dict[str, float]] = []
-        self._began = 0.0
+        self._started = 0.0
 
-    def starting(self, _trial: Trial, _number: int, _of: int) -> None:
+    def starting(self, _trial: Trial, _number: int, _total: int) -> None:
         """Time the import-only baseline, then start the trial's timer."""
         self._file.unlink(missing_ok=True)
-        began = time()
-        done = subprocess.run(
-            self._words, env=self._variables, capture_output=True, check=False
+        started = time()
+        process = subprocess.run(
+            self._command, env=self._variables, capture_output=True, check=False
         )
-        if done.returncode:
+        if process.returncode:
             raise LaunchError(
-                f"the import-only baseline exited with status {done.returncode}:"
-                f" {printable(done.stderr.decode(errors='replace')[-200:])}"
+                f"the import-only baseline exited with status {process.returncode}:"
+                f" {printable(process.stderr.decode(errors='replace')[-200:])}"
             )
-        self._began = time()
-        self._libraries.append(self._began - began)
+        self._started = time()
+        self._baseline.append(self._started - started)
 
-    def evaluating(self, done: int, of: int) -> None:
+    def evaluating(self, done: int, total: int) -> None:
         """Do nothing, because evaluation counts as part of the trial phase."""
 
     def ended(self, _trial: Trial, outcome: str) -> None:
         """Record the duration of each phase of the trial."""
         if outcome != "finished":
             raise LaunchError(f"a one-step trial failed: {outcome}")
-        phases = milestones.read_durations(self._file, self._began)
-        phases["ending"] = time() - self._began - sum(phases.values())
+        phases = milestones.read_durations(self._file, self._started)
+        phases["ending"] = time() - self._started - sum(phases.values())
         self._trials.append(phases)
 
-    def found(self, warm_up: int) -> Found:
+    def timings(self, warm_up: int) -> StartupTimings:
         """Return the measurements, excluding the first `warm_up` trials."""
-        return Found(self._libraries[warm_up:], self._trials[warm_up:])
+        return StartupTimings(self._baseline[warm_up:], self._trials[warm_up:])
 
 
-def _trial(size: int, repeat: int) -> Trial:
+def _one_step_trial(size: int, repeat: int) -> Trial:
     return Trial(
         ranks=size,
         repeat=repeat,
@@ -197,20 +215,27 @@ def _trial(size: int, repeat: int) -> Trial:
     )
 
 
-def report(found: dict[int, Found], options: StartupOptions) -> list[str]:
+def format_results(
+    timings: dict[int, StartupTimings], options: StartupOptions
+) -> list[str]:
     """Return the table, the figures of merit and the command, as lines."""
     rows, figures = [], []
-    for size, one in found.items():
-        phases = {name: median([each[name] for each in one.phases]) for name in PHASES}
-        row: Row = {
+    for size, timing in timings.items():
+        phases = {
+            name: median([trial_phases[name] for trial_phases in timing.phases])
+            for name in PHASES
+        }
+        row: OutputRow = {
             "Ranks": str(size),
-            "Libraries(s)": f"{median(one.libraries):.3g}",
-            "Trial(s)": f"{median(one.trials):.3g}",
-            "Ratio": f"{one.ratio:.2f}",
+            "Libraries(s)": f"{median(timing.baseline):.3g}",
+            "Trial(s)": f"{median(timing.trials):.3g}",
+            "Ratio": f"{timing.ratio:.2f}",
             **{name: f"{seconds:.3g}" for name, seconds in phases.items()},
         }
-        row |= spread("Trial", one.trials, options.percentiles, full=options.full)
+        row |= spread_columns(
+            "Trial", timing.trials, options.percentiles, full=options.full
+        )
         rows.append(row)
-        figures.append(fom(f"startup_ratio_{size}", one.ratio, "1"))
+        figures.append(fom(f"startup_ratio_{size}", timing.ratio, "1"))
         figures.append(fom(f"startup_merging_{size}", phases["merging"], "s"))
-    return [*table(rows), *figures, command("startup", options.words)]
+    return [*format_table(rows), *figures, format_command("startup", options.argv)]

@@ -14,8 +14,15 @@ from dsgd_bench.algorithms.allreduce import allreduce
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.analysis.stats.medians import estimate, median
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import Options, Parser
-from dsgd_bench.bench.output import Row, command, fom, header, spread, table
+from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.bench.output import (
+    OutputRow,
+    fom,
+    format_command,
+    format_header,
+    format_table,
+    spread_columns,
+)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric
@@ -31,7 +38,7 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
     from dsgd_bench.fabric.mpi.raw_averaging import RawAllReduce, RawPairAverage
 
-STRETCH = 200
+STEPS_PER_RUN = 200
 """Steps per timed run. Runs of the framework and of the baseline are interleaved."""
 
 BATCH = 32
@@ -44,46 +51,46 @@ a training loop that calls MPI directly."""
 
 
 @dataclass(frozen=True)
-class StepOptions(Options):
-    """Options of ``dsgd-bench bench steps``; see `flags.Options`."""
+class StepOptions(BenchmarkOptions):
+    """Options of ``dsgd-bench bench steps``; see `flags.BenchmarkOptions`."""
 
     @classmethod
-    def from_argv(cls, words: Sequence[str]) -> Self:
+    def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser(
+        parser = BenchmarkParser(
             "steps",
             DESCRIPTION,
             example="-i 20 -z 90,99",
             iterations=cls.iterations,
             warm_up=cls.warm_up,
         )
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
 @dataclass(frozen=True)
-class StepTimes:
+class StepTimings:
     """Seconds per step of one algorithm: the median of each run, on the slower rank.
 
     Attributes
     ----------
     algorithm : str
         Name of the algorithm.
-    framework, bare : list of float
+    framework, raw : list of float
         Times of the framework and of the raw-MPI baseline, from equally many
         interleaved runs.
     """
 
     algorithm: str
     framework: list[float]
-    bare: list[float]
+    raw: list[float]
 
     @property
-    def beyond(self) -> list[float]:
+    def overhead(self) -> list[float]:
         """Overhead over the baseline in seconds per step, for each run."""
-        return [f - b for f, b in zip(self.framework, self.bare, strict=True)]
+        return [f - b for f, b in zip(self.framework, self.raw, strict=True)]
 
 
-def steps(fabric: "MpiFabric", options: StepOptions) -> None:
+def benchmark_steps(fabric: "MpiFabric", options: StepOptions) -> None:
     """Compare steps with raw MPI on a small problem; rank 0 prints. Collective.
 
     Raises
@@ -101,49 +108,52 @@ def steps(fabric: "MpiFabric", options: StepOptions) -> None:
         )
     problem = problems.make(SOFTMAX, seed=0)
     node = create_host_fabric(fabric, "auto", problem.initial().nbytes)
-    facts = {
+    setup = {
         "MPI library": fabric.library,
         "Problem": f"softmax regression on digits, {problem.initial().size} "
         f"parameters, batches of {BATCH}",
-        "Iterations": f"{options.iterations} runs of {STRETCH} steps, warm-up "
+        "Iterations": f"{options.iterations} runs of {STEPS_PER_RUN} steps, warm-up "
         f"{options.warm_up}",
         "Raw MPI": "the same gradient, then Allreduce (or compare-and-swap locks, Get "
         "and Put), then x - lr g",
     }
-    lines = header(fabric, "steps: framework overhead per step", facts)
-    found = []
+    lines = format_header(fabric, "steps: framework overhead per step", setup)
+    timings = []
     for algorithm, make in ((allreduce, RawAllReduce), (adpsgd, RawPairAverage)):
         with (
-            closing(_Driven(node, algorithm, problem)) as driven,
+            closing(_FrameworkLoop(node, algorithm, problem)) as loop,
             closing(make(fabric.comm, problem.initial())) as exchange,
         ):
-            forms = (driven.stretch, partial(_bare_stretch, fabric, problem, exchange))
-            found.append(_in_turns(fabric, algorithm.name, forms, options))
+            variants = (
+                loop.run_steps,
+                partial(_run_raw_steps, fabric, problem, exchange),
+            )
+            timings.append(_time_runs(fabric, algorithm.name, variants, options))
     if node is not fabric:
         cast(WrappedFabric, node).close()
     if fabric.rank == 0:
-        printing.print_lines([*lines, *report(found, options)])
+        printing.print_lines([*lines, *format_results(timings, options)])
 
 
-Form = Callable[[], float]
-"""Function that takes `STRETCH` steps and returns the median step time in seconds."""
+TimedRun = Callable[[], float]
+"""Function that takes `STEPS_PER_RUN` steps and returns the median step time in seconds."""
 
 
-def _in_turns(
-    fabric: Fabric, name: str, forms: Sequence[Form], options: StepOptions
-) -> StepTimes:
+def _time_runs(
+    fabric: Fabric, name: str, variants: Sequence[TimedRun], options: StepOptions
+) -> StepTimings:
     """Time runs of both variants interleaved in random order. Collective."""
-    times: list[list[float]] = [[] for _ in forms]
+    times: list[list[float]] = [[] for _ in variants]
     order = rng.generator(0, "order")  # the same on both ranks
     for _ in range(options.iterations + options.warm_up):
-        for k in order.permutation(len(forms)):
+        for k in order.permutation(len(variants)):
             fabric.barrier()
-            times[k].append(forms[k]())
+            times[k].append(variants[k]())
     slower = np.max(fabric.gather(times), axis=0)[:, options.warm_up :]
-    return StepTimes(name, *slower.tolist())
+    return StepTimings(name, *slower.tolist())
 
 
-class _Driven:
+class _FrameworkLoop:
     """Training loop as `worker.run_steps` runs it, with a budget and step timers."""
 
     def __init__(self, fabric: Fabric, algorithm: Algorithm, problem: Problem) -> None:
@@ -151,15 +161,15 @@ class _Driven:
             ranks=fabric.size,
             algorithm=AlgorithmSpec(algorithm.name),
             problem=SOFTMAX,
-            budget=BudgetSpec(steps=STRETCH),
+            budget=BudgetSpec(steps=STEPS_PER_RUN),
         )
         self._worker = TrialWorker(self._trial, problem, fabric)
         self._synchronous = "synchronous" in algorithm.traits
         self._steps = algorithm.steps(problem.initial(), self._worker)
         self._like = problem.initial()
 
-    def stretch(self) -> float:
-        """Take `STRETCH` steps and return the median step time in seconds."""
+    def run_steps(self) -> float:
+        """Take `STEPS_PER_RUN` steps and return the median step time in seconds."""
         worker = self._worker
         with TerminationCounters(worker.fabric) as board:
             budget = Budget(
@@ -178,42 +188,44 @@ class _Driven:
         self._steps.close()
 
 
-def _bare_stretch(
+def _run_raw_steps(
     fabric: Fabric, problem: Problem, exchange: "RawAllReduce | RawPairAverage"
 ) -> float:
-    """Take `STRETCH` raw-MPI steps and return the median step time in seconds."""
+    """Take `STEPS_PER_RUN` raw-MPI steps and return the median step time in seconds."""
     x = problem.initial()
     g = np.zeros_like(x)
-    drawn = rng.generator(0, "bench", fabric.rank)
+    random = rng.generator(0, "bench", fabric.rank)
     stamps = []
-    for indices in drawn.integers(problem.samples, size=(STRETCH + 1, BATCH)):
+    for indices in random.integers(problem.samples, size=(STEPS_PER_RUN + 1, BATCH)):
         stamps.append(monotonic())
         problem.gradient(x, indices, g)
         exchange.step(g, x, LR)
     return median(np.diff(stamps).tolist())
 
 
-def report(found: Sequence[StepTimes], options: StepOptions) -> list[str]:
+def format_results(timings: Sequence[StepTimings], options: StepOptions) -> list[str]:
     """Return the table, the figures of merit and the command, as lines."""
-    lines = table([_row(one, options) for one in found])
+    lines = format_table([_format_row(timing, options) for timing in timings])
     lines += [
-        fom(f"step_beyond_bare_{one.algorithm}", 1e6 * median(one.beyond), "us")
-        for one in found
+        fom(f"step_beyond_bare_{timing.algorithm}", 1e6 * median(timing.overhead), "us")
+        for timing in timings
     ]
-    return [*lines, command("steps", options.words)]
+    return [*lines, format_command("steps", options.argv)]
 
 
-def _row(found: StepTimes, options: StepOptions) -> Row:
+def _format_row(timing: StepTimings, options: StepOptions) -> OutputRow:
     row = {
-        "Algorithm": found.algorithm,
-        "Framework(us)": f"{1e6 * median(found.framework):.4g}",
-        "Raw(us)": f"{1e6 * median(found.bare):.4g}",
-        "Overhead(us)": f"{1e6 * median(found.beyond):.3g}",
+        "Algorithm": timing.algorithm,
+        "Framework(us)": f"{1e6 * median(timing.framework):.4g}",
+        "Raw(us)": f"{1e6 * median(timing.raw):.4g}",
+        "Overhead(us)": f"{1e6 * median(timing.overhead):.3g}",
     }
-    beyond = estimate(found.beyond)
-    row["CI(us)"] = f"{1e6 * beyond.low:.3g}-{1e6 * beyond.high:.3g}" if beyond else "-"
-    for name, times in (("Framework", found.framework), ("Raw", found.bare)):
-        row |= spread(
-            name, times, options.percentiles, full=options.full, per_second=1e6
+    overhead = estimate(timing.overhead)
+    row["CI(us)"] = (
+        f"{1e6 * overhead.low:.3g}-{1e6 * overhead.high:.3g}" if overhead else "-"
+    )
+    for name, times in (("Framework", timing.framework), ("Raw", timing.raw)):
+        row |= spread_columns(
+            name, times, options.percentiles, full=options.full, scale=1e6
         )
     return row

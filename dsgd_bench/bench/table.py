@@ -4,18 +4,18 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from dsgd_bench.bench.averaging import AverageOptions, average
-from dsgd_bench.bench.codecs import CodecOptions, codecs
-from dsgd_bench.bench.exchange import ExchangeOptions, exchange
+from dsgd_bench.bench.averaging import AverageOptions, benchmark_averaging
+from dsgd_bench.bench.codecs import CodecOptions, benchmark_codecs
+from dsgd_bench.bench.exchange import ExchangeOptions, benchmark_exchanges
 from dsgd_bench.bench.gradient_options import ProblemOptions
-from dsgd_bench.bench.gradient_times import gradients
-from dsgd_bench.bench.kernel_floor import KernelOptions, kernels
-from dsgd_bench.bench.record import RecordingOptions, recording
-from dsgd_bench.bench.simulator import SimulatorOptions, simulator
-from dsgd_bench.bench.startup import StartupOptions, startup
-from dsgd_bench.bench.steps import StepOptions, steps
-from dsgd_bench.bench.traffic import LinkOptions, links
-from dsgd_bench.bench.transports import TransportOptions, transports
+from dsgd_bench.bench.gradient_times import benchmark_gradients
+from dsgd_bench.bench.kernel_floor import KernelOptions, benchmark_kernels
+from dsgd_bench.bench.record import RecordingOptions, benchmark_recording
+from dsgd_bench.bench.simulator import SimulatorOptions, benchmark_simulator
+from dsgd_bench.bench.startup import StartupOptions, benchmark_startup
+from dsgd_bench.bench.steps import StepOptions, benchmark_steps
+from dsgd_bench.bench.traffic import LinkOptions, benchmark_links
+from dsgd_bench.bench.transports import TransportOptions, benchmark_transports
 
 
 @dataclass(frozen=True)
@@ -28,7 +28,7 @@ class Benchmark:
         Class with a method ``from_argv(words)``, whose result gives the number of
         ``ranks`` and optionally the ``threads`` per rank. If ``ranks`` is 0, the
         benchmark launches its own ranks.
-    rank : callable
+    run : callable
         Collective function ``rank(fabric, options)``; rank 0 prints. If ``ranks`` is 0,
         it is called as ``rank(None, options)`` in the command's own process.
     summary : str
@@ -36,43 +36,55 @@ class Benchmark:
     """
 
     options: type[Any]
-    rank: Callable[[Any, Any], None]
+    run: Callable[[Any, Any], None]
     summary: str
 
 
 BENCHMARKS = {
     "average": Benchmark(
-        AverageOptions, average, "pairwise averaging against bare MPI calls"
+        AverageOptions, benchmark_averaging, "pairwise averaging against bare MPI calls"
     ),
     "codecs": Benchmark(
-        CodecOptions, codecs, "compressing vectors against copying them"
+        CodecOptions, benchmark_codecs, "compressing vectors against copying them"
     ),
     "exchange": Benchmark(
-        ExchangeOptions, exchange, "exchanges in shared memory against the MPI library"
+        ExchangeOptions,
+        benchmark_exchanges,
+        "exchanges in shared memory against the MPI library",
     ),
     "kernels": Benchmark(
-        KernelOptions, kernels, "operations on models and layers against the hardware"
+        KernelOptions,
+        benchmark_kernels,
+        "operations on models and layers against the hardware",
     ),
     "links": Benchmark(
-        LinkOptions, links, "bare traffic between ranks against the line"
+        LinkOptions, benchmark_links, "bare traffic between ranks against the line"
     ),
     "recording": Benchmark(
-        RecordingOptions, recording, "what the trace costs, and whether it adds up"
+        RecordingOptions,
+        benchmark_recording,
+        "what the trace costs, and whether it adds up",
     ),
     "problems": Benchmark(
-        ProblemOptions, gradients, "gradients against the floor and PyTorch"
+        ProblemOptions, benchmark_gradients, "gradients against the floor and PyTorch"
     ),
     "simulator": Benchmark(
-        SimulatorOptions, simulator, "worker-steps and events per second, and memory"
+        SimulatorOptions,
+        benchmark_simulator,
+        "worker-steps and events per second, and memory",
     ),
     "startup": Benchmark(
-        StartupOptions, startup, "a trial of one step against importing libraries"
+        StartupOptions,
+        benchmark_startup,
+        "a trial of one step against importing libraries",
     ),
     "steps": Benchmark(
-        StepOptions, steps, "steps against gradients and bare MPI calls"
+        StepOptions, benchmark_steps, "steps against gradients and bare MPI calls"
     ),
     "transports": Benchmark(
-        TransportOptions, transports, "models from GPU to GPU, every way that works"
+        TransportOptions,
+        benchmark_transports,
+        "models from GPU to GPU, every way that works",
     ),
 }
 """Benchmarks by name."""

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from torch.nn.functional import cross_entropy
 
 from dsgd_bench.arrays import Array, Device
-from dsgd_bench.bench.cases import CLASSES, Case
+from dsgd_bench.bench.cases import CLASSES, NetworkCase
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.pytorch.memory import allow_tf32
 from dsgd_bench.problems.torch_models import MODELS
@@ -24,12 +24,12 @@ Form = Callable[[NDArray[np.intp]], float]
 """Function that computes the gradient for a batch of indices and returns the loss."""
 
 
-class TorchForms:
+class TorchReference:
     """One network in PyTorch, in eager and compiled mode.
 
     Parameters
     ----------
-    case : Case
+    case : NetworkCase
         The network.
     data : LabeledData
         The samples, in host memory.
@@ -40,10 +40,10 @@ class TorchForms:
     """
 
     def __init__(
-        self, case: Case, data: LabeledData, device: Device, precision: str
+        self, case: NetworkCase, data: LabeledData, device: Device, precision: str
     ) -> None:
         number = getattr(device, "number", 0)
-        self._place = torch.device(
+        self._device = torch.device(
             device.kind, number if device.kind == "cuda" else None
         )
         self._precision = precision
@@ -51,26 +51,26 @@ class TorchForms:
         allow_tf32(precision == "tf32")
         module = MODELS[case.kind](case.shape, CLASSES, **case.options)
         inputs = torch.from_numpy(data.inputs).view(-1, *case.shape)
-        self._module = module.to(self._place, inputs.dtype).train()
-        self._inputs = inputs.to(self._place)
-        self._labels = torch.from_numpy(data.labels).to(self._place)
+        self._module = module.to(self._device, inputs.dtype).train()
+        self._inputs = inputs.to(self._device)
+        self._labels = torch.from_numpy(data.labels).to(self._device)
         self._compiled: Callable[..., torch.Tensor] | None = None
 
-    def take(self, x: Array) -> None:
+    def load_parameters(self, x: Array) -> None:
         """Load the built-in problem's flat host vector `x` into the module."""
         with torch.no_grad():
-            for parameter, part in self._parts(x):
-                ours = torch.from_numpy(np.ascontiguousarray(part))
-                parameter.copy_(ours)
+            for parameter, part in self._parameter_views(x):
+                values = torch.from_numpy(np.ascontiguousarray(part))
+                parameter.copy_(values)
 
     def gradient(self, like: Array) -> Array:
         """Return the last gradient as a flat host vector in the built-in layout."""
         g: Array = np.empty_like(like)
-        for parameter, part in self._parts(g):
+        for parameter, part in self._parameter_views(g):
             part[...] = parameter.grad.cpu().numpy()
         return g
 
-    def _parts(self, x: Array) -> Iterator[tuple[torch.nn.Parameter, Array]]:
+    def _parameter_views(self, x: Array) -> Iterator[tuple[torch.nn.Parameter, Array]]:
         """Yield each parameter with its part of `x`, a view in the parameter's shape.
 
         The built-in layout is (in, out) for matrices and (out, rows, columns, in) for
@@ -81,42 +81,44 @@ class TorchForms:
             end = start + parameter.numel()
             part, shape = x[start:end], tuple(parameter.shape)
             if len(shape) == 4:
-                channels, before, rows, columns = shape
-                part = part.reshape(channels, rows, columns, before)
+                channels, in_channels, rows, columns = shape
+                part = part.reshape(channels, rows, columns, in_channels)
                 part = part.transpose(0, 3, 1, 2)
             elif len(shape) == 2:
                 part = part.reshape(shape[1], shape[0]).T
             yield parameter, part
             start = end
 
-    def eager(self, positions: NDArray[np.intp]) -> float:
+    def eager(self, indices: NDArray[np.intp]) -> float:
         """Compute a gradient in eager mode."""
-        return self._pass(self._loss, positions)
+        return self._forward_backward(self._loss, indices)
 
-    def compiled(self, positions: NDArray[np.intp]) -> float:
+    def compiled(self, indices: NDArray[np.intp]) -> float:
         """Compute a gradient with `torch.compile`, compiling on the first call."""
         if self._compiled is None:
             self._compiled = torch.compile(self._loss)
-        return self._pass(self._compiled, positions)
+        return self._forward_backward(self._compiled, indices)
 
-    def _pass(
-        self, loss_of: Callable[..., torch.Tensor], positions: NDArray[np.intp]
+    def _forward_backward(
+        self, loss_function: Callable[..., torch.Tensor], indices: NDArray[np.intp]
     ) -> float:
-        moved = torch.from_numpy(positions).to(self._place)
+        device_indices = torch.from_numpy(indices).to(self._device)
         self._module.zero_grad(set_to_none=True)
-        with self._casting():
-            loss = loss_of(self._inputs[moved], self._labels[moved])
+        with self._autocast():
+            loss = loss_function(
+                self._inputs[device_indices], self._labels[device_indices]
+            )
         loss.backward()
         return float(loss.item())
 
     def _loss(self, inputs: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
         return cross_entropy(self._module(inputs), labels)
 
-    def _casting(self) -> AbstractContextManager[Any]:
+    def _autocast(self) -> AbstractContextManager[Any]:
         if self._precision != "bfloat16":
             return nullcontext()
-        block: AbstractContextManager[Any] = torch.autocast("cuda", torch.bfloat16)
-        return block
+        context: AbstractContextManager[Any] = torch.autocast("cuda", torch.bfloat16)
+        return context
 
 
 def has_cuda() -> bool:
@@ -124,6 +126,6 @@ def has_cuda() -> bool:
     return bool(torch.cuda.is_available())
 
 
-def described() -> str:
+def describe_torch() -> str:
     """Return PyTorch's version and thread count as text."""
     return f"{torch.__version__}, {torch.get_num_threads()} threads"

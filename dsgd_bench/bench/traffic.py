@@ -7,8 +7,20 @@ from typing import TYPE_CHECKING, Self
 
 from dsgd_bench import config
 from dsgd_bench.analysis.stats.medians import median
-from dsgd_bench.bench.flags import MIB, Options, Parser, short
-from dsgd_bench.bench.output import Row, command, fom, header, spread, table
+from dsgd_bench.bench.flags import (
+    MIB,
+    BenchmarkOptions,
+    BenchmarkParser,
+    format_exact_size,
+)
+from dsgd_bench.bench.output import (
+    OutputRow,
+    fom,
+    format_command,
+    format_header,
+    format_table,
+    spread_columns,
+)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.host.links import BITS_PER_BYTE, HostLinks
@@ -18,11 +30,11 @@ from dsgd_bench.spec.machine import LinksSpec, Machine
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-IN_TURN = 1.7
+SERIALIZED_RATIO = 1.7
 """Ratio of two-way to one-way message time above which the two directions are
 considered to be serialized."""
 
-Times = Mapping[str, Sequence[float]]
+PatternTimes = Mapping[str, Sequence[float]]
 """Times in seconds, by traffic pattern."""
 
 DESCRIPTION = """\
@@ -31,7 +43,7 @@ serialization time on the links."""
 
 
 @dataclass(frozen=True)
-class LinkOptions(Options):
+class LinkOptions(BenchmarkOptions):
     """Options of ``dsgd-bench bench links``.
 
     Attributes
@@ -41,7 +53,7 @@ class LinkOptions(Options):
     machine : Path or None
         Machine file, which defines how ranks are launched and the link bandwidths.
     ranks, iterations, warm_up, percentiles, full, words
-        See `flags.Options`.
+        See `flags.BenchmarkOptions`.
     """
 
     ranks: int = 4
@@ -51,9 +63,9 @@ class LinkOptions(Options):
     machine: Path | None = None
 
     @classmethod
-    def from_argv(cls, words: Sequence[str]) -> Self:
+    def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser(
+        parser = BenchmarkParser(
             "links",
             DESCRIPTION,
             example="-n 4 --machine cluster.toml",
@@ -68,10 +80,10 @@ class LinkOptions(Options):
             help="machine file that defines how ranks are launched and, in [links], "
             "the link bandwidths (default: this host)",
         )
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
-def links(fabric: "MpiFabric", options: LinkOptions) -> None:
+def benchmark_links(fabric: "MpiFabric", options: LinkOptions) -> None:
     """Time each traffic pattern on the links between the ranks; rank 0 prints.
 
     Raises
@@ -88,19 +100,21 @@ def links(fabric: "MpiFabric", options: LinkOptions) -> None:
         )
     machine = config.read_machine(options.machine) if options.machine else Machine()
     hosts = fabric.nodes()
-    facts = {
+    setup = {
         "MPI library": fabric.library,
-        "Sizes": ", ".join(map(short, options.sizes)),
+        "Sizes": ", ".join(map(format_exact_size, options.sizes)),
         "Iterations": f"{options.iterations} per pattern, interleaved; warm-up "
         f"{options.warm_up}; the slowest rank is reported",
         "Links": HostLinks(tuple(hosts), machine.links.rate, machine.links.hosts).label
         + " per direction, from the machine file"
         if machine.links.rate
         else "bandwidth measured with one message, per direction and rank",
-        **{name: form.summary for name, form in TRAFFIC_PATTERNS.items()},
+        **{name: pattern.summary for name, pattern in TRAFFIC_PATTERNS.items()},
     }
-    lines = header(fabric, "links: raw-MPI traffic vs. serialization time", facts)
-    found = {
+    lines = format_header(
+        fabric, "links: raw-MPI traffic vs. serialization time", setup
+    )
+    timings = {
         nbytes: time_patterns(
             fabric,
             list(TRAFFIC_PATTERNS),
@@ -111,11 +125,13 @@ def links(fabric: "MpiFabric", options: LinkOptions) -> None:
         for nbytes in options.sizes
     }
     if fabric.rank == 0:
-        printing.print_lines([*lines, *report(found, hosts, machine.links, options)])
+        printing.print_lines(
+            [*lines, *format_results(timings, hosts, machine.links, options)]
+        )
 
 
-def report(
-    found: Mapping[int, Times],
+def format_results(
+    timings: Mapping[int, PatternTimes],
     hosts: Sequence[str],
     spec: LinksSpec,
     options: LinkOptions,
@@ -124,7 +140,7 @@ def report(
 
     Parameters
     ----------
-    found : mapping of int to mapping
+    timings : mapping of int to mapping
         Times of each traffic pattern in seconds, by model size in bytes.
     hosts : sequence of str
         Host name of each rank.
@@ -133,56 +149,62 @@ def report(
     options : LinkOptions
         The benchmark's options.
     """
-    rows: list[Row] = []
+    rows: list[OutputRow] = []
     figures: list[str] = []
-    for nbytes, times in found.items():
-        line = _line(hosts, spec, nbytes, median(times["message"]))
-        for name, form in TRAFFIC_PATTERNS.items():
+    for nbytes, times in timings.items():
+        link_model = _resolve_links(hosts, spec, nbytes, median(times["message"]))
+        for name, pattern in TRAFFIC_PATTERNS.items():
             seconds = times[name]
-            least = float(line.busy(form.models(len(hosts)) * nbytes).max())
-            over = median(seconds) / least if least else None  # None on a single host
+            lower_bound = float(
+                link_model.busy(pattern.models(len(hosts)) * nbytes).max()
+            )
+            ratio = (
+                median(seconds) / lower_bound if lower_bound else None
+            )  # None on a single host
             rows.append(
                 {
                     "Pattern": name,
                     "Size": str(nbytes),
                     "Median(ms)": f"{1e3 * median(seconds):.4g}",
-                    "Serialization(ms)": f"{1e3 * least:.4g}",
-                    "Ratio": f"{over:.3f}" if over else "-",
-                    **spread("Time", seconds, options.percentiles, full=options.full),
+                    "Serialization(ms)": f"{1e3 * lower_bound:.4g}",
+                    "Ratio": f"{ratio:.3f}" if ratio else "-",
+                    **spread_columns(
+                        "Time", seconds, options.percentiles, full=options.full
+                    ),
                 }
             )
-            if over:
-                word = f"links_{name}_{short(nbytes)}".replace("-", "_")
-                figures.append(fom(word, over, "1"))
+            if ratio:
+                fom_name = f"links_{name}_{format_exact_size(nbytes)}".replace("-", "_")
+                figures.append(fom(fom_name, ratio, "1"))
     return [
-        *table(rows),
-        *_advice(found),
+        *format_table(rows),
+        *_serialization_hint(timings),
         *figures,
-        command("links", options.words),
+        format_command("links", options.argv),
     ]
 
 
-def _line(
-    hosts: Sequence[str], spec: LinksSpec, nbytes: int, message: float
+def _resolve_links(
+    hosts: Sequence[str], spec: LinksSpec, nbytes: int, message_seconds: float
 ) -> HostLinks:
     """Return the specified links, or else one per rank at the measured bandwidth."""
     if spec.rate:
         return HostLinks(tuple(hosts), spec.rate, spec.hosts)
     return HostLinks(
-        tuple(map(str, range(len(hosts)))), BITS_PER_BYTE * nbytes / message, {}
+        tuple(map(str, range(len(hosts)))), BITS_PER_BYTE * nbytes / message_seconds, {}
     )
 
 
-def _advice(found: Mapping[int, Times]) -> list[str]:
+def _serialization_hint(timings: Mapping[int, PatternTimes]) -> list[str]:
     """Return a hint if messages in opposite directions are serialized."""
-    in_turn = [
-        short(nbytes)
-        for nbytes, times in found.items()
-        if median(times["pairs"]) > IN_TURN * median(times["message"])
+    serialized = [
+        format_exact_size(nbytes)
+        for nbytes, times in timings.items()
+        if median(times["pairs"]) > SERIALIZED_RATIO * median(times["message"])
     ]
-    if not in_turn:
+    if not serialized:
         return []
     return [
-        f"# Messages of {', '.join(in_turn)} in opposite directions are serialized: "
+        f"# Messages of {', '.join(serialized)} in opposite directions are serialized: "
         "with UCX over TCP, try UCX_RNDV_SCHEME=am in [env] of the machine file"
     ]

@@ -11,15 +11,20 @@ import numpy as np
 from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import Array, rng
-from dsgd_bench.bench.averaging import alone, both
-from dsgd_bench.bench.flags import MIB, Options, Parser, short
+from dsgd_bench.bench.averaging import time_on_both_ranks, time_on_rank_zero
+from dsgd_bench.bench.flags import (
+    MIB,
+    BenchmarkOptions,
+    BenchmarkParser,
+    format_exact_size,
+)
 from dsgd_bench.bench.output import (
-    Row,
-    command,
+    OutputRow,
     fom,
-    header,
-    spread,
-    table,
+    format_command,
+    format_header,
+    format_table,
+    spread_columns,
     write_json,
 )
 from dsgd_bench.errors import ConfigError
@@ -31,7 +36,7 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 HOST = "host"
-WAYS = ("staged", "gpu-aware", "ipc")
+GPU_TRANSPORTS = ("staged", "gpu-aware", "ipc")
 
 DESCRIPTION = """\
 Time GPU-to-GPU model transfers by staging through host memory, by GPU-aware
@@ -39,7 +44,7 @@ MPI and by CUDA IPC."""
 
 
 @dataclass(frozen=True)
-class TransportOptions(Options):
+class TransportOptions(BenchmarkOptions):
     """Options of ``dsgd-bench bench transports``.
 
     Attributes
@@ -51,7 +56,7 @@ class TransportOptions(Options):
     json : Path or None
         Output file for all samples.
     ranks, iterations, warm_up, percentiles, full, words
-        See `flags.Options`.
+        See `flags.BenchmarkOptions`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
@@ -59,9 +64,9 @@ class TransportOptions(Options):
     json: Path | None = None
 
     @classmethod
-    def from_argv(cls, words: Sequence[str]) -> Self:
+    def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser(
+        parser = BenchmarkParser(
             "transports",
             DESCRIPTION,
             example="-m 1M:16M --json transports.json",
@@ -77,20 +82,20 @@ class TransportOptions(Options):
             "(default: %(default)s)",
         )
         parser.add_json()
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
 @dataclass(frozen=True)
-class Found:
+class TransportTimings:
     """Seconds per iteration for one operation, size and transport."""
 
     operation: str
     nbytes: int
-    way: str
+    transport: str
     seconds: list[float]
 
 
-def transports(fabric: "MpiFabric", options: TransportOptions) -> None:
+def benchmark_transports(fabric: "MpiFabric", options: TransportOptions) -> None:
     """Time averaging, exchange and all-reduce on each transport; rank 0 prints.
 
     Raises
@@ -104,95 +109,107 @@ def transports(fabric: "MpiFabric", options: TransportOptions) -> None:
             "as `dsgd-bench bench transports`"
         )
     fabrics: dict[str, Any] = {HOST: fabric}
-    facts = {
+    setup = {
         "MPI library": fabric.describe()["mpi_library"],
-        "Sizes": ", ".join(map(short, options.sizes)) + ", float32",
+        "Sizes": ", ".join(map(format_exact_size, options.sizes)) + ", float32",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
         "average": "pairwise averaging as in AD-PSGD, by rank 0 while rank 1 idles",
         "exchange": "one model per direction, as in SGP and D-PSGD; slower rank",
         "all-reduce": "in-place all-reduce of a gradient; slower rank",
     }
     if options.device == "cuda":
-        fabrics |= _on_gpus(fabric, facts)
-    found = [
-        one
+        fabrics |= _open_gpu_fabrics(fabric, setup)
+    timings = [
+        timing
         for nbytes in options.sizes
-        for way, carrier in fabrics.items()
-        for one in _measure(carrier, nbytes, way, options)
+        for transport, transport_fabric in fabrics.items()
+        for timing in _measure(transport_fabric, nbytes, transport, options)
     ]
-    lines = header(fabric, "transports: GPU-to-GPU transfers", facts)
+    lines = format_header(fabric, "transports: GPU-to-GPU transfers", setup)
     if fabric.rank == 0:
-        printing.print_lines([*lines, *report(found, options)])
+        printing.print_lines([*lines, *format_results(timings, options)])
         if options.json:
-            rows = [asdict(one) for one in found]
-            write_json(options.json, command("transports", options.words), facts, rows)
+            rows = [asdict(timing) for timing in timings]
+            write_json(
+                options.json, format_command("transports", options.argv), setup, rows
+            )
 
 
-def _on_gpus(fabric: "MpiFabric", facts: dict[str, str]) -> dict[str, Any]:
-    """Return a fabric per working transport; record why the others fail in `facts`."""
+def _open_gpu_fabrics(fabric: "MpiFabric", setup: dict[str, str]) -> dict[str, Any]:
+    """Return a fabric per working transport; record why the others fail in `setup`."""
     gpu = arrays.get_device("cuda", fabric.rank)
     gpu.limit_memory(fabric.gather(gpu.identifier).count(gpu.identifier), 1.0)
     from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
-    about = gpu.describe()
-    facts["GPU"] = (
-        f"{about['name']}, {about['ranks']} ranks on it, MPS {about['mps']}, CuPy "
-        f"{about['cupy']}, driver for CUDA {about['driver'] // 1000}"
+    device_info = gpu.describe()
+    setup["GPU"] = (
+        f"{device_info['name']}, {device_info['ranks']} ranks on it, MPS {device_info['mps']}, CuPy "
+        f"{device_info['cupy']}, driver for CUDA {device_info['driver'] // 1000}"
     )
     fabrics: dict[str, Any] = {}
-    for way in WAYS:
+    for transport in GPU_TRANSPORTS:
         try:
-            fabrics[way] = create_gpu_fabric(fabric, gpu, way)  # type: ignore[arg-type]
+            fabrics[transport] = create_gpu_fabric(fabric, gpu, transport)  # type: ignore[arg-type]
         except ConfigError as error:
-            facts[way] = str(error)
+            setup[transport] = str(error)
     return fabrics
 
 
 def _measure(
-    fabric: Any, nbytes: int, way: str, options: TransportOptions
-) -> list[Found]:
-    """Time the operations that apply to the transport `way`. Collective."""
+    fabric: Any, nbytes: int, transport: str, options: TransportOptions
+) -> list[TransportTimings]:
+    """Time the operations that apply to the transport `transport`. Collective."""
     values = rng.generator(0, "bench", fabric.rank).random(nbytes // 4, np.float32)
     x = getattr(fabric, "gpu", arrays.HOST).put(values)
     arrays.finish(x)
-    found = []
-    for operation, run, interleaved in _operations(fabric, x, way):
-        times = interleaved(fabric, (run,), options.iterations, options.warm_up)[0]
-        found.append(Found(operation, nbytes, way, times))
-    return found
+    timings = []
+    for operation, run, time_variants in _operations(fabric, x, transport):
+        times = time_variants(fabric, (run,), options.iterations, options.warm_up)[0]
+        timings.append(TransportTimings(operation, nbytes, transport, times))
+    return timings
 
 
-def _operations(fabric: Any, x: Array, way: str) -> Any:
+def _operations(fabric: Any, x: Array, transport: str) -> Any:
     """Yield each operation's name, function and timer, allocating one at a time."""
-    if way != "gpu-aware":
+    if transport != "gpu-aware":
         with Replicas(fabric, x, lambda _x, _g: None) as replicas:
-            yield "average", partial(replicas.average_with, 1 - fabric.rank), alone
-    if way != "ipc":
+            yield (
+                "average",
+                partial(replicas.average_with, 1 - fabric.rank),
+                time_on_rank_zero,
+            )
+    if transport != "ipc":
         out, into, other = x.copy(), np.empty_like(x), 1 - fabric.rank
         with NeighborExchange(fabric) as exchange:
             run: Callable[[], None] = partial(
                 exchange.run, [(out, other)], [(into, other)]
             )
-            yield "exchange", run, both
-        yield "all-reduce", partial(fabric.average, x), both
+            yield "exchange", run, time_on_both_ranks
+        yield "all-reduce", partial(fabric.average, x), time_on_both_ranks
 
 
-def report(found: Sequence[Found], options: TransportOptions) -> list[str]:
+def format_results(
+    timings: Sequence[TransportTimings], options: TransportOptions
+) -> list[str]:
     """Return the table, the figures of merit and the command, as lines."""
-    rows: list[Row] = []
+    rows: list[OutputRow] = []
     lines = []
-    for one in sorted(found, key=lambda f: (f.operation, f.nbytes)):
-        seconds = median(one.seconds)
+    for timing in sorted(timings, key=lambda f: (f.operation, f.nbytes)):
+        seconds = median(timing.seconds)
         rows.append(
             {
-                "Operation": one.operation,
-                "Size": str(one.nbytes),
-                "Transport": one.way,
+                "Operation": timing.operation,
+                "Size": str(timing.nbytes),
+                "Transport": timing.transport,
                 "Median(ms)": f"{1e3 * seconds:.4g}",
-                "GB/s": f"{one.nbytes / seconds / 1e9:.3g}",
-                **spread("Time", one.seconds, options.percentiles, full=options.full),
+                "GB/s": f"{timing.nbytes / seconds / 1e9:.3g}",
+                **spread_columns(
+                    "Time", timing.seconds, options.percentiles, full=options.full
+                ),
             }
         )
-        name = f"{one.operation}_{one.way}_{short(one.nbytes)}".replace("-", "_")
+        name = f"{timing.operation}_{timing.transport}_{format_exact_size(timing.nbytes)}".replace(
+            "-", "_"
+        )
         lines.append(fom(f"transport_{name}", 1e3 * seconds, "ms"))
-    return [*table(rows), *lines, command("transports", options.words)]
+    return [*format_table(rows), *lines, format_command("transports", options.argv)]

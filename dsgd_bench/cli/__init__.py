@@ -11,8 +11,8 @@ from dsgd_bench import __version__
 from dsgd_bench.cli.verb_parts import (
     FAILED,
     INTERRUPTED,
-    REFUSED,
-    Verbs,
+    USAGE_ERROR,
+    Subparsers,
     format_section,
 )
 from dsgd_bench.errors import DsgdError
@@ -21,40 +21,40 @@ from dsgd_bench.io import printing
 from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins.registry import Offers
 
-VERBS = Offers[Callable[[Verbs], None]](
+COMMANDS = Offers[Callable[[Subparsers], None]](
     __name__,
     {
-        "run": "commands.run.add",
-        "simulate": "commands.simulate.add",
-        "recommend": "commands.recommend.add",
-        "replay": "commands.replay.add",
-        "timeline": "commands.timeline.add",
-        "plan": "commands.plan.add",
-        "submit": "commands.submit.add",
-        "status": "commands.status.add",
-        "report": "commands.report.add",
-        "compare": "commands.compare.add",
-        "bundle": "commands.bundle.add",
+        "run": "commands.run.add_parser",
+        "simulate": "commands.simulate.add_parser",
+        "recommend": "commands.recommend.add_parser",
+        "replay": "commands.replay.add_parser",
+        "timeline": "commands.timeline.add_parser",
+        "plan": "commands.plan.add_parser",
+        "submit": "commands.submit.add_parser",
+        "status": "commands.status.add_parser",
+        "report": "commands.report.add_parser",
+        "compare": "commands.compare.add_parser",
+        "bundle": "commands.bundle.add_parser",
         "verify": "commands.bundle.add_verify",
-        "archive": "commands.archive.add",
-        "history": "commands.history.add",
-        "list": "commands.listing.add",
-        "new": "commands.new.add",
-        "data": "commands.data.add",
-        "check": "commands.check.add",
-        "doctor": "commands.doctor.add",
-        "bench": "commands.bench.add",
-        "probe": "commands.probe.add",
-        "worker": "commands.worker.add",
-        "check-rank": "commands.check_rank.add",
-        "doctor-rank": "commands.doctor_rank.add",
-        "bench-rank": "commands.bench_rank.add",
+        "archive": "commands.archive.add_parser",
+        "history": "commands.history.add_parser",
+        "list": "commands.listing.add_parser",
+        "new": "commands.new.add_parser",
+        "data": "commands.data.add_parser",
+        "check": "commands.check.add_parser",
+        "doctor": "commands.doctor.add_parser",
+        "bench": "commands.bench.add_parser",
+        "probe": "commands.probe.add_parser",
+        "worker": "commands.worker.add_parser",
+        "check-rank": "commands.check_rank.add_parser",
+        "doctor-rank": "commands.doctor_rank.add_parser",
+        "bench-rank": "commands.bench_rank.add_parser",
     },
 )
 """Registry of the functions that add each subcommand. The last four subcommands are
 internal: the suite launches them on MPI ranks."""
 
-GROUPS = {
+HELP_SECTIONS = {
     "run studies": {
         "plan": "estimate the memory use, traffic and duration of a study",
         "run": "run a study on MPI and print the report",
@@ -102,11 +102,11 @@ examples:
 
 Each command has its own help, such as: dsgd-bench run --help"""
 
-UNPRINTED = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
+OUTPUT_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
 """Error numbers that indicate a full or unusable standard output."""
 
 
-def main(words: Sequence[str] | None = None) -> int:
+def main(argv: Sequence[str] | None = None) -> int:
     """Run the command and return its exit status.
 
     - 0: success.
@@ -122,15 +122,15 @@ def main(words: Sequence[str] | None = None) -> int:
     """
     printing.prepare_streams()
     try:
-        words = sys.argv[1:] if words is None else words
-        arguments = parser(words[0] if words else "").parse_args(words)
+        argv = sys.argv[1:] if argv is None else argv
+        arguments = parser(argv[0] if argv else "").parse_args(argv)
         environment.check_working_directory()
-        code = int(arguments.verb(arguments))
+        status = int(arguments.verb(arguments))
         printing.flush()  # a write error during interpreter exit would go unreported
-        return code
+        return status
     except DsgdError as error:
         printing.print_stderr(f"dsgd-bench: {error}")
-        return REFUSED
+        return USAGE_ERROR
     except KeyboardInterrupt:
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # ignore a second Ctrl-C
         printing.print_stderr("dsgd-bench: interrupted; finished trials are kept")
@@ -139,25 +139,25 @@ def main(words: Sequence[str] | None = None) -> int:
         printing.silence(sys.stdout)
         return FAILED
     except OSError as error:
-        return _refused_by_system(error)
+        return _report_os_error(error)
 
 
-def _refused_by_system(error: OSError) -> int:
+def _report_os_error(error: OSError) -> int:
     """Report an output failure or an unexpected OS error; return the exit status."""
-    said = error.strerror or str(error)
+    message = error.strerror or str(error)
     if error.filename is not None:
-        said = f"{error.filename}: {said}"
-    elif error.errno in UNPRINTED:
+        message = f"{error.filename}: {message}"
+    elif error.errno in OUTPUT_ERRNOS:
         printing.silence(sys.stdout)
-        said = (
-            f"cannot write to standard output ({said}): free disk space, or redirect "
+        message = (
+            f"cannot write to standard output ({message}): free disk space, or redirect "
             "the output"
         )
-    printing.print_stderr(f"dsgd-bench: {said}")
+    printing.print_stderr(f"dsgd-bench: {message}")
     return FAILED
 
 
-class _Parser(argparse.ArgumentParser):
+class _CommandParser(argparse.ArgumentParser):
     """Argument parser that escapes terminal control characters in error messages."""
 
     def error(self, message: str) -> NoReturn:
@@ -165,27 +165,29 @@ class _Parser(argparse.ArgumentParser):
 
     def _check_value(self, action: argparse.Action, value: str) -> None:
         """Reject an unknown command without listing the internal commands."""
-        if action.metavar == "COMMAND" and value not in VERBS:
-            public = ", ".join(name for group in GROUPS.values() for name in group)
+        if action.metavar == "COMMAND" and value not in COMMANDS:
+            public = ", ".join(
+                name for group in HELP_SECTIONS.values() for name in group
+            )
             raise argparse.ArgumentError(
                 action, f"invalid choice: {value!r} (choose from {public})"
             )
         super()._check_value(action, value)
 
 
-def parser(asked: str = "") -> argparse.ArgumentParser:
-    """Return the parser for the subcommand `asked`, or for all if it is unknown."""
-    sections = [format_section(title, group) for title, group in GROUPS.items()]
-    top: argparse.ArgumentParser = _Parser(
+def parser(requested: str = "") -> argparse.ArgumentParser:
+    """Return the parser for the subcommand `requested`, or for all if it is unknown."""
+    sections = [format_section(title, group) for title, group in HELP_SECTIONS.items()]
+    root: argparse.ArgumentParser = _CommandParser(
         prog="dsgd-bench",
         description="\n\n".join([DESCRIPTION, *sections]),
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    top.add_argument("--version", action="version", version=__version__)
-    verbs = top.add_subparsers(
+    root.add_argument("--version", action="version", version=__version__)
+    subparsers = root.add_subparsers(
         required=True, metavar="COMMAND", help="one of the commands listed above"
     )
-    for verb in [asked] if asked in VERBS else VERBS:
-        VERBS[verb](verbs)
-    return top
+    for name in [requested] if requested in COMMANDS else COMMANDS:
+        COMMANDS[name](subparsers)
+    return root

@@ -12,25 +12,25 @@ from dsgd_bench.io.escape import printable
 PIPE_WIDTH = 140
 """Table width in columns when the output is not a terminal."""
 
-UNLIMITED = 100_000
+UNLIMITED_WIDTH = 100_000
 """A width in columns that no table reaches."""
 
 
-class Plain(Console):
+class PlainConsole(Console):
     """Console that prints strings on one line, without markup, emoji or escape codes.
 
     To print styled or multi-line output, pass a `Text` built from trusted strings.
     """
 
-    def render_str(self, text: str, **how: Any) -> Text:
+    def render_str(self, text: str, **options: Any) -> Text:
         """Convert a string to a `Text` without interpreting markup."""
         kept = ("style", "justify", "overflow")
         return Text(
-            printable(text), **{name: how[name] for name in kept if name in how}
+            printable(text), **{name: options[name] for name in kept if name in options}
         )
 
 
-def size(nbytes: float) -> str:
+def format_size(nbytes: float) -> str:
     """Format a byte count with a binary unit (KiB, MiB, GiB)."""
     for unit in ("B", "KiB", "MiB", "GiB"):
         if nbytes < 1024 or unit == "GiB":
@@ -39,7 +39,7 @@ def size(nbytes: float) -> str:
     return f"{nbytes:.3g} {unit}"
 
 
-def duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a duration as hours, minutes and seconds."""
     if not math.isfinite(seconds):
         return "unknown"
@@ -49,18 +49,24 @@ def duration(seconds: float) -> str:
     return " ".join(f"{n} {unit}" for n, unit in parts if n) or "0 s"
 
 
-def console() -> Console:
+def create_console() -> Console:
     """Return a console for tables, `PIPE_WIDTH` wide if it is not a terminal."""
-    found = Plain(highlight=False)
-    return found if found.is_terminal else Plain(highlight=False, width=PIPE_WIDTH)
+    candidate = PlainConsole(highlight=False)
+    return (
+        candidate
+        if candidate.is_terminal
+        else PlainConsole(highlight=False, width=PIPE_WIDTH)
+    )
 
 
-def print_whole(out: Console, table: Table) -> None:
+def print_unwrapped(console: Console, table: Table) -> None:
     """Print a table; if the output is not a terminal, widen it so no cell wraps."""
-    if out.is_terminal:
-        out.print(table)
+    if console.is_terminal:
+        console.print(table)
     else:
-        needed = out.measure(table, options=out.options.update(max_width=UNLIMITED))
-        out.width = max(PIPE_WIDTH, needed.maximum)
-        out.print(table)
-        out.width = PIPE_WIDTH
+        needed = console.measure(
+            table, options=console.options.update(max_width=UNLIMITED_WIDTH)
+        )
+        console.width = max(PIPE_WIDTH, needed.maximum)
+        console.print(table)
+        console.width = PIPE_WIDTH

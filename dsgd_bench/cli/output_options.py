@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class Output:
+class OutputMode:
     """The parts of a report that a command prints; the defaults suit a pipe.
 
     Attributes
@@ -26,7 +26,9 @@ class Output:
     fom: bool = True
 
     @classmethod
-    def choose(cls, arguments: argparse.Namespace, *, in_job: bool = False) -> "Output":
+    def choose(
+        cls, arguments: argparse.Namespace, *, in_job: bool = False
+    ) -> "OutputMode":
         """Choose the output from the options and whether stdout is a terminal.
 
         Inside an MPI job the launcher hides where the output goes: Open MPI gives its

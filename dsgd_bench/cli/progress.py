@@ -16,7 +16,7 @@ from rich.progress import (
     TimeRemainingColumn,
 )
 
-from dsgd_bench.cli.console import Plain
+from dsgd_bench.cli.console import PlainConsole
 from dsgd_bench.config import naming
 from dsgd_bench.io import printing
 from dsgd_bench.io.escape import printable
@@ -24,133 +24,141 @@ from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.simulation import SimulationProgress
 
-REFRESH = 0.25
+REFRESH_SECONDS = 0.25
 """Seconds between updates of a simulation's progress bar."""
 
-SILENCE = 60.0
+LOG_INTERVAL_SECONDS = 60.0
 """Seconds between log lines about a running simulation."""
 
-SHORTEST = 0.05
+MIN_PRINTED_SECONDS = 0.05
 """Shortest duration that is printed, in seconds. A trial only appears to be faster than
 this if another process ran it."""
 
 
 @dataclass(frozen=True)
-class Stage:
+class MeasurementStage:
     """One measurement stage, displayed like a trial."""
 
     description: str
 
 
-def described(what: Trial | Stage) -> str:
+def format_label(item: Trial | MeasurementStage) -> str:
     """Return the display label of a trial or measurement stage."""
-    return what.description if isinstance(what, Stage) else naming.description(what)
+    return (
+        item.description
+        if isinstance(item, MeasurementStage)
+        else naming.description(item)
+    )
 
 
-class Lines:
+class LogProgress:
     """Progress for logs and pipes: a line per trial, and per minute of simulation."""
 
     def __init__(self) -> None:
         self._started = time.monotonic()
         self._heading = "[-]"
         self._simulated: SimulationProgress | None = None
-        self._over = threading.Event()
+        self._finished = threading.Event()
 
-    def starting(self, _: Trial | Stage, number: int, of: int) -> None:
+    def starting(self, _: Trial | MeasurementStage, number: int, total: int) -> None:
         """Record the start time; the line is printed when the trial ends."""
         self._started = time.monotonic()
-        self._heading = f"[{number}/{of}]"
+        self._heading = f"[{number}/{total}]"
         self._simulated = None
 
     def running(self, progress: SimulationProgress) -> None:
         """Log a simulation's progress periodically, and its speed when it ends."""
         self._simulated = progress
-        self._over = over = threading.Event()
-        name = f"{self._heading} {described(progress.trial)}"
+        self._finished = finished = threading.Event()
+        name = f"{self._heading} {format_label(progress.trial)}"
 
         def watch() -> None:
-            while not over.wait(SILENCE):
-                said = f"{progress.fraction_done:.0%} done, {speed(progress)}"
-                printing.print_stderr(f"{name}: {said}")
+            while not finished.wait(LOG_INTERVAL_SECONDS):
+                message = f"{progress.fraction_done:.0%} done, {format_speed(progress)}"
+                printing.print_stderr(f"{name}: {message}")
 
         threading.Thread(target=watch, daemon=True).start()
 
     def evaluating(self, *_: object) -> None:
         """Show nothing: there is one line per trial."""
 
-    def ended(self, trial: Trial | Stage, outcome: str) -> None:
+    def ended(self, trial: Trial | MeasurementStage, outcome: str) -> None:
         """Print the trial's outcome and duration, unless it was skipped."""
-        self._over.set()
+        self._finished.set()
         if outcome == "skipped":
             return
         seconds = time.monotonic() - self._started
-        took = [f"{seconds:.1f} s"] if seconds >= SHORTEST else []
+        details = [f"{seconds:.1f} s"] if seconds >= MIN_PRINTED_SECONDS else []
         if self._simulated is not None:
-            took += [speed(self._simulated)]
-        more = f" ({', '.join(took)})" if took else ""
-        printing.print_stderr(f"{self._heading} {described(trial)}: {outcome}{more}")
+            details += [format_speed(self._simulated)]
+        suffix = f" ({', '.join(details)})" if details else ""
+        printing.print_stderr(
+            f"{self._heading} {format_label(trial)}: {outcome}{suffix}"
+        )
 
 
-class Bar:
+class BarProgress:
     """Progress bar with an estimate of the remaining time."""
 
     def __init__(self, bar: Progress, trials: int) -> None:
         self._bar = bar
         self._task = bar.add_task("", total=trials)
-        self._simulated = threading.Event()
-        self._running = ""
+        self._simulation_finished = threading.Event()
+        self._label = ""
 
-    def starting(self, trial: Trial | Stage, *_: object) -> None:
+    def starting(self, trial: Trial | MeasurementStage, *_: object) -> None:
         """Show the label of the running trial."""
-        self._running = printable(described(trial))
-        self._bar.update(self._task, description=self._running)
+        self._label = printable(format_label(trial))
+        self._bar.update(self._task, description=self._label)
 
-    def evaluating(self, done: int, of: int) -> None:
+    def evaluating(self, done: int, total: int) -> None:
         """Show the progress of the evaluation that follows the trial."""
         self._bar.update(
-            self._task, description=f"{self._running}, {evaluation(done, of)}"
+            self._task, description=f"{self._label}, {format_evaluation(done, total)}"
         )
 
     def running(self, progress: SimulationProgress) -> None:
         """Show a separate progress bar for a simulation until it ends."""
-        self._simulated = over = threading.Event()
+        self._simulation_finished = finished = threading.Event()
         task = self._bar.add_task("", total=1.0)
 
         def watch() -> None:
-            while not over.wait(REFRESH):
-                said = speed(progress)
+            while not finished.wait(REFRESH_SECONDS):
+                message = format_speed(progress)
                 self._bar.update(
-                    task, completed=progress.fraction_done, description=said
+                    task, completed=progress.fraction_done, description=message
                 )
             self._bar.remove_task(task)
 
         threading.Thread(target=watch, daemon=True).start()
 
-    def ended(self, trial: Trial | Stage, outcome: str) -> None:
+    def ended(self, trial: Trial | MeasurementStage, outcome: str) -> None:
         """Advance the bar, and print any outcome other than finished or skipped."""
-        self._simulated.set()
+        self._simulation_finished.set()
         if outcome not in ("finished", "skipped"):
-            self._bar.console.print(f"{described(trial)}: {outcome}")
+            self._bar.console.print(f"{format_label(trial)}: {outcome}")
         self._bar.advance(self._task)
 
 
 @contextmanager
-def study_display(
+def show_study_progress(
     study: Study, *, silent: bool = False
-) -> Iterator[Bar | Lines | SilentDisplay]:
+) -> Iterator[BarProgress | LogProgress | SilentDisplay]:
     """Show a study's progress: a bar on a terminal, plain lines otherwise."""
-    with _display(len(study.trials), silent=silent) as display:
+    with _open_display(len(study.trials), silent=silent) as display:
         yield display
 
 
 @contextmanager
-def _display(count: int, *, silent: bool) -> Iterator[Bar | Lines | SilentDisplay]:
+def _open_display(
+    count: int, *, silent: bool
+) -> Iterator[BarProgress | LogProgress | SilentDisplay]:
     if silent:
         yield SilentDisplay()
         return
-    terminal = Plain(stderr=True)
+    terminal = PlainConsole(stderr=True)
     if not terminal.is_terminal:
-        yield Lines()
+        yield LogProgress()
         return
     columns = (
         BarColumn(),
@@ -161,36 +169,36 @@ def _display(count: int, *, silent: bool) -> Iterator[Bar | Lines | SilentDispla
         TextColumn("{task.description}", markup=False),
     )
     with Progress(*columns, console=terminal) as bar:
-        yield Bar(bar, count)
+        yield BarProgress(bar, count)
 
 
 @contextmanager
-def stages_display(
+def show_stage_progress(
     count: int, *, silent: bool
 ) -> Iterator[Callable[[str], AbstractContextManager[None]]]:
     """Show the progress of `count` stages; yield a context manager for each stage."""
     numbers = itertools.count(1)
-    with _display(count, silent=silent) as display:
+    with _open_display(count, silent=silent) as display:
 
         @contextmanager
         def stage(description: str) -> Iterator[None]:
-            display.starting(Stage(description), next(numbers), count)
+            display.starting(MeasurementStage(description), next(numbers), count)
             yield
-            display.ended(Stage(description), "finished")
+            display.ended(MeasurementStage(description), "finished")
 
         yield stage
 
 
-def evaluation(done: int, of: int) -> str:
+def format_evaluation(done: int, total: int) -> str:
     """Format the progress of an evaluation."""
-    return f"evaluated {done} of {of} points"
+    return f"evaluated {done} of {total} points"
 
 
-def speed(progress: SimulationProgress) -> str:
+def format_speed(progress: SimulationProgress) -> str:
     """Format the progress and speed of a simulation."""
     budget = progress.trial.budget.seconds
-    of = f" of {budget:g}" if budget else ""
+    of_budget = f" of {budget:g}" if budget else ""
     return (
-        f"{progress.time:.3g}{of} virtual s, {progress.steps:,} steps, "
+        f"{progress.time:.3g}{of_budget} virtual s, {progress.steps:,} steps, "
         f"{progress.steps_per_second:,.0f} steps/s"
     )

@@ -7,9 +7,9 @@ if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
 
 
-def add_rerun_legacy(verb: argparse.ArgumentParser) -> None:
+def add_rerun_legacy_option(command: argparse.ArgumentParser) -> None:
     """Add the option to a command."""
-    verb.add_argument(
+    command.add_argument(
         "--rerun-legacy",
         action="store_true",
         help="run finished trials again if their time to target has the legacy "

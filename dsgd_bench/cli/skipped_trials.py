@@ -20,12 +20,12 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.runner import StudyOutcome
 
-FEW = 4
+MAX_LISTED = 4
 """Maximum number of hosts or machine-file keys to list; the rest are only counted."""
 
 
-def sentences(
-    outcome: StudyOutcome, rows: Sequence[RunMetrics], of: int
+def describe_skipped(
+    outcome: StudyOutcome, rows: Sequence[RunMetrics], requested: int
 ) -> Iterator[str]:
     """Yield messages on the number, time, hosts and settings of skipped trials.
 
@@ -35,58 +35,63 @@ def sentences(
         Outcome of the current run.
     rows : sequence of RunMetrics
         Per-run metrics of the study's trials.
-    of : int
+    requested : int
         Number of trials requested.
     """
     skipped = {trial_id(trial): outcome.places.of(trial) for trial in outcome.skipped}
     if not skipped:
         return
-    known = {row.trial.id: row for row in rows}
+    rows_by_id = {row.trial.id: row for row in rows}
     times, hosts = [], Counter[str]()
     for name, folder in skipped.items():
-        origin = known[name].provenance if name in known else {}
-        times.append(_time(origin, folder))
-        hosts.update(_hosts(origin))
+        origin = rows_by_id[name].provenance if name in rows_by_id else {}
+        times.append(_format_run_time(origin, folder))
+        hosts.update(_host_names(origin))
     first, last = min(times), max(times)
     when = f"at {first}" if first == last else f"from {first} to {last}"
-    where = f" on {_few(sorted(hosts))}" if hosts else ""
-    count = f"{len(skipped)} of {_trials(of)}"
+    where = f" on {_join_truncated(sorted(hosts))}" if hosts else ""
+    count = f"{len(skipped)} of {_format_count(requested)}"
     yield f"skipped {count} (already finished, run {when}{where})"
-    yield from _other_settings(skipped.values(), outcome.machine)
+    yield from _warn_about_settings(skipped.values(), outcome.machine)
 
 
-def _other_settings(skipped: Iterable[TrialFolder], machine: Machine) -> Iterator[str]:
+def _warn_about_settings(
+    skipped: Iterable[TrialFolder], machine: Machine
+) -> Iterator[str]:
     """Yield warnings about trials that were run with different machine settings."""
-    found: Counter[tuple[str, ...]] = Counter()
+    counts: Counter[tuple[str, ...]] = Counter()
     unknown = 0
     for folder in skipped:
         try:
-            then = Job.read(folder.job).machine
+            previous = Job.read(folder.job).machine
         except DsgdError:
             unknown += 1
         else:
-            found[tuple(differences(then, machine))] += 1
-    for words, count in found.items():
-        if words:
+            counts[tuple(diff_machines(previous, machine))] += 1
+    for changes, count in counts.items():
+        if changes:
             yield (
-                f"warning: {_trials(count, 'skipped ')} ran with settings that differ "
-                f"from the current machine file: {_few(words, '; ')}; to rerun with "
+                f"warning: {_format_count(count, 'skipped ')} ran with settings that differ "
+                f"from the current machine file: {_join_truncated(changes, '; ')}; to rerun with "
                 "the current settings, choose another --results folder or delete the "
                 "trial folders"
             )
     if unknown:
         yield (
-            f"warning: the machine settings of {_trials(unknown, 'skipped ')} are "
+            f"warning: the machine settings of {_format_count(unknown, 'skipped ')} are "
             f"unknown, because {JOB} cannot be read"
         )
 
 
-def differences(then: Machine, now: Machine) -> list[str]:
+def diff_machines(previous: Machine, current: Machine) -> list[str]:
     """Return the differences between machine files, as "threads_per_rank 1, now 2".
 
     Values of environment variables that may be secrets are redacted.
     """
-    before, after = provenance.flatten_settings(then), provenance.flatten_settings(now)
+    before, after = (
+        provenance.flatten_settings(previous),
+        provenance.flatten_settings(current),
+    )
     return [
         f"{printable(key)} {provenance.format_setting(key, before)}, now "
         f"{provenance.format_setting(key, after)}"
@@ -95,16 +100,16 @@ def differences(then: Machine, now: Machine) -> list[str]:
     ]
 
 
-def _time(origin: Mapping[str, Any], folder: TrialFolder) -> str:
+def _format_run_time(origin: Mapping[str, Any], folder: TrialFolder) -> str:
     """Return when a trial ran, from its trace or else the mtime of its READY file."""
-    told = find_value(origin, "time_utc")
-    if isinstance(told, str):
-        return printable(told)
+    recorded = find_value(origin, "time_utc")
+    if isinstance(recorded, str):
+        return printable(recorded)
     ended = folder.ready.stat().st_mtime
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(ended))
 
 
-def _hosts(origin: Mapping[str, Any]) -> list[str]:
+def _host_names(origin: Mapping[str, Any]) -> list[str]:
     """Return the unique host names of a trial's ranks."""
     hosts = find_value(origin, "hosts")
     if not isinstance(hosts, list):
@@ -113,10 +118,12 @@ def _hosts(origin: Mapping[str, Any]) -> list[str]:
     return sorted({printable(str(host)) for host in hosts})
 
 
-def _few(words: Sequence[str], mark: str = ", ") -> str:
-    more = len(words) - FEW
-    return mark.join([*words[:FEW], *([f"and {more} more"] if more > 0 else [])])
+def _join_truncated(items: Sequence[str], separator: str = ", ") -> str:
+    omitted = len(items) - MAX_LISTED
+    return separator.join(
+        [*items[:MAX_LISTED], *([f"and {omitted} more"] if omitted > 0 else [])]
+    )
 
 
-def _trials(count: int, kind: str = "") -> str:
+def _format_count(count: int, kind: str = "") -> str:
     return f"{count} {kind}trial{'s' * (count != 1)}"

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from dsgd_bench.cli.output_options import Output
+from dsgd_bench.cli.output_options import OutputMode
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import TRACE
@@ -18,28 +18,36 @@ if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.runner import StudyOutcome
 
-Verbs: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
+Subparsers: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 """The argparse object to which subcommands are added."""
 
-FAILED, REFUSED, INVALID, MISSED, SLOWER, STOPPED, INTERRUPTED = 1, 2, 3, 4, 5, 75, 130
-"""Exit statuses; see `dsgd_bench.cli.main` for their meaning. `MISSED` is a valid
+(
+    FAILED,
+    USAGE_ERROR,
+    VERIFICATION_FAILED,
+    TARGET_MISSED,
+    REGRESSION,
+    STOPPED,
+    INTERRUPTED,
+) = 1, 2, 3, 4, 5, 75, 130
+"""Exit statuses; see `dsgd_bench.cli.main` for their meaning. `TARGET_MISSED` is a valid
 result rather than a failure. After `STOPPED`, the same command resumes the study."""
 
-FULL_OUTPUT = Output()
+FULL_OUTPUT = OutputMode()
 
 MACHINE_HELP = "machine file, or the name of a shipped one"
 
 
 def add_command(
-    verbs: Verbs, name: str, description: str, *examples: str, **options: Any
+    subparsers: Subparsers, name: str, description: str, *examples: str, **options: Any
 ) -> argparse.ArgumentParser:
     """Add a command whose help shows `description` and `examples`, without rewrapping.
 
     `options` are passed to ``add_parser``. Top-level commands omit ``help``, because
-    `dsgd_bench.cli.GROUPS` lists them instead of argparse.
+    `dsgd_bench.cli.HELP_SECTIONS` lists them instead of argparse.
     """
     heading = "examples:" if len(examples) > 1 else "example:"
-    return verbs.add_parser(
+    return subparsers.add_parser(
         name,
         description=description,
         epilog="\n  ".join([heading, *examples]),
@@ -54,17 +62,17 @@ def format_section(title: str, summaries: Mapping[str, str]) -> str:
     return "\n".join([f"{title}:", *lines])
 
 
-def add_study(
-    verb: argparse.ArgumentParser,
-    what: str = "study file, or the name of a shipped study, such as smoke",
+def add_study_arguments(
+    command: argparse.ArgumentParser,
+    description: str = "study file, or the name of a shipped study, such as smoke",
 ) -> None:
     """Add the study argument and the ``--set`` option."""
-    verb.add_argument(
+    command.add_argument(
         "study",
         type=Path,
-        help=f"{what}; or the {TRACE} of a trial, to repeat that trial",
+        help=f"{description}; or the {TRACE} of a trial, to repeat that trial",
     )
-    verb.add_argument(
+    command.add_argument(
         "--set",
         action="append",
         default=[],
@@ -74,9 +82,9 @@ def add_study(
     )
 
 
-def add_results(verb: argparse.ArgumentParser) -> None:
+def add_results_option(command: argparse.ArgumentParser) -> None:
     """Add the ``--results`` option."""
-    verb.add_argument(
+    command.add_argument(
         "--results",
         type=Path,
         default=Path("results"),
@@ -84,25 +92,25 @@ def add_results(verb: argparse.ArgumentParser) -> None:
     )
 
 
-def add_mllog(verb: argparse.ArgumentParser) -> None:
+def add_mllog_option(command: argparse.ArgumentParser) -> None:
     """Add the ``--mllog`` option, which prints results in MLPerf's logging format."""
-    verb.add_argument(
+    command.add_argument(
         "--mllog",
         action="store_true",
         help="also print each trial in the MLPerf logging format",
     )
 
 
-def add_machine(verb: argparse.ArgumentParser) -> None:
+def add_machine_option(command: argparse.ArgumentParser) -> None:
     """Add the ``--machine`` option."""
-    verb.add_argument(
+    command.add_argument(
         "--machine",
         type=Path,
         help=f"{MACHINE_HELP} (default: this host, with default settings)",
     )
 
 
-def read(arguments: argparse.Namespace) -> tuple["Study", Machine]:
+def read_study_and_machine(arguments: argparse.Namespace) -> tuple["Study", Machine]:
     """Read and validate the study and the machine file.
 
     Raises
@@ -118,27 +126,27 @@ def read(arguments: argparse.Namespace) -> tuple["Study", Machine]:
         study = config.on_ranks(study, arguments.ranks)
     if getattr(arguments, "trials", None):
         study = config.listed(study, arguments.trials)
-    named = getattr(arguments, "machine", None)
-    machine = config.read_machine(named) if named else Machine()
+    machine_file = getattr(arguments, "machine", None)
+    machine = config.read_machine(machine_file) if machine_file else Machine()
     plan.check(study, machine)
     return study, machine
 
 
-def read_measured(arguments: argparse.Namespace) -> tuple["Study", Machine]:
+def read_study_for_mpi(arguments: argparse.Namespace) -> tuple["Study", Machine]:
     """Read the study and machine file, and check that the study can run on MPI."""
     from dsgd_bench import config
 
-    study, machine = read(arguments)
+    study, machine = read_study_and_machine(arguments)
     config.check_measured(study)
     return study, machine
 
 
-def conclude(
+def report_outcome(
     outcome: "StudyOutcome",
     study: "Study",
     *,
     mllog: bool,
-    output: Output = FULL_OUTPUT,
+    output: OutputMode = FULL_OUTPUT,
 ) -> int:
     """Report the available results and the failures; return the exit status."""
     from dsgd_bench import report
@@ -148,24 +156,28 @@ def conclude(
 
     ids = {trial_id(trial) for trial in study.trials}
     _print_unfinished(outcome)
-    ended = bool(outcome.finished or outcome.skipped)
-    found = report.read_report(outcome.folder) if ended else report.Report((), "")
+    has_results = bool(outcome.finished or outcome.skipped)
+    study_report = (
+        report.read_report(outcome.folder) if has_results else report.Report((), "")
+    )
     failed = {trial_id(trial) for trial, _ in outcome.failed}
-    standing = found.status(ids, failed, outcome.folder)
-    printing.print_lines(skipped_trials.sentences(outcome, standing.rows, len(ids)))
+    study_status = study_report.status(ids, failed, outcome.folder)
+    printing.print_lines(
+        skipped_trials.describe_skipped(outcome, study_status.rows, len(ids))
+    )
     spelling: Spelling = (
         "former" if former_settings.are_used(study.tables) else "current"
     )
-    print_for_machines(standing, spelling, mllog=mllog, fom=output.fom)
-    whole = True
-    if ended:
-        written = found.write(outcome.folder)
+    print_machine_readable(study_status, spelling, mllog=mllog, fom=output.fom)
+    fully_written = True
+    if has_results:
+        written = study_report.write(outcome.folder)
         printing.print_lines(output.lines(written))  # last, so that it stays on screen
-        whole = written.complete
-    status = _status(outcome, standing)
+        fully_written = written.complete
+    status = _exit_code(outcome, study_status)
     if output.fom:
-        printing.print_lines([report.sentinel(status in (0, MISSED), ids)])
-    return status if whole or status not in (0, MISSED) else FAILED
+        printing.print_lines([report.sentinel(status in (0, TARGET_MISSED), ids)])
+    return status if fully_written or status not in (0, TARGET_MISSED) else FAILED
 
 
 def _print_unfinished(outcome: "StudyOutcome") -> None:
@@ -190,7 +202,7 @@ def _print_unfinished(outcome: "StudyOutcome") -> None:
         )
 
 
-def foresee_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
+def warn_about_mpi_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
     """Warn about known bugs of the installed MPI library that the study may hit."""
     from dsgd_bench.host import mpi_bugs
     from dsgd_bench.study import launch
@@ -200,12 +212,12 @@ def foresee_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
         variables = launch.launcher_environment(ranks, machine, sys.executable)
     except LaunchError:
         return  # planning must work without an MPI library
-    for sentence in mpi_bugs.bugs_of_planned_job(ranks, nodes, variables):
-        printing.print_stderr(f"dsgd-bench: known bug: {sentence}")
+    for message in mpi_bugs.bugs_of_planned_job(ranks, nodes, variables):
+        printing.print_stderr(f"dsgd-bench: known bug: {message}")
 
 
-def print_for_machines(
-    standing: "StudyStatus",
+def print_machine_readable(
+    study_status: "StudyStatus",
     spelling: "Spelling" = "both",
     *,
     mllog: bool,
@@ -213,12 +225,14 @@ def print_for_machines(
 ) -> None:
     """Print the machine-readable lines; called before figures and files are written."""
     if fom:
-        printing.print_lines(standing.fom_lines(spelling))
+        printing.print_lines(study_status.fom_lines(spelling))
     if mllog:
-        printing.print_lines(standing.mllog())
+        printing.print_lines(study_status.mllog())
 
 
-def check_target(option: str, path: Path | None, *, folder: bool = False) -> None:
+def check_output_file(
+    option: str, path: Path | None, *, create_parent: bool = False
+) -> None:
     """Check that an output file is writable before any time is spent on measuring.
 
     Parameters
@@ -227,7 +241,7 @@ def check_target(option: str, path: Path | None, *, folder: bool = False) -> Non
         Command-line option that named the file, for the error message.
     path : Path or None
         The output file. None skips the check.
-    folder : bool
+    create_parent : bool
         Whether to create the parent folder.
 
     Raises
@@ -238,7 +252,7 @@ def check_target(option: str, path: Path | None, *, folder: bool = False) -> Non
     if path is None:
         return
     try:
-        if folder:
+        if create_parent:
             path.parent.mkdir(parents=True, exist_ok=True)
         files.check_writable(path)
     except OSError as error:
@@ -248,12 +262,12 @@ def check_target(option: str, path: Path | None, *, folder: bool = False) -> Non
         ) from None
 
 
-def _status(outcome: "StudyOutcome", standing: "StudyStatus") -> int:
+def _exit_code(outcome: "StudyOutcome", study_status: "StudyStatus") -> int:
     """Return the exit status of a study (see `cli.main`)."""
     if outcome.stopped:
         return STOPPED
     if outcome.failed:
         return FAILED
-    if standing.invalid:
-        return INVALID
-    return MISSED if standing.missed else 0
+    if study_status.invalid:
+        return VERIFICATION_FAILED
+    return TARGET_MISSED if study_status.missed else 0

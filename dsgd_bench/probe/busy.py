@@ -12,7 +12,7 @@ import numpy as np
 
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.base import VectorWindow, WordWindow
-from dsgd_bench.probe.operations import VECTORS, WORDS
+from dsgd_bench.probe.operations import VECTOR_OPERATIONS, WORD_OPERATIONS
 from dsgd_bench.spec.machine_profile import (
     ALLOCATED,
     CREATED,
@@ -27,13 +27,13 @@ from dsgd_bench.spec.machine_profile import (
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-Seconds = dict[str, dict[str, float]]
+FlavorTimes = dict[str, dict[str, float]]
 """Window flavor -> operation -> seconds."""
 
 LENGTH = 2 * preflight.TEST_ELEMENTS
 """Vector length, chosen to transfer as many bytes as the preflight of a run."""
 
-OFFERS = {
+PROGRESS_ADVICE = {
     "mpich": "set MPIR_CVAR_ASYNC_PROGRESS=1, which keeps a core busy per rank",
     "cray": "set MPICH_ASYNC_PROGRESS=1, which keeps a core busy per rank",
     "intel": "call MPI periodically, because I_MPI_ASYNC_PROGRESS does not cover RMA",
@@ -41,10 +41,10 @@ OFFERS = {
 }
 """Advice by MPI library family for programs that have no progress thread."""
 
-UNKNOWN = "see your MPI library's manual on asynchronous progress"
+DEFAULT_ADVICE = "see your MPI library's manual on asynchronous progress"
 
 
-def times(pair: "MpiFabric") -> Seconds:
+def time_operations(pair: "MpiFabric") -> FlavorTimes:
     """Time every RMA operation on a computing target, per window flavor; collective.
 
     Both ranks return the same result.
@@ -56,56 +56,63 @@ def times(pair: "MpiFabric") -> Seconds:
         allocate_window,
     )
 
-    found = {}
-    for flavor, making in {
+    seconds = {}
+    for flavor, create_window in {
         ALLOCATED: allocate_window,
         CREATED: create_user_memory_window,
     }.items():
-        vectors = MpiVectorWindow(pair, LENGTH, np.dtype(np.float32), making)
-        words = MpiWordWindow(pair, 2, making)
-        operations = _operations(vectors, words)
-        found[flavor] = preflight.time_against_busy_target(
+        vectors = MpiVectorWindow(pair, LENGTH, np.dtype(np.float32), create_window)
+        words = MpiWordWindow(pair, 2, create_window)
+        operations = _bind_operations(vectors, words)
+        seconds[flavor] = preflight.time_against_busy_target(
             pair, operations, origin=0, target=1
         )
         vectors.free()
         words.free()
-    return found
+    return seconds
 
 
-def _operations(vectors: VectorWindow, words: WordWindow) -> preflight.RmaOperations:
+def _bind_operations(
+    vectors: VectorWindow, words: WordWindow
+) -> preflight.RmaOperations:
     x = np.zeros(LENGTH, np.float32)
 
     def flushed(name: str) -> None:
-        VECTORS[name](vectors, x, 1)
+        VECTOR_OPERATIONS[name](vectors, x, 1)
         vectors.flush(1)
 
     return {
-        **{name: partial(flushed, name) for name in VECTORS},
-        **{name: partial(operation, words, 1) for name, operation in WORDS.items()},
+        **{name: partial(flushed, name) for name in VECTOR_OPERATIONS},
+        **{
+            name: partial(operation, words, 1)
+            for name, operation in WORD_OPERATIONS.items()
+        },
     }
 
 
-def answers(alone: Seconds, with_thread: Seconds) -> dict[str, dict[str, Answer]]:
+def classify_operations(
+    without_thread: FlavorTimes, with_thread: FlavorTimes
+) -> dict[str, dict[str, Answer]]:
     """Classify each operation by its times without and with the progress thread."""
     return {
         flavor: {
-            name: Answer(before, after, _verdict(before, after))
+            name: Answer(before, after, _classify(before, after))
             for name, before, after in (
                 (name, before, with_thread[flavor][name])
                 for name, before in operations.items()
             )
         }
-        for flavor, operations in alone.items()
+        for flavor, operations in without_thread.items()
     }
 
 
-def _verdict(alone: float, with_thread: float) -> Verdict:
-    if not preflight.blocked_on_target(alone):
+def _classify(without_thread: float, with_thread: float) -> Verdict:
+    if not preflight.blocked_on_target(without_thread):
         return PASSIVE
     return NONE if preflight.blocked_on_target(with_thread) else NEEDS_PROGRESS
 
 
-def remedies(busy: Busy, family: str) -> tuple[str, ...]:
+def suggest_remedies(busy: Busy, family: str) -> tuple[str, ...]:
     """Return advice for the operations that wait for the target; empty if none do.
 
     Parameters
@@ -115,34 +122,34 @@ def remedies(busy: Busy, family: str) -> tuple[str, ...]:
     family : str
         Family of the MPI library, one of `mpi_bugs.VERSION_PATTERNS`.
     """
-    said = []
+    advice = []
     for pair, flavors in busy.items():
-        ours, created = flavors[ALLOCATED], flavors[CREATED]
-        if names := _judged(ours, NEEDS_PROGRESS):
-            said.append(
-                f"{pair}: {_shown(names)} need a progress thread: trials start "
+        allocated, created = flavors[ALLOCATED], flavors[CREATED]
+        if names := _names_with_verdict(allocated, NEEDS_PROGRESS):
+            advice.append(
+                f"{pair}: {_format_names(names)} need a progress thread: trials start "
                 'one automatically (progress = "auto" in the machine file); in other '
-                f"programs, {OFFERS.get(family, UNKNOWN)}"
+                f"programs, {PROGRESS_ADVICE.get(family, DEFAULT_ADVICE)}"
             )
-        if names := _judged(ours, NONE):
-            said.append(
-                f"{pair}: {_shown(names)} wait for the target even with a progress "
+        if names := _names_with_verdict(allocated, NONE):
+            advice.append(
+                f"{pair}: {_format_names(names)} wait for the target even with a progress "
                 "thread: use another MPI library or a network with RDMA, or algorithms "
                 "that do not use RMA"
             )
-        waiting = _judged(created, NEEDS_PROGRESS, NONE)
-        if names := [name for name in waiting if ours[name].verdict == PASSIVE]:
-            said.append(
-                f"{pair}: {_shown(names)} wait only in MPI_Win_create windows: "
+        waiting = _names_with_verdict(created, NEEDS_PROGRESS, NONE)
+        if names := [name for name in waiting if allocated[name].verdict == PASSIVE]:
+            advice.append(
+                f"{pair}: {_format_names(names)} wait only in MPI_Win_create windows: "
                 "allocate windows with MPI_Win_allocate, as this suite does"
             )
-    return tuple(said)
+    return tuple(advice)
 
 
-def _judged(operations: dict[str, Answer], *verdicts: Verdict) -> list[str]:
+def _names_with_verdict(operations: dict[str, Answer], *verdicts: Verdict) -> list[str]:
     return [name for name, answer in operations.items() if answer.verdict in verdicts]
 
 
-def _shown(names: list[str]) -> str:
-    everything = len(names) == len(VECTORS) + len(WORDS)
+def _format_names(names: list[str]) -> str:
+    everything = len(names) == len(VECTOR_OPERATIONS) + len(WORD_OPERATIONS)
     return "all operations" if everything else ", ".join(names)

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 from dsgd_bench import problems
 from dsgd_bench.arrays import rng
 from dsgd_bench.exchanges.codecs import CODECS, allocate_encoded
-from dsgd_bench.probe.samples import ProbeOptions, Sample, sampled
+from dsgd_bench.probe.samples import ProbeOptions, Sample, collect_samples
 from dsgd_bench.spec.machine_profile import GradientTime
 from dsgd_bench.spec.network import CodecSpec
 from dsgd_bench.spec.trial import ProblemSpec
@@ -19,85 +19,99 @@ from dsgd_bench.spec.trial import ProblemSpec
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-WITHOUT = ("message", "torch")
+UNTIMED_PROBLEMS = ("message", "torch")
 """Problems that are not timed: one computes nothing, and the other is user-defined."""
 
-TIMED = tuple(kind for kind in problems.PROBLEMS if kind not in WITHOUT)
+TIMED_PROBLEMS = tuple(
+    kind for kind in problems.PROBLEMS if kind not in UNTIMED_PROBLEMS
+)
 
 BATCH = 32
 """Batch size of the timed gradients."""
 
-BATCHES = 8
+BATCH_COUNT = 8
 """Number of distinct batches that the benchmark cycles through."""
 
-CODED = 2**20
+MAX_CODEC_LENGTH = 2**20
 """Maximum vector length for timing codecs; they are limited by compute, not memory."""
 
-SHARE = 0.01
+DENSITY = 0.01
 """Fraction of the elements that sparsifying codecs keep."""
 
-LOOKS = 1000
-"""Clock reads per timing loop; the fastest of `STRETCHES` loops is reported."""
+CLOCK_READS = 1000
+"""Clock reads per timing loop; the fastest of `CLOCK_LOOPS` loops is reported."""
 
-STRETCHES = 20
+CLOCK_LOOPS = 20
 
 
-def gradient(fabric: "MpiFabric", kind: str, options: ProbeOptions) -> GradientTime:
+def time_gradient(
+    fabric: "MpiFabric", kind: str, options: ProbeOptions
+) -> GradientTime:
     """Time the gradients of a problem with default settings, on all ranks at once."""
     problem = problems.make(ProblemSpec(kind, batch=BATCH), 0)
     x = problem.initial()
     out = np.empty_like(x)
     stream = rng.generator(0, "bench", fabric.rank)
     batches = cycle(
-        [stream.integers(problem.samples, size=BATCH) for _ in range(BATCHES)]
+        [stream.integers(problem.samples, size=BATCH) for _ in range(BATCH_COUNT)]
     )
-    seconds = _timed(fabric, lambda: problem.gradient(x, next(batches), out), options)
+    seconds = _time_on_all_ranks(
+        fabric, lambda: problem.gradient(x, next(batches), out), options
+    )
     p10, median, p90 = np.quantile(seconds, (0.1, 0.5, 0.9)).tolist()
     return GradientTime(BATCH, problem.dimension, median, p10, p90)
 
 
-def codecs(fabric: "MpiFabric", options: ProbeOptions) -> dict[str, CodecSpec]:
+def time_codecs(fabric: "MpiFabric", options: ProbeOptions) -> dict[str, CodecSpec]:
     """Measure each codec's encode and decode throughput, on all ranks at once."""
     stream = rng.generator(0, "bench", fabric.rank)
-    values = stream.standard_normal(min(max(options.lengths), CODED), np.float32)
-    read = np.empty_like(values)
+    values = stream.standard_normal(
+        min(max(options.lengths), MAX_CODEC_LENGTH), np.float32
+    )
+    decoded = np.empty_like(values)
 
-    def rate(work: Callable[[], None]) -> float:
-        return 8 * values.nbytes / float(np.median(_timed(fabric, work, options)))
-
-    found: dict[str, CodecSpec] = {}
-    for name, make in CODECS.items():
-        codec = make(values, SHARE)
-        coded = allocate_encoded(codec, values)
-        found[name] = CodecSpec(
-            encode=rate(partial(codec.encode, values, coded, 0)),
-            decode=rate(partial(codec.decode, coded, read, 0)),
+    def throughput(work: Callable[[], None]) -> float:
+        return (
+            8
+            * values.nbytes
+            / float(np.median(_time_on_all_ranks(fabric, work, options)))
         )
-    return found
+
+    specs: dict[str, CodecSpec] = {}
+    for name, make in CODECS.items():
+        codec = make(values, DENSITY)
+        encoded = allocate_encoded(codec, values)
+        specs[name] = CodecSpec(
+            encode=throughput(partial(codec.encode, values, encoded, 0)),
+            decode=throughput(partial(codec.decode, encoded, decoded, 0)),
+        )
+    return specs
 
 
-def _timed(
+def _time_on_all_ranks(
     fabric: "MpiFabric", work: Callable[[], object], options: ProbeOptions
 ) -> NDArray[np.float64]:
     """Time `work` on all ranks at once; return seconds, shape (ranks, samples)."""
 
-    def once() -> Sample:
-        begun = fabric.now()
+    def sample_once() -> Sample:
+        started = fabric.now()
         work()
-        whole = fabric.now() - begun
-        return whole, whole
+        elapsed = fabric.now() - started
+        return elapsed, elapsed
 
     fabric.barrier()
-    own = sampled(once, options, lambda count: min(fabric.gather(count)))[:, 1]
-    return np.array(fabric.gather(own))
+    local = collect_samples(
+        sample_once, options, lambda count: min(fabric.gather(count))
+    )[:, 1]
+    return np.array(fabric.gather(local))
 
 
-def timer(now: Callable[[], float]) -> float:
+def time_clock_read(now: Callable[[], float]) -> float:
     """Return the overhead of one clock read, in seconds."""
-    stretches = []
-    for _ in range(STRETCHES):
-        begun = now()
-        for _ in range(LOOKS):
+    loops = []
+    for _ in range(CLOCK_LOOPS):
+        started = now()
+        for _ in range(CLOCK_READS):
             now()
-        stretches.append((now() - begun) / LOOKS)
-    return min(stretches)
+        loops.append((now() - started) / CLOCK_READS)
+    return min(loops)

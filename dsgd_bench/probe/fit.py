@@ -16,20 +16,20 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-ROUNDS = 100
+ITERATIONS = 100
 """Number of reweighted Gauss-Newton iterations; the fit converges much earlier."""
 
-USUAL = 1.345 * 1.4826
+HUBER_FACTOR = 1.345 * 1.4826
 """Huber threshold as a multiple of the median absolute residual. With normal noise, the
 fit has 95 % of the efficiency of least squares."""
 
-LONG = 1 / 16
+LARGE_SIZE_FRACTION = 1 / 16
 """Smallest size used to fit the bandwidth, as a fraction of the largest size."""
 
-LONGEST_STEP = 0.9
+MAX_RELATIVE_STEP = 0.9
 """Largest relative decrease of the fitted times per iteration; keeps them positive."""
 
-SMALLEST = 1e-6
+MIN_HUBER_THRESHOLD = 1e-6
 """Lower limit of the Huber threshold; smaller residuals always have full weight."""
 
 BITS = 8
@@ -38,7 +38,7 @@ Vector = NDArray[np.float64]
 
 
 @dataclass(frozen=True)
-class Line:
+class CostFit:
     """Linear cost model ``t(m) = seconds + 8 m / rate`` for a message of m bytes.
 
     Attributes
@@ -57,7 +57,7 @@ class Line:
     residual_max: float
 
 
-def line(sizes: Sequence[int], times: Sequence[float]) -> Line:
+def fit_cost_model(sizes: Sequence[int], times: Sequence[float]) -> CostFit:
     """Fit the cost model, with non-negative latency and time per byte.
 
     Parameters
@@ -68,32 +68,34 @@ def line(sizes: Sequence[int], times: Sequence[float]) -> Line:
         Measured times in seconds, all positive.
     """
     if len(set(sizes)) == 1:
-        return Line(float(np.median(times)), 0.0, 0.0, 0.0)
+        return CostFit(float(np.median(times)), 0.0, 0.0, 0.0)
     m, t = np.asarray(sizes, float), np.asarray(times, float)
-    ones, long = np.ones((len(t), 1)), m >= LONG * m.max()
-    both = np.column_stack([ones, m])
-    per_byte = _fitted(both[long], t[long])[1].item()
-    seconds = _fitted(ones, t, per_byte * m)[0].item()
-    apart = np.abs((seconds + per_byte * m) / t - 1)
-    rate = BITS / per_byte if per_byte else 0.0
-    return Line(seconds, rate, float(np.median(apart)), float(apart.max()))
+    ones, large = np.ones((len(t), 1)), m >= LARGE_SIZE_FRACTION * m.max()
+    design = np.column_stack([ones, m])
+    per_byte = _fit_huber(design[large], t[large])[1].item()
+    latency = _fit_huber(ones, t, per_byte * m)[0].item()
+    errors = np.abs((latency + per_byte * m) / t - 1)
+    bandwidth = BITS / per_byte if per_byte else 0.0
+    return CostFit(latency, bandwidth, float(np.median(errors)), float(errors.max()))
 
 
-def _fitted(columns: Vector, t: Vector, known: Vector | float = 0.0) -> Vector:
+def _fit_huber(columns: Vector, t: Vector, offset: Vector | float = 0.0) -> Vector:
     """Return the coefficients c for which ``columns @ c + known`` best fits `t`."""
-    weights, fitted, off = np.ones(len(t)), t, np.zeros(len(t))
-    for _ in range(ROUNDS):
+    weights, fitted, residuals = np.ones(len(t)), t, np.zeros(len(t))
+    for _ in range(ITERATIONS):
         # Linearize: log t = log fitted + d fitted / fitted; fitted is linear in c.
-        target = 1 + np.maximum(off, -LONGEST_STEP) - known / fitted
-        found = _bounded(columns / fitted[:, None], target, weights)
-        fitted = columns @ found + known
-        off = np.log(t / fitted)
-        usual = max(USUAL * float(np.median(np.abs(off))), SMALLEST)
-        weights = usual / np.maximum(np.abs(off), usual)
-    return found
+        target = 1 + np.maximum(residuals, -MAX_RELATIVE_STEP) - offset / fitted
+        coefficients = _solve_nonnegative(columns / fitted[:, None], target, weights)
+        fitted = columns @ coefficients + offset
+        residuals = np.log(t / fitted)
+        threshold = max(
+            HUBER_FACTOR * float(np.median(np.abs(residuals))), MIN_HUBER_THRESHOLD
+        )
+        weights = threshold / np.maximum(np.abs(residuals), threshold)
+    return coefficients
 
 
-def _bounded(columns: Vector, target: Vector, weights: Vector) -> Vector:
+def _solve_nonnegative(columns: Vector, target: Vector, weights: Vector) -> Vector:
     """Solve ``columns @ found = target`` by weighted non-negative least squares.
 
     There are one or two columns. If the unconstrained solution has a negative
@@ -102,13 +104,13 @@ def _bounded(columns: Vector, target: Vector, weights: Vector) -> Vector:
     root = np.sqrt(weights)
     scale = np.linalg.norm(columns, axis=0)  # the columns differ greatly in magnitude
     scaled = root[:, None] * columns / scale
-    found: Vector = np.linalg.lstsq(scaled, root * target, rcond=None)[0] / scale
-    if (found >= 0).all():
-        return found
-    if len(found) == 1:
+    coefficients: Vector = np.linalg.lstsq(scaled, root * target, rcond=None)[0] / scale
+    if (coefficients >= 0).all():
+        return coefficients
+    if len(coefficients) == 1:
         return np.zeros(1)
-    kept = int(np.argmax(found >= 0))
-    alone = columns[:, kept]
-    found = np.zeros(2)
-    found[kept] = (weights * alone) @ target / (weights @ alone**2)
-    return found
+    kept = int(np.argmax(coefficients >= 0))
+    column = columns[:, kept]
+    coefficients = np.zeros(2)
+    coefficients[kept] = (weights * column) @ target / (weights @ column**2)
+    return coefficients

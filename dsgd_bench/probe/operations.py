@@ -17,12 +17,12 @@ from dsgd_bench.arrays import Scratch, axpy
 from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
 from dsgd_bench.fabric.base import VectorWindow, WordWindow
 from dsgd_bench.probe.samples import (
-    ITEM,
+    ELEMENT_BYTES,
     ProbeOptions,
     Sample,
-    Series,
-    by_length,
-    sampled,
+    SampleSeries,
+    collect_samples,
+    sweep_lengths,
 )
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 Vector: TypeAlias = NDArray[np.float32]
 
-VECTORS: dict[str, Callable[[VectorWindow, Vector, int], None]] = {
+VECTOR_OPERATIONS: dict[str, Callable[[VectorWindow, Vector, int], None]] = {
     "put": lambda window, x, rank: window.put(x, rank, slice(0, x.size)),
     "get": lambda window, x, rank: window.get(rank, slice(0, x.size), x),
     "accumulate": lambda window, x, rank: window.accumulate(x, rank, slice(0, x.size)),
@@ -38,19 +38,19 @@ VECTORS: dict[str, Callable[[VectorWindow, Vector, int], None]] = {
 }
 """Nonblocking RMA operations on vectors, by their MPI names."""
 
-WORDS: dict[str, Callable[[WordWindow, int], object]] = {
+WORD_OPERATIONS: dict[str, Callable[[WordWindow, int], object]] = {
     "fetch_and_op": lambda window, rank: window.add(1, rank, 0),
     "compare_and_swap": lambda window, rank: window.compare_and_swap(0, 0, rank, 1),
 }
 """Blocking atomic operations on one word; each uses a separate word."""
 
-WORD = 8
+WORD_BYTES = 8
 LR = 1e-3
-FEW = 10
+MAX_UPDATE_SAMPLES = 10
 """Maximum sample count for updates, because the concurrent transfer can be slow."""
 
 
-def send_receive(pair: "MpiFabric", options: ProbeOptions) -> Series:
+def time_send_receive(pair: "MpiFabric", options: ProbeOptions) -> SampleSeries:
     """Time one-way messages by ping-pong; both ranks return their measurements."""
     longest = max(options.lengths)
     out, into = np.ones(longest, np.float32), np.empty(longest, np.float32)
@@ -58,78 +58,85 @@ def send_receive(pair: "MpiFabric", options: ProbeOptions) -> Series:
 
     def ping(length: int) -> Sample:
         messages.receive(into[:length], 1)
-        begun = pair.now()
-        messages.send(out[:length], 1)
         started = pair.now()
+        messages.send(out[:length], 1)
+        initiated = pair.now()
         messages.wait()
-        return started - begun, (pair.now() - begun) / 2
+        return initiated - started, (pair.now() - started) / 2
 
     def pong(length: int) -> Sample:
-        begun = pair.now()
+        started = pair.now()
         messages.receive(into[:length], 0)
         messages.wait()
         messages.send(out[:length], 0)
         messages.wait()
-        return 0.0, (pair.now() - begun) / 2
+        return 0.0, (pair.now() - started) / 2
 
-    once = pong if pair.rank else ping
-    found = by_length(
+    sample_once = pong if pair.rank else ping
+    series = sweep_lengths(
         options.lengths,
-        lambda length: sampled(partial(once, length), options, _fewest(pair)),
+        lambda length: collect_samples(
+            partial(sample_once, length), options, _min_over_ranks(pair)
+        ),
     )
     messages.close()
-    return found
+    return series
 
 
-def on_vectors(name: str, pair: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time one of `VECTORS` including its flush; only rank 0 has the result."""
-    operation, longest = VECTORS[name], max(options.lengths)
+def time_vector_operation(
+    name: str, pair: "MpiFabric", options: ProbeOptions
+) -> SampleSeries:
+    """Time one of `VECTOR_OPERATIONS` including its flush; only rank 0 has the result."""
+    operation, longest = VECTOR_OPERATIONS[name], max(options.lengths)
     window = pair.vectors(longest, np.empty(0, np.float32))
-    found = Series((), [])
+    series = SampleSeries((), [])
 
-    def once(part: Vector) -> Sample:
-        begun = pair.now()
-        operation(window, part, 1)
+    def sample_once(part: Vector) -> Sample:
         started = pair.now()
+        operation(window, part, 1)
+        initiated = pair.now()
         window.flush(1)
-        return started - begun, pair.now() - begun
+        return initiated - started, pair.now() - started
 
     if pair.rank == 0:
         x = np.ones(longest, np.float32)
-        found = by_length(
-            options.lengths, lambda n: sampled(partial(once, x[:n]), options)
+        series = sweep_lengths(
+            options.lengths,
+            lambda n: collect_samples(partial(sample_once, x[:n]), options),
         )
     pair.barrier()
     window.free()
-    return found
+    return series
 
 
-def on_words(name: str, pair: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time one of `WORDS`; only rank 0 has the result."""
-    operation = WORDS[name]
+def time_word_operation(
+    name: str, pair: "MpiFabric", options: ProbeOptions
+) -> SampleSeries:
+    """Time one of `WORD_OPERATIONS`; only rank 0 has the result."""
+    operation = WORD_OPERATIONS[name]
     window = pair.words(2)
-    found = Series((), [])
+    series = SampleSeries((), [])
 
-    def once() -> Sample:
-        begun = pair.now()
+    def sample_once() -> Sample:
+        started = pair.now()
         operation(window, 1)
-        whole = pair.now() - begun
-        return whole, whole
+        elapsed = pair.now() - started
+        return elapsed, elapsed
 
     if pair.rank == 0:
-        found = Series((WORD,), [sampled(once, options)])
+        series = SampleSeries((WORD_BYTES,), [collect_samples(sample_once, options)])
     pair.barrier()
     window.free()
-    return found
+    return series
 
 
-def allreduce(group: "MpiFabric", options: ProbeOptions) -> Series:
+def time_allreduce(group: "MpiFabric", options: ProbeOptions) -> SampleSeries:
     """Time an averaging all-reduce; all ranks return the same result."""
     x = np.ones(max(options.lengths), np.float32)
-    return _together(group, options, lambda n: group.average(x[:n]))
+    return _time_collective(group, options, lambda n: group.average(x[:n]))
 
 
-def neighborhood(group: "MpiFabric", options: ProbeOptions) -> Series:
+def time_neighborhood(group: "MpiFabric", options: ProbeOptions) -> SampleSeries:
     """Time an exchange with both ring neighbors; all ranks return the same result."""
     longest = max(options.lengths)
     neighbors = graphs.make("ring", group.size).neighbors[group.rank]
@@ -141,102 +148,111 @@ def neighborhood(group: "MpiFabric", options: ProbeOptions) -> Series:
             sends = [(out[:n], rank) for rank in neighbors]
             exchange.run(sends, [(into[rank][:n], rank) for rank in neighbors])
 
-        return _together(group, options, run)
+        return _time_collective(group, options, run)
 
 
-def update(group: "MpiFabric", options: ProbeOptions) -> Series:
+def time_update(group: "MpiFabric", options: ProbeOptions) -> SampleSeries:
     """Time x <- x - lr g on vectors of the largest size, all ranks at once."""
-    return _by_all(group, options, _descending(group, options))
+    return _sample_on_all_ranks(group, options, _update_sampler(group, options))
 
 
-def busy_update(group: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time the update of `update` while every rank sends a vector to the next rank.
+def time_overlapped_update(group: "MpiFabric", options: ProbeOptions) -> SampleSeries:
+    """Time the update of `time_update` while every rank sends a vector to the next rank.
 
     The updates are staggered over the first half of the transfer. If all began at its
     start, they would compete with each other and with the filling of empty socket
     buffers, which is rare in a real run.
     """
-    descend = _descending(group, options)
+    sample_update = _update_sampler(group, options)
     out, into = np.ones((2, max(options.lengths)), np.float32)
-    after, before = (group.rank + 1) % group.size, (group.rank - 1) % group.size
+    successor, predecessor = (
+        (group.rank + 1) % group.size,
+        (group.rank - 1) % group.size,
+    )
     with NeighborExchange(group) as exchange:
-        transfer = partial(exchange.overlapped, [(out, after)], [(into, before)])
+        transfer = partial(
+            exchange.overlapped, [(out, successor)], [(into, predecessor)]
+        )
         for _ in range(2):  # the first round establishes the connections
             group.barrier()
-            begun = group.now()
+            started = group.now()
             with transfer():
                 pass
-            seconds = group.now() - begun
-        turn = seconds / 2 * (group.rank + 0.5) / group.size
+            seconds = group.now() - started
+        delay = seconds / 2 * (group.rank + 0.5) / group.size
 
-        def once() -> Sample:
+        def sample_once() -> Sample:
             with transfer():
-                group.pause(turn)
-                return descend()
+                group.pause(delay)
+                return sample_update()
 
-        return _by_all(group, options, once)
+        return _sample_on_all_ranks(group, options, sample_once)
 
 
-def _descending(group: "MpiFabric", options: ProbeOptions) -> Callable[[], Sample]:
+def _update_sampler(group: "MpiFabric", options: ProbeOptions) -> Callable[[], Sample]:
     """Return a function that times one update, done blockwise as in the optimizers."""
     x, g = np.ones((2, max(options.lengths)), np.float32)
     scratch = Scratch(x)
 
-    def once() -> Sample:
-        begun = group.now()
+    def sample_once() -> Sample:
+        started = group.now()
         axpy(-LR, g, x, scratch)
-        whole = group.now() - begun
-        return whole, whole
+        elapsed = group.now() - started
+        return elapsed, elapsed
 
-    return once
+    return sample_once
 
 
-def _together(
+def _time_collective(
     group: "MpiFabric", options: ProbeOptions, run: Callable[[int], None]
-) -> Series:
+) -> SampleSeries:
     """Time a blocking operation that all ranks execute together, at every size."""
 
-    def once(length: int) -> Sample:
-        begun = group.now()
+    def sample_once(length: int) -> Sample:
+        started = group.now()
         run(length)
-        whole = group.now() - begun
-        return whole, whole
+        elapsed = group.now() - started
+        return elapsed, elapsed
 
     def time(length: int) -> NDArray[np.float64]:
         group.barrier()
-        own = sampled(partial(once, length), options, _fewest(group))
-        mean: NDArray[np.float64] = np.mean(group.gather(own), axis=0)
+        local = collect_samples(
+            partial(sample_once, length), options, _min_over_ranks(group)
+        )
+        mean: NDArray[np.float64] = np.mean(group.gather(local), axis=0)
         return mean
 
-    return by_length(options.lengths, time)
+    return sweep_lengths(options.lengths, time)
 
 
-def _by_all(
-    group: "MpiFabric", options: ProbeOptions, once: Callable[[], Sample]
-) -> Series:
-    """Sample `once` on all ranks simultaneously, at the largest vector size only."""
+def _sample_on_all_ranks(
+    group: "MpiFabric", options: ProbeOptions, sample_once: Callable[[], Sample]
+) -> SampleSeries:
+    """Sample `sample_once` on all ranks simultaneously, at the largest vector size only."""
     group.barrier()
-    own = sampled(once, options, lambda _: min(FEW, options.iterations))
-    mean = np.mean(group.gather(own), axis=0)
-    return Series((max(options.lengths) * ITEM,), [mean])
+    local = collect_samples(
+        sample_once, options, lambda _: min(MAX_UPDATE_SAMPLES, options.iterations)
+    )
+    mean = np.mean(group.gather(local), axis=0)
+    return SampleSeries((max(options.lengths) * ELEMENT_BYTES,), [mean])
 
 
-def _fewest(group: "MpiFabric") -> Callable[[int], int]:
+def _min_over_ranks(group: "MpiFabric") -> Callable[[int], int]:
     """Return a function that reduces the ranks' sample counts to their minimum."""
     return lambda count: min(group.gather(count))
 
 
-BETWEEN_TWO: dict[str, Callable[["MpiFabric", ProbeOptions], Series]] = {
-    "send_receive": send_receive,
-    **{name: partial(on_vectors, name) for name in VECTORS},
-    **{name: partial(on_words, name) for name in WORDS},
-    "allreduce": allreduce,
-    "neighborhood": neighborhood,
+PAIR_OPERATIONS: dict[str, Callable[["MpiFabric", ProbeOptions], SampleSeries]] = {
+    "send_receive": time_send_receive,
+    **{name: partial(time_vector_operation, name) for name in VECTOR_OPERATIONS},
+    **{name: partial(time_word_operation, name) for name in WORD_OPERATIONS},
+    "allreduce": time_allreduce,
+    "neighborhood": time_neighborhood,
 }
 """Operations timed on the intra-node and the inter-node pair."""
 
-AMONG_MANY = {"allreduce": allreduce, "neighborhood": neighborhood}
+COLLECTIVE_OPERATIONS = {"allreduce": time_allreduce, "neighborhood": time_neighborhood}
 """Operations timed at several group sizes."""
 
-BY_ALL = {"update": update, "busy_update": busy_update}
+UPDATE_OPERATIONS = {"update": time_update, "busy_update": time_overlapped_update}
 """Vector updates timed on all ranks, without and with a concurrent transfer."""

@@ -17,7 +17,13 @@ from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
 from dsgd_bench.fabric.base import BITS_PER_BYTE, Fabric
 from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect
 from dsgd_bench.fabric.virtual.flows import FlowAllocator
-from dsgd_bench.probe.samples import FEWEST, ITEM, ProbeOptions, Sample, sampled
+from dsgd_bench.probe.samples import (
+    ELEMENT_BYTES,
+    MIN_SAMPLES,
+    ProbeOptions,
+    Sample,
+    collect_samples,
+)
 from dsgd_bench.spec.machine_profile import Measured, PatternTime, Sharing
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.ranges import FASTEST, SLOWEST
@@ -25,16 +31,16 @@ from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 Pattern: TypeAlias = Sequence[tuple[int, int]]
 """(source, target) nodes of equal-sized messages that start together."""
 
-NODES = 32
+MAX_NODES = 32
 """Maximum number of participating nodes; one receives from all the others at once."""
 
-ALONE, RING = "one message", "ring"
+SINGLE_MESSAGE, RING = "one message", "ring"
 
-GRID, ZOOMS = 7, 5
+GRID_POINTS, GRID_ROUNDS = 7, 5
 """Grid points per parameter, and number of rounds of the grid search. The times have
 kinks where the bottleneck link changes, so gradient-based fitting does not work."""
 
-LONG, STEADY = 2**20, 1.1
+LARGE_MESSAGE_BYTES, MAX_DRIFT_RATIO = 2**20, 1.1
 """Minimum message size in bytes that reflects the bandwidth, and the largest ratio of
 two timings of such a message on a quiet machine."""
 
@@ -42,28 +48,31 @@ WORK_ELEMENTS = 16_384
 """Array length of the dummy gradient work, which fits in cache and releases the GIL."""
 
 
-def patterns(nodes: int) -> dict[str, Pattern]:
+def build_patterns(nodes: int) -> dict[str, Pattern]:
     """Return the traffic patterns for two or more nodes, by name."""
     pairs = [(k, k + 1) for k in range(0, nodes - 1, 2)]
     ring = [(k, (k + 1) % nodes) for k in range(nodes)]
-    found: dict[str, Pattern] = {ALONE: pairs[:1], RING: ring}
+    patterns: dict[str, Pattern] = {SINGLE_MESSAGE: pairs[:1], RING: ring}
     if nodes > 2:  # with two nodes, the ring is already an exchange
-        found["ring both ways"] = ring + _back(ring)
-        found["exchange"] = pairs[:1] + _back(pairs[:1])
+        patterns["ring both ways"] = ring + _reverse(ring)
+        patterns["exchange"] = pairs[:1] + _reverse(pairs[:1])
     if len(pairs) > 1:
-        found["pairs at once"] = pairs
-        found["exchanges at once"] = pairs + _back(pairs)
-    for many in sorted({2, 4, nodes - 1} & {*range(2, nodes)}):
-        inward = [(k + 1, 0) for k in range(many)]
-        found[f"fan-in of {many}"], found[f"fan-out of {many}"] = inward, _back(inward)
-    return found
+        patterns["pairs at once"] = pairs
+        patterns["exchanges at once"] = pairs + _reverse(pairs)
+    for degree in sorted({2, 4, nodes - 1} & {*range(2, nodes)}):
+        inward = [(k + 1, 0) for k in range(degree)]
+        patterns[f"fan-in of {degree}"], patterns[f"fan-out of {degree}"] = (
+            inward,
+            _reverse(inward),
+        )
+    return patterns
 
 
-def _back(pattern: Pattern) -> list[tuple[int, int]]:
+def _reverse(pattern: Pattern) -> list[tuple[int, int]]:
     return [(target, source) for source, target in pattern]
 
 
-def measure(group: Fabric, options: ProbeOptions) -> tuple[int, dict[str, float]]:
+def time_patterns(group: Fabric, options: ProbeOptions) -> tuple[int, dict[str, float]]:
     """Time all patterns among ranks of different nodes; collective.
 
     Returns
@@ -75,58 +84,67 @@ def measure(group: Fabric, options: ProbeOptions) -> tuple[int, dict[str, float]
     """
     length = max(1, 2 * max(options.lengths) // max(2, group.size - 1))
     out, *into = np.ones((group.size, length), np.float32)
-    found = {}
+    seconds = {}
     with NeighborExchange(group) as exchange:
 
-        def once(pattern: Pattern) -> Sample:
-            sends = [(out, to) for source, to in pattern if source == group.rank]
-            sources = [source for source, to in pattern if to == group.rank]
+        def sample_once(pattern: Pattern) -> Sample:
+            sends = [
+                (out, target) for source, target in pattern if source == group.rank
+            ]
+            sources = [source for source, target in pattern if target == group.rank]
             group.barrier()
-            begun = group.now()
+            started = group.now()
             exchange.run(sends, [*zip(into, sources, strict=False)])
-            whole = group.agree(group.now() - begun, max)
-            return whole, whole
+            elapsed = group.agree(group.now() - started, max)
+            return elapsed, elapsed
 
-        for name, pattern in patterns(group.size).items():
-            found[name] = float(np.median(sampled(partial(once, pattern), options)))
-    return length * ITEM, found
+        for name, pattern in build_patterns(group.size).items():
+            seconds[name] = float(
+                np.median(collect_samples(partial(sample_once, pattern), options))
+            )
+    return length * ELEMENT_BYTES, seconds
 
 
-def cpu_rate(group: Fabric, size: int, seconds: float) -> float:
+def measure_cpu_rate(group: Fabric, size: int, seconds: float) -> float:
     """Return `NetworkSpec.cpu_rate`; 0 where no computing time is lost. Collective.
 
     Each rank computes for `seconds`, the time of the ring pattern with messages of
     `size` bytes. Its compute throughput is measured alternately without and with that
     transfer in progress.
     """
-    out, into = np.ones((2, size // ITEM), np.float32)
-    after, before = (group.rank + 1) % group.size, (group.rank - 1) % group.size
-    shares = []
+    out, into = np.ones((2, size // ELEMENT_BYTES), np.float32)
+    successor, predecessor = (
+        (group.rank + 1) % group.size,
+        (group.rank - 1) % group.size,
+    )
+    lost_fractions = []
     with NeighborExchange(group) as exchange:
-        for _ in range(FEWEST):
+        for _ in range(MIN_SAMPLES):
             group.barrier()
-            alone = _speed(group, seconds)
+            idle_speed = _measure_compute_speed(group, seconds)
             group.barrier()
-            with exchange.overlapped([(out, after)], [(into, before)]):
-                beside = _speed(group, seconds)
-            shares.append(1 - group.agree(beside, sum) / group.agree(alone, sum))
-    lost = seconds * float(np.median(shares))
+            with exchange.overlapped([(out, successor)], [(into, predecessor)]):
+                overlapped_speed = _measure_compute_speed(group, seconds)
+            lost_fractions.append(
+                1 - group.agree(overlapped_speed, sum) / group.agree(idle_speed, sum)
+            )
+    lost = seconds * float(np.median(lost_fractions))
     return (
         min(max(2 * size * BITS_PER_BYTE / lost, SLOWEST), FASTEST) if lost > 0 else 0.0
     )
 
 
-def _speed(group: Fabric, seconds: float) -> float:
+def _measure_compute_speed(group: Fabric, seconds: float) -> float:
     """Run dummy work for `seconds` and return the iterations per second."""
     x, y = np.ones((2, WORK_ELEMENTS))
-    begun, pieces = group.now(), 0
-    while not pieces or group.now() < begun + seconds:
+    started, iterations = group.now(), 0
+    while not iterations or group.now() < started + seconds:
         np.sin(x, out=y)
-        pieces += 1
-    return pieces / (group.now() - begun)
+        iterations += 1
+    return iterations / (group.now() - started)
 
 
-def fitted(nodes: int, size: int, seconds: Mapping[str, float]) -> Sharing:
+def fit_nic_parameters(nodes: int, size: int, seconds: Mapping[str, float]) -> Sharing:
     """Fit the NIC parameters `duplex` and `crowded` to the measured pattern times.
 
     Times are normalized by the time of a single message, and the sum of squared log
@@ -137,38 +155,44 @@ def fitted(nodes: int, size: int, seconds: Mapping[str, float]) -> Sharing:
     nodes, size : int
         Number of participating nodes, and message size in bytes.
     seconds : mapping
-        Measured time of each of the `patterns`.
+        Measured time of each of the `build_patterns`.
     """
-    named = patterns(nodes)
-    measured = np.array([seconds[name] for name in named]) / seconds[ALONE]
+    named = build_patterns(nodes)
+    measured = np.array([seconds[name] for name in named]) / seconds[SINGLE_MESSAGE]
 
-    def modeled(ports: Sequence[float]) -> list[float]:
-        return _simulated(nodes, [*named.values()], *ports)
+    def modeled(parameters: Sequence[float]) -> list[float]:
+        return _simulate_patterns(nodes, [*named.values()], *parameters)
 
-    def misfit(ports: Sequence[float]) -> float:
-        return round(float(np.sum(np.log(modeled(ports) / measured) ** 2)), 12)
+    def misfit(parameters: Sequence[float]) -> float:
+        return round(float(np.sum(np.log(modeled(parameters) / measured) ** 2)), 12)
 
-    low, high = least, most = np.array([1.0, 0.05]), np.array([2.0, 1.0])
-    for _ in range(ZOOMS):
-        best = min(product(*np.linspace(high, low, GRID).T.tolist()), key=misfit)
-        step = (high - low) / (GRID - 1)
-        low, high = np.maximum(best - step, least), np.minimum(best + step, most)
+    low, high = lower_limits, upper_limits = np.array([1.0, 0.05]), np.array([2.0, 1.0])
+    for _ in range(GRID_ROUNDS):
+        best = min(product(*np.linspace(high, low, GRID_POINTS).T.tolist()), key=misfit)
+        step = (high - low) / (GRID_POINTS - 1)
+        low, high = (
+            np.maximum(best - step, lower_limits),
+            np.minimum(best + step, upper_limits),
+        )
     times = {
-        name: PatternTime(seconds[name], time * seconds[ALONE])
+        name: PatternTime(seconds[name], time * seconds[SINGLE_MESSAGE])
         for name, time in zip(named, modeled(best), strict=True)
     }
     return Sharing(nodes, size, times, duplex=best[0], crowded=best[1])
 
 
-def unsteady(pair: Measured, sharing: Sharing) -> list[str]:
+def warn_about_drift(pair: Measured, sharing: Sharing) -> list[str]:
     """Return a warning if the first and the last timing of a long message disagree.
 
     Simulations take their bandwidth from `pair`, which is timed within a few seconds.
     Background load during that interval has made all simulated steps 20 % too long.
     """
     first = float(np.interp(sharing.size, pair.sizes, pair.medians))
-    last = sharing.patterns[ALONE].measured
-    if sharing.size < LONG or 1 / STEADY <= first / last <= STEADY:
+    last = sharing.patterns[SINGLE_MESSAGE].measured
+    if (
+        sharing.size < LARGE_MESSAGE_BYTES
+        or 1 / MAX_DRIFT_RATIO <= first / last <= MAX_DRIFT_RATIO
+    ):
         return []
     return [
         f"# Warning: one message took {1e3 * last:.3g} ms here, but {1e3 * first:.3g} "
@@ -177,15 +201,15 @@ def unsteady(pair: Measured, sharing: Sharing) -> list[str]:
     ]
 
 
-def _simulated(
-    nodes: int, all_: Sequence[Pattern], duplex: float, crowded: float
+def _simulate_patterns(
+    nodes: int, patterns: Sequence[Pattern], duplex: float, crowded: float
 ) -> list[float]:
     """Return the simulated time of each pattern, relative to a single message."""
     spec = NetworkSpec(far=LinkSpec(rate=BITS_PER_BYTE), duplex=duplex, crowded=crowded)
-    network, found = FlowInterconnect(spec, nodes), []
-    for pattern in all_:
+    network, times = FlowInterconnect(spec, nodes), []
+    for pattern in patterns:
         flows = FlowAllocator()
         for source, target in pattern:
             flows.start(network.route(source, target), 1.0, 0.0)
-        found.append(flows.advance(np.inf)[-1].ended)
-    return found
+        times.append(flows.advance(np.inf)[-1].ended)
+    return times

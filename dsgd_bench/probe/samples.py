@@ -12,19 +12,19 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.probe import fit
 from dsgd_bench.spec.machine_profile import Measured
 
-ITEM = 4
+ELEMENT_BYTES = 4
 """Bytes per element; models are float32."""
 
-LIMIT = 0.2
+BUDGET_SECONDS = 0.2
 """Time budget in seconds per operation and size; large sizes get fewer samples."""
 
-FEWEST = 5
-"""Minimum number of samples to which `LIMIT` can reduce the count."""
+MIN_SAMPLES = 5
+"""Minimum number of samples to which `BUDGET_SECONDS` can reduce the count."""
 
-TRIES = 3
+CALIBRATION_CALLS = 3
 """Number of calibration calls; the fastest one determines the sample count."""
 
-SMALL = 1024
+SMALL_MESSAGE_BYTES = 1024
 """Largest size in bytes whose initiation time is used to estimate the overhead."""
 
 Sample: TypeAlias = tuple[float, float]
@@ -71,11 +71,13 @@ class ProbeOptions:
     @property
     def lengths(self) -> tuple[int, ...]:
         """The distinct vector lengths, in elements, that correspond to `sizes`."""
-        return tuple(dict.fromkeys(max(1, size // ITEM) for size in self.sizes))
+        return tuple(
+            dict.fromkeys(max(1, size // ELEMENT_BYTES) for size in self.sizes)
+        )
 
 
 @dataclass(frozen=True)
-class Series:
+class SampleSeries:
     """Timing samples of one operation at all sizes.
 
     Attributes
@@ -91,57 +93,61 @@ class Series:
 
     def measured(self) -> Measured:
         """Return the quantiles and the fitted cost model for the profile."""
-        whole = [samples[:, 1] for samples in self.samples]
+        completions = [samples[:, 1] for samples in self.samples]
         medians, p10, p90 = (
-            tuple(float(np.quantile(times, fraction)) for times in whole)
+            tuple(float(np.quantile(times, fraction)) for times in completions)
             for fraction in (0.5, 0.1, 0.9)
         )
-        starts = [
+        initiations = [
             float(np.median(samples[:, 0]))
             for size, samples in zip(self.sizes, self.samples, strict=True)
-            if size <= max(SMALL, self.sizes[0])
+            if size <= max(SMALL_MESSAGE_BYTES, self.sizes[0])
         ]
-        line = fit.line(self.sizes, medians)
+        model = fit.fit_cost_model(self.sizes, medians)
         return Measured(
             self.sizes,
             medians,
             p10,
             p90,
             samples=tuple(map(len, self.samples)),
-            seconds=line.seconds,
-            rate=line.rate,
-            overhead=float(np.median(starts)),
-            residual_median=line.residual_median,
-            residual_max=line.residual_max,
+            seconds=model.seconds,
+            rate=model.rate,
+            overhead=float(np.median(initiations)),
+            residual_median=model.residual_median,
+            residual_max=model.residual_max,
         )
 
 
-def by_length(
+def sweep_lengths(
     lengths: Sequence[int], time: Callable[[int], NDArray[np.float64]]
-) -> Series:
+) -> SampleSeries:
     """Return the series obtained by calling `time` for each vector length."""
-    return Series(tuple(n * ITEM for n in lengths), [time(n) for n in lengths])
+    return SampleSeries(
+        tuple(n * ELEMENT_BYTES for n in lengths), [time(n) for n in lengths]
+    )
 
 
-def sampled(
-    once: Callable[[], Sample],
+def collect_samples(
+    sample_once: Callable[[], Sample],
     options: ProbeOptions,
     agree: Callable[[int], int] = int,
 ) -> NDArray[np.float64]:
-    """Call `once` until there are enough samples; return them, shape (count, 2).
+    """Call `sample_once` until there are enough samples; return them, shape (count, 2).
 
     Parameters
     ----------
-    once : callable
+    sample_once : callable
         Runs the operation once and returns its `Sample`.
     options : ProbeOptions
         Supplies the iteration and warm-up counts.
     agree : callable, optional
         Maps this rank's sample count to the count that all participating ranks use.
     """
-    quickest = min(once()[1] for _ in range(TRIES))
-    affordable = max(FEWEST, round(LIMIT / quickest))
+    fastest = min(sample_once()[1] for _ in range(CALIBRATION_CALLS))
+    affordable = max(MIN_SAMPLES, round(BUDGET_SECONDS / fastest))
     count = agree(min(options.iterations, affordable))
-    for _ in range(options.warm_up if count > FEWEST else 0):  # else `TRIES` suffice
-        once()
-    return np.array([once() for _ in range(count)])
+    for _ in range(
+        options.warm_up if count > MIN_SAMPLES else 0
+    ):  # else `CALIBRATION_CALLS` suffice
+        sample_once()
+    return np.array([sample_once() for _ in range(count)])

@@ -7,8 +7,8 @@ import textwrap
 from collections.abc import Mapping
 
 from dsgd_bench.analysis.stats.medians import median
-from dsgd_bench.bench.output import Row, spread, table
-from dsgd_bench.probe.samples import ProbeOptions, Series
+from dsgd_bench.bench.output import OutputRow, format_table, spread_columns
+from dsgd_bench.probe.samples import ProbeOptions, SampleSeries
 from dsgd_bench.spec.machine_profile import (
     ALLOCATED,
     FAR,
@@ -20,124 +20,126 @@ from dsgd_bench.spec.machine_profile import (
     Sharing,
 )
 
-US, MS = 1e6, 1e3
+US_PER_SECOND, MS_PER_SECOND = 1e6, 1e3
 WIDTH = 88
 
-CLASSES = {NEAR: "intra-node pair", FAR: "inter-node pair"}
+PAIR_TITLES = {NEAR: "intra-node pair", FAR: "inter-node pair"}
 
 PROGRESS_TITLE = "Asynchronous RMA progress"
 
 
-def latencies(title: str, found: Mapping[str, Series]) -> list[str]:
+def format_latencies(title: str, by_operation: Mapping[str, SampleSeries]) -> list[str]:
     """Format the median times of all operations, with one row per size.
 
     Parameters
     ----------
     title : str
         Heading of the table.
-    found : mapping
+    by_operation : mapping
         The series of each operation, by name.
     """
     medians = {
         name: dict(zip(series.sizes, series.measured().medians, strict=True))
-        for name, series in found.items()
+        for name, series in by_operation.items()
     }
-    rows: list[Row] = []
+    rows: list[OutputRow] = []
     for size in sorted(set().union(*medians.values())):
         row = {"Size": str(size)}
         for name, times in medians.items():
-            row[name] = f"{US * times[size]:.4g}" if size in times else "-"
+            row[name] = f"{US_PER_SECOND * times[size]:.4g}" if size in times else "-"
         rows.append(row)
-    return [f"# {title}, median (us)", *table(rows)]
+    return [f"# {title}, median (us)", *format_table(rows)]
 
 
-def details(title: str, series: Series, options: ProbeOptions) -> list[str]:
+def format_details(
+    title: str, series: SampleSeries, options: ProbeOptions
+) -> list[str]:
     """Format the detailed statistics of one operation, with one row per size."""
-    rows: list[Row] = []
+    rows: list[OutputRow] = []
     for size, samples in zip(series.sizes, series.samples, strict=True):
-        starts, whole = samples.T.tolist()
-        latency = median(whole)
+        initiations, completions = samples.T.tolist()
+        latency = median(completions)
         rows.append(
             {
                 "Size": str(size),
-                "Latency(us)": f"{US * latency:.4g}",
-                "Overhead(us)": f"{US * median(starts):.4g}",
+                "Latency(us)": f"{US_PER_SECOND * latency:.4g}",
+                "Overhead(us)": f"{US_PER_SECOND * median(initiations):.4g}",
                 "Bandwidth(MB/s)": f"{size / latency / 1e6:.4g}",
-                **spread(
+                **spread_columns(
                     "Latency",
-                    whole,
+                    completions,
                     options.percentiles,
                     full=options.full,
-                    per_second=US,
+                    scale=US_PER_SECOND,
                 ),
             }
         )
-    return [f"# {title}", *table(rows)]
+    return [f"# {title}", *format_table(rows)]
 
 
-def lines(profile: Profile) -> list[str]:
+def format_fits(profile: Profile) -> list[str]:
     """Format the fitted latency, bandwidth and residuals of each operation."""
     rows = [
-        _line(pair, name, found)
+        _fit_row(pair, name, measured)
         for pair, operations in profile.pairs.items()
-        for name, found in operations.items()
+        for name, measured in operations.items()
     ]
     for name in ("allreduce", "neighborhood"):
-        for ranks, found in getattr(profile, name).items():
-            rows.append(_line(f"{ranks} ranks", name, found))
-    for name, found in profile.updates.items():
-        rows.append(_line(f"{profile.ranks} ranks", name, found))
+        for ranks, measured in getattr(profile, name).items():
+            rows.append(_fit_row(f"{ranks} ranks", name, measured))
+    for name, measured in profile.updates.items():
+        rows.append(_fit_row(f"{profile.ranks} ranks", name, measured))
     return [
         "# Fit of time = latency + size / bandwidth; errors relative to the medians",
-        *table(rows),
+        *format_table(rows),
     ]
 
 
-def _line(who: str, name: str, found: Measured) -> Row:
-    rate = f"{found.rate / 1e9:.4g}" if found.rate else "-"
-    one_size = len(found.sizes) == 1
+def _fit_row(participants: str, name: str, measured: Measured) -> OutputRow:
+    rate = f"{measured.rate / 1e9:.4g}" if measured.rate else "-"
+    one_size = len(measured.sizes) == 1
     return {
-        "Ranks": who,
+        "Ranks": participants,
         "Operation": name,
-        "Latency(us)": f"{US * found.seconds:.4g}",
-        "Overhead(us)": f"{US * found.overhead:.4g}",
+        "Latency(us)": f"{US_PER_SECOND * measured.seconds:.4g}",
+        "Overhead(us)": f"{US_PER_SECOND * measured.overhead:.4g}",
         "Bandwidth(Gbit/s)": rate,
-        "Median error": "-" if one_size else f"{found.residual_median:.0%}",
-        "Max error": "-" if one_size else f"{found.residual_max:.0%}",
+        "Median error": "-" if one_size else f"{measured.residual_median:.0%}",
+        "Max error": "-" if one_size else f"{measured.residual_max:.0%}",
     }
 
 
-def sharing(found: Sharing) -> list[str]:
+def format_contention(sharing: Sharing) -> list[str]:
     """Format the times of the contention patterns and the fitted NIC parameters."""
     rows = [
         {
             "Pattern": name,
-            "Measured(ms)": f"{MS * time.measured:.4g}",
-            "Fitted(ms)": f"{MS * time.fitted:.4g}",
+            "Measured(ms)": f"{MS_PER_SECOND * time.measured:.4g}",
+            "Fitted(ms)": f"{MS_PER_SECOND * time.fitted:.4g}",
             "Error": f"{time.fitted / time.measured - 1:+z.0%}",
         }
-        for name, time in found.patterns.items()
+        for name, time in sharing.patterns.items()
     ]
-    cost = f"CPU time, at {found.cpu_rate / 1e9:.3g} Gbit/s (simulate --on-cpu)"
+    cost = f"CPU time, at {sharing.cpu_rate / 1e9:.3g} Gbit/s (simulate --on-cpu)"
     return [
-        f"# Contention: concurrent messages of {found.size} bytes among "
-        f"{found.nodes} nodes",
-        *table(rows),
-        f"# NIC: duplex factor {found.duplex:.2f} (ideal 2), efficiency under "
-        f"contention {found.crowded:.2f} (ideal 1)",
-        f"# Transfers take {cost if found.cpu_rate else 'no CPU time'}",
+        f"# Contention: concurrent messages of {sharing.size} bytes among "
+        f"{sharing.nodes} nodes",
+        *format_table(rows),
+        f"# NIC: duplex factor {sharing.duplex:.2f} (ideal 2), efficiency under "
+        f"contention {sharing.crowded:.2f} (ideal 1)",
+        f"# Transfers take {cost if sharing.cpu_rate else 'no CPU time'}",
     ]
 
 
-def answers(profile: Profile) -> list[str]:
+def format_rma_progress(profile: Profile) -> list[str]:
     """Format the results of the RMA progress test, with verdicts and advice."""
     rows = [
         {
             "Pair": pair,
             "Window": f"MPI_Win_{flavor}",
             "Operation": name,
-            "No thread(ms)": f"{MS * answer.alone:.3g}",
-            "With thread(ms)": f"{MS * answer.with_thread:.3g}",
+            "No thread(ms)": f"{MS_PER_SECOND * answer.alone:.3g}",
+            "With thread(ms)": f"{MS_PER_SECOND * answer.with_thread:.3g}",
             "Verdict": answer.verdict,
         }
         for pair, flavors in profile.busy.items()
@@ -146,61 +148,61 @@ def answers(profile: Profile) -> list[str]:
     ]
     return [
         f"# {PROGRESS_TITLE}: operations on a target that computes for "
-        f"{MS * profile.busy_target:g} ms",
-        *table(rows),
-        *(f"# {pair}: {said}" for pair, said in _verdicts(profile)),
-        *(line for sentence in profile.remedies for line in _wrapped(sentence)),
+        f"{MS_PER_SECOND * profile.busy_target:g} ms",
+        *format_table(rows),
+        *(f"# {pair}: {summary}" for pair, summary in _summarize_progress(profile)),
+        *(line for text in profile.remedies for line in _wrap_comment(text)),
     ]
 
 
-def _wrapped(sentence: str) -> list[str]:
-    return textwrap.wrap(sentence, WIDTH, initial_indent="# ", subsequent_indent="#   ")
+def _wrap_comment(text: str) -> list[str]:
+    return textwrap.wrap(text, WIDTH, initial_indent="# ", subsequent_indent="#   ")
 
 
-def _verdicts(profile: Profile) -> list[tuple[str, str]]:
+def _summarize_progress(profile: Profile) -> list[tuple[str, str]]:
     """Return the overall RMA progress verdict for each pair of ranks."""
-    found = []
+    summaries = []
     for pair, flavors in profile.busy.items():
         verdicts = {answer.verdict for answer in flavors[ALLOCATED].values()}
         if verdicts == {PASSIVE}:
-            said = "yes: operations complete while the target computes"
+            summary = "yes: operations complete while the target computes"
         elif NONE in verdicts:
-            said = "no: some operations wait until the target calls MPI"
+            summary = "no: some operations wait until the target calls MPI"
         else:
-            said = "only with a progress thread"
-        found.append((pair, said))
-    return found
+            summary = "only with a progress thread"
+        summaries.append((pair, summary))
+    return summaries
 
 
-def codecs(profile: Profile) -> list[str]:
+def format_codecs(profile: Profile) -> list[str]:
     """Format the encode and decode throughput of the codecs."""
     rows = [
         {
             "Codec": name,
-            "Encode(Gbit/s)": f"{found.encode / 1e9:.4g}",
-            "Decode(Gbit/s)": f"{found.decode / 1e9:.4g}",
+            "Encode(Gbit/s)": f"{spec.encode / 1e9:.4g}",
+            "Decode(Gbit/s)": f"{spec.decode / 1e9:.4g}",
         }
-        for name, found in profile.codecs.items()
+        for name, spec in profile.codecs.items()
     ]
     title = f"# Codecs on all {profile.ranks} ranks at once, in uncompressed bits"
-    return [title, *table(rows)]
+    return [title, *format_table(rows)]
 
 
-def computing(profile: Profile) -> list[str]:
+def format_compute_times(profile: Profile) -> list[str]:
     """Format the gradient times and the timer overhead."""
     rows = [
         {
             "Problem": kind,
-            "Batch": str(found.batch),
-            "Parameters": str(found.dimension),
-            "Median(ms)": f"{MS * found.seconds:.4g}",
-            "P10(ms)": f"{MS * found.p10:.4g}",
-            "P90(ms)": f"{MS * found.p90:.4g}",
+            "Batch": str(gradient.batch),
+            "Parameters": str(gradient.dimension),
+            "Median(ms)": f"{MS_PER_SECOND * gradient.seconds:.4g}",
+            "P10(ms)": f"{MS_PER_SECOND * gradient.p10:.4g}",
+            "P90(ms)": f"{MS_PER_SECOND * gradient.p90:.4g}",
         }
-        for kind, found in profile.gradients.items()
+        for kind, gradient in profile.gradients.items()
     ]
     return [
         f"# Gradient times on all {profile.ranks} ranks at once, default settings",
-        *table(rows),
+        *format_table(rows),
         f"# Reading the clock takes {1e9 * profile.timer:.0f} ns",
     ]

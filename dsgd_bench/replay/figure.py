@@ -4,8 +4,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd_bench.config import naming
-from dsgd_bench.replay.tables import epochs
-from dsgd_bench.replay.whatif import Answers
+from dsgd_bench.replay.tables import epoch_times
+from dsgd_bench.replay.whatif import ReplayResults
 from dsgd_bench.report.figures import output_file, style
 from dsgd_bench.report.tables.numbers import format_number
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 
-def write(path: Path, answers: Answers) -> None:
+def write(path: Path, results: ReplayResults) -> None:
     """Write one horizontal bar per scenario, in the format given by the file suffix.
 
     Raises
@@ -21,13 +21,13 @@ def write(path: Path, answers: Answers) -> None:
     ConfigError
         If it cannot be drawn or written.
     """
-    output_file.write(path, lambda: _bars(answers))
+    output_file.write(path, lambda: _draw_bars(results))
 
 
-def _bars(answers: Answers) -> "Figure":
+def _draw_bars(results: ReplayResults) -> "Figure":
     from matplotlib.figure import Figure
 
-    names, seconds = zip(*epochs(answers), strict=True)
+    names, seconds = zip(*epoch_times(results), strict=True)
     figure = Figure(figsize=(7.0, 0.36 * len(names) + 1.0), layout="constrained")
     axes = figure.subplots()
     colors = [
@@ -40,5 +40,5 @@ def _bars(answers: Answers) -> "Figure":
     axes.margins(x=0.1)
     axes.grid(visible=False, axis="y")
     axes.set_xlabel("time per epoch [s]")
-    axes.set_title(naming.description(answers.record.trace.trial))
+    axes.set_title(naming.description(results.recorded.trace.trial))
     return figure

@@ -12,51 +12,51 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trial.gradient_time import Times
 
-WORK = ("update", "snapshot", "other")
+OVERHEAD_CATEGORIES = ("update", "snapshot", "other")
 """Time categories of a step that make up the algorithm's local overhead."""
 
-NOTEWORTHY = 1.05
+STRAGGLER_THRESHOLD = 1.05
 """Slowdown factor above which a worker is a straggler; less is treated as noise."""
 
-NEEDED = (
+STEP_VARIABLES = (
     "compute",
     "injected",
     "transfer",
     "waiting",
-    *WORK,
+    *OVERHEAD_CATEGORIES,
     "overlapped",
     "waited_for",
 )
-NEEDED_OF_RANKS = ("serves", "node_ranks", "elapsed", "samples_done")
+RANK_VARIABLES = ("serves", "node_ranks", "elapsed", "samples_done")
 
 
 @dataclass(frozen=True)
-class Change:
+class ReplayScenario:
     """The modifications of a replay scenario; the default changes nothing.
 
     Attributes
     ----------
-    fast : frozenset of int
+    restored_workers : frozenset of int
         Workers whose slowdown is removed. No delay is injected, and if their gradients
         are still slow, they are scaled to the median time of the other workers.
     network : float
         Speedup factor of the network.
     links : bool
         Whether the trial's injected slow links are kept.
-    steady : bool
+    remove_jitter : bool
         Whether jitter is removed, so that every gradient takes its worker's mean time.
-    work : bool
-        Whether the algorithm's local overhead (`WORK`) is kept.
+    keep_overhead : bool
+        Whether the algorithm's local overhead (`OVERHEAD_CATEGORIES`) is kept.
     """
 
-    fast: frozenset[int] = frozenset()
+    restored_workers: frozenset[int] = frozenset()
     network: float = 1.0
     links: bool = True
-    steady: bool = False
-    work: bool = True
+    remove_jitter: bool = False
+    keep_overhead: bool = True
 
 
-class Record:
+class RecordedRun:
     """The timings of a recorded run that a replay needs.
 
     Parameters
@@ -69,11 +69,11 @@ class Record:
     trace : Trace
     workers : int
         Number of ranks that compute gradients, which are ranks 0 to `workers` - 1.
-    epoch : float
+    epoch_seconds : float
         Seconds per epoch.
-    moving : float
+    transfer_seconds : float
         Mean transfer time per step in seconds, including overlapped transfers.
-    slowness : list of float
+    slowdowns : list of float
         Slowdown factor of each worker: its median gradient time plus its mean injected
         delay, divided by the median of the other workers' median gradient times.
 
@@ -85,7 +85,7 @@ class Record:
 
     def __init__(self, path: Path) -> None:
         self.trace = trace = open_trace(path)
-        _check(trace)
+        _check_trace(trace)
         self.workers = int((trace["serves"] == 0).sum())
         steps = [np.isfinite(row) for row in trace["compute"][: self.workers]]
         if not all(row.any() for row in steps):
@@ -98,32 +98,35 @@ class Record:
             return [trace[name][k][row] for k, row in enumerate(steps)]
 
         self._compute, self._injected = rows("compute"), rows("injected")
-        self._work = [np.sum(each, 0) for each in zip(*map(rows, WORK), strict=True)]
-        self.epoch = seconds_per_epoch(trace)
-        self.moving = seconds_moving(trace)
+        self._overhead = [
+            np.sum(parts, 0)
+            for parts in zip(*map(rows, OVERHEAD_CATEGORIES), strict=True)
+        ]
+        self.epoch_seconds = seconds_per_epoch(trace)
+        self.transfer_seconds = mean_transfer_seconds(trace)
         medians = np.array([np.median(row) for row in self._compute])
         others = [np.delete(medians, k) for k in range(self.workers)]
         typical = [np.median(rest) if rest.size else medians[0] for rest in others]
-        self._mended = [
-            float(t / m) if m > NOTEWORTHY * t else 1.0
+        self._restore_factors = [
+            float(t / m) if m > STRAGGLER_THRESHOLD * t else 1.0
             for t, m in zip(typical, medians, strict=True)
         ]
-        self.slowness = [
+        self.slowdowns = [
             float((m + row.mean()) / t) if t else 1.0
             for m, row, t in zip(medians, self._injected, typical, strict=True)
         ]
 
-    def times(self, worker: int, change: Change) -> Times:
-        """Return a worker's gradient times under `change`, with local overhead."""
-        compute, work = self._compute[worker], self._work[worker]
-        if change.steady:
+    def gradient_times(self, worker: int, scenario: ReplayScenario) -> Times:
+        """Return a worker's gradient times under `scenario`, with local overhead."""
+        compute, overhead = self._compute[worker], self._overhead[worker]
+        if scenario.remove_jitter:
             compute = np.full_like(compute, compute.mean())
-            work = np.full_like(work, work.mean())
-        if worker in change.fast:
-            compute = compute * self._mended[worker]
+            overhead = np.full_like(overhead, overhead.mean())
+        if worker in scenario.restored_workers:
+            compute = compute * self._restore_factors[worker]
         else:
             compute = compute + self._injected[worker]
-        return compute + work if change.work else compute
+        return compute + overhead if scenario.keep_overhead else compute
 
     def waited_for(self, worker: int) -> float | None:
         """Return the total seconds per epoch that other ranks waited for a worker.
@@ -143,15 +146,17 @@ def seconds_per_epoch(trace: Trace) -> float:
     return trace_metrics.time_per_epoch(trace) or math.nan
 
 
-def seconds_moving(trace: Trace) -> float:
+def mean_transfer_seconds(trace: Trace) -> float:
     """Return the mean transfer time per worker step, including overlapped transfers."""
-    mine = trace["serves"] == 0
-    return float(np.nanmean(trace["transfer"][mine] + trace["overlapped"][mine]))
+    is_worker = trace["serves"] == 0
+    return float(
+        np.nanmean(trace["transfer"][is_worker] + trace["overlapped"][is_worker])
+    )
 
 
-def _check(trace: Trace) -> None:
+def _check_trace(trace: Trace) -> None:
     missing = []
-    for name in (*NEEDED, *NEEDED_OF_RANKS):
+    for name in (*STEP_VARIABLES, *RANK_VARIABLES):
         try:
             trace[name]
         except TraceError:
@@ -167,9 +172,9 @@ def _check(trace: Trace) -> None:
         raise TraceError(
             f"{trace.path} is from a crashed run: use the trace of a finished run"
         )
-    for name, found, expected in value_ranges.find_invalid_values(trace):
-        if name in (*NEEDED, *NEEDED_OF_RANKS):
+    for name, actual, expected in value_ranges.find_invalid_values(trace):
+        if name in (*STEP_VARIABLES, *RANK_VARIABLES):
             raise TraceError(
-                f"{trace.path} has {found} in {name}, but must have {expected}: "
+                f"{trace.path} has {actual} in {name}, but must have {expected}: "
                 "the trace is corrupt; use another one, or run the trial again"
             )

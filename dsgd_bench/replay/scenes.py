@@ -7,7 +7,7 @@ from dsgd_bench import problems, trace
 from dsgd_bench.config import identity
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
-from dsgd_bench.replay.record import Change, Record, seconds_moving
+from dsgd_bench.replay.record import RecordedRun, ReplayScenario, mean_transfer_seconds
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, OperationSpec, preset
 from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 from dsgd_bench.spec.strict import exact
@@ -26,49 +26,56 @@ from dsgd_bench.trial.gradient_time import ReplayedTimes
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
 
-DIMENSION = 10_000
+MAX_DIMENSION = 10_000
 """Maximum elements of the replay's model; transfers use the original model's size."""
 
-FITS, CLOSE = 8, 0.02
+MAX_FIT_ITERATIONS, FIT_TOLERANCE = 8, 0.02
 """Maximum number of replays for fitting the network, and the relative tolerance."""
 
-STEEPEST = 100.0
+MAX_FIT_FACTOR = 100.0
 """Maximum factor by which one fitting iteration scales the network's speed."""
 
 
-def replay(record: Record, network: NetworkSpec, change: Change) -> Trace:
+def replay_run(
+    recorded: RecordedRun, network: NetworkSpec, scenario: ReplayScenario
+) -> Trace:
     """Replay a run on `network` for the same number of samples; return the trace."""
-    trial = _trial(record, faster(network, change.network), change)
+    trial = _build_trial(recorded, scale_network(network, scenario.network), scenario)
     problem = problems.make(trial.problem, trial.seed)
-    times = [ReplayedTimes(record.times(w, change)) for w in range(record.workers)]
-    together = SharedState(problem, replayed=times)
+    times = [
+        ReplayedTimes(recorded.gradient_times(w, scenario))
+        for w in range(recorded.workers)
+    ]
+    shared = SharedState(problem, replayed=times)
     with environment.scratch_folder() as folder:
-        work = TrialRun(
+        run = TrialRun(
             trial,
             folder,
-            record.trace.study,
+            recorded.trace.study,
             progress="none",
             provenance={},
             resumes=False,
-            shared=together,
+            shared=shared,
         )
-        simulation.build_world(trial, problem).run(work)
-        return reader.open_trace(trace.write_trace(folder, together.shards))
+        simulation.build_world(trial, problem).run(run)
+        return reader.open_trace(trace.write_trace(folder, shared.shards))
 
 
-def _trial(record: Record, network: NetworkSpec, change: Change) -> Trial:
+def _build_trial(
+    recorded: RecordedRun, network: NetworkSpec, scenario: ReplayScenario
+) -> Trial:
     """Return the run's trial, with its problem replaced by the ``message`` problem."""
-    measured, trial = record.trace, identity.runnable(record.trace.trial)
+    measured, trial = recorded.trace, identity.runnable(recorded.trace.trial)
     size = {"float32": 4, "float64": 8}[trial.problem.dtype]
     settings = {
-        "dimension": min(measured.model_bytes // size, DIMENSION),
+        "dimension": min(measured.model_bytes // size, MAX_DIMENSION),
         "samples": measured.epoch_samples,
     }
     links = trial.slowdown.links
-    if change.network != 1.0:
-        rate = _rate(links.rate, change.network)
+    if scenario.network != 1.0:
+        rate = _scale_bandwidth(links.rate, scenario.network)
         links = structs.replace(
-            links, rate=rate, seconds=links.seconds / change.network
+            links, rate=rate, seconds=links.seconds / scenario.network
         )
     return structs.replace(
         trial,
@@ -76,83 +83,93 @@ def _trial(record: Record, network: NetworkSpec, change: Change) -> Trial:
             "message", trial.problem.batch, trial.problem.dtype, settings=settings
         ),
         compute=ComputeSpec("emulated"),
-        slowdown=SlowdownSpec(links=links) if change.links else SlowdownSpec(),
+        slowdown=SlowdownSpec(links=links) if scenario.links else SlowdownSpec(),
         budget=BudgetSpec(samples=int(measured["samples_done"].sum())),
         measure=MeasureSpec(copies=3),
         network=structs.replace(network, wire_bytes=measured.model_bytes),
     )
 
 
-def faster(network: NetworkSpec, times: float) -> NetworkSpec:
-    """Return the network with all latencies and bandwidths improved by `times`."""
-    if times == 1.0:
+def scale_network(network: NetworkSpec, factor: float) -> NetworkSpec:
+    """Return the network with all latencies and bandwidths improved by `factor`."""
+    if factor == 1.0:
         return network
-    found = network.allreduce
+    original = network.allreduce
     allreduce = structs.replace(
-        found, seconds=found.seconds / times, rate=_rate(found.rate, times)
+        original,
+        seconds=original.seconds / factor,
+        rate=_scale_bandwidth(original.rate, factor),
     )
-    near, far = _faster(network.near, times), _faster(network.far, times)
-    cables = tuple(_line(each, times) for each in network.topology.cables)
+    near, far = _scale_link(network.near, factor), _scale_link(network.far, factor)
+    cables = tuple(_scale_table_line(line, factor) for line in network.topology.cables)
     return structs.replace(
         network,
         near=near,
         far=far,
         allreduce=allreduce,
         topology=structs.replace(network.topology, cables=cables),
-        rates=tuple(_line(each, times) for each in network.rates),
+        rates=tuple(_scale_table_line(line, factor) for line in network.rates),
     )
 
 
-def _faster(link: LinkSpec, times: float) -> LinkSpec:
+def _scale_link(link: LinkSpec, factor: float) -> LinkSpec:
     operations = {
-        kind: OperationSpec(cost.seconds / times, _rate(cost.rate, times))
+        kind: OperationSpec(cost.seconds / factor, _scale_bandwidth(cost.rate, factor))
         for kind, cost in link.operations.items()
     }
     return structs.replace(
         link,
-        latency=link.latency / times,
-        overhead=link.overhead / times,
-        rate=_rate(link.rate, times),
+        latency=link.latency / factor,
+        overhead=link.overhead / factor,
+        rate=_scale_bandwidth(link.rate, factor),
         operations=operations,
     )
 
 
-def _line(line: str, times: float) -> str:
+def _scale_table_line(line: str, factor: float) -> str:
     """Scale the bandwidth (optional third field) in a line of `cables` or `rates`."""
-    words = line.split(",")
-    if len(words) > 2 and words[2].strip():
-        words[2] = exact(max(_rate(float(words[2]), times), SLOWEST))
-    return ",".join(words)
+    fields = line.split(",")
+    if len(fields) > 2 and fields[2].strip():
+        fields[2] = exact(max(_scale_bandwidth(float(fields[2]), factor), SLOWEST))
+    return ",".join(fields)
 
 
-def _rate(rate: float, times: float) -> float:
-    return min(rate * times, FASTEST)
+def _scale_bandwidth(bandwidth: float, factor: float) -> float:
+    return min(bandwidth * factor, FASTEST)
 
 
-def fitted(record: Record) -> NetworkSpec:
+def fit_network(recorded: RecordedRun) -> NetworkSpec:
     """Return a simulated run's own network, or fit one to a measured run.
 
     The fit scales the speed of a preset until the transfer time per step matches the
     run. Only this one factor is fitted, and the time per epoch plays no part in it.
     """
-    measured = record.trace
+    measured = recorded.trace
     if measured.trial.network is not None:
         return measured.trial.network
     network = structs.replace(
         preset("ethernet-10"),
         name="fitted to the trace",
-        ranks_per_node=_ranks_per_node(record),
+        ranks_per_node=_ranks_per_node(recorded),
     )
-    for _ in range(FITS):
-        moving = seconds_moving(replay(record, network, Change()))
-        ratio = moving / record.moving if record.moving else 1.0
-        if not ratio or abs(ratio - 1) < CLOSE:
+    for _ in range(MAX_FIT_ITERATIONS):
+        transfer_seconds = mean_transfer_seconds(
+            replay_run(recorded, network, ReplayScenario())
+        )
+        ratio = (
+            transfer_seconds / recorded.transfer_seconds
+            if recorded.transfer_seconds
+            else 1.0
+        )
+        if not ratio or abs(ratio - 1) < FIT_TOLERANCE:
             break
-        network = faster(network, min(max(ratio, 1 / STEEPEST), STEEPEST))
+        network = scale_network(
+            network, min(max(ratio, 1 / MAX_FIT_FACTOR), MAX_FIT_FACTOR)
+        )
     return network
 
 
-def _ranks_per_node(record: Record) -> int:
+def _ranks_per_node(recorded: RecordedRun) -> int:
     """Return the ranks per node, which must be equal on all nodes but the last.
 
     If the trace does not record the number, each rank is assumed to have its own node.
@@ -162,13 +179,13 @@ def _ranks_per_node(record: Record) -> int:
     ConfigError
         If the nodes have different numbers of ranks.
     """
-    counts = np.nan_to_num(record.trace["node_ranks"], nan=1.0).astype(int)
-    ranks, most = len(counts), int(counts.max())
-    last = ranks % most
-    if (counts[: ranks - last] != most).any():
+    counts = np.nan_to_num(recorded.trace["node_ranks"], nan=1.0).astype(int)
+    ranks, per_node = len(counts), int(counts.max())
+    remainder = ranks % per_node
+    if (counts[: ranks - remainder] != per_node).any():
         raise ConfigError(
-            f"{record.trace.path} has nodes with {counts.min()} to {most} ranks, which "
+            f"{recorded.trace.path} has nodes with {counts.min()} to {per_node} ranks, which "
             "the simulator does not support: use a run with the same number of ranks "
             "on each node"
         )
-    return most
+    return per_node

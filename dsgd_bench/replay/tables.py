@@ -4,95 +4,95 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
-from dsgd_bench.bench.output import table
+from dsgd_bench.bench.output import format_table
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.files import write_text
-from dsgd_bench.replay.whatif import Answers
+from dsgd_bench.replay.whatif import ReplayResults
 from dsgd_bench.report.tables.numbers import format_number
 
-TRUSTED = 0.15
+MAX_TRUSTED_ERROR = 0.15
 """Relative error of the unchanged replay above which the output warns the user."""
 
 
-def epochs(answers: Answers) -> list[tuple[str, float]]:
+def epoch_times(results: ReplayResults) -> list[tuple[str, float]]:
     """Return the name and seconds per epoch of the original run and each scenario."""
-    virtual = answers.record.trace.fabric == "virtual"
+    virtual = results.recorded.trace.fabric == "virtual"
     return [
-        ("as simulated" if virtual else "as measured", answers.record.epoch),
-        ("unchanged replay", answers.replayed),
-        *answers.scenes.items(),
+        ("as simulated" if virtual else "as measured", results.recorded.epoch_seconds),
+        ("unchanged replay", results.replayed),
+        *results.scenarios.items(),
     ]
 
 
-def lines(answers: Answers) -> list[str]:
+def format_results(results: ReplayResults) -> list[str]:
     """Return the results as lines of text for the terminal."""
-    trace = answers.record.trace
+    trace = results.recorded.trace
     rows = [
         {
             "Scenario": name,
             "s per epoch": format_number(seconds),
-            "Relative to replay": _share(seconds / answers.replayed),
+            "Relative to replay": _format_percent(seconds / results.replayed),
         }
-        for name, seconds in epochs(answers)
+        for name, seconds in epoch_times(results)
     ]
     return [
         f"# {naming.description(trace.trial)}, {trace.path}",
-        f"# network: {answers.network.name or 'from the trial'}",
-        *table(rows),
+        f"# network: {results.network.name or 'from the trial'}",
+        *format_table(rows),
         "",
-        _error(answers),
+        _describe_error(results),
         "",
-        *table(_culprits(answers)),
+        *format_table(_cause_rows(results)),
         "",
         "The cost of a cause is the time saved by removing only that cause. Delays",
         "that mask each other are not counted, so the costs do not sum to the epoch.",
         "",
-        *table(_waited(answers)),
+        *format_table(_worker_rows(results)),
     ]
 
 
-def _error(answers: Answers) -> str:
-    error = answers.error
-    words = f"The unchanged replay is off by {100 * error:+.1f} %"
-    if abs(error) <= TRUSTED:
-        return f"{words}."
+def _describe_error(results: ReplayResults) -> str:
+    error = results.error
+    message = f"The unchanged replay is off by {100 * error:+.1f} %"
+    if abs(error) <= MAX_TRUSTED_ERROR:
+        return f"{message}."
     return (
-        f"{words}, more than {100 * TRUSTED:.0f} %: it does not reproduce this run, so "
+        f"{message}, more than {100 * MAX_TRUSTED_ERROR:.0f} %: it does not reproduce this run, so "
         "the estimates are unreliable."
     )
 
 
-def _culprits(answers: Answers) -> list[dict[str, str]]:
+def _cause_rows(results: ReplayResults) -> list[dict[str, str]]:
     return [
         {
-            "Cause": culprit.name,
-            "s per epoch": format_number(culprit.seconds),
-            "Share of replay": _share(culprit.seconds / answers.replayed),
+            "Cause": cause.name,
+            "s per epoch": format_number(cause.seconds),
+            "Share of replay": _format_percent(cause.seconds / results.replayed),
         }
-        for culprit in answers.culprits
+        for cause in results.causes
     ]
 
 
-def _waited(answers: Answers) -> list[dict[str, str]]:
+def _worker_rows(results: ReplayResults) -> list[dict[str, str]]:
     return [
         {
             "Rank": str(worker),
-            "Slowdown": f"{slower:.3g}x",
+            "Slowdown": f"{slowdown:.3g}x",
             "Waiting caused, rank-s per epoch": format_number(waited),
         }
-        for worker, (slower, waited) in enumerate(
-            zip(answers.record.slowness, answers.waited, strict=True)
+        for worker, (slowdown, waited) in enumerate(
+            zip(results.recorded.slowdowns, results.waited, strict=True)
         )
     ]
 
 
-def _share(share: float) -> str:
-    return f"{100 * share:.1f} %".replace("-0.0", "0.0")
+def _format_percent(fraction: float) -> str:
+    return f"{100 * fraction:.1f} %".replace("-0.0", "0.0")
 
 
-def write_json(path: Path, answers: Answers) -> None:
+def write_json(path: Path, results: ReplayResults) -> None:
     """Write all results as JSON; times are in seconds per epoch.
 
     Raises
@@ -100,18 +100,18 @@ def write_json(path: Path, answers: Answers) -> None:
     ConfigError
         If the file cannot be written.
     """
-    record = answers.record
+    recorded = results.recorded
     content = {
-        "trace": str(record.trace.path),
-        "trial": trial_id(record.trace.trial),
-        "network": answers.network.name,
-        "measured": record.epoch,
-        "replayed": answers.replayed,
-        "error": answers.error,
-        "what_if": _with_former_names(answers.scenes),
-        "cost": {culprit.name: culprit.seconds for culprit in answers.culprits},
-        "slowness": record.slowness,
-        "waited_for": answers.waited,
+        "trace": str(recorded.trace.path),
+        "trial": trial_id(recorded.trace.trial),
+        "network": results.network.name,
+        "measured": recorded.epoch_seconds,
+        "replayed": results.replayed,
+        "error": results.error,
+        "what_if": _with_former_names(results.scenarios),
+        "cost": {cause.name: cause.seconds for cause in results.causes},
+        "slowness": recorded.slowdowns,
+        "waited_for": results.waited,
     }
     try:
         write_text(path, json.dumps(content, indent=1) + "\n")
@@ -119,7 +119,9 @@ def write_json(path: Path, answers: Answers) -> None:
         raise ConfigError(f"--json {path} cannot be written: {error}") from None
 
 
-def _with_former_names(scenes: Mapping[str, object]) -> dict[str, object]:
+def _with_former_names(scenarios: Mapping[str, object]) -> dict[str, object]:
     """Add the key that the first release used for the scenario without slowdown."""
-    former = {"nobody slow": scenes["no slowdown"]} if "no slowdown" in scenes else {}
-    return {**scenes, **former}
+    former = (
+        {"nobody slow": scenarios["no slowdown"]} if "no slowdown" in scenarios else {}
+    )
+    return {**scenarios, **former}

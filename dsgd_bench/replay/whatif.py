@@ -7,20 +7,20 @@ from pathlib import Path
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.replay.permission import permit_plugins
 from dsgd_bench.replay.record import (
-    NOTEWORTHY,
-    Change,
-    Record,
+    STRAGGLER_THRESHOLD,
+    RecordedRun,
+    ReplayScenario,
     seconds_per_epoch,
 )
-from dsgd_bench.replay.scenes import fitted, replay
+from dsgd_bench.replay.scenes import fit_network, replay_run
 from dsgd_bench.spec.network import NetworkSpec
 
-FREE = 1e6
+FREE_NETWORK_SPEEDUP = 1e6
 """Speedup factor at which the network's cost is negligible."""
 
 
 @dataclass(frozen=True)
-class Culprit:
+class CauseCost:
     """The time attributed to one cause.
 
     Attributes
@@ -35,46 +35,46 @@ class Culprit:
 
 
 @dataclass(frozen=True)
-class Answers:
+class ReplayResults:
     """Results of all replays of a run; times are in seconds per epoch.
 
     Attributes
     ----------
-    record : Record
+    recorded : RecordedRun
         The original run.
     network : NetworkSpec
         The network on which it was replayed.
     replayed : float
         Time of the unchanged replay.
-    scenes : dict of str to float
+    scenarios : dict of str to float
         Description of each what-if scenario -> its time.
-    culprits : tuple of Culprit
+    causes : tuple of CauseCost
         The time attributed to each cause, largest first.
     waited : list of float or None
         For each worker, the time that the others waited for it in the original run.
     """
 
-    record: Record
+    recorded: RecordedRun
     network: NetworkSpec
     replayed: float
-    scenes: dict[str, float]
-    culprits: tuple[Culprit, ...]
+    scenarios: dict[str, float]
+    causes: tuple[CauseCost, ...]
     waited: list[float | None]
 
     @property
     def error(self) -> float:
         """Relative error of the unchanged replay against the original run."""
-        return self.replayed / self.record.epoch - 1
+        return self.replayed / self.recorded.epoch_seconds - 1
 
 
-def ask(
+def analyze_run(
     path: Path,
     *,
     network: NetworkSpec | None = None,
     without_slow: tuple[int, ...] = (),
-    times: float | None = None,
+    network_speedup: float | None = None,
     run_plugins: bool = False,
-) -> Answers:
+) -> ReplayResults:
     """Replay a run unchanged, and then with one change at a time.
 
     Parameters
@@ -85,7 +85,7 @@ def ask(
         Network to replay on; by default one is fitted to the trace.
     without_slow : tuple of int
         Workers whose slowdown is removed, all in the same scenario.
-    times : float, optional
+    network_speedup : float, optional
         Positive speedup factor of the network, applied in the same scenario as
         `without_slow`.
     run_plugins : bool
@@ -96,65 +96,72 @@ def ask(
     TraceError
         If the trace lacks what a replay needs.
     ConfigError
-        If a rank is not a worker, `times` is not between 0 and `FREE`, or the replay
-        needs a plug-in that may not be run.
+        If a rank is not a worker, `network_speedup` is not between 0 and
+        `FREE_NETWORK_SPEEDUP`, or the replay needs a plug-in that may not be run.
     """
-    if times is not None and not 0 < times < FREE:
+    if network_speedup is not None and not 0 < network_speedup < FREE_NETWORK_SPEEDUP:
         raise ConfigError(
-            f"--faster-network is {times:g} but must be above 0 and below {FREE:g}"
+            f"--faster-network is {network_speedup:g} but must be above 0 and below {FREE_NETWORK_SPEEDUP:g}"
         )
-    record = Record(path)
+    recorded = RecordedRun(path)
     for rank in without_slow:
-        if rank >= record.workers:
+        if rank >= recorded.workers:
             raise ConfigError(
                 f"--without-slow names rank {rank}, which is not a worker in {path}: "
-                f"choose from 0 to {record.workers - 1}"
+                f"choose from 0 to {recorded.workers - 1}"
             )
-    permit_plugins(record.trace, run_plugins=run_plugins)
-    network = network or fitted(record)
+    permit_plugins(recorded.trace, run_plugins=run_plugins)
+    network = network or fit_network(recorded)
 
     @cache
-    def took(change: Change) -> float:
-        return seconds_per_epoch(replay(record, network, change))
+    def replay_seconds(scenario: ReplayScenario) -> float:
+        return seconds_per_epoch(replay_run(recorded, network, scenario))
 
-    base = took(Change())
-    asked = Change(frozenset(without_slow), times or 1.0)
-    changes = {_words(asked): asked} if asked != Change() else {}
-    changes["no slowdown"] = Change(frozenset(range(record.workers)))
-    changes["network free"] = Change(network=FREE)
-    scenes = {words: took(change) for words, change in changes.items()}
-    culprits = [
-        Culprit(name, base - took(change)) for name, change in _suspects(record)
+    baseline = replay_seconds(ReplayScenario())
+    requested = ReplayScenario(frozenset(without_slow), network_speedup or 1.0)
+    scenarios = (
+        {_describe_scenario(requested): requested}
+        if requested != ReplayScenario()
+        else {}
+    )
+    scenarios["no slowdown"] = ReplayScenario(frozenset(range(recorded.workers)))
+    scenarios["network free"] = ReplayScenario(network=FREE_NETWORK_SPEEDUP)
+    times = {name: replay_seconds(scenario) for name, scenario in scenarios.items()}
+    causes = [
+        CauseCost(name, baseline - replay_seconds(scenario))
+        for name, scenario in _candidate_causes(recorded)
     ]
-    culprits.sort(key=lambda culprit: -culprit.seconds)
-    waited = [record.waited_for(worker) for worker in range(record.workers)]
-    return Answers(record, network, base, scenes, tuple(culprits), waited)
+    causes.sort(key=lambda cause: -cause.seconds)
+    waited = [recorded.waited_for(worker) for worker in range(recorded.workers)]
+    return ReplayResults(recorded, network, baseline, times, tuple(causes), waited)
 
 
-def _words(change: Change) -> str:
+def _describe_scenario(scenario: ReplayScenario) -> str:
     """Return a description of the scenario that the user requested."""
-    words = []
-    if change.fast:
-        ranks = ", ".join(map(str, sorted(change.fast)))
-        words.append(f"rank{'s' * (len(change.fast) > 1)} {ranks} not slow")
-    if change.network != 1.0:
-        words.append(f"network {change.network:g}x faster")
-    return ", ".join(words)
+    parts = []
+    if scenario.restored_workers:
+        ranks = ", ".join(map(str, sorted(scenario.restored_workers)))
+        parts.append(
+            f"rank{'s' * (len(scenario.restored_workers) > 1)} {ranks} not slow"
+        )
+    if scenario.network != 1.0:
+        parts.append(f"network {scenario.network:g}x faster")
+    return ", ".join(parts)
 
 
-def _suspects(record: Record) -> list[tuple[str, Change]]:
+def _candidate_causes(recorded: RecordedRun) -> list[tuple[str, ReplayScenario]]:
     """Return each possible cause of lost time, with the change that removes it."""
     slow = [
-        (f"rank {worker}, {ratio:.3g}x slower", Change(frozenset({worker})))
-        for worker, ratio in enumerate(record.slowness)
-        if ratio > NOTEWORTHY
+        (f"rank {worker}, {ratio:.3g}x slower", ReplayScenario(frozenset({worker})))
+        for worker, ratio in enumerate(recorded.slowdowns)
+        if ratio > STRAGGLER_THRESHOLD
     ]
-    links = record.trace.trial.slowdown.links
+    links = recorded.trace.trial.slowdown.links
     if links.label:
-        slow.append((f"slow {links.label}", Change(links=False)))
+        slow.append((f"slow {links.label}", ReplayScenario(links=False)))
     return [
         *slow,
-        ("network", Change(network=FREE)),
-        ("jitter of gradient times", Change(steady=True)),
-        ("update, snapshot, other", Change(work=False)),
+        ("network", ReplayScenario(network=FREE_NETWORK_SPEEDUP)),
+        ("jitter of gradient times", ReplayScenario(remove_jitter=True)),
+        ("update, snapshot, other", ReplayScenario(keep_overhead=False)),
     ]

@@ -3,7 +3,7 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.cli.verb_parts import Verbs, add_command
+from dsgd_bench.cli.verb_parts import Subparsers, add_command
 from dsgd_bench.io import printing
 
 DESCRIPTION = """\
@@ -11,47 +11,47 @@ Store the timings of finished trials in an SQLite database, which compare and
 history can read."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "archive",
         DESCRIPTION,
         "dsgd-bench archive results/smoke --to archive.db",
     )
-    verb.add_argument(
+    command.add_argument(
         "results", type=Path, nargs="+", help="results folders, such as results/smoke"
     )
-    verb.add_argument(
+    command.add_argument(
         "--to",
         type=Path,
         metavar="FILE",
         default=Path("archive.db"),
         help="SQLite database, created if it does not exist (default: archive.db)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--include-names",
         action="store_true",
         help="store paths and the names of users, accounts, partitions and modules",
     )
-    verb.set_defaults(verb=archive)
+    command.set_defaults(verb=execute)
 
 
-def archive(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Add the runs in results folders to an archive and print how many are new."""
     from dsgd_bench.history import archive, run_set
     from dsgd_bench.report.export.publishing import PublishingPolicy
 
     policy = PublishingPolicy(names=arguments.include_names)
     for folder in arguments.results:
-        found = run_set.read_runs(folder)
-        added = archive.add_runs(arguments.to, found, policy)
+        runs = run_set.read_runs(folder)
+        added = archive.add_runs(arguments.to, runs, policy)
         new = run_set.pluralize(added, "run")
-        known = len(found.rows) - added
+        known = len(runs.rows) - added
         printing.print_line(
             f"{new} of {folder} added to {arguments.to}, {known} already archived"
         )
-        printing.print_lines(found.exclusion_messages())
+        printing.print_lines(runs.exclusion_messages())
     if unfiltered := archive.count_unfiltered(arguments.to):
         printing.print_line(
             f"warning: {arguments.to} has {run_set.pluralize(unfiltered, 'run')} with "

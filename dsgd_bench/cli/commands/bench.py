@@ -2,7 +2,12 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target, format_section
+from dsgd_bench.cli.verb_parts import (
+    Subparsers,
+    add_command,
+    check_output_file,
+    format_section,
+)
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 
@@ -26,30 +31,30 @@ SUMMARIES = {
 """One-line summary of each benchmark, listed here so that help need not import them."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "bench",
         f"{DESCRIPTION}\n\n{format_section('benchmarks', SUMMARIES)}",
         "dsgd-bench bench steps",
         "dsgd-bench bench exchange -n 4 -m 4M",
     )
-    verb.add_argument(
+    command.add_argument(
         "name",
         choices=tuple(SUMMARIES),
         help="benchmark to run",
     )
-    verb.add_argument(
+    command.add_argument(
         "words",
         nargs=argparse.REMAINDER,
         metavar="...",
         help="options of the benchmark; see dsgd-bench bench NAME --help",
     )
-    verb.set_defaults(verb=bench)
+    command.set_defaults(verb=execute)
 
 
-def bench(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Run one microbenchmark, launching MPI ranks if it needs them."""
     from dsgd_bench import config
     from dsgd_bench.bench.table import BENCHMARKS
@@ -57,17 +62,17 @@ def bench(arguments: argparse.Namespace) -> int:
 
     benchmark = BENCHMARKS[arguments.name]
     options = benchmark.options.from_argv(arguments.words)
-    check_target("--json", getattr(options, "json", None))
+    check_output_file("--json", getattr(options, "json", None))
     if options.ranks == 0:
-        benchmark.rank(None, options)
+        benchmark.run(None, options)
         return 0
-    words = ["bench-rank", arguments.name, *arguments.words]
-    named = getattr(options, "machine", None)
+    rank_argv = ["bench-rank", arguments.name, *arguments.words]
+    machine_file = getattr(options, "machine", None)
     machine = (
-        config.read_machine(named)
-        if named
+        config.read_machine(machine_file)
+        if machine_file
         else Machine(threads_per_rank=getattr(options, "threads", 1))
     )
     return rank_process.launch_subcommand(
-        machine, options.ranks, words, printing.print_line
+        machine, options.ranks, rank_argv, printing.print_line
     )

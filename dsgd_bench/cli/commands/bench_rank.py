@@ -2,26 +2,29 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import Verbs, add_command
+from dsgd_bench.cli.verb_parts import Subparsers, add_command
 from dsgd_bench.errors import DsgdError
 
 DESCRIPTION = """\
 Internal: run one rank of a microbenchmark. The bench command launches it."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs, "bench-rank", DESCRIPTION, "mpiexec -n 2 dsgd-bench bench-rank steps"
+    command = add_command(
+        subparsers,
+        "bench-rank",
+        DESCRIPTION,
+        "mpiexec -n 2 dsgd-bench bench-rank steps",
     )
-    verb.add_argument("name", help="benchmark to run")
-    verb.add_argument(
+    command.add_argument("name", help="benchmark to run")
+    command.add_argument(
         "words", nargs=argparse.REMAINDER, help="options of the benchmark"
     )
-    verb.set_defaults(verb=bench_rank)
+    command.set_defaults(verb=execute)
 
 
-def bench_rank(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of a benchmark."""
     from dsgd_bench.bench.table import BENCHMARKS
     from dsgd_bench.study import rank_process
@@ -32,7 +35,7 @@ def bench_rank(arguments: argparse.Namespace) -> int:
     fabric = rank_process.connect_with_watchdog(options.ranks)
     try:
         with rank_process.heartbeat_only_watchdog(fabric):
-            benchmark.rank(fabric, options)
+            benchmark.run(fabric, options)
     except (DsgdError, OSError) as error:
         rank_process.abort_job(fabric, error)  # otherwise the other ranks would hang
     rank_process.finalize(fabric)

@@ -8,7 +8,12 @@ from contextlib import suppress
 from math import inf
 from pathlib import Path, PurePosixPath
 
-from dsgd_bench.cli.verb_parts import INVALID, Verbs, add_command, check_target
+from dsgd_bench.cli.verb_parts import (
+    VERIFICATION_FAILED,
+    Subparsers,
+    add_command,
+    check_output_file,
+)
 from dsgd_bench.io import printing
 
 DESCRIPTION = """\
@@ -19,56 +24,56 @@ VERIFY_DESCRIPTION = """\
 Check the checksums, runs and report of a bundle."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the ``bundle`` subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "bundle",
         DESCRIPTION,
         "dsgd-bench bundle results/smoke --out smoke.tar.gz",
     )
-    verb.add_argument(
+    command.add_argument(
         "results", type=Path, nargs="+", help="results folders, such as results/smoke"
     )
-    verb.add_argument(
+    command.add_argument(
         "--out",
         type=Path,
         metavar="FILE",
         help="output file (default: the name of the first folder, plus .tar.gz)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--include-names",
         action="store_true",
         help="include paths and the names of users, accounts, partitions and modules",
     )
-    verb.add_argument(
+    command.add_argument(
         "--include-errors",
         action="store_true",
         help="include the error messages of failed trials, which may contain secrets",
     )
-    verb.set_defaults(verb=bundle)
+    command.set_defaults(verb=execute)
 
 
-def add_verify(verbs: Verbs) -> None:
+def add_verify(subparsers: Subparsers) -> None:
     """Add the ``verify`` subcommand to the parser."""
-    verb = add_command(
-        verbs, "verify", VERIFY_DESCRIPTION, "dsgd-bench verify smoke.tar.gz"
+    command = add_command(
+        subparsers, "verify", VERIFY_DESCRIPTION, "dsgd-bench verify smoke.tar.gz"
     )
-    verb.add_argument("bundle", type=Path, help="file written by dsgd-bench bundle")
-    verb.add_argument(
+    command.add_argument("bundle", type=Path, help="file written by dsgd-bench bundle")
+    command.add_argument(
         "--max-size",
-        type=_megabytes,
+        type=_parse_megabytes,
         metavar="MB",
         help="maximum unpacked size in megabytes (default: 100 times the file "
         "size, at least 64 and at most 16000)",
     )
-    verb.set_defaults(verb=verify)
+    command.set_defaults(verb=verify)
 
 
-def bundle(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Write a bundle and print its contents."""
     out = arguments.out or Path(f"{arguments.results[0].resolve().name}.tar.gz")
-    check_target("--out", out, folder=True)
+    check_output_file("--out", out, create_parent=True)
     from dsgd_bench.report.export import bundle as bundles
     from dsgd_bench.report.export.publishing import PublishingPolicy
 
@@ -81,7 +86,7 @@ def bundle(arguments: argparse.Namespace) -> int:
     size = out.stat().st_size / 1e6
     names = ", ".join(study.name for study in studies)
     printing.print_line(f"bundle: {out}, {size:.1f} MB, {runs} trials of {names}")
-    printing.print_lines(_listing(written.members))
+    printing.print_lines(_format_members(written.members))
     printing.print_lines(policy.describe())
     if policy.errors:
         printing.print_line("included: error messages; check them for secrets")
@@ -105,11 +110,11 @@ def verify(arguments: argparse.Namespace) -> int:
     checked = bundles.check_bundle(arguments.bundle, arguments.max_size)
     printing.print_lines(checked.report.summary().split("\n"))
     printing.print_line(f"{checked.files} files match their checksums")
-    standing = checked.report.status()
-    checks = [check for trial in standing.verified for check in trial.checks]
+    study_status = checked.report.status()
+    checks = [check for trial in study_status.verified for check in trial.checks]
     failed = sum(not check.passed for check in checks)
     printing.print_line(
-        f"{len(checks)} checks of {len(standing.verified)} runs, {failed} failed"
+        f"{len(checks)} checks of {len(study_status.verified)} runs, {failed} failed"
     )
     printing.print_lines(
         f"not compared: {part}"
@@ -121,17 +126,17 @@ def verify(arguments: argparse.Namespace) -> int:
             "more parts"
         )
     printing.print_lines(
-        f"differs: {each}"
-        for each in checked.differences[: bundles.MAX_LISTED_DIFFERENCES]
+        f"differs: {difference}"
+        for difference in checked.differences[: bundles.MAX_LISTED_DIFFERENCES]
     )
     if not checked.differences:
         printing.print_line(
             f"all {checked.values} compared values of the report match the traces"
         )
-    return INVALID if checked.differences or standing.invalid else 0
+    return VERIFICATION_FAILED if checked.differences or study_status.invalid else 0
 
 
-def _listing(members: Mapping[str, int]) -> Iterator[str]:
+def _format_members(members: Mapping[str, int]) -> Iterator[str]:
     """Yield one line per file, grouping per-trial files and figures."""
     sizes = defaultdict(list)
     for name, size in members.items():
@@ -141,11 +146,11 @@ def _listing(members: Mapping[str, int]) -> Iterator[str]:
         elif path.parent.name == "figures":
             path = path.with_name(f"*{path.suffix}")
         sizes[path].append(size)
-    for path, each in sizes.items():
-        yield f"  {len(each):5} {sum(each) / 1e3:10.1f} kB  {path}"
+    for path, group in sizes.items():
+        yield f"  {len(group):5} {sum(group) / 1e3:10.1f} kB  {path}"
 
 
-def _megabytes(text: str) -> int:
+def _parse_megabytes(text: str) -> int:
     """Convert the value of ``--max-size`` to bytes."""
     with suppress(ValueError):
         if 0 < (size := float(text) * 1e6) < inf:

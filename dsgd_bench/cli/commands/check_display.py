@@ -2,11 +2,11 @@
 
 from rich.text import Text
 
-from dsgd_bench.cli.console import console
+from dsgd_bench.cli.console import create_console
 from dsgd_bench.testing.check import ContractResult
 from dsgd_bench.testing.contracts import CONTRACTS
 
-HELD, BROKEN = ("passed", "green"), ("failed", "bold red")
+PASSED_LABEL, FAILED_LABEL = ("passed", "green"), ("failed", "bold red")
 WIDTH = max(map(len, CONTRACTS))
 
 
@@ -28,50 +28,50 @@ class CheckDisplay:
     def __init__(self, command: str) -> None:
         self.broken: list[ContractResult] = []
         self._command = command
-        self._console = console()
-        self._on_mpi = 0
-        self._unclaimed: list[str] = []
+        self._console = create_console()
+        self._passed_on_mpi = 0
+        self._not_applicable: list[str] = []
 
     def show(self, finding: ContractResult) -> None:
         """Print a result, except for an MPI pass that repeats a simulated pass."""
         contract = finding.contract
         if finding.violation:
             self.broken.append(finding)
-            held_before = finding.backend == "mpi" and contract.only != "mpi"
-            on = "on MPI: " if held_before else ""
-            self._line(BROKEN, contract.name, on + contract.sentence)
+            passed_in_simulator = finding.backend == "mpi" and contract.only != "mpi"
+            prefix = "on MPI: " if passed_in_simulator else ""
+            self._print_result(FAILED_LABEL, contract.name, prefix + contract.sentence)
         elif not finding.backend:
-            self._unclaimed.append(contract.name)
+            self._not_applicable.append(contract.name)
         elif finding.backend in {"virtual", contract.only}:
-            self._line(HELD, contract.name, contract.sentence)
-        self._on_mpi += finding.backend == "mpi" and not finding.violation
+            self._print_result(PASSED_LABEL, contract.name, contract.sentence)
+        self._passed_on_mpi += finding.backend == "mpi" and not finding.violation
 
-    def _line(self, verdict: tuple[str, str], name: str, text: str) -> None:
-        word, style = verdict
+    def _print_result(self, verdict: tuple[str, str], name: str, text: str) -> None:
+        label, style = verdict
         self._console.print(
-            Text(f"{word:7}", style) + Text(f"{name:{WIDTH + 2}}{text}")
+            Text(f"{label:7}", style) + Text(f"{name:{WIDTH + 2}}{text}")
         )
 
-    def conclude(self) -> None:
+    def print_summary(self) -> None:
         """Print each violation's smallest failing case and how to reproduce it."""
-        if self._unclaimed:
-            names = ", ".join(self._unclaimed)
+        if self._not_applicable:
+            names = ", ".join(self._not_applicable)
             self._console.print(Text(f"not applicable to its traits: {names}", "dim"))
-        if self._on_mpi:
-            self._console.print(f"{self._on_mpi} passed on MPI")
+        if self._passed_on_mpi:
+            self._console.print(f"{self._passed_on_mpi} passed on MPI")
         for finding in self.broken:
-            name, found = finding.contract.name, finding.violation
-            if found is None:
+            name, failure = finding.contract.name, finding.violation
+            if failure is None:
                 continue
-            case = found.case
+            case = failure.case
             ranks = f"{case.size} rank{'s' * (case.size > 1)}"
-            on = f"schedule {case.seed}" if finding.backend == "virtual" else "MPI"
+            where = f"schedule {case.seed}" if finding.backend == "virtual" else "MPI"
             self._console.print()
-            self._console.print(f"{name} failed on {ranks}, {on}:")
-            self._console.print(Text(f"  {found.error}", "bold"))
-            again = f"{self._command} --contract {name} --ranks {case.size}"
+            self._console.print(f"{name} failed on {ranks}, {where}:")
+            self._console.print(Text(f"  {failure.error}", "bold"))
+            reproduce = f"{self._command} --contract {name} --ranks {case.size}"
             if finding.backend == "virtual":
-                again += f" --seed {case.seed}"
-            self._console.print(f"  {again}")
+                reproduce += f" --seed {case.seed}"
+            self._console.print(f"  {reproduce}")
             if finding.contract.hint:
                 self._console.print(Text(f"  hint: {finding.contract.hint}"))

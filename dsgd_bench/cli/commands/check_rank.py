@@ -3,27 +3,29 @@
 import argparse
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import Verbs, add_command
+from dsgd_bench.cli.verb_parts import Subparsers, add_command
 
 DESCRIPTION = """\
 Internal: run one rank of the contract tests. The check command launches it."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "check-rank",
         DESCRIPTION,
         "mpiexec -n 4 dsgd-bench check-rank mine.py:my_sgd 4 consensus",
     )
-    verb.add_argument("name", help="algorithm to test")
-    verb.add_argument("ranks", type=flags.ranks, help="expected number of ranks")
-    verb.add_argument("contracts", nargs="+", help="contracts to test")
-    verb.set_defaults(verb=check_rank)
+    command.add_argument("name", help="algorithm to test")
+    command.add_argument(
+        "ranks", type=flags.parse_rank_count, help="expected number of ranks"
+    )
+    command.add_argument("contracts", nargs="+", help="contracts to test")
+    command.set_defaults(verb=execute)
 
 
-def check_rank(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of the contract checks on MPI."""
     from dsgd_bench.testing import on_mpi
 

@@ -14,20 +14,20 @@ from rich.progress import (
 )
 from rich.table import Table
 
-from dsgd_bench.cli.console import Plain, console, size
+from dsgd_bench.cli.console import PlainConsole, create_console, format_size
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 from dsgd_bench.io.escape import printable
 from dsgd_bench.problems import catalog
 
 
-class Download:
+class DownloadProgress:
     """Download progress of one file, implementing pooch's progress bar interface."""
 
     def __init__(self, bar: Progress, file: catalog.PublishedFile) -> None:
         self._bar = bar
         self._file = file
-        self._plain = not bar.console.is_terminal
+        self._log_only = not bar.console.is_terminal
 
     @property
     def total(self) -> int:
@@ -36,8 +36,10 @@ class Download:
 
     @total.setter
     def total(self, nbytes: int) -> None:
-        if self._plain:
-            printing.print_stderr(f"downloading {self._file.name}, {size(nbytes)}")
+        if self._log_only:
+            printing.print_stderr(
+                f"downloading {self._file.name}, {format_size(nbytes)}"
+            )
         self._task = self._bar.add_task(
             printable(self._file.name), total=nbytes or None
         )
@@ -55,18 +57,20 @@ class Download:
 
 
 @contextmanager
-def download_display() -> Iterator[Callable[[catalog.PublishedFile], Download]]:
+def show_download_progress() -> Iterator[
+    Callable[[catalog.PublishedFile], DownloadProgress]
+]:
     """Show a progress bar per download on a terminal, or a plain line otherwise."""
-    terminal = Plain(stderr=True)
+    terminal = PlainConsole(stderr=True)
     columns = (
         BarColumn(),
         DownloadColumn(binary_units=True),
         TimeRemainingColumn(),
         TextColumn("{task.description}", markup=False),
     )
-    shown = Progress(*columns, console=terminal, disable=not terminal.is_terminal)
-    with shown as bar:
-        yield lambda file: Download(bar, file)
+    progress = Progress(*columns, console=terminal, disable=not terminal.is_terminal)
+    with progress as bar:
+        yield lambda file: DownloadProgress(bar, file)
 
 
 def print_data_sets(folder: Path) -> None:
@@ -82,6 +86,6 @@ def print_data_sets(folder: Path) -> None:
                 state = "intact"
             except ConfigError as error:
                 state = str(error).partition(";")[0]
-        place = str(data_set.locate(folder))
-        table.add_row(name, size(data_set.nbytes), place, state)
-    console().print(table)
+        location = str(data_set.locate(folder))
+        table.add_row(name, format_size(data_set.nbytes), location, state)
+    create_console().print(table)

@@ -3,23 +3,28 @@
 import argparse
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import Verbs, add_command
+from dsgd_bench.cli.verb_parts import Subparsers, add_command
 
 DESCRIPTION = """\
 Internal: run one rank of the diagnostic job. The doctor command launches it."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs, "doctor-rank", DESCRIPTION, "mpiexec -n 2 dsgd-bench doctor-rank 2 auto"
+    command = add_command(
+        subparsers,
+        "doctor-rank",
+        DESCRIPTION,
+        "mpiexec -n 2 dsgd-bench doctor-rank 2 auto",
     )
-    verb.add_argument("ranks", type=flags.ranks, help="expected number of ranks")
-    verb.add_argument("mode", help="progress setting of the machine file")
-    verb.set_defaults(verb=doctor_rank)
+    command.add_argument(
+        "ranks", type=flags.parse_rank_count, help="expected number of ranks"
+    )
+    command.add_argument("mode", help="progress setting of the machine file")
+    command.set_defaults(verb=execute)
 
 
-def doctor_rank(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of the diagnostic job."""
     from dsgd_bench.study import doctor
 

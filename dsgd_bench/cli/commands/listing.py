@@ -2,7 +2,7 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import Verbs, add_command
+from dsgd_bench.cli.verb_parts import Subparsers, add_command
 
 DESCRIPTION = """\
 List the algorithms by family, with their settings and papers, followed by the
@@ -10,16 +10,16 @@ optimizers, compression codecs, problems, graphs, slowdowns, network presets,
 shipped studies and installed plug-ins."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(verbs, "list", DESCRIPTION, "dsgd-bench list")
-    verb.set_defaults(verb=show)
+    command = add_command(subparsers, "list", DESCRIPTION, "dsgd-bench list")
+    command.set_defaults(verb=execute)
 
 
-def show(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Print the available components and their settings."""
-    from dsgd_bench.cli.commands.listing_table import print_lists
+    from dsgd_bench.cli.commands.listing_table import print_components
 
     del arguments
-    print_lists()
+    print_components()
     return 0

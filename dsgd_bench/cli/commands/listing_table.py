@@ -10,7 +10,7 @@ from rich.text import Text
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.cli.console import console
+from dsgd_bench.cli.console import create_console
 from dsgd_bench.config import shipped
 from dsgd_bench.config.checks import EFFECTIVE
 from dsgd_bench.errors import ConfigError
@@ -25,7 +25,7 @@ from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 LISTED_RANKS = (4, 8, 16)
 """Rank counts at which graph properties are listed."""
 
-OPTIMIZERS = {
+OPTIMIZER_DESCRIPTIONS = {
     "sgd": "SGD with optional momentum.",
     "adam": "Adam; weight decay is an L2 penalty.",
     "adamw": "Adam with decoupled weight decay.",
@@ -33,33 +33,33 @@ OPTIMIZERS = {
 """Description of each ``optimizer.kind``."""
 
 
-def print_lists() -> None:
+def print_components() -> None:
     """Print one table per kind of component, and then the installed plug-ins."""
-    out = console()
-    out.print(_algorithms())
-    out.print(_optimizers())
-    out.print(_codecs())
-    out.print(_problems())
-    out.print(_graphs())
-    drawn = " and ".join(name for name in EXAMPLES if ":" in name)
+    out = create_console()
+    out.print(_algorithm_table())
+    out.print(_optimizer_table())
+    out.print(_codec_table())
+    out.print(_problem_table())
+    out.print(_graph_table())
+    random_graphs = " and ".join(name for name in EXAMPLES if ":" in name)
     out.print(
-        f"Each message is one model. Random graphs are shown for {drawn}. "
+        f"Each message is one model. Random graphs are shown for {random_graphs}. "
         "A dash marks an unsupported rank count."
     )
-    out.print(_slowdowns())
-    out.print(_network_presets())
-    out.print(_studies())
-    for what, table in (
+    out.print(_slowdown_table())
+    out.print(_network_preset_table())
+    out.print(_study_table())
+    for kind, registry in (
         ("algorithm", ALGORITHMS),
         ("problem", PROBLEMS),
         ("graph", GRAPHS),
         ("slowdown", KINDS),
     ):
-        for name, place in table.installed().items():
-            out.print(Text(f"{what} {name}: installed, {place}"))
+        for name, location in registry.installed().items():
+            out.print(Text(f"{kind} {name}: installed, {location}"))
 
 
-def family(algorithm: Algorithm) -> str:
+def classify_family(algorithm: Algorithm) -> str:
     """Return an algorithm's family, derived from its declared traits and traffic."""
     traits, all_reduces = algorithm.traits, algorithm.traffic == "all-reduce"
     rules = {
@@ -74,41 +74,45 @@ def family(algorithm: Algorithm) -> str:
     return next((name for name, applies in rules.items() if applies), "Other")
 
 
-def _algorithms() -> Table:
+def _algorithm_table() -> Table:
     """Return a table of the algorithms, with one section per family."""
     families: dict[str, dict[str, Algorithm]] = {}
     for name, entry in ALGORITHMS.items():
-        families.setdefault(family(entry), {})[name] = entry
+        families.setdefault(classify_family(entry), {})[name] = entry
     table = Table("algorithm", "description", "settings", "traits", box=box.SIMPLE_HEAD)
     for heading, members in families.items():
         table.add_row(f"{heading}:", style="bold")
         for name, entry in members.items():
-            shown = ", ".join(f"{k}={v[1]}" for k, v in entry.settings.items())
-            cited = Text(f"{entry.summary}\n{entry.paper}")
-            table.add_row(name, cited, shown, ", ".join(sorted(entry.traits)))
+            settings_text = ", ".join(f"{k}={v[1]}" for k, v in entry.settings.items())
+            description = Text(f"{entry.summary}\n{entry.paper}")
+            table.add_row(
+                name, description, settings_text, ", ".join(sorted(entry.traits))
+            )
         table.add_section()
     return table
 
 
-def _optimizers() -> Table:
+def _optimizer_table() -> Table:
     table = Table("optimizer", "description", "settings", box=box.SIMPLE_HEAD)
     defaults = keys_of(OptimizerSpec)
     _, keys_by_kind = EFFECTIVE["optimizer"]
     for name, keys in keys_by_kind.items():
         # The schedule is a table of its own and does not fit in a cell.
-        shown = (f"{key}={defaults[key][1]}" for key in keys if key != "schedule")
-        table.add_row(name, OPTIMIZERS[name], ", ".join(shown))
+        settings_text = (
+            f"{key}={defaults[key][1]}" for key in keys if key != "schedule"
+        )
+        table.add_row(name, OPTIMIZER_DESCRIPTIONS[name], ", ".join(settings_text))
     return table
 
 
-def _codecs() -> Table:
+def _codec_table() -> Table:
     table = Table("codec", "description", box=box.SIMPLE_HEAD)
     for name, codec in CODECS.items():
         table.add_row(name, (codec.__doc__ or "").partition("\n")[0])
     return table
 
 
-def _network_presets() -> Table:
+def _network_preset_table() -> Table:
     """Return a table of the simulator's presets and their inter-node links."""
     headings = ("network preset", "bandwidth", "latency", "overhead per message")
     table = Table(*headings, box=box.SIMPLE_HEAD)
@@ -123,7 +127,7 @@ def _network_presets() -> Table:
     return table
 
 
-def _studies() -> Table:
+def _study_table() -> Table:
     table = Table("shipped study", "description", box=box.SIMPLE_HEAD)
     for name, path in shipped.studies().items():
         table.add_row(name, _study_summary(path))
@@ -138,42 +142,42 @@ def _study_summary(path: Path) -> str:
     return re.split(r"(?<=\.) (?=[A-Z0-9])", paragraph, maxsplit=1)[0]
 
 
-def _problems() -> Table:
+def _problem_table() -> Table:
     table = Table("problem", "description", "settings", box=box.SIMPLE_HEAD)
     for name, kind in PROBLEMS.items():
-        shown = ", ".join(f"{k}={v[1]}" for k, v in settings(name).items())
-        table.add_row(name, (kind.__doc__ or "").partition(";")[0], shown)
+        settings_text = ", ".join(f"{k}={v[1]}" for k, v in settings(name).items())
+        table.add_row(name, (kind.__doc__ or "").partition(";")[0], settings_text)
     return table
 
 
-def _graphs() -> Table:
-    at = ", ".join(map(str, LISTED_RANKS))
+def _graph_table() -> Table:
+    rank_counts = ", ".join(map(str, LISTED_RANKS))
     headings = (
         "graph",
         "description",
-        f"spectral gap\nat {at}",
-        f"messages per step\nat {at}",
+        f"spectral gap\nat {rank_counts}",
+        f"messages per step\nat {rank_counts}",
     )
     table = Table(box=box.SIMPLE_HEAD)
     for heading in headings:
         table.add_column(Text(heading))
     for name, builder in GRAPHS.items():
-        what = (builder.__doc__ or "").partition("\n")[0]
-        table.add_row(usage(name), what, *_graph_numbers(name))
+        description = (builder.__doc__ or "").partition("\n")[0]
+        table.add_row(usage(name), description, *_format_graph_properties(name))
     return table
 
 
-def _slowdowns() -> Table:
+def _slowdown_table() -> Table:
     """Return a table of the ``[slowdown]`` kinds and their settings."""
     table = Table("slowdown", "description", "settings", box=box.SIMPLE_HEAD)
     defaults = keys_of(SlowdownSpec)
     for name, kind in KINDS.items():
-        shown = ", ".join(f"{key}={defaults[key][1]}" for key in kind.settings)
-        table.add_row(name, (kind.__doc__ or "").partition("\n")[0], shown)
+        settings_text = ", ".join(f"{key}={defaults[key][1]}" for key in kind.settings)
+        table.add_row(name, (kind.__doc__ or "").partition("\n")[0], settings_text)
     return table
 
 
-def _graph_numbers(base: str) -> tuple[str, str]:
+def _format_graph_properties(base: str) -> tuple[str, str]:
     """Return spectral gaps and messages per step at `LISTED_RANKS`."""
     names = [name for name in EXAMPLES if name.partition(":")[0] == base]
     gaps, messages = [], []

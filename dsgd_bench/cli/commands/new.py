@@ -8,7 +8,7 @@ from pathlib import Path
 
 from dsgd_bench import config
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target
+from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
 from dsgd_bench.config import shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, printing, user_text
@@ -39,51 +39,58 @@ TEMPLATE_HELP = {
 """Description and example of each subcommand."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "new",
         DESCRIPTION,
         "dsgd-bench new study mine.toml",
         "dsgd-bench new algorithm mine.py",
     )
-    things = verb.add_subparsers(required=True, metavar="KIND", help="kind of template")
-    thing = _add_thing(
-        things, "algorithm", "write a plug-in algorithm", write_algorithm
+    kinds = command.add_subparsers(
+        required=True, metavar="KIND", help="kind of template"
     )
-    _add_source(thing, "my_sgd", ALGORITHMS)
-    _add_thing(things, "problem", "write a plug-in problem", write_problem)
-    thing = _add_thing(things, "study", "write a study file", write_study)
-    _add_source(thing, "smoke", [*shipped.studies(), "a file"])
-    thing = _add_thing(things, "machine", "write a machine file", write_machine)
-    _add_source(thing, "slurm-cpu", [*shipped.machines(), "a file"])
+    template = _add_template_command(
+        kinds, "algorithm", "write a plug-in algorithm", write_algorithm
+    )
+    _add_source_option(template, "my_sgd", ALGORITHMS)
+    _add_template_command(kinds, "problem", "write a plug-in problem", write_problem)
+    template = _add_template_command(kinds, "study", "write a study file", write_study)
+    _add_source_option(template, "smoke", [*shipped.studies(), "a file"])
+    template = _add_template_command(
+        kinds, "machine", "write a machine file", write_machine
+    )
+    _add_source_option(template, "slurm-cpu", [*shipped.machines(), "a file"])
 
 
-def _add_thing(
-    things: Verbs, name: str, what: str, write: Callable[[argparse.Namespace], int]
+def _add_template_command(
+    subparsers: Subparsers,
+    name: str,
+    summary: str,
+    write: Callable[[argparse.Namespace], int],
 ) -> argparse.ArgumentParser:
-    thing = add_command(things, name, *TEMPLATE_HELP[name], help=what)
-    thing.add_argument(
+    command = add_command(subparsers, name, *TEMPLATE_HELP[name], help=summary)
+    command.add_argument(
         "file",
         type=Path,
         nargs="?",
         help="file or folder to write to (default: the template's name, in the "
         "current folder)",
     )
-    thing.set_defaults(verb=write)
-    return thing
+    command.set_defaults(verb=write)
+    return command
 
 
-def _add_source(
-    thing: argparse.ArgumentParser, first: str, names: Iterable[str]
+def _add_source_option(
+    command: argparse.ArgumentParser, default: str, names: Iterable[str]
 ) -> None:
-    thing.add_argument(
+    command.add_argument(
         "--from",
         dest="source",
-        default=first,
+        default=default,
         metavar="NAME",
-        help=f"template to copy: {', '.join(names)} (default: {first})",
+        help=f"template to copy: {', '.join(names)} (default: {default})",
     )
 
 
@@ -98,14 +105,14 @@ def write_algorithm(arguments: argparse.Namespace) -> int:
             f"unknown algorithm {name[:80]!r}{nearest(name, ALGORITHMS)}: "
             "see dsgd-bench list"
         )
-    file = _copied(source, arguments.file)
-    _conclude(file, "check", f"{file}:{name}")
+    file = _copy_template(source, arguments.file)
+    _print_next_step(file, "check", f"{file}:{name}")
     return 0
 
 
 def write_problem(arguments: argparse.Namespace) -> int:
     """Write the commented problem template."""
-    file = _copied(shipped.OWN / "my_problem.py", arguments.file)
+    file = _copy_template(shipped.OWN / "my_problem.py", arguments.file)
     printing.print_line(
         f"wrote {file}; edit it, then use it in a study with problem.kind = "
         f'"{file}:MyProblem"'
@@ -117,31 +124,35 @@ def write_study(arguments: argparse.Namespace) -> int:
     """Copy a study, along with the plug-in files in its folder that it refers to."""
     source = shipped.study_file(arguments.source)
     trials = config.read_study(source).trials
-    own = {Path(code.place) for trial in trials for code in trial.sources.values()}
-    file = _copied(source, arguments.file, own)
-    _conclude(file, "plan", str(file))
+    plugin_files = {
+        Path(code.place) for trial in trials for code in trial.sources.values()
+    }
+    file = _copy_template(source, arguments.file, plugin_files)
+    _print_next_step(file, "plan", str(file))
     return 0
 
 
 def write_machine(arguments: argparse.Namespace) -> int:
     """Write a copy of a machine file."""
-    file = _copied(shipped.machine_file(arguments.source), arguments.file)
-    _conclude(file, "doctor", "--machine", str(file))
+    file = _copy_template(shipped.machine_file(arguments.source), arguments.file)
+    _print_next_step(file, "doctor", "--machine", str(file))
     return 0
 
 
-def _conclude(file: Path, *words: str) -> None:
-    command = shlex.join(["dsgd-bench", *words])
+def _print_next_step(file: Path, *argv: str) -> None:
+    command = shlex.join(["dsgd-bench", *argv])
     printing.print_line(f"wrote {file}; edit it, then run: {command}")
 
 
-def _copied(source: Path, target: Path | None, named: Iterable[Path] = ()) -> Path:
+def _copy_template(
+    source: Path, target: Path | None, companions: Iterable[Path] = ()
+) -> Path:
     """Copy `source` to `target` and return the path of the copy.
 
     If `target` is a folder, or None for the working directory, the copy keeps the name
     of the source. A target without a suffix gets the suffix of the source. Files in
-    `named` that are in or below the source's folder are copied to the same relative
-    paths next to the target, unless they already exist.
+    `companions` that are in or below the source's folder are copied to the same
+    relative paths next to the target, unless they already exist.
 
     Raises
     ------
@@ -149,7 +160,7 @@ def _copied(source: Path, target: Path | None, named: Iterable[Path] = ()) -> Pa
         If the target exists, cannot be written, or has a different suffix than the
         source.
     """
-    target, home = target or Path(), source.resolve().parent
+    target, source_folder = target or Path(), source.resolve().parent
     if user_text.exists(target) and target.is_dir():
         target /= source.name
     elif not target.suffix:
@@ -161,12 +172,12 @@ def _copied(source: Path, target: Path | None, named: Iterable[Path] = ()) -> Pa
         )
     if user_text.exists(target):
         raise ConfigError(f"{target} already exists: choose another file name")
-    check_target("the file", target)
-    for path in named:
-        if path.is_relative_to(home):
-            place = target.parent / path.relative_to(home)
-            place.parent.mkdir(parents=True, exist_ok=True)
-            if not place.exists():
-                files.write_bytes(place, files.read_bytes(path))
+    check_output_file("the file", target)
+    for path in companions:
+        if path.is_relative_to(source_folder):
+            destination = target.parent / path.relative_to(source_folder)
+            destination.parent.mkdir(parents=True, exist_ok=True)
+            if not destination.exists():
+                files.write_bytes(destination, files.read_bytes(path))
     files.write_bytes(target, files.read_bytes(source))
     return target

@@ -3,12 +3,12 @@
 import argparse
 
 from dsgd_bench.cli.verb_parts import (
-    Verbs,
+    Subparsers,
     add_command,
-    add_machine,
-    add_study,
-    foresee_bugs,
-    read,
+    add_machine_option,
+    add_study_arguments,
+    read_study_and_machine,
+    warn_about_mpi_bugs,
 )
 from dsgd_bench.io import printing
 
@@ -17,24 +17,24 @@ Validate a study and list its trials with their estimated memory use, traffic
 and duration. Nothing is run."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs, "plan", DESCRIPTION, "dsgd-bench plan smoke --set study.ranks=8"
+    command = add_command(
+        subparsers, "plan", DESCRIPTION, "dsgd-bench plan smoke --set study.ranks=8"
     )
-    add_study(verb)
-    add_machine(verb)
-    verb.set_defaults(verb=plan)
+    add_study_arguments(command)
+    add_machine_option(command)
+    command.set_defaults(verb=execute)
 
 
-def plan(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Print the estimated cost of a study without running it."""
     from dsgd_bench.cli.commands.plan_table import print_plan
     from dsgd_bench.study.plan import capacity_warnings
 
-    study, machine = read(arguments)
+    study, machine = read_study_and_machine(arguments)
     print_plan(study)
-    foresee_bugs(study, machine)
-    for sentence in capacity_warnings(study, machine):
-        printing.print_stderr(f"dsgd-bench: {sentence}")
+    warn_about_mpi_bugs(study, machine)
+    for warning in capacity_warnings(study, machine):
+        printing.print_stderr(f"dsgd-bench: {warning}")
     return 0

@@ -8,8 +8,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from dsgd_bench.bench import flags, quantities
-from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
-from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_command, add_results
+from dsgd_bench.cli.rerun import add_rerun_legacy_option, set_aside_legacy
+from dsgd_bench.cli.verb_parts import (
+    FAILED,
+    Subparsers,
+    add_command,
+    add_results_option,
+)
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing, user_text
 from dsgd_bench.spec.network import DEFAULT
@@ -32,112 +37,112 @@ workload, and explain why. The candidate algorithms are simulated on a proxy
 problem, or on the problem of --study."""
 
 
-def _factor(text: str) -> float:
+def _parse_slowdown_factor(text: str) -> float:
     """Parse a slowdown factor."""
-    return _number(text, least=1.0, most=1e6)
+    return parse_float(text, minimum=1.0, maximum=1e6)
 
 
-def _rate(text: str) -> float:
+def parse_bandwidth(text: str) -> float:
     """Parse a bandwidth in bit/s, with an optional suffix K, M or G."""
     rate = quantities.parse_bit_rate(text)
     if not SLOWEST <= rate <= FASTEST:
         raise argparse.ArgumentTypeError(
-            f"{text[: flags.SHOWN]!r} is not a bit rate from {SLOWEST:g} to "
+            f"{text[: flags.MAX_QUOTED_CHARS]!r} is not a bit rate from {SLOWEST:g} to "
             f"{FASTEST:g}: write 10G for 10 Gbit/s"
         )
     return rate
 
 
-def _number(text: str, *, least: float, most: float) -> float:
+def parse_float(text: str, *, minimum: float, maximum: float) -> float:
     try:
         value = float(text)
     except ValueError:
-        value = least - 1
-    if not least <= value <= most:
+        value = minimum - 1
+    if not minimum <= value <= maximum:
         raise argparse.ArgumentTypeError(
-            f"{text[: flags.SHOWN]!r} is not a number from {least:g} to {most:g}"
+            f"{text[: flags.MAX_QUOTED_CHARS]!r} is not a number from {minimum:g} to {maximum:g}"
         )
     return value
 
 
-AXES: dict[str, Callable[[str], float]] = {
-    "latency": flags.seconds,
-    "rate": _rate,
-    "slow": _factor,
-    "ranks": flags.ranks,
-    "bytes": flags.model_size,
-    "gradient": flags.seconds,
+AXIS_PARSERS: dict[str, Callable[[str], float]] = {
+    "latency": flags.parse_duration,
+    "rate": parse_bandwidth,
+    "slow": _parse_slowdown_factor,
+    "ranks": flags.parse_rank_count,
+    "bytes": flags.parse_model_size,
+    "gradient": flags.parse_duration,
 }
 """Conditions that can be axes of a winner map, and the parser of each."""
 
 
-def _slow(text: str) -> tuple[int, float, str]:
+def _parse_stragglers(text: str) -> tuple[int, float, str]:
     """Parse "1:10" (number of stragglers, slowdown factor) or a speed file's path."""
     if user_text.exists(Path(text)):
         return 1, 1.0, text
     count, _, factor = text.partition(":")
     try:
-        return flags.count(count), _factor(factor), ""
+        return flags.parse_count(count), _parse_slowdown_factor(factor), ""
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: flags.SHOWN]}' is neither WORKERS:FACTOR nor an existing file: "
+            f"'{text[: flags.MAX_QUOTED_CHARS]}' is neither WORKERS:FACTOR nor an existing file: "
             "write 1:10 for one worker that is ten times slower, or give a file of "
             "recorded speeds"
         ) from None
 
 
-def _links(text: str) -> tuple[int, float]:
+def _parse_slow_links(text: str) -> tuple[int, float]:
     """Parse "1:100M" (number of ranks with slow links, bandwidth of these links)."""
     count, _, rate = text.partition(":")
     try:
-        return flags.count(count), _rate(rate)
+        return flags.parse_count(count), parse_bandwidth(rate)
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: flags.SHOWN]}' is not RANKS:BANDWIDTH: write 1:100M "
+            f"'{text[: flags.MAX_QUOTED_CHARS]}' is not RANKS:BANDWIDTH: write 1:100M "
             "for one rank with a link of 100 Mbit/s"
         ) from None
 
 
-def _axes(text: str) -> Axes:
+def _parse_axes(text: str) -> Axes:
     """Parse two axes, each with optional values, such as "latency,rate=1G:10G"."""
-    found: Axes = {}
-    for word in re.split("[,\N{MULTIPLICATION SIGN}]", text):
-        name, own, values = word.partition("=")
-        if name not in AXES:
+    axes: Axes = {}
+    for item in re.split("[,\N{MULTIPLICATION SIGN}]", text):
+        name, separator, values = item.partition("=")
+        if name not in AXIS_PARSERS:
             raise argparse.ArgumentTypeError(
-                f"'{name[: flags.SHOWN]}'{nearest(name, AXES)} is not a map axis: "
-                f"choose two of {', '.join(AXES)}"
+                f"'{name[: flags.MAX_QUOTED_CHARS]}'{nearest(name, AXIS_PARSERS)} is not a map axis: "
+                f"choose two of {', '.join(AXIS_PARSERS)}"
             )
-        given = {*map(AXES[name], values.split(":"))} if own else set()
-        if len(given) == 1:
+        points = {*map(AXIS_PARSERS[name], values.split(":"))} if separator else set()
+        if len(points) == 1:
             raise argparse.ArgumentTypeError(
                 f"{name} has one value, but an axis needs several: write "
                 f"{name}={values}:..., or only the name for default values"
             )
-        found[name] = tuple(sorted(given))
-    if len(found) != 2:
+        axes[name] = tuple(sorted(points))
+    if len(axes) != 2:
         raise argparse.ArgumentTypeError(
-            f"'{text[: flags.SHOWN]}' does not name two axes: write latency,rate"
+            f"'{text[: flags.MAX_QUOTED_CHARS]}' does not name two axes: write latency,rate"
         )
-    return found
+    return axes
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "recommend",
         DESCRIPTION,
         "dsgd-bench recommend --ranks 64 --profile ethernet-25 --slow 1:4",
         "dsgd-bench recommend --ranks 16 --map latency,rate",
     )
-    add = verb.add_argument
-    _add_cluster(verb)
-    _add_slowdowns(verb)
-    _add_job(verb)
+    add = command.add_argument
+    _add_cluster_options(command)
+    _add_slowdown_options(command)
+    _add_workload_options(command)
     add(
         "--repeats",
-        type=flags.count,
+        type=flags.parse_count,
         metavar="N",
         help="number of simulations per algorithm (default: 3, or 1 per cell with "
         "--map)",
@@ -145,30 +150,30 @@ def add(verbs: Verbs) -> None:
     cores = len(os.sched_getaffinity(0))
     add(
         "-j",
-        type=flags.count,
+        type=flags.parse_count,
         default=cores,
         metavar="N",
         help="number of parallel simulations (default: number of available cores)",
     )
     add(
         "--map",
-        type=_axes,
+        type=_parse_axes,
         metavar="AXIS,AXIS",
         help="vary two conditions and plot the fastest algorithm for each pair of "
         "values, such as latency,rate or slow,ranks=8:64; the axes are "
-        f"{', '.join(AXES)} (default: no map)",
+        f"{', '.join(AXIS_PARSERS)} (default: no map)",
     )
-    add_results(verb)
-    add_rerun_legacy(verb)
-    verb.set_defaults(verb=recommend)
+    add_results_option(command)
+    add_rerun_legacy_option(command)
+    command.set_defaults(verb=execute)
 
 
-def _add_cluster(verb: argparse.ArgumentParser) -> None:
+def _add_cluster_options(command: argparse.ArgumentParser) -> None:
     """Add the options that describe the ranks and the network."""
-    add = verb.add_argument
+    add = command.add_argument
     add(
         "--ranks",
-        type=flags.ranks,
+        type=flags.parse_rank_count,
         required=True,
         metavar="N",
         help="number of ranks (required)",
@@ -182,26 +187,26 @@ def _add_cluster(verb: argparse.ArgumentParser) -> None:
     )
     add(
         "--latency",
-        type=flags.seconds,
+        type=flags.parse_duration,
         metavar="S",
         help="inter-node latency in seconds, or with a unit, such as 50us "
         "(default: from the profile)",
     )
     add(
         "--rate",
-        type=_rate,
+        type=parse_bandwidth,
         metavar="R",
         help="inter-node bandwidth in bit/s; K, M and G are powers of 1000 "
         "(default: from the profile)",
     )
 
 
-def _add_slowdowns(verb: argparse.ArgumentParser) -> None:
+def _add_slowdown_options(command: argparse.ArgumentParser) -> None:
     """Add the options that describe slow links and stragglers."""
-    add = verb.add_argument
+    add = command.add_argument
     add(
         "--links",
-        type=_links,
+        type=_parse_slow_links,
         default=(1, None),
         metavar="N:R",
         help="slow links: N ranks have a bandwidth of R bit/s, such as 1:100M "
@@ -209,7 +214,7 @@ def _add_slowdowns(verb: argparse.ArgumentParser) -> None:
     )
     add(
         "--slow",
-        type=_slow,
+        type=_parse_stragglers,
         default=(1, 1.0, ""),
         metavar="N:K",
         help="stragglers: N workers are K times slower, such as 1:10; or a file "
@@ -217,19 +222,19 @@ def _add_slowdowns(verb: argparse.ArgumentParser) -> None:
     )
 
 
-def _add_job(verb: argparse.ArgumentParser) -> None:
+def _add_workload_options(command: argparse.ArgumentParser) -> None:
     """Add the options that describe the training workload."""
-    add = verb.add_argument
+    add = command.add_argument
     add(
         "--model-bytes",
-        type=flags.model_size,
+        type=flags.parse_model_size,
         metavar="B",
         help="model size in bytes; K, M and G are powers of 1024 (default: 100 "
         "MB, as for ResNet-50, or the model size of --study)",
     )
     add(
         "--gradient",
-        type=flags.seconds,
+        type=flags.parse_duration,
         default=0.3,
         metavar="S",
         help="time per gradient in seconds, or with a unit, such as 300ms "
@@ -251,46 +256,49 @@ def _add_job(verb: argparse.ArgumentParser) -> None:
     )
 
 
-def recommend(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Simulate the algorithms, and print which reaches the target first and why."""
     environment.limit_threads()
     from dsgd_bench.api import execution
     from dsgd_bench.recommender import engine
 
-    asked = _conditions(arguments)
+    scenario = _build_conditions(arguments)
 
     def simulate(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
         return execution.simulate_with_progress(study, arguments.results, arguments.j)
 
     if arguments.map:
-        return _draw_map(asked, arguments, simulate)
-    found = engine.rank_algorithms(asked, arguments.repeats or 3, simulate)
-    return _print(found.failed, repr(found).split("\n"))
+        return _draw_map(scenario, arguments, simulate)
+    recommendation = engine.rank_algorithms(scenario, arguments.repeats or 3, simulate)
+    return _print_result(recommendation.failed, repr(recommendation).split("\n"))
 
 
 def _draw_map(
-    asked: "Conditions", arguments: argparse.Namespace, simulate: "Simulator"
+    scenario: "Conditions", arguments: argparse.Namespace, simulate: "Simulator"
 ) -> int:
     """Simulate the algorithms on a grid of two conditions and plot the winners."""
     from dsgd_bench.api import execution
     from dsgd_bench.config import conditions
     from dsgd_bench.recommender import engine
 
-    asked = conditions.on_map(asked, arguments.map)
-    study = conditions.map_of(asked, arguments.map, arguments.repeats or 1)
+    scenario = conditions.on_map(scenario, arguments.map)
+    study = conditions.map_of(scenario, arguments.map, arguments.repeats or 1)
     outcome = simulate(study)
-    found = execution.results_of(outcome, study)
-    engine.check_target(found)
-    own = conditions.study(asked, 1).trials[0].flat()
-    lines = [*filter(None, [engine.control_warning(found)])]
-    lines += [engine.describe_conditions(asked), *_map(found.report, own)]
-    lines += engine.input_warnings(found)
-    lines += found.report.draw(outcome.folder, "winners")
-    return _print(engine.failure_messages(outcome), lines)
+    results = execution.results_of(outcome, study)
+    engine.check_target(results)
+    requested = conditions.study(scenario, 1).trials[0].flat()
+    lines = [*filter(None, [engine.control_warning(results)])]
+    lines += [
+        engine.describe_conditions(scenario),
+        *_format_map(results.report, requested),
+    ]
+    lines += engine.input_warnings(results)
+    lines += results.report.draw(outcome.folder, "winners")
+    return _print_result(engine.failure_messages(outcome), lines)
 
 
-def _print(failed: Sequence[str], lines: Iterable[str]) -> int:
+def _print_result(failed: Sequence[str], lines: Iterable[str]) -> int:
     """Print the failures and the result; return the exit status."""
     for reason in failed:
         printing.print_stderr(f"dsgd-bench: {reason}")
@@ -298,23 +306,25 @@ def _print(failed: Sequence[str], lines: Iterable[str]) -> int:
     return FAILED if failed else 0
 
 
-def _map(found: "Report", own: Mapping[str, Any]) -> list[str]:
+def _format_map(report: "Report", requested: Mapping[str, Any]) -> list[str]:
     """Return the winner map and the boundary nearest to the requested settings."""
     from dsgd_bench.report.tables import renderers
     from dsgd_bench.report.tables import winners as winners_table
 
-    winners = next(map(winners_table.study_winner_map, found.studies), None)
+    winners = next(map(winners_table.study_winner_map, report.studies), None)
     if winners is None:
         return ["There is no map, because too few trials have finished."]
     text = renderers.render_text(
         winners_table.build_table(winners), renderers.terminal_width()
     )
-    across, down = winners.keys
-    border = winners_table.describe_border(winners, (own[across], own[down]))
+    column_key, row_key = winners.keys
+    border = winners_table.describe_border(
+        winners, (requested[column_key], requested[row_key])
+    )
     return [*text.split("\n"), *winners_table.notes(winners), *border]
 
 
-def _conditions(arguments: argparse.Namespace) -> "Conditions":
+def _build_conditions(arguments: argparse.Namespace) -> "Conditions":
     """Build the machine and workload description from the arguments."""
     from dsgd_bench.config.conditions import Conditions
 

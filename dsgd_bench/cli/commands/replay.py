@@ -4,7 +4,7 @@ import argparse
 from pathlib import Path
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target
+from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TRACE
@@ -14,56 +14,56 @@ Replay a recorded run in the simulator. Attribute its time to stragglers and
 the network, and estimate what-if scenarios."""
 
 
-def _worker_ranks(text: str) -> tuple[int, ...]:
+def _parse_worker_ranks(text: str) -> tuple[int, ...]:
     """Parse a comma-separated list of ranks, such as "0,3"."""
-    return tuple(flags.rank(word) for word in text.split(","))
+    return tuple(flags.parse_rank(item) for item in text.split(","))
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "replay",
         DESCRIPTION,
         f"dsgd-bench replay results/smoke/ID/{TRACE} --without-slow 0",
     )
-    verb.add_argument("trace", type=Path, help=f"the {TRACE} file of a run")
-    _add_scenario(verb)
-    verb.add_argument(
+    command.add_argument("trace", type=Path, help=f"the {TRACE} file of a run")
+    _add_scenario_options(command)
+    command.add_argument(
         "--json",
         type=Path,
         metavar="FILE",
         help="also write the results to FILE as JSON (default: no file)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--figure",
         type=Path,
         metavar="FILE",
         help="also write a figure to FILE: .png, .svg, .pdf or .pgf (default: no "
         "figure)",
     )
-    _add_run_plugins(verb)
-    verb.set_defaults(verb=replay)
+    _add_run_plugins_option(command)
+    command.set_defaults(verb=execute)
 
 
-def _add_scenario(verb: argparse.ArgumentParser) -> None:
+def _add_scenario_options(command: argparse.ArgumentParser) -> None:
     """Add the options that describe the what-if scenario."""
-    verb.add_argument(
+    command.add_argument(
         "--without-slow",
-        type=_worker_ranks,
+        type=_parse_worker_ranks,
         default=(),
         metavar="RANK,...",
         help="estimate the time if these ranks were as fast as the others "
         "(default: none)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--faster-network",
         type=float,
         metavar="K",
         help="estimate the time if the network were K times faster (default: no "
         "such estimate)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--profile",
         metavar="P",
         help="network for the replay: a preset name or a machine profile "
@@ -71,8 +71,8 @@ def _add_scenario(verb: argparse.ArgumentParser) -> None:
     )
 
 
-def _add_run_plugins(verb: argparse.ArgumentParser) -> None:
-    verb.add_argument(
+def _add_run_plugins_option(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
         "--run-plugins",
         action="store_true",
         help="execute the plug-in algorithm or graph that is stored in the trace; use "
@@ -80,11 +80,11 @@ def _add_run_plugins(verb: argparse.ArgumentParser) -> None:
     )
 
 
-def replay(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Replay a run in virtual time with one change at a time; print the results."""
     environment.limit_threads()
-    check_target("--json", arguments.json, folder=True)
-    check_target("--figure", arguments.figure, folder=True)
+    check_output_file("--json", arguments.json, create_parent=True)
+    check_output_file("--figure", arguments.figure, create_parent=True)
     from dsgd_bench.config import networks
     from dsgd_bench.replay import figure, tables, whatif
     from dsgd_bench.report.figures import output_file
@@ -92,20 +92,20 @@ def replay(arguments: argparse.Namespace) -> int:
 
     if arguments.figure is not None:
         output_file.check_extension(arguments.figure)
-    over = None
+    network = None
     if arguments.profile is not None:
         ranks = open_trace(arguments.trace).trial.ranks
-        over = networks.named(arguments.profile, ranks)
-    answers = whatif.ask(
+        network = networks.named(arguments.profile, ranks)
+    results = whatif.analyze_run(
         arguments.trace,
-        network=over,
+        network=network,
         without_slow=arguments.without_slow,
-        times=arguments.faster_network,
+        network_speedup=arguments.faster_network,
         run_plugins=arguments.run_plugins,
     )
-    printing.print_lines(tables.lines(answers))
+    printing.print_lines(tables.format_results(results))
     if arguments.json is not None:
-        tables.write_json(arguments.json, answers)
+        tables.write_json(arguments.json, results)
     if arguments.figure is not None:
-        figure.write(arguments.figure, answers)
+        figure.write(arguments.figure, results)
     return 0

@@ -3,17 +3,17 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.cli.output_options import Output, add_output_options
+from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.verb_parts import (
     FAILED,
-    Verbs,
+    Subparsers,
     add_command,
-    add_mllog,
-    print_for_machines,
+    add_mllog_option,
+    print_machine_readable,
 )
 from dsgd_bench.io import printing
 
-FOR_PAPERS = ("pdf", "pgf", "svg")
+VECTOR_FORMATS = ("pdf", "pgf", "svg")
 """Vector formats for figures."""
 
 DESCRIPTION = """\
@@ -21,53 +21,53 @@ Print the report for existing results, and write its tables, figures and HTML
 page. No trial is run."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "report",
         DESCRIPTION,
         "dsgd-bench report results/smoke",
         "dsgd-bench report results/smoke --figure-format pdf",
     )
-    verb.add_argument(
+    command.add_argument(
         "results", type=Path, nargs="+", help="results folders, such as results/smoke"
     )
-    verb.add_argument(
+    command.add_argument(
         "--out", type=Path, help="output folder (default: the first results folder)"
     )
-    verb.add_argument(
+    command.add_argument(
         "--figure-format",
         action="append",
         default=[],
-        choices=FOR_PAPERS,
+        choices=VECTOR_FORMATS,
         help="also write every figure in this format, for publication; repeatable "
         "(default: no additional format)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--all-figures",
         action="store_true",
         help="also plot when each worker was blocked; adds about one second per "
         "condition",
     )
-    add_output_options(verb)
-    add_mllog(verb)
-    verb.set_defaults(verb=report)
+    add_output_options(command)
+    add_mllog_option(command)
+    command.set_defaults(verb=execute)
 
 
-def report(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Print the tables of results folders, and write their report."""
     from dsgd_bench.report import read_report
 
-    found = read_report(*arguments.results)
-    standing = found.status()
-    output = Output.choose(arguments)
-    print_for_machines(standing, mllog=arguments.mllog, fom=output.fom)
+    study_report = read_report(*arguments.results)
+    study_status = study_report.status()
+    output = OutputMode.choose(arguments)
+    print_machine_readable(study_status, mllog=arguments.mllog, fom=output.fom)
     out = arguments.out or arguments.results[0]
-    written = found.write(
+    written = study_report.write(
         out, arguments.figure_format, every_figure=arguments.all_figures
     )
     printing.print_lines(output.lines(written))
     if output.fom:
-        printing.print_lines([standing.sentinel()])
+        printing.print_lines([study_status.sentinel()])
     return 0 if written.complete else FAILED

@@ -7,18 +7,18 @@ from typing import TYPE_CHECKING, cast
 
 from dsgd_bench.api.sequential_testing import run_until_significant
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.output_options import Output, add_output_options
+from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.repeat_option import add_until_told
-from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
+from dsgd_bench.cli.rerun import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.cli.verb_parts import (
-    Verbs,
+    Subparsers,
     add_command,
-    add_machine,
-    add_mllog,
-    add_results,
-    add_study,
-    conclude,
-    read_measured,
+    add_machine_option,
+    add_mllog_option,
+    add_results_option,
+    add_study_arguments,
+    read_study_for_mpi,
+    report_outcome,
 )
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
@@ -32,69 +32,69 @@ Run the trials of a study on MPI ranks and print the report. Finished trials
 are skipped, so the same command resumes an interrupted study."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "run",
         DESCRIPTION,
         "dsgd-bench run smoke",
         "dsgd-bench run straggler --machine laptop --set study.repeats=5",
     )
-    add_study(verb)
-    add_machine(verb)
-    add_results(verb)
-    verb.add_argument(
+    add_study_arguments(command)
+    add_machine_option(command)
+    add_results_option(command)
+    command.add_argument(
         "--ranks",
-        type=flags.ranks,
+        type=flags.parse_rank_count,
         action="append",
         metavar="N",
         help="run only the trials that have N ranks; repeatable (default: all trials)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--trials",
         type=Path,
         metavar="FILE",
         help="run only the trials listed in FILE, with one trial id at the start "
         "of each line (default: all trials)",
     )
-    add_until_told(verb)
-    add_rerun_legacy(verb)
-    add_output_options(verb)
-    add_mllog(verb)
-    verb.set_defaults(verb=run)
+    add_until_told(command)
+    add_rerun_legacy_option(command)
+    add_output_options(command)
+    add_mllog_option(command)
+    command.set_defaults(verb=execute)
 
 
-def run(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Run and report a study, on the enclosing MPI job's ranks if there is one."""
     environment.check_integer_variables()
     if environment.launcher_world_size() is not None:
         environment.limit_threads()
         return _run_in_job(arguments)
-    from dsgd_bench.cli.progress import study_display
+    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import runner, unhashed_results
 
-    study, machine = _read(arguments)
+    study, machine = _read_inputs(arguments)
     study = unhashed_results.adopt(study, arguments.results)
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
-        with study_display(study) as display:
+        with show_study_progress(study) as display:
             return runner.run_study(study, machine, arguments.results, display)
 
     outcome, study = run_until_significant(study, run_all, arguments.until_told)
-    output = Output.choose(arguments)
-    return conclude(outcome, study, mllog=arguments.mllog, output=output)
+    output = OutputMode.choose(arguments)
+    return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
 
 
-def _read(arguments: argparse.Namespace) -> tuple["Study", Machine]:
+def _read_inputs(arguments: argparse.Namespace) -> tuple["Study", Machine]:
     """Read study and machine; a submitted job takes its trials from its snapshot."""
     from dsgd_bench import config
     from dsgd_bench.study import job_snapshot, plan
 
     study = job_snapshot.read(arguments.study, arguments.trials)
     if study is None:
-        return read_measured(arguments)
+        return read_study_for_mpi(arguments)
     if arguments.ranks:
         study = config.on_ranks(study, arguments.ranks)
     study = config.listed(study, arguments.trials)
@@ -104,14 +104,14 @@ def _read(arguments: argparse.Namespace) -> tuple["Study", Machine]:
 
 
 def _run_in_job(arguments: argparse.Namespace) -> int:
-    from dsgd_bench.cli.progress import study_display
+    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import inside_job, rank_process, unhashed_results
 
     rank_process.prepare_process()
     fabric = rank_process.connect_with_watchdog()
     status = 0
     try:
-        study, machine = _read(arguments)
+        study, machine = _read_inputs(arguments)
         if any(trial.inputs or trial.sources for trial in study.trials):
             with rank_process.heartbeat_only_watchdog(fabric):
                 if fabric.rank == 0:
@@ -124,27 +124,29 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
                     if fabric.rank == 0:
                         set_aside_legacy(study, arguments)
                     fabric.barrier()
-            with study_display(study, silent=fabric.rank > 0) as display:
+            with show_study_progress(study, silent=fabric.rank > 0) as display:
                 return inside_job.run_study_in_mpi_job(
                     study, machine, arguments.results, display, fabric
                 )
 
-        def agreed(ask: Callable[[], "Study | None"]) -> "Study | None":
+        def broadcast_decision(decide: Callable[[], "Study | None"]) -> "Study | None":
             with rank_process.heartbeat_only_watchdog(
                 fabric
             ):  # reading many traces can be slow
-                answer = ask() if fabric.rank == 0 else None
-                return cast("Study | None", fabric.gather(answer)[0])
+                decision = decide() if fabric.rank == 0 else None
+                return cast("Study | None", fabric.gather(decision)[0])
 
         outcome, study = run_until_significant(
-            study, run_all, arguments.until_told, agreed
+            study, run_all, arguments.until_told, broadcast_decision
         )
         with rank_process.heartbeat_only_watchdog(
             fabric
         ):  # plotting many trials can be slow
             if fabric.rank == 0:
-                output = Output.choose(arguments, in_job=True)
-                status = conclude(outcome, study, mllog=arguments.mllog, output=output)
+                output = OutputMode.choose(arguments, in_job=True)
+                status = report_outcome(
+                    outcome, study, mllog=arguments.mllog, output=output
+                )
             fabric.barrier()
     except Exception as error:  # noqa: BLE001 - otherwise the other ranks would hang
         rank_process.abort_job(fabric, error)

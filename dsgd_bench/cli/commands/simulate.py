@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.api.sequential_testing import run_until_significant
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.output_options import Output, add_output_options
+from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.repeat_option import add_until_told
-from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
+from dsgd_bench.cli.rerun import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.cli.verb_parts import (
-    Verbs,
+    Subparsers,
     add_command,
-    add_mllog,
-    add_results,
-    add_study,
-    conclude,
+    add_mllog_option,
+    add_results_option,
+    add_study_arguments,
+    report_outcome,
 )
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -34,80 +34,80 @@ thousands of ranks. Finished trials are skipped."""
 
 def _ranks(text: str) -> list[int]:
     """Parse a comma-separated list of rank counts, such as "128,1024,10000"."""
-    return flags.rank_counts(text)
+    return flags.parse_rank_counts(text)
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "simulate",
         DESCRIPTION,
         "dsgd-bench simulate smoke --ranks 8,32",
         "dsgd-bench simulate smoke --profile infiniband-100 -j 4",
     )
-    add_study(verb)
-    add_results(verb)
-    _add_simulation_options(verb)
-    add_until_told(verb)
-    add_rerun_legacy(verb)
-    add_output_options(verb)
-    add_mllog(verb)
-    verb.set_defaults(verb=simulate)
+    add_study_arguments(command)
+    add_results_option(command)
+    _add_simulation_options(command)
+    add_until_told(command)
+    add_rerun_legacy_option(command)
+    add_output_options(command)
+    add_mllog_option(command)
+    command.set_defaults(verb=execute)
 
 
-def _add_simulation_options(verb: argparse.ArgumentParser) -> None:
+def _add_simulation_options(command: argparse.ArgumentParser) -> None:
     """Add the options that ``run`` does not share."""
-    verb.add_argument(
+    command.add_argument(
         "--profile",
         metavar="P",
         help="network for a study without a [network] table: a preset name, or a "
         f"machine profile written by probe (default: {DEFAULT})",
     )
-    verb.add_argument(
+    command.add_argument(
         "--ranks",
         type=_ranks,
         metavar="N,N,...",
         help="numbers of ranks to simulate (default: from the study)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--compute-from",
         metavar="TRACE",
         help=f"resample gradient times from the {TRACE} of a measured run "
         "(default: the study's [compute] table)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--seed",
         metavar="S",
         help="scheduler seed, which orders simultaneous events (default: the "
         "study's network.seed, or 0)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--on-cpu",
         action="store_true",
         help="model transfers as taking CPU time away from gradient computation, "
         "as measured in the machine profile",
     )
-    verb.add_argument(
+    command.add_argument(
         "-j",
-        type=flags.count,
+        type=flags.parse_count,
         default=1,
         metavar="N",
         help="number of trials to simulate in parallel (default: 1)",
     )
-    verb.add_argument(
+    command.add_argument(
         "--dry-run", action="store_true", help="print the plan without simulating"
     )
 
 
-def simulate(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Simulate the unfinished trials of a study and print the report."""
     environment.limit_threads()
     from dsgd_bench.cli.commands.plan_table import print_plan
-    from dsgd_bench.cli.progress import study_display
+    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import plan, simulation, unhashed_results
 
-    study = _read(arguments)
+    study = _read_study(arguments)
     costs = plan.estimate_costs(study)  # also rejects invalid trials
     if arguments.dry_run:
         print_plan(study)
@@ -117,40 +117,40 @@ def simulate(arguments: argparse.Namespace) -> int:
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
-        with study_display(study) as display:
+        with show_study_progress(study) as display:
             return simulation.simulate_study(
                 study, arguments.results, display, arguments.j
             )
 
     outcome, study = run_until_significant(study, run_all, arguments.until_told)
-    output = Output.choose(arguments)
-    return conclude(outcome, study, mllog=arguments.mllog, output=output)
+    output = OutputMode.choose(arguments)
+    return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
 
 
-def _read(arguments: argparse.Namespace) -> "Study":
+def _read_study(arguments: argparse.Namespace) -> "Study":
     """Read the study and apply the command-line overrides."""
     from dsgd_bench.config import networks
     from dsgd_bench.errors import ConfigError
     from dsgd_bench.study import loader
 
     try:
-        seed = None if arguments.seed is None else flags.seed(arguments.seed)
+        seed = None if arguments.seed is None else flags.parse_seed(arguments.seed)
     except argparse.ArgumentTypeError as error:
         raise ConfigError(f"--seed: {error}") from None
-    changes = list(arguments.set)
+    overrides = list(arguments.set)
     if arguments.ranks:
-        changes.append(f"study.ranks={arguments.ranks}")
+        overrides.append(f"study.ranks={arguments.ranks}")
     if arguments.compute_from:
-        changes.append(_resampled(arguments.compute_from))
-    study = loader.read_study(arguments.study, changes)
+        overrides.append(_resampling_override(arguments.compute_from))
+    study = loader.read_study(arguments.study, overrides)
     if arguments.profile is None and not networks.has_network(study):
         printing.print_line(f"no network specified: simulating all trials on {DEFAULT}")
     study = networks.simulated(study, arguments.profile, seed)
     return networks.on_cpu(study, arguments.profile) if arguments.on_cpu else study
 
 
-def _resampled(path: str) -> str:
+def _resampling_override(path: str) -> str:
     """Return the study override that resamples gradient times from a trace."""
     values = {"mode": "resampled", "trace": path, "distribution": "constant"}
-    words = [f"{key}={json.dumps(value)}" for key, value in values.items()]
-    return f"compute={{{', '.join([*words, 'seconds=0.0', 'variation=0.0'])}}}"
+    items = [f"{key}={json.dumps(value)}" for key, value in values.items()]
+    return f"compute={{{', '.join([*items, 'seconds=0.0', 'variation=0.0'])}}}"

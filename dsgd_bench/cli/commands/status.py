@@ -2,21 +2,30 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import Verbs, add_command, add_results, add_study
+from dsgd_bench.cli.verb_parts import (
+    Subparsers,
+    add_command,
+    add_results_option,
+    add_study_arguments,
+)
 
 DESCRIPTION = """\
 Show the progress of a study's trials and the state of its batch jobs."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(verbs, "status", DESCRIPTION, "dsgd-bench status results/smoke")
-    add_study(verb, "results folder of a study, such as results/smoke, or a study file")
-    add_results(verb)
-    verb.set_defaults(verb=status)
+    command = add_command(
+        subparsers, "status", DESCRIPTION, "dsgd-bench status results/smoke"
+    )
+    add_study_arguments(
+        command, "results folder of a study, such as results/smoke, or a study file"
+    )
+    add_results_option(command)
+    command.set_defaults(verb=execute)
 
 
-def status(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Print how many trials are finished, failed, running, queued or missing."""
     from dsgd_bench import config
     from dsgd_bench.cli.commands.status_table import print_status

@@ -5,13 +5,13 @@ from rich.table import Table
 from rich.text import Text
 
 from dsgd_bench.batch.records import JobRecord
-from dsgd_bench.cli.console import console
+from dsgd_bench.cli.console import create_console
 from dsgd_bench.study.status import STATE_EXPLANATIONS, StatusSummary
 
 
 def print_status(status: StatusSummary) -> None:
     """Print the trial counts by state, the jobs, and the reasons for failures."""
-    out = console()
+    out = create_console()
     table = Table("trials", "", "", box=box.SIMPLE_HEAD)
     table.columns[0].justify = "right"
     for state, count in status.counts.items():
@@ -25,7 +25,7 @@ def print_status(status: StatusSummary) -> None:
         for record, state in status.jobs:
             states = [status.trials.get(trial, ("", ""))[1] for trial in record.trials]
             table.add_row(
-                _job(record),
+                _format_job_id(record),
                 state,
                 str(record.ranks),
                 str(record.nodes),
@@ -34,14 +34,14 @@ def print_status(status: StatusSummary) -> None:
                 record.submitted,
             )
         out.print(table)
-    for sentence in status.notes:
-        out.print(sentence, soft_wrap=True)
+    for note in status.notes:
+        out.print(note, soft_wrap=True)
     for name, reason in status.reasons.items():
-        words = f"{status.trials[name][0]} ({name}) failed: {reason}"
-        out.print(words, soft_wrap=True)
+        message = f"{status.trials[name][0]} ({name}) failed: {reason}"
+        out.print(message, soft_wrap=True)
 
 
-def _job(record: JobRecord) -> str:
+def _format_job_id(record: JobRecord) -> str:
     """Return the job id with its array range, or the job name if there is no id."""
     if not record.job:
         return record.name

@@ -8,13 +8,13 @@ from rich.text import Text
 
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
 from dsgd_bench.batch.registry import SYSTEMS
-from dsgd_bench.cli.console import console, duration
+from dsgd_bench.cli.console import create_console, format_duration
 from dsgd_bench.io import printing
 from dsgd_bench.study import legacy_trials
 from dsgd_bench.study import submit as sending
 
 
-def submit(order: Submission, *, failed: bool, rerun_legacy: bool = False) -> None:
+def submit_jobs(order: Submission, *, failed: bool, rerun_legacy: bool = False) -> None:
     """Submit the missing trials of a study and print the submitted jobs.
 
     Raises
@@ -24,38 +24,42 @@ def submit(order: Submission, *, failed: bool, rerun_legacy: bool = False) -> No
         rejects a job.
     """
     with sending.lock_jobs_folder(order.folder / JOBS_FOLDER):
-        again = _legacy_ids(order, dry_run=False) if rerun_legacy else set()
-        missing = sending.plan_submission(order, failed=failed, resubmit=again)
-        _print_missing(order, missing)
-        _say_what_is_dropped(order, missing)
+        rerun_ids = (
+            _set_aside_legacy_trials(order, dry_run=False) if rerun_legacy else set()
+        )
+        missing = sending.plan_submission(order, failed=failed, resubmit=rerun_ids)
+        _print_overview(order, missing)
+        _warn_about_withheld_variables(order, missing)
         for record in sending.submit_groups(order, missing.groups):
             array = f", an array of {record.jobs}" if record.jobs > 1 else ""
-            sent = (
+            message = (
                 f"job {record.job}{array}: {len(record.trials)} trials on "
                 f"{record.ranks} ranks, nodes: {record.nodes}"
             )
-            printing.print_lines([sent])
+            printing.print_lines([message])
 
 
-def dry_run(order: Submission, *, failed: bool, rerun_legacy: bool = False) -> None:
-    """Print the scripts that `submit` would submit, and their estimated cost."""
-    again = _legacy_ids(order, dry_run=True) if rerun_legacy else set()
-    missing = sending.plan_submission(order, failed=failed, resubmit=again)
-    for text in _scripts(order, missing):
-        printing.print_lines(text.split("\n"))
-    _print_missing(order, missing)
-    _say_what_is_dropped(order, missing)
+def print_dry_run(
+    order: Submission, *, failed: bool, rerun_legacy: bool = False
+) -> None:
+    """Print the scripts that `submit_jobs` would submit, and their estimated cost."""
+    rerun_ids = _set_aside_legacy_trials(order, dry_run=True) if rerun_legacy else set()
+    missing = sending.plan_submission(order, failed=failed, resubmit=rerun_ids)
+    for script in _render_scripts(order, missing):
+        printing.print_lines(script.split("\n"))
+    _print_overview(order, missing)
+    _warn_about_withheld_variables(order, missing)
     printing.print_line("nothing was submitted")
 
 
-def _legacy_ids(order: Submission, *, dry_run: bool) -> set[str]:
+def _set_aside_legacy_trials(order: Submission, *, dry_run: bool) -> set[str]:
     """Set the study's legacy trials aside, and return their ids."""
     return legacy_trials.move_to_superseded(
         order.study, order.folder.parent, dry_run=dry_run
     )
 
 
-def _scripts(order: Submission, missing: sending.SubmissionPlan) -> list[str]:
+def _render_scripts(order: Submission, missing: sending.SubmissionPlan) -> list[str]:
     """Return the job scripts, with a placeholder for each job folder's number."""
     system = SYSTEMS[order.batch.system]
     return [
@@ -66,19 +70,21 @@ def _scripts(order: Submission, missing: sending.SubmissionPlan) -> list[str]:
     ]
 
 
-def _say_what_is_dropped(order: Submission, missing: sending.SubmissionPlan) -> None:
+def _warn_about_withheld_variables(
+    order: Submission, missing: sending.SubmissionPlan
+) -> None:
     """Report the environment variables that are withheld from ``sbatch``, and why."""
     system = SYSTEMS[order.batch.system]
-    dropped: dict[str, str] = {}
-    for text in _scripts(order, missing):
-        dropped |= system.hidden_variables(text)
-    for name, why in dropped.items():
-        printing.print_stderr(f"dsgd-bench: {name} is not passed to sbatch: {why}")
+    withheld: dict[str, str] = {}
+    for script in _render_scripts(order, missing):
+        withheld |= system.hidden_variables(script)
+    for name, reason in withheld.items():
+        printing.print_stderr(f"dsgd-bench: {name} is not passed to sbatch: {reason}")
 
 
-def _print_missing(order: Submission, missing: sending.SubmissionPlan) -> None:
+def _print_overview(order: Submission, missing: sending.SubmissionPlan) -> None:
     if missing.groups:
-        print_groups(missing.groups, order.machine.stop_margin)
+        print_job_table(missing.groups, order.machine.stop_margin)
         printing.print_line(
             f"not submitted: {missing.skipped_summary}"
             if missing.skipped_summary
@@ -89,7 +95,7 @@ def _print_missing(order: Submission, missing: sending.SubmissionPlan) -> None:
     printing.print_lines(missing.notes)
 
 
-def print_groups(groups: Sequence[TrialGroup], stop_margin: float) -> None:
+def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
     """Print the jobs, their cost, and warnings about their time limits."""
     table = Table(box=box.SIMPLE_HEAD)
     headings = (
@@ -105,12 +111,12 @@ def print_groups(groups: Sequence[TrialGroup], stop_margin: float) -> None:
             str(group.nodes),
             str(len(group.trials)),
             str(group.jobs),
-            duration(group.batch.seconds),
-            "unknown" if group.seconds is None else duration(group.seconds),
+            format_duration(group.batch.seconds),
+            "unknown" if group.seconds is None else format_duration(group.seconds),
             "unknown" if hours is None else f"{hours:.3g}",
             f"{group.max_core_hours:.3g}",
         )
-    out = console()
+    out = create_console()
     out.print(table)
     known = [group.core_hours for group in groups if group.core_hours is not None]
     total = f"{sum(known):.3g}" if len(known) == len(groups) else "unknown"

@@ -4,11 +4,11 @@ import argparse
 from pathlib import Path
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target
+from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import TRACE
 
-STEPS = 1000
+DEFAULT_STEPS = 1000
 """Default number of steps per rank. Viewers become slow at about a million slices."""
 
 DESCRIPTION = """\
@@ -16,35 +16,35 @@ Export the steps of a run as a JSON timeline that Perfetto or Chrome's trace
 viewer can open."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(
-        verbs,
+    command = add_command(
+        subparsers,
         "timeline",
         DESCRIPTION,
         f"dsgd-bench timeline results/smoke/ID/{TRACE} --steps 50",
     )
-    verb.add_argument("trace", type=Path, help=f"the {TRACE} file of a run")
-    verb.add_argument(
+    command.add_argument("trace", type=Path, help=f"the {TRACE} file of a run")
+    command.add_argument(
         "--steps",
-        type=flags.count,
-        default=STEPS,
+        type=flags.parse_count,
+        default=DEFAULT_STEPS,
         metavar="N",
-        help=f"export the first N steps of each rank (default: {STEPS})",
+        help=f"export the first N steps of each rank (default: {DEFAULT_STEPS})",
     )
-    verb.add_argument(
+    command.add_argument(
         "--out",
         type=Path,
         default=Path("timeline.json"),
         metavar="FILE",
         help="output file (default: timeline.json)",
     )
-    verb.set_defaults(verb=timeline)
+    command.set_defaults(verb=execute)
 
 
-def timeline(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Write the steps of a run as trace events: slices, flow arrows and counters."""
-    check_target("--out", arguments.out, folder=True)
+    check_output_file("--out", arguments.out, create_parent=True)
     from dsgd_bench.report.export.timeline import timeline_json
     from dsgd_bench.trace.reader import open_trace
 

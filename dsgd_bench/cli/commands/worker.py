@@ -4,20 +4,22 @@ import argparse
 import gc
 from pathlib import Path
 
-from dsgd_bench.cli.verb_parts import Verbs, add_command
+from dsgd_bench.cli.verb_parts import Subparsers, add_command
 
 DESCRIPTION = """\
 Internal: run one rank of a trial. The run command launches it."""
 
 
-def add(verbs: Verbs) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
-    verb = add_command(verbs, "worker", DESCRIPTION, "dsgd-bench worker JOB_FILE")
-    verb.add_argument("job", type=Path, help="job file in the trial's folder")
-    verb.set_defaults(verb=worker)
+    command = add_command(
+        subparsers, "worker", DESCRIPTION, "dsgd-bench worker JOB_FILE"
+    )
+    command.add_argument("job", type=Path, help="job file in the trial's folder")
+    command.set_defaults(verb=execute)
 
 
-def worker(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of a trial."""
     gc.disable()  # until the imports are done; see `rank_process.main`
     from dsgd_bench.study import rank_process

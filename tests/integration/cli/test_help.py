@@ -39,7 +39,7 @@ def benchmark_parser(name: str) -> argparse.ArgumentParser:
         return argparse.Namespace()
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(flags.Parser, "parse_args", capture)
+        patch.setattr(flags.BenchmarkParser, "parse_args", capture)
         BENCHMARKS[name].options.from_argv([])
     return parsers[0]
 
@@ -58,7 +58,7 @@ def test_every_command_has_a_description_and_an_example_that_parses(parsers):
             assert f"{example} ".startswith(f"{parser.prog} ")
             assert example in parser.format_help()
             arguments = cli.parser().parse_args(shlex.split(example)[1:])
-            if arguments.verb is bench.bench:
+            if arguments.verb is bench.execute:
                 BENCHMARKS[arguments.name].options.from_argv(arguments.words)
 
 
@@ -74,7 +74,7 @@ def test_every_option_has_help_that_states_its_default(parsers):
 def test_help_lists_each_public_command_once_and_no_internal_command():
     text = cli.parser().format_help()
     listed = re.findall(r"(?m)^  ([a-z][a-z-]*)  +\S", text)
-    assert sorted(listed) == sorted(cli.VERBS.keys() - INTERNAL)
+    assert sorted(listed) == sorted(cli.COMMANDS.keys() - INTERNAL)
     assert [name for name in INTERNAL if name in text] == []
 
 
@@ -106,7 +106,9 @@ def test_list_shows_each_algorithm_under_its_family(capsys):
             heading = cell.removesuffix(":")
         elif cell in ALGORITHMS:
             families[cell] = heading
-    assert families == {name: listing_table.family(a) for name, a in ALGORITHMS.items()}
+    assert families == {
+        name: listing_table.classify_family(a) for name, a in ALGORITHMS.items()
+    }
     assert "Other" not in families.values()
     expected = {
         "powersgd": "All-reduce",

@@ -2,9 +2,9 @@
 
 import pytest
 
-from dsgd_bench.bench.cases import CASES
+from dsgd_bench.bench.cases import NETWORKS
 from dsgd_bench.bench.gradient_options import ProblemOptions
-from dsgd_bench.bench.gradient_times import APART, gradients
+from dsgd_bench.bench.gradient_times import ERROR_TOLERANCE, benchmark_gradients
 from dsgd_bench.fabric.virtual.fabric import World
 
 pytestmark = pytest.mark.gpu
@@ -21,7 +21,7 @@ def device() -> None:
 def lines_of(capsys, **options):
     short = {"iterations": 2, "warm_up": 1, "compiled": False, "device": "cuda"}
     asked = ProblemOptions(**{**short, **options})
-    World(1).run(lambda fabric: gradients(fabric, asked))
+    World(1).run(lambda fabric: benchmark_gradients(fabric, asked))
     return capsys.readouterr().out.splitlines()
 
 
@@ -41,9 +41,9 @@ def test_torch_computes_the_same_gradient_and_nothing_is_below_its_floor(
     if not torch.cuda.is_available():
         pytest.skip("this PyTorch is not built for CUDA, or sees no device")
     lines = lines_of(capsys, dtype=dtype, precision=precision)
-    rows = [line.split() for line in lines if line.split()[0] in CASES]
-    assert [row[0] for row in rows] == list(CASES)
+    rows = [line.split() for line in lines if line.split()[0] in NETWORKS]
+    assert [row[0] for row in rows] == list(NETWORKS)
     kind = precision if precision != "float32" else dtype
     for row in rows:
-        assert float(row[10]) <= APART[kind]
+        assert float(row[10]) <= ERROR_TOLERANCE[kind]
         assert float(row[5]) > 0.9, "a floor is measured, too: a tenth is its noise"

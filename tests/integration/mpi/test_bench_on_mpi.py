@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 from mpi4py import MPI
 
-from dsgd_bench.bench.averaging import SITUATIONS, AverageOptions, average
-from dsgd_bench.bench.record import RecordingOptions, recording
-from dsgd_bench.bench.steps import StepOptions, steps
-from dsgd_bench.bench.traffic import LinkOptions, links
+from dsgd_bench.bench.averaging import SCENARIOS, AverageOptions, benchmark_averaging
+from dsgd_bench.bench.record import RecordingOptions, benchmark_recording
+from dsgd_bench.bench.steps import StepOptions, benchmark_steps
+from dsgd_bench.bench.traffic import LinkOptions, benchmark_links
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -56,7 +56,7 @@ def test_both_forms_end_with_the_same_average(pair, situation):
                 partial(replicas.average_with, 1 - pair.rank),
                 partial(baseline.average, baseline.blocks(nbytes)),
             )
-            times = SITUATIONS[situation](pair, implementations, 3, 1)
+            times = SCENARIOS[situation](pair, implementations, 3, 1)
             assert [len(series) for series in times] == [3, 3]
             out = np.empty_like(model)
             replicas.read(out)
@@ -86,7 +86,7 @@ def test_average_prints_the_documented_lines(pair, capsys):
     if pair is None:
         return
     words = ["-i", "6", "-x", "1", "-m", "1K:2K"]
-    average(pair, AverageOptions.from_argv(words))
+    benchmark_averaging(pair, AverageOptions.from_argv(words))
     lines = capsys.readouterr().out.splitlines()
     if pair.rank != 0:
         assert not lines
@@ -96,7 +96,7 @@ def test_average_prints_the_documented_lines(pair, capsys):
     assert "# Iterations: 6, warm-up 1" in lines
     rows = [line.split() for line in lines if line.split()[0] in ("1024", "2048")]
     assert [row[:2] for row in rows] == [
-        [size, situation] for size in ("1024", "2048") for situation in SITUATIONS
+        [size, situation] for size in ("1024", "2048") for situation in SCENARIOS
     ]
     figures = [line.split() for line in lines if line.startswith("FOM ")]
     names = {name for _, name, _, _ in figures}
@@ -108,7 +108,7 @@ def test_average_prints_the_documented_lines(pair, capsys):
 def test_steps_are_compared_for_each_kind_of_exchange(pair, capsys):
     if pair is None:
         return
-    steps(pair, StepOptions.from_argv(["-i", "3", "-x", "1"]))
+    benchmark_steps(pair, StepOptions.from_argv(["-i", "3", "-x", "1"]))
     lines = capsys.readouterr().out.splitlines()
     if pair.rank != 0:
         assert not lines
@@ -125,7 +125,7 @@ def test_steps_are_compared_for_each_kind_of_exchange(pair, capsys):
 def test_average_refuses_any_number_of_ranks_but_two():
     alone = MpiFabric(MPI.COMM_SELF)
     with pytest.raises(ConfigError, match="runs on 2 ranks, not 1"):
-        average(alone, AverageOptions())
+        benchmark_averaging(alone, AverageOptions())
     alone.close()
 
 
@@ -136,7 +136,7 @@ def test_recording_prints_the_documented_lines(pair, capsys, tmp_path, monkeypat
     options = RecordingOptions(
         ranks=2, iterations=1, warm_up=0, steps=120, folder=tmp_path
     )
-    recording(pair, options)
+    benchmark_recording(pair, options)
     lines = capsys.readouterr().out.splitlines()
     if pair.rank != 0:
         assert not lines
@@ -163,7 +163,7 @@ def test_every_form_of_traffic_runs_on_all_ranks_and_prints_a_line(
     world_fabric, capsys
 ):
     words = ["-n", str(world_fabric.size), "-i", "2", "-m", "1K"]
-    links(world_fabric, LinkOptions.from_argv(words))
+    benchmark_links(world_fabric, LinkOptions.from_argv(words))
     lines = capsys.readouterr().out.splitlines()
     if world_fabric.rank != 0:
         assert not lines
@@ -187,5 +187,5 @@ def test_bare_traffic_stops_when_it_has_taken_long_enough(world_fabric):
 def test_links_refuses_a_single_rank():
     alone = MpiFabric(MPI.COMM_SELF)
     with pytest.raises(ConfigError, match="at least 2 ranks"):
-        links(alone, LinkOptions())
+        benchmark_links(alone, LinkOptions())
     alone.close()

@@ -15,8 +15,19 @@ from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.raw_averaging import create_user_memory_window
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
-from dsgd_bench.probe import Probe, ProbeOptions, computing, groups, patterns
-from dsgd_bench.probe.operations import AMONG_MANY, BETWEEN_TWO, VECTORS, WORDS
+from dsgd_bench.probe import (
+    Probe,
+    ProbeOptions,
+    choose_group_sizes,
+    computing,
+    patterns,
+)
+from dsgd_bench.probe.operations import (
+    COLLECTIVE_OPERATIONS,
+    PAIR_OPERATIONS,
+    VECTOR_OPERATIONS,
+    WORD_OPERATIONS,
+)
 from dsgd_bench.spec import machine_profile
 
 pytestmark = [pytest.mark.mpi(min_size=2), pytest.mark.timeout(100)]
@@ -47,7 +58,7 @@ def options(output: Path) -> ProbeOptions:
 def test_a_probe_measures_everything_and_its_profile_is_a_network(
     fabric, folder, monkeypatch
 ):
-    monkeypatch.setattr(computing, "TIMED", ("quadratic", "softmax"))
+    monkeypatch.setattr(computing, "TIMED_PROBLEMS", ("quadratic", "softmax"))
     stages: list[str] = []
 
     def begins(name):
@@ -67,8 +78,12 @@ def test_a_probe_measures_everything_and_its_profile_is_a_network(
         fabric.size,
     )
     (pair,) = found.pairs.values()
-    assert set(pair) == set(BETWEEN_TWO)
-    assert list(found.allreduce) == list(found.neighborhood) == groups(fabric.size)
+    assert set(pair) == set(PAIR_OPERATIONS)
+    assert (
+        list(found.allreduce)
+        == list(found.neighborhood)
+        == choose_group_sizes(fabric.size)
+    )
     for one in (*pair.values(), *found.allreduce.values()):
         assert min(one.medians) > 0
         assert min(one.samples) >= 1
@@ -77,9 +92,9 @@ def test_a_probe_measures_everything_and_its_profile_is_a_network(
         assert one.overhead > 0
         assert one.seconds >= 0
         assert one.residual_median <= one.residual_max
-    for name in WORDS:
+    for name in WORD_OPERATIONS:
         assert pair[name].sizes == (8,)
-    for name in (*VECTORS, "send_receive", *AMONG_MANY):
+    for name in (*VECTOR_OPERATIONS, "send_receive", *COLLECTIVE_OPERATIONS):
         assert pair[name].sizes == SIZES
         assert np.isfinite(pair[name].rate)
         assert pair[name].rate >= 0  # 0 where noise hides the slope
@@ -109,12 +124,12 @@ def test_a_probe_measures_everything_and_its_profile_is_a_network(
 
 def test_the_first_rank_of_every_node_times_patterns(fabric, folder, monkeypatch):
     nodes = ["a", "b", "a", "c", *range(fabric.size)][: fabric.size]
-    monkeypatch.setattr("dsgd_bench.probe._nodes", lambda _: nodes)
-    found = Probe(fabric, options(folder / "profile.json"))._sharing()
+    monkeypatch.setattr("dsgd_bench.probe._identify_nodes", lambda _: nodes)
+    found = Probe(fabric, options(folder / "profile.json"))._measure_contention()
     assert (found is None) == (fabric.rank == 2)
     if found is not None:
         assert found.nodes == len(set(nodes))
-        assert list(found.patterns) == list(patterns.patterns(found.nodes))
+        assert list(found.patterns) == list(patterns.build_patterns(found.nodes))
         assert all(time.measured > 0 for time in found.patterns.values())
         assert (
             msgspec.json.decode(msgspec.json.encode(found), type=type(found)) == found
@@ -123,12 +138,12 @@ def test_the_first_rank_of_every_node_times_patterns(fabric, folder, monkeypatch
 
 def test_on_one_node_windows_as_ours_need_no_progress(fabric, folder):
     probe = Probe(fabric, options(folder / "profile.json"))
-    found = probe._answers(lambda _: nullcontext())
+    found = probe._test_rma_progress(lambda _: nullcontext())
     assert set(found) == ({"near"} if fabric.rank in (0, 1) else set())
     for flavors in found.values():
         assert set(flavors) == {"allocate", "create"}
         for operations in flavors.values():
-            assert set(operations) == {*VECTORS, *WORDS}
+            assert set(operations) == {*VECTOR_OPERATIONS, *WORD_OPERATIONS}
         assert {answer.verdict for answer in flavors["allocate"].values()} == {
             "passive"
         }

@@ -4,29 +4,30 @@ from itertools import product
 
 import pytest
 
-from dsgd_bench.bench.cases import CASES
-from dsgd_bench.bench.floors import Floor
+from dsgd_bench.bench.cases import NETWORKS
+from dsgd_bench.bench.floors import Roofline
 from dsgd_bench.bench.gradient_options import ProblemOptions
-from dsgd_bench.bench.gradient_times import DASH, gradients
+from dsgd_bench.bench.gradient_times import MISSING_CELL, benchmark_gradients
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.fabric.virtual.fabric import World
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
 
-FLOOR = Floor(bandwidth=1e10, rate=1e11)
+FLOOR = Roofline(bandwidth=1e10, flop_rate=1e11)
 
 
 @pytest.fixture
 def bench(monkeypatch, capsys):
     """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
-        "dsgd_bench.bench.gradient_times.measured_floor", lambda device, options: FLOOR
+        "dsgd_bench.bench.gradient_times.measure_roofline",
+        lambda device, options: FLOOR,
     )
 
     def run(**options):
         short = {"names": ("mlp",), "iterations": 2, "warm_up": 0, "compiled": False}
         asked = ProblemOptions(**{**short, **options})
-        World(1).run(lambda fabric: gradients(fabric, asked))
+        World(1).run(lambda fabric: benchmark_gradients(fabric, asked))
         return capsys.readouterr().out.splitlines()
 
     return run
@@ -34,7 +35,7 @@ def bench(monkeypatch, capsys):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("name", "dtype"), list(product(CASES, ["float64", "float32"]))
+    ("name", "dtype"), list(product(NETWORKS, ["float64", "float32"]))
 )
 def test_torch_computes_the_same_gradient(bench, name, dtype):
     lines = bench(names=(name,), dtype=dtype, batches=(16,), iterations=1)
@@ -44,24 +45,24 @@ def test_torch_computes_the_same_gradient(bench, name, dtype):
 
 
 def test_another_gradient_than_ours_is_refused(bench, monkeypatch):
-    from dsgd_bench.bench.torch_forms import TorchForms
+    from dsgd_bench.bench.torch_forms import TorchReference
 
     # keeps its initial model
-    monkeypatch.setattr(TorchForms, "take", lambda self, x: None)
+    monkeypatch.setattr(TorchReference, "load_parameters", lambda self, x: None)
     with pytest.raises(DsgdError, match="report this as a bug in dsgd-bench"):
         bench()
 
 
 def test_a_compiler_that_fails_leaves_a_dash_and_its_reason(bench, monkeypatch):
-    from dsgd_bench.bench.torch_forms import TorchForms
+    from dsgd_bench.bench.torch_forms import TorchReference
 
     def fail(self, positions):
         raise RuntimeError("Failed to find C compiler.\nPlease specify via CC.")
 
-    monkeypatch.setattr(TorchForms, "compiled", fail)
+    monkeypatch.setattr(TorchReference, "compiled", fail)
     lines = bench(compiled=True)
     said = "# No compiled mlp: RuntimeError: Failed to find C compiler. Please specify"
     assert any(line.startswith(said) for line in lines)
     (row,) = [line for line in lines if line.startswith("mlp ")]
-    assert row.split()[11:] == [DASH] * 5
-    assert DASH not in row.split()[:11]
+    assert row.split()[11:] == [MISSING_CELL] * 5
+    assert MISSING_CELL not in row.split()[:11]

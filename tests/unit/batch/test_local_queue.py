@@ -229,7 +229,7 @@ def test_a_queue_that_cannot_be_written_is_one_sentence_and_sends_nothing(
     place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(place / "study.toml"))
-    assert cli.main(SUBMIT) == cli.REFUSED
+    assert cli.main(SUBMIT) == cli.USAGE_ERROR
     said = capsys.readouterr().err
     assert "set XDG_STATE_HOME" in said
     assert said.count("\n") == 1

@@ -366,7 +366,7 @@ def test_commands_in_texts_arrive_as_text(files, slurm, monkeypatch):
 def test_a_study_whose_name_slurm_would_misread_is_refused(files, slurm, capsys):
     (files / "study.toml").rename(files / "it's.toml")
     command = ["submit", "it's.toml", "--machine", "machine.toml"]
-    assert cli.main(command) == cli.REFUSED
+    assert cli.main(command) == cli.USAGE_ERROR
     assert "rename it without quotes" in capsys.readouterr().err
     assert sent(slurm) == []
 
@@ -733,7 +733,7 @@ def test_what_sbatch_refuses_is_not_recorded(files, slurm, capsys):
         "sbatch: error: invalid partition specified: fast\n"
         "sbatch: error: Batch job submission failed: Invalid partition name\n"
     )
-    send(expected=cli.REFUSED)
+    send(expected=cli.USAGE_ERROR)
     said = capsys.readouterr().err
     assert "invalid partition specified: fast" in said
     assert "check slurm.partition" in said
@@ -747,7 +747,7 @@ def test_what_sbatch_refuses_is_not_recorded(files, slurm, capsys):
 
 def test_without_slurm_there_is_one_sentence(files, monkeypatch, tmp_path, capsys):
     monkeypatch.setenv("PATH", str(tmp_path))
-    send(expected=cli.REFUSED)
+    send(expected=cli.USAGE_ERROR)
     assert "sbatch is not on the PATH" in capsys.readouterr().err
 
 
@@ -765,7 +765,7 @@ def test_known_bugs_are_warned_of_before_core_hours_are_spent(
 
 def test_a_machine_without_slurm_takes_no_jobs(files, slurm, capsys):
     (files / "machine.toml").write_text("watchdog = 60")
-    send(expected=cli.REFUSED)
+    send(expected=cli.USAGE_ERROR)
     assert "machine.toml has no [slurm] or [local] table" in capsys.readouterr().err
 
 
@@ -779,7 +779,7 @@ def test_of_two_submissions_at_once_only_one_sends(files, slurm, capsys):
         env={**os.environ, "PYTHONPATH": str(HERE.parent)},
     )
     wait_for(slurm / "sent")
-    send(expected=cli.REFUSED)
+    send(expected=cli.USAGE_ERROR)
     assert "another dsgd-bench submit is running" in capsys.readouterr().err
     (slurm / "wait").unlink()
     first.communicate(timeout=60)
@@ -836,7 +836,7 @@ def test_of_a_requeued_job_accounts_say_the_last_state(slurm):
 def test_nothing_is_sent_when_the_queue_does_not_answer(files, slurm, capsys):
     send()
     (slurm / "queue").unlink()  # then squeue fails
-    send(expected=cli.REFUSED)
+    send(expected=cli.USAGE_ERROR)
     assert "squeue failed" in capsys.readouterr().err
     assert len(sent(slurm)) == 2
 
@@ -875,7 +875,7 @@ def test_status_counts_every_trial_once_and_says_why_some_failed(files, slurm, c
 
 def test_status_of_a_folder_without_trials_is_refused(files, slurm, capsys):
     (files / "empty").mkdir()
-    assert cli.main(["status", "empty"]) == cli.REFUSED
+    assert cli.main(["status", "empty"]) == cli.USAGE_ERROR
     assert "contains no trials and no jobs" in capsys.readouterr().err
 
 

@@ -114,7 +114,7 @@ def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
 ):
     impatient_with(answer, monkeypatch)
     fake.answers(answer)
-    assert fake.submit() == cli.REFUSED
+    assert fake.submit() == cli.USAGE_ERROR
     said = capsys.readouterr().err
     ((folder, record),) = fake.records().items()
     assert record.job == ""
@@ -148,7 +148,7 @@ def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
 def test_a_clear_refusal_leaves_nothing_behind(fake, words, remedy, capsys):
     (fake.folder / "words").write_text(words)
     fake.answers(f"cat {fake.folder}/words >&2; exit 1")
-    assert fake.submit() == cli.REFUSED
+    assert fake.submit() == cli.USAGE_ERROR
     said = capsys.readouterr().err
     assert said.startswith("dsgd-bench: Slurm rejected the job 0001-2-ranks: ")
     assert remedy in said
@@ -184,7 +184,7 @@ def test_what_sbatch_was_doing_when_submit_was_interrupted_is_not_forgotten(
 
 def test_an_sbatch_that_cannot_be_started_sends_nothing(fake, capsys):
     (fake.folder.parent / "bin" / "sbatch").write_bytes(b"\x7fELF no program")
-    assert fake.submit() == cli.REFUSED
+    assert fake.submit() == cli.USAGE_ERROR
     assert "sbatch cannot be started" in capsys.readouterr().err
     assert fake.records() == {}
 
@@ -209,7 +209,7 @@ def test_nothing_is_sent_while_it_is_not_known_which_jobs_there_are(
     assert fake.submit() == 0
     impatient_with(body, monkeypatch)
     (fake.folder / "queue-says").write_text(body)
-    assert fake.submit() == cli.REFUSED
+    assert fake.submit() == cli.USAGE_ERROR
     assert "squeue" in capsys.readouterr().err
     assert fake.sent() == 1
 
@@ -224,7 +224,7 @@ def test_banners_around_the_queue_are_no_jobs(fake):
 
 def test_a_job_without_a_number_is_looked_for_in_accounts_too(fake):
     fake.answers("exit 1")
-    assert fake.submit() == cli.REFUSED
+    assert fake.submit() == cli.USAGE_ERROR
     ((folder, record),) = fake.records().items()
     accounts = fake.folder / "accounts"
     accounts.write_text("99|RUNNING|another\n")
@@ -270,7 +270,7 @@ def test_a_record_that_is_no_record_is_named(fake, capsys):
             os.mkfifo(path)
         else:
             path.write_bytes(content)
-        assert fake.submit() == cli.REFUSED
+        assert fake.submit() == cli.USAGE_ERROR
         assert "submitted.json is not a valid job record" in capsys.readouterr().err
     assert fake.sent() == 0
 

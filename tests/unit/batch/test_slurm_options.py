@@ -54,7 +54,7 @@ def test_an_option_that_changes_what_submit_means_is_refused(
     option, said, fake, capsys
 ):
     with_options(option)
-    assert fake.submit() == cli.REFUSED
+    assert fake.submit() == cli.USAGE_ERROR
     assert said in capsys.readouterr().err
     assert fake.sent() == 0
 
@@ -99,7 +99,7 @@ def test_a_line_of_a_template_that_changes_what_submit_means_is_refused(
         path.read_text().replace("#SBATCH --chdir", f"{line}\n#SBATCH --chdir")
     )
     for words in ((), ("--dry-run",)):
-        assert fake.submit(*words) == cli.REFUSED
+        assert fake.submit(*words) == cli.USAGE_ERROR
         printed = capsys.readouterr().err
         assert said in printed
         assert "the template mpich.sbatch.j2 has the line" in printed
@@ -146,7 +146,7 @@ def test_what_a_script_says_is_not_undone_by_a_variable(fake, monkeypatch, capsy
 
 def test_a_cluster_for_sbatch_alone_is_refused(fake, monkeypatch, capsys):
     monkeypatch.setenv("SBATCH_CLUSTERS", "north")
-    assert fake.submit() == cli.REFUSED
+    assert fake.submit() == cli.USAGE_ERROR
     assert "select the cluster with SLURM_CLUSTERS" in capsys.readouterr().err
     assert fake.sent() == 0
 

@@ -7,21 +7,26 @@ import numpy as np
 import pytest
 
 from dsgd_bench.bench import codecs
-from dsgd_bench.bench.averaging import AverageOptions, Comparison, report
-from dsgd_bench.bench.flags import MIB, short, size, sizes
-from dsgd_bench.bench.kernel_cases import Case
-from dsgd_bench.bench.kernel_floor import Found, KernelOptions
-from dsgd_bench.bench.kernel_floor import kernels as time_kernels
-from dsgd_bench.bench.output import table
+from dsgd_bench.bench.averaging import AverageOptions, AverageTimings, format_results
+from dsgd_bench.bench.flags import (
+    MIB,
+    format_exact_size,
+    parse_allocatable_size,
+    parse_size_range,
+)
+from dsgd_bench.bench.kernel_cases import KernelCase
+from dsgd_bench.bench.kernel_floor import KernelOptions, KernelTimings
+from dsgd_bench.bench.kernel_floor import benchmark_kernels as time_kernels
+from dsgd_bench.bench.output import format_table
 from dsgd_bench.bench.record import (
     RecordingOptions,
-    Witness,
-    recording,
-    span_gaps,
+    TimestampingLedger,
+    benchmark_recording,
+    compute_timer_errors,
 )
-from dsgd_bench.bench.simulator import SimulatorOptions, simulator
-from dsgd_bench.bench.steps import StepOptions, StepTimes
-from dsgd_bench.bench.steps import report as report_steps
+from dsgd_bench.bench.simulator import SimulatorOptions, benchmark_simulator
+from dsgd_bench.bench.steps import StepOptions, StepTimings
+from dsgd_bench.bench.steps import format_results as report_steps
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.fabric.virtual.fabric import World
@@ -33,24 +38,24 @@ from dsgd_bench.fabric.virtual.network import AdversarialNetwork
     [("1000", 1000), ("4M", 4 * MIB), ("256KiB", 262_144), ("1g", 1024 * MIB)],
 )
 def test_a_size_is_read_with_its_unit(text, nbytes):
-    assert size(text) == nbytes
+    assert parse_allocatable_size(text) == nbytes
 
 
 @pytest.mark.parametrize("text", ["", "0", "-4", "4X", "M", "8M:4M", "1:2:3"])
 def test_what_is_no_size_is_refused(text):
     with pytest.raises(argparse.ArgumentTypeError):
-        sizes(text)
+        parse_size_range(text)
 
 
 def test_a_range_of_sizes_doubles_and_ends_with_the_largest():
-    assert sizes("1K:5K") == (1024, 2048, 4096, 5120)
-    assert sizes("1K:4K") == (1024, 2048, 4096)
-    assert sizes("4M") == (4 * MIB,)
+    assert parse_size_range("1K:5K") == (1024, 2048, 4096, 5120)
+    assert parse_size_range("1K:4K") == (1024, 2048, 4096)
+    assert parse_size_range("4M") == (4 * MIB,)
 
 
 @pytest.mark.parametrize("nbytes", [1, 1000, 1024, 4 * MIB, 3 * 1024 * MIB])
 def test_a_size_that_is_written_can_be_read_again(nbytes):
-    assert size(short(nbytes)) == nbytes
+    assert parse_allocatable_size(format_exact_size(nbytes)) == nbytes
 
 
 def test_options_are_read_as_those_of_the_osu_benchmarks():
@@ -60,7 +65,7 @@ def test_options_are_read_as_those_of_the_osu_benchmarks():
     assert options.sizes == (4096, 8192)
     assert options.percentiles == (99.0, 50.0)
     assert options.full
-    assert options.words == tuple(words)
+    assert options.argv == tuple(words)
 
 
 def test_without_words_the_options_are_the_defaults():
@@ -79,18 +84,20 @@ def test_wrong_options_end_the_program_with_status_2(words, capsys):
 
 
 def test_a_table_has_as_many_columns_in_every_line():
-    lines = table([{"Size": "4", "Ratio": "1.2"}, {"Size": "400000", "Ratio": "1"}])
+    lines = format_table(
+        [{"Size": "4", "Ratio": "1.2"}, {"Size": "400000", "Ratio": "1"}]
+    )
     assert lines[0].startswith("# Size")
     assert [line.split() for line in lines[1:]] == [["4", "1.2"], ["400000", "1"]]
     assert len({len(line) for line in lines}) == 1
 
 
-COMPARED = Comparison(
+COMPARED = AverageTimings(
     nbytes=4 * MIB,
-    situation="alone",
+    scenario="alone",
     block=262_144,
     framework=[0.0011, 0.0012, 0.0013] * 5,
-    bare=[0.0010] * 15,
+    raw=[0.0010] * 15,
     memcpy=0.0005,
     barrier=2e-6,
 )
@@ -102,14 +109,14 @@ def figures(lines):
 
 
 def test_figures_of_merit_are_medians_and_their_ratio():
-    found = figures(report([COMPARED], AverageOptions()))
+    found = figures(format_results([COMPARED], AverageOptions()))
     assert found["average_framework_4MiB_alone"] == (pytest.approx(1.2), "ms")
     assert found["average_bare_4MiB_alone"] == (pytest.approx(1.0), "ms")
     assert found["average_ratio_4MiB_alone"] == (pytest.approx(1.2), "1")
 
 
 def test_time_beyond_the_bare_steps_is_taken_stretch_by_stretch():
-    stepped = StepTimes("mine", [60e-6, 80e-6, 70e-6], bare=[40e-6, 50e-6, 45e-6])
+    stepped = StepTimings("mine", [60e-6, 80e-6, 70e-6], raw=[40e-6, 50e-6, 45e-6])
     found = figures(report_steps([stepped], StepOptions()))
     # the differences are 20, 30 and 25 us
     assert found == {"step_beyond_bare_mine": (pytest.approx(25.0), "us")}
@@ -117,14 +124,14 @@ def test_time_beyond_the_bare_steps_is_taken_stretch_by_stretch():
 
 def test_the_last_line_is_the_command():
     options = AverageOptions.from_argv(["-i", "3", "-m", "4M"])
-    lines = report([COMPARED], options)
+    lines = format_results([COMPARED], options)
     assert lines[-1] == "dsgd-bench bench average -i 3 -m 4M"
 
 
 def test_percentiles_and_extremes_are_columns_when_asked_for():
-    plain, *_ = report([COMPARED], AverageOptions())
+    plain, *_ = format_results([COMPARED], AverageOptions())
     options = AverageOptions(percentiles=(99.0,), full=True)
-    heading, *_ = report([COMPARED], options)
+    heading, *_ = format_results([COMPARED], options)
     for words in ("Framework P99", "Raw P99", "Framework Min", "Raw Samples"):
         assert words in heading
         assert words not in plain
@@ -140,23 +147,23 @@ def witnessed(spans, duration):
 
 
 def test_spans_that_fit_the_step_leave_no_gap():
-    assert span_gaps(*witnessed(0.9, 1.0)).max() == 0.0
+    assert compute_timer_errors(*witnessed(0.9, 1.0)).max() == 0.0
 
 
 def test_spans_booked_twice_show_as_a_gap():
-    np.testing.assert_allclose(span_gaps(*witnessed(1.1, 1.0)), 0.1)
+    np.testing.assert_allclose(compute_timer_errors(*witnessed(1.1, 1.0)), 0.1)
 
 
 @pytest.mark.parametrize(
     ("duration", "gap"), [(0.898, 0.1 / 0.898), (1.102, 0.1 / 1.102)]
 )
 def test_a_duration_that_the_stamps_deny_shows_as_a_gap(duration, gap):
-    np.testing.assert_allclose(span_gaps(*witnessed(0.5, duration)), gap)
+    np.testing.assert_allclose(compute_timer_errors(*witnessed(0.5, duration)), gap)
 
 
 def test_an_unrecorded_step_is_counted_but_leaves_no_row():
     clock = iter(np.arange(100.0))
-    ledger = Witness(lambda: next(clock), recorded=False)
+    ledger = TimestampingLedger(lambda: next(clock), recorded=False)
     ledger.open()
     ledger.close_step(loss=0.0, samples=1)
     assert (ledger.steps, ledger.rows, len(ledger.stamps)) == (1, [], 2)
@@ -169,7 +176,7 @@ def test_recording_runs_in_virtual_time_and_costs_nothing_there(
     options = RecordingOptions(
         iterations=2, warm_up=0, steps=10, folder=tmp_path, words=("-i", "2")
     )
-    World(ranks).run(lambda fabric: recording(fabric, options))
+    World(ranks).run(lambda fabric: benchmark_recording(fabric, options))
     lines = capsys.readouterr().out.splitlines()
     found = figures(lines)
     assert abs(found["recording_share"][0]) < 0.01
@@ -181,7 +188,7 @@ def test_recording_runs_in_virtual_time_and_costs_nothing_there(
 
 def test_kernels_are_timed_beside_their_naive_forms(tmp_path, capsys, monkeypatch):
     monkeypatch.setattr("dsgd_bench.bench.kernel_floor.SAMPLE_SECONDS", 0.0)
-    monkeypatch.setattr("dsgd_bench.bench.kernel_floor.SIDES", {"cpu": 16})
+    monkeypatch.setattr("dsgd_bench.bench.kernel_floor.MATRIX_ORDER", {"cpu": 16})
     words = ["-m", "1M", "-i", "2", "-x", "0", "--json", str(tmp_path / "out.json")]
     options = KernelOptions.from_argv(words)
     World(1).run(lambda fabric: time_kernels(fabric, options))
@@ -202,16 +209,16 @@ def test_kernels_are_timed_beside_their_naive_forms(tmp_path, capsys, monkeypatc
 
 
 def test_a_share_of_the_floor_is_the_bound_over_the_time():
-    case = Case("update", lambda: None, lambda: None, nbytes=500)
-    found = Found(case, "100", [4.0], [9.0], [1.0], 200, 0, 0)
+    case = KernelCase("update", lambda: None, lambda: None, nbytes=500)
+    found = KernelTimings(case, "100", [4.0], [9.0], [1.0], 200, 0, 0)
     # a copy moves 200 bytes/s, so 500 bytes need 2.5 s; the measured time is 4 s
-    assert found.share == 2.5 / 4.0
+    assert found.roofline_fraction == 2.5 / 4.0
 
 
 def test_every_codec_is_timed_beside_a_copy(capsys):
     words = ["-m", "64K:128K", "-i", "3", "-x", "0", "-z", "90"]
     options = codecs.CodecOptions.from_argv(words)
-    World(1).run(lambda fabric: codecs.codecs(fabric, options))
+    World(1).run(lambda fabric: codecs.benchmark_codecs(fabric, options))
     lines = capsys.readouterr().out.splitlines()
     assert lines[0].startswith("# dsgd-bench codecs")
     assert lines[-1] == " ".join(["dsgd-bench bench codecs", *words])
@@ -229,7 +236,7 @@ def test_on_several_ranks_every_codec_is_timed_beside_the_plain_mean(capsys):
     words = ["-n", "3", "-m", "64K", "-i", "2", "-x", "0"]
     options = codecs.CodecOptions.from_argv(words)
     World(3, AdversarialNetwork(latency=1e-6, bandwidth=1e6)).run(
-        lambda fabric: codecs.codecs(fabric, options)
+        lambda fabric: codecs.benchmark_codecs(fabric, options)
     )
     lines = capsys.readouterr().out.splitlines()
     assert lines[-1] == " ".join(["dsgd-bench bench codecs", *words])
@@ -245,8 +252,10 @@ def test_on_several_ranks_every_codec_is_timed_beside_the_plain_mean(capsys):
 
 
 def test_a_codec_is_as_fast_as_the_vector_is_long_however_little_is_written():
-    one = codecs.Found("sign", 4 * MIB, MIB // 8, [4e-3] * 3, [2e-3] * 3, [1e-3] * 3)
-    heading, row, *lines = codecs.report([one], codecs.CodecOptions())
+    one = codecs.CodecTimings(
+        "sign", 4 * MIB, MIB // 8, [4e-3] * 3, [2e-3] * 3, [1e-3] * 3
+    )
+    heading, row, *lines = codecs.format_results([one], codecs.CodecOptions())
     cells = dict(zip(heading.removeprefix("# ").split(), row.split(), strict=True))
     assert cells["Encoded(%)"] == "3.12"
     assert [cells[f"{way}(GB/s)"] for way in ("Copy", "Encode", "Decode")] == [
@@ -263,7 +272,7 @@ def test_the_simulator_is_timed_with_models_and_without(
     words = ["-n", "2,5", "--steps", "3", "--dimension", "10", "-i", "2"]
     words += ["--digits", "3"]
     options = SimulatorOptions.from_argv(words)
-    World(1).run(lambda fabric: simulator(fabric, options))
+    World(1).run(lambda fabric: benchmark_simulator(fabric, options))
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "# dsgd-bench simulator: throughput and memory use"
     rows = [line.split() for line in lines if line[0].isdigit()]

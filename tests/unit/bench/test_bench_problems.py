@@ -8,24 +8,24 @@ import numpy as np
 import pytest
 
 from dsgd_bench.arrays import HOST
-from dsgd_bench.bench.cases import CASES, Product, resnet20
-from dsgd_bench.bench.floors import Floor
+from dsgd_bench.bench.cases import NETWORKS, MatrixProduct, resnet20_products
+from dsgd_bench.bench.floors import Roofline
 from dsgd_bench.bench.gradient_options import ProblemOptions
 from dsgd_bench.bench.gradient_times import (
-    DASH,
-    Timed,
-    gradients,
-    interleaved,
-    report,
+    MISSING_CELL,
+    GradientTimings,
+    benchmark_gradients,
+    format_results,
+    time_gradients,
 )
 from dsgd_bench.fabric.virtual.fabric import World
 
-FLOOR = Floor(bandwidth=1e10, rate=1e11)
+FLOOR = Roofline(bandwidth=1e10, flop_rate=1e11)
 
 
 def test_without_words_the_options_are_the_defaults():
     assert ProblemOptions.from_argv([]) == ProblemOptions()
-    assert ProblemOptions().names == tuple(CASES)
+    assert ProblemOptions().names == tuple(NETWORKS)
 
 
 def test_options_are_read_as_they_are_written():
@@ -56,22 +56,22 @@ def test_resnet20_multiplies_as_often_as_is_known():
     See Y. He et al., "Soft filter pruning for accelerating deep convolutional neural
     networks", IJCAI 2018, table 1.
     """
-    total = sum(layer.operations for layer in resnet20((3, 32, 32))) / 2
+    total = sum(layer.operations for layer in resnet20_products((3, 32, 32))) / 2
     assert total == pytest.approx(4.06e7, rel=0.002)
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", NETWORKS)
 def test_a_gradient_has_three_products_for_a_layer_and_two_for_the_first(name):
-    case = CASES[name]
+    case = NETWORKS[name]
     first, *others = (layer.operations for layer in case.products(case.shape))
     assert case.operations(7) == 7 * (2 * first + 3 * sum(others))
-    assert Product(5, 3, 2).operations == 5 * (3 * 2) * 2
+    assert MatrixProduct(5, 3, 2).operations == 5 * (3 * 2) * 2
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", NETWORKS)
 def test_the_layers_that_are_counted_are_those_of_the_problem(name):
     """Weights are the layers' matrices; other parameters are biases and scales."""
-    case = CASES[name]
+    case = NETWORKS[name]
     problem = case.problem("float32", HOST)
     layers = case.products(case.shape)
     weights = sum(layer.n * layer.m for layer in layers)
@@ -96,7 +96,7 @@ def test_every_form_has_as_many_stretches_and_the_same_batches():
 
     batches = [np.array([k]) for k in range(3)]
     options = ProblemOptions(iterations=4, warm_up=1)
-    seconds = interleaved({name: form(name) for name in seen}, batches, options)
+    seconds = time_gradients({name: form(name) for name in seen}, batches, options)
     assert {name: len(times) for name, times in seconds.items()} == {
         "ours": 4,
         "eager": 4,
@@ -107,12 +107,14 @@ def test_every_form_has_as_many_stretches_and_the_same_batches():
 
 def timed(**seconds):
     apart = dict.fromkeys(set(seconds) - {"ours"}, 2e-7)
-    return Timed("mlp", 32, 4810, 1e-4, seconds, apart)
+    return GradientTimings("mlp", 32, 4810, 1e-4, seconds, apart)
 
 
 def test_the_table_says_how_much_longer_torch_takes_and_how_far_it_is_apart():
     times = {"ours": [0.001] * 9, "eager": [0.002] * 9, "compiled": [0.0005] * 9}
-    heading, line, *figures = report([timed(**times)], ProblemOptions(words=("-f",)))
+    heading, line, *figures = format_results(
+        [timed(**times)], ProblemOptions(words=("-f",))
+    )
     assert heading.startswith("# Problem")
     assert "Eager/built-in" in heading
     cells = line.split()
@@ -125,8 +127,10 @@ def test_the_table_says_how_much_longer_torch_takes_and_how_far_it_is_apart():
 
 
 def test_what_torch_could_not_do_is_a_dash():
-    heading, line, *figures = report([timed(ours=[0.001] * 9)], ProblemOptions())
-    assert line.split()[6:] == [DASH] * 10
+    heading, line, *figures = format_results(
+        [timed(ours=[0.001] * 9)], ProblemOptions()
+    )
+    assert line.split()[6:] == [MISSING_CELL] * 10
     assert len(heading.split("  ")) > 1
     assert not [figure for figure in figures if "torch" in figure]
 
@@ -135,13 +139,14 @@ def test_what_torch_could_not_do_is_a_dash():
 def bench(monkeypatch, capsys):
     """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
-        "dsgd_bench.bench.gradient_times.measured_floor", lambda device, options: FLOOR
+        "dsgd_bench.bench.gradient_times.measure_roofline",
+        lambda device, options: FLOOR,
     )
 
     def run(**options):
         short = {"names": ("mlp",), "iterations": 2, "warm_up": 0, "compiled": False}
         asked = ProblemOptions(**{**short, **options})
-        World(1).run(lambda fabric: gradients(fabric, asked))
+        World(1).run(lambda fabric: benchmark_gradients(fabric, asked))
         return capsys.readouterr().out.splitlines()
 
     return run
@@ -153,13 +158,13 @@ def test_without_torch_ours_is_timed_and_the_reason_said(bench, monkeypatch):
     lines = bench()
     assert any(line.startswith("# No PyTorch: cannot be loaded") for line in lines)
     (row,) = [line for line in lines if line.startswith("mlp ")]
-    assert row.split()[6:] == [DASH] * 10
+    assert row.split()[6:] == [MISSING_CELL] * 10
 
 
 def test_all_numbers_are_written_where_they_are_wanted(bench, tmp_path):
     words = ["--no-torch", "--json", str(tmp_path / "new" / "out.json")]
     options = ProblemOptions.from_argv(words)
-    lines = bench(torch=False, json=options.json, words=options.words)
+    lines = bench(torch=False, json=options.json, words=options.argv)
     written = json.loads(options.json.read_text())
     assert written["command"] == lines[-1]
     assert written["provenance"]["host"]

@@ -5,7 +5,12 @@ import pytest
 
 from dsgd_bench.arrays import HOST
 from dsgd_bench.bench import floors
-from dsgd_bench.bench.floors import Floor, copy_bandwidth, fastest, matmul_rate
+from dsgd_bench.bench.floors import (
+    Roofline,
+    measure_best_time,
+    measure_copy_bandwidth,
+    measure_flop_rate,
+)
 from dsgd_bench.errors import ConfigError
 
 
@@ -23,7 +28,7 @@ def test_the_fastest_stretch_counts_and_is_shared_among_its_calls(clock):
     def work():
         clock[0] += next(costs)
 
-    assert fastest(HOST, work) == pytest.approx(0.2)
+    assert measure_best_time(HOST, work) == pytest.approx(0.2)
 
 
 def test_short_calls_are_repeated_until_a_stretch_is_long_enough(clock):
@@ -33,13 +38,13 @@ def test_short_calls_are_repeated_until_a_stretch_is_long_enough(clock):
         calls[0] += 1
         clock[0] += 1e-4
 
-    assert fastest(HOST, work) == pytest.approx(1e-4)
-    assert calls[0] >= floors.TRIES * floors.STRETCH / 1e-4
+    assert measure_best_time(HOST, work) == pytest.approx(1e-4)
+    assert calls[0] >= floors.TIMED_RUNS * floors.MIN_RUN_SECONDS / 1e-4
 
 
 def test_a_copy_counts_what_it_reads_and_what_it_writes(monkeypatch):
-    monkeypatch.setattr(floors, "fastest", lambda device, work: 0.5)
-    assert copy_bandwidth(nbytes=4000) == 2 * 4000 / 0.5
+    monkeypatch.setattr(floors, "measure_best_time", lambda device, work: 0.5)
+    assert measure_copy_bandwidth(nbytes=4000) == 2 * 4000 / 0.5
 
 
 @pytest.mark.parametrize("threads", [1, 2, 3])
@@ -52,14 +57,14 @@ def test_all_of_the_vector_is_copied_by_however_many_threads(monkeypatch, thread
         copied.append(bool(np.all(target == 1)))
         return 1.0
 
-    monkeypatch.setattr(floors, "fastest", once)
-    copy_bandwidth(nbytes=4004, threads=threads)
+    monkeypatch.setattr(floors, "measure_best_time", once)
+    measure_copy_bandwidth(nbytes=4004, threads=threads)
     assert copied == [True]
 
 
 def test_a_product_counts_an_addition_for_every_multiplication(monkeypatch):
-    monkeypatch.setattr(floors, "fastest", lambda device, work: 0.25)
-    assert matmul_rate(order=10) == 2 * 10**3 / 0.25
+    monkeypatch.setattr(floors, "measure_best_time", lambda device, work: 0.25)
+    assert measure_flop_rate(order=10) == 2 * 10**3 / 0.25
 
 
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
@@ -70,17 +75,17 @@ def test_the_product_that_is_timed_is_the_one_asked_for(dtype):
         np.matmul(a, b, out=out)
         seen.append((a.dtype, a.shape, out.dtype))
 
-    assert matmul_rate(HOST, dtype, order=64, multiply=multiply) > 0
+    assert measure_flop_rate(HOST, dtype, order=64, multiply=multiply) > 0
     assert set(seen) == {(np.dtype(dtype), (64, 64), np.dtype(dtype))}
 
 
 @pytest.mark.parametrize("precision", ["tf32", "float8"])
 def test_a_precision_that_the_device_does_not_have_is_refused(precision):
     with pytest.raises(ConfigError, match=precision):
-        matmul_rate(HOST, precision=precision)
+        measure_flop_rate(HOST, precision=precision)
 
 
 def test_the_floor_is_the_slower_one_of_memory_and_arithmetic():
-    floor = Floor(bandwidth=10.0, rate=100.0)
-    assert floor.seconds(nbytes=20, operations=100) == 2.0
-    assert floor.seconds(nbytes=20, operations=300) == 3.0
+    floor = Roofline(bandwidth=10.0, flop_rate=100.0)
+    assert floor.lower_bound(nbytes=20, operations=100) == 2.0
+    assert floor.lower_bound(nbytes=20, operations=300) == 3.0

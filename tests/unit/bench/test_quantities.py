@@ -10,7 +10,7 @@ from dsgd_bench.cli.commands import recommend
 
 def parse(*words):
     parser = argparse.ArgumentParser()
-    recommend.add(parser.add_subparsers())
+    recommend.add_parser(parser.add_subparsers())
     return parser.parse_args(["recommend", "--ranks", "2", *words])
 
 
@@ -63,10 +63,10 @@ def test_an_ambiguous_value_is_rejected(capsys, flag, text, message):
 
 
 def test_a_message_size_may_be_a_few_bytes():
-    assert flags.sizes("8B:16B") == (8, 16)
+    assert flags.parse_size_range("8B:16B") == (8, 16)
 
 
 def test_a_thousands_separator_does_not_split_a_list_of_ranks():
-    assert flags.rank_counts("128,1024") == [128, 1024]
+    assert flags.parse_rank_counts("128,1024") == [128, 1024]
     with pytest.raises(argparse.ArgumentTypeError, match="thousands separator"):
-        flags.rank_counts("1,024")
+        flags.parse_rank_counts("1,024")

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.bench.traffic import LinkOptions, report
+from dsgd_bench.bench.traffic import LinkOptions, format_results
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.spec.machine import LinksSpec
 
@@ -51,7 +51,7 @@ def times(**seconds):
 
 
 def printed(found, spec=SPEC, hosts=HOSTS):
-    return report({M: found}, hosts, spec, LinkOptions())
+    return format_results({M: found}, hosts, spec, LinkOptions())
 
 
 def figures(lines):

@@ -84,7 +84,7 @@ def test_a_word_that_is_no_utf_8_is_no_traceback(command, verb):
     words = subject.get(verb, ["study.toml"])
     for option in options(verb):
         status, said = command(verb, *words, option, VALUES.get(option, CAFE))
-        assert status in (0, cli.REFUSED, cli.FAILED), (option, said)
+        assert status in (0, cli.USAGE_ERROR, cli.FAILED), (option, said)
         if option == "--set":
             assert "is not UTF-8" in said
             assert said.count("\n") == 1
@@ -93,7 +93,7 @@ def test_a_word_that_is_no_utf_8_is_no_traceback(command, verb):
 def test_a_study_of_such_a_name_is_refused(command):
     Path(f"{CAFE}.toml").write_text(STUDY)
     status, said = command("plan", f"{CAFE}.toml")
-    assert status == cli.REFUSED
+    assert status == cli.USAGE_ERROR
     assert "is not valid UTF-8: rename the file" in said
 
 
@@ -120,5 +120,5 @@ def test_all_files_may_lie_in_a_folder_of_such_a_name(command, monkeypatch, with
     # job scripts are UTF-8, so the job would not find the folder
     other = ("--results", here / "other")
     status, said = command("submit", study, *machine, *other)
-    assert status == cli.REFUSED
+    assert status == cli.USAGE_ERROR
     assert "cannot be used in a job script" in said

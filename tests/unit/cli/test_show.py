@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.cli.console import Plain
+from dsgd_bench.cli.console import PlainConsole
 from dsgd_bench.io import escape
 from dsgd_bench.report import read_report, write_report
 from tests.support import synthetic
@@ -170,7 +170,7 @@ def test_pages_are_written_in_templates_and_not_in_code():
 
 
 def test_a_console_shows_text_as_it_is(capsys):
-    Plain(width=1000).print(NASTY)
+    PlainConsole(width=1000).print(NASTY)
     (line,) = capsys.readouterr().out.splitlines()
     assert "[/b] [old] :b:" in line
     assert not hidden(line)

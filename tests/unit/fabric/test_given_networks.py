@@ -17,7 +17,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect, create_interconnect
 from dsgd_bench.fabric.virtual.flows import completion_time
-from dsgd_bench.replay.scenes import faster
+from dsgd_bench.replay.scenes import scale_network
 from dsgd_bench.spec.network import (
     AllReduceSpec,
     BackgroundSpec,
@@ -232,7 +232,7 @@ def test_all_reduces_take_the_longer_of_what_links_and_library_allow(
 def test_a_faster_network_has_faster_cables_and_rates() -> None:
     spec = network_spec("0-1,a", "2-3,b,4e7", "a,b,5e7", rates=("0,0,2e7",))
     slow, fast = (
-        arrivals_ms(each, (0, 2), (1, 3)) for each in (spec, faster(spec, 10.0))
+        arrivals_ms(each, (0, 2), (1, 3)) for each in (spec, scale_network(spec, 10.0))
     )
     assert slow == pytest.approx([80, 160 / 3])
     assert fast == pytest.approx([each / 10 for each in slow])

@@ -40,11 +40,11 @@ def job(path, _):
 
 
 def replay_json(path, finished):
-    replays.write_json(path, whatif.ask(finished / "trace.h5"))
+    replays.write_json(path, whatif.analyze_run(finished / "trace.h5"))
 
 
 def replay_figure(path, finished):
-    figure.write(path, whatif.ask(finished / "trace.h5"))
+    figure.write(path, whatif.analyze_run(finished / "trace.h5"))
 
 
 def bench_json(path, _):

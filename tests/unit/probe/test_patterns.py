@@ -17,8 +17,8 @@ RATE = 8e6
 def probed(nodes: int, **keys) -> Sharing:
     spec = NetworkSpec(far=LinkSpec(rate=RATE), model="flows", **keys)
     world = World(nodes, create_interconnect(spec, nodes))
-    size, seconds = world.run(lambda fabric: patterns.measure(fabric, OPTIONS))[0]
-    return patterns.fitted(nodes, size, seconds)
+    size, seconds = world.run(lambda fabric: patterns.time_patterns(fabric, OPTIONS))[0]
+    return patterns.fit_nic_parameters(nodes, size, seconds)
 
 
 def test_a_pattern_takes_what_its_fullest_port_does():
@@ -46,7 +46,7 @@ def test_two_nodes_tell_nothing_of_crowded_ports():
 
 def test_the_table_shows_what_ports_do_not_explain():
     narrow = TopologySpec("two-level", group=2, oversubscription=8.0)
-    lines = tables.sharing(probed(4, topology=narrow))
+    lines = tables.format_contention(probed(4, topology=narrow))
     off = {line[:12].strip(): line.split()[-1] for line in lines if line[0] != "#"}
     assert off["one message"] == "+0%"
     assert int(off["ring"][:-1]) <= -50  # 4x slower; the NIC model explains at most 2x
@@ -55,6 +55,8 @@ def test_the_table_shows_what_ports_do_not_explain():
 @pytest.mark.parametrize(("left", "rate"), [(0.75, 2 * 8000 / 0.5), (1.1, 0.0)])
 def test_lost_computing_is_charged_to_bytes_out_and_in(left, rate, monkeypatch):
     speeds = [iter([1.0, left] * 100) for _ in range(3)]
-    monkeypatch.setattr(patterns, "_speed", lambda group, _: next(speeds[group.rank]))
-    found = World(3).run(lambda fabric: patterns.cpu_rate(fabric, 1000, 2.0))
+    monkeypatch.setattr(
+        patterns, "_measure_compute_speed", lambda group, _: next(speeds[group.rank])
+    )
+    found = World(3).run(lambda fabric: patterns.measure_cpu_rate(fabric, 1000, 2.0))
     assert found == pytest.approx([rate] * 3)

@@ -9,13 +9,27 @@ from typing import Any
 import numpy as np
 import pytest
 
-from dsgd_bench.bench.flags import sizes
+from dsgd_bench.bench.flags import parse_size_range
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.probe import ProbeOptions, busy, fit, groups, pairs, patterns, tables
-from dsgd_bench.probe.samples import FEWEST, LIMIT, TRIES, Series, sampled
+from dsgd_bench.probe import (
+    ProbeOptions,
+    busy,
+    choose_group_sizes,
+    choose_pairs,
+    fit,
+    patterns,
+    tables,
+)
+from dsgd_bench.probe.samples import (
+    BUDGET_SECONDS,
+    CALIBRATION_CALLS,
+    MIN_SAMPLES,
+    SampleSeries,
+    collect_samples,
+)
 from dsgd_bench.spec.machine_profile import Answer
 
-SIZES = sizes("8:64M")
+SIZES = parse_size_range("8:64M")
 SECONDS, RATE = 5e-6, 1e10
 
 
@@ -38,7 +52,7 @@ def options(**changes) -> ProbeOptions:
 @pytest.mark.parametrize("seconds", [1e-7, SECONDS, 1e-2])
 @pytest.mark.parametrize("rate", [1e6, RATE, 1e12])
 def test_a_line_is_found_again(seconds, rate):
-    found = fit.line(SIZES, list(exact(seconds, rate)))
+    found = fit.fit_cost_model(SIZES, list(exact(seconds, rate)))
     assert found.seconds == pytest.approx(seconds, rel=1e-6)
     assert found.rate == pytest.approx(rate, rel=1e-6)
     assert found.residual_max < 1e-6
@@ -47,7 +61,7 @@ def test_a_line_is_found_again(seconds, rate):
 @pytest.mark.parametrize("seed", range(5))
 def test_noise_is_averaged_out(seed):
     noise = np.random.default_rng(seed).normal(1.0, 0.05, len(SIZES))
-    found = fit.line(SIZES, list(exact() * noise))
+    found = fit.fit_cost_model(SIZES, list(exact() * noise))
     assert found.seconds == pytest.approx(SECONDS, rel=0.06)
     assert found.rate == pytest.approx(RATE, rel=0.06)
     assert 0.005 < found.residual_median < 0.08
@@ -57,7 +71,7 @@ def test_noise_is_averaged_out(seed):
 def test_a_single_size_that_is_far_off_does_not_move_the_line(place):
     times = exact() * np.random.default_rng(1).normal(1.0, 0.01, len(SIZES))
     times[place] *= 10
-    found = fit.line(SIZES, list(times))
+    found = fit.fit_cost_model(SIZES, list(times))
     assert found.seconds == pytest.approx(SECONDS, rel=0.03)
     assert found.rate == pytest.approx(RATE, rel=0.03)
     assert found.residual_max == pytest.approx(0.9, abs=0.01)
@@ -67,14 +81,14 @@ def test_what_short_ones_save_does_not_raise_the_rate():
     """The first 10 kB are free, as with the token bucket of a shaped link."""
     free = 1e4
     times = SECONDS + 8 * np.maximum(np.array(SIZES) - free, 0.0) / RATE
-    found = fit.line(SIZES, list(times))
+    found = fit.fit_cost_model(SIZES, list(times))
     assert found.rate == pytest.approx(RATE, rel=free / max(SIZES) * 16)
 
 
 def test_residuals_are_relative_to_the_times():
     times = exact()
     times[3] *= 2
-    found = fit.line(SIZES, list(times))
+    found = fit.fit_cost_model(SIZES, list(times))
     line = found.seconds + 8 * np.array(SIZES) / found.rate
     off = np.abs(line - times) / times
     assert found.residual_max == pytest.approx(off.max()) == pytest.approx(0.5)
@@ -82,10 +96,10 @@ def test_residuals_are_relative_to_the_times():
 
 
 def test_neither_part_of_a_line_is_negative():
-    falling = fit.line((8, 16, 32), (3e-6, 2e-6, 1e-6))
+    falling = fit.fit_cost_model((8, 16, 32), (3e-6, 2e-6, 1e-6))
     assert falling.rate == 0.0
     assert 1e-6 <= falling.seconds <= 3e-6
-    steep = fit.line((8, 16, 32), (1e-6, 3e-6, 7e-6))
+    steep = fit.fit_cost_model((8, 16, 32), (1e-6, 3e-6, 7e-6))
     assert steep.seconds == 0.0
     assert steep.rate > 0
 
@@ -94,7 +108,7 @@ def test_neither_part_of_a_line_is_negative():
 @pytest.mark.slow
 def test_whatever_was_measured_there_is_a_line(seed):
     times = 10 ** np.random.default_rng(seed).uniform(-7, -1, len(SIZES))
-    found = fit.line(SIZES, list(times))
+    found = fit.fit_cost_model(SIZES, list(times))
     assert np.isfinite([found.seconds, found.rate, found.residual_max]).all()
     assert found.seconds >= 0
     assert found.rate >= 0
@@ -105,13 +119,13 @@ def test_whatever_was_measured_there_is_a_line(seed):
 
 def test_half_as_long_is_as_bad_as_twice():
     pairs_of_times = np.repeat(exact(), 2) * np.tile((0.5, 2.0), len(SIZES))
-    found = fit.line([*np.repeat(SIZES, 2)], pairs_of_times)
+    found = fit.fit_cost_model([*np.repeat(SIZES, 2)], pairs_of_times)
     assert found.seconds == pytest.approx(SECONDS, rel=0.01)
     assert found.rate == pytest.approx(RATE, rel=0.01)
 
 
 def test_of_one_size_there_is_no_rate():
-    assert fit.line((8,), (2e-6,)) == fit.Line(2e-6, 0.0, 0.0, 0.0)
+    assert fit.fit_cost_model((8,), (2e-6,)) == fit.CostFit(2e-6, 0.0, 0.0, 0.0)
 
 
 def test_what_is_quick_is_sampled_as_often_as_asked():
@@ -119,25 +133,30 @@ def test_what_is_quick_is_sampled_as_often_as_asked():
 
     def once():
         calls.append(len(calls))
-        return 0.0, LIMIT / 1000
+        return 0.0, BUDGET_SECONDS / 1000
 
-    found = sampled(once, options(iterations=20, warm_up=3))
+    found = collect_samples(once, options(iterations=20, warm_up=3))
     assert found.shape == (20, 2)
-    assert len(calls) == TRIES + 3 + 20
+    assert len(calls) == CALIBRATION_CALLS + 3 + 20
 
 
-@pytest.mark.parametrize(("took", "count"), [(LIMIT / 12, 12), (LIMIT, FEWEST)])
+@pytest.mark.parametrize(
+    ("took", "count"), [(BUDGET_SECONDS / 12, 12), (BUDGET_SECONDS, MIN_SAMPLES)]
+)
 def test_what_is_slow_is_sampled_less_often(took, count):
-    assert len(sampled(lambda: (0.0, took), options())) == count
+    assert len(collect_samples(lambda: (0.0, took), options())) == count
 
 
 def test_ranks_agree_on_the_number_of_samples():
-    assert len(sampled(lambda: (0.0, LIMIT / 12), options(), lambda _: 7)) == 7
+    assert (
+        len(collect_samples(lambda: (0.0, BUDGET_SECONDS / 12), options(), lambda _: 7))
+        == 7
+    )
 
 
 def test_a_series_keeps_medians_percentiles_and_the_overhead_of_small_sizes():
     starts = {8: 1e-6, 1024: 3e-6, 4096: 9e-6}
-    series = Series(
+    series = SampleSeries(
         tuple(starts),
         [
             np.array([[start, size * 1e-9 * k] for k in range(1, 12)])
@@ -170,8 +189,8 @@ def test_one_size_gives_no_line():
     ],
 )
 def test_pairs_are_of_one_node_and_of_two(nodes, found):
-    assert pairs(nodes) == found
-    assert list(pairs(nodes)) == sorted(found, reverse=True)
+    assert choose_pairs(nodes) == found
+    assert list(choose_pairs(nodes)) == sorted(found, reverse=True)
 
 
 @pytest.mark.parametrize(
@@ -179,14 +198,14 @@ def test_pairs_are_of_one_node_and_of_two(nodes, found):
     [(2, [2]), (3, [2, 3]), (4, [2, 4]), (5, [2, 4, 5]), (32, [2, 4, 8, 16, 32])],
 )
 def test_groups_double_up_to_all(size, found):
-    assert groups(size) == found
+    assert choose_group_sizes(size) == found
 
 
 def found_busy(**verdicts: tuple[float, float]) -> dict[str, dict[str, Answer]]:
     """Return the results for ``put`` and ``get`` on each kind of window."""
     alone = {flavor: {"put": 1e-5, "get": t[0]} for flavor, t in verdicts.items()}
     after = {flavor: {"put": 1e-5, "get": t[1]} for flavor, t in verdicts.items()}
-    return busy.answers(alone, after)
+    return busy.classify_operations(alone, after)
 
 
 QUICK, WAITED = 1e-5, 0.06
@@ -210,12 +229,12 @@ def test_verdicts(times, verdict):
 
 def test_where_nobody_waits_nothing_needs_mending():
     found = found_busy(allocate=(QUICK, QUICK), create=(QUICK, QUICK))
-    assert busy.remedies({"near": found}, "mpich") == ()
+    assert busy.suggest_remedies({"near": found}, "mpich") == ()
 
 
 def test_windows_of_memory_of_ones_own_are_warned_of():
     found = found_busy(allocate=(QUICK, QUICK), create=(WAITED, QUICK))
-    (said,) = busy.remedies({"near": found}, "mpich")
+    (said,) = busy.suggest_remedies({"near": found}, "mpich")
     assert said.startswith("near: get wait only in MPI_Win_create windows")
 
 
@@ -225,21 +244,21 @@ def test_windows_of_memory_of_ones_own_are_warned_of():
 )
 def test_what_needs_progress_is_told_the_setting_of_its_library(family, setting):
     found = found_busy(allocate=(WAITED, QUICK), create=(WAITED, QUICK))
-    (said,) = busy.remedies({"far": found}, family)
+    (said,) = busy.suggest_remedies({"far": found}, family)
     assert said.startswith("far: get need a progress thread")
     assert f" {setting}," in said
 
 
 def test_what_nothing_mends_is_said_to_be_so():
     found = found_busy(allocate=(WAITED, WAITED), create=(WAITED, WAITED))
-    (said,) = busy.remedies({"far": found}, "openmpi")
+    (said,) = busy.suggest_remedies({"far": found}, "openmpi")
     assert "even with a progress thread" in said
 
 
 def test_a_table_has_a_line_per_size_and_a_dash_where_there_is_none():
-    word = Series((8,), [np.full((5, 2), 2e-6)])
-    vector = Series((8, 16), [np.full((5, 2), 1e-6), np.full((5, 2), 3e-6)])
-    lines = tables.latencies("some", {"put": vector, "word": word})
+    word = SampleSeries((8,), [np.full((5, 2), 2e-6)])
+    vector = SampleSeries((8, 16), [np.full((5, 2), 1e-6), np.full((5, 2), 3e-6)])
+    lines = tables.format_latencies("some", {"put": vector, "word": word})
     assert [line.split() for line in lines] == [
         ["#", "some,", "median", "(us)"],
         ["#", "Size", "put", "word"],
@@ -249,9 +268,9 @@ def test_a_table_has_a_line_per_size_and_a_dash_where_there_is_none():
 
 
 def test_details_have_bandwidth_percentiles_and_extremes():
-    series = Series((1000,), [np.array([[1e-6, k * 1e-6] for k in range(1, 12)])])
+    series = SampleSeries((1000,), [np.array([[1e-6, k * 1e-6] for k in range(1, 12)])])
     asked = options(percentiles=(90.0,), full=True)
-    head, values = tables.details("some", series, asked)[1:]
+    head, values = tables.format_details("some", series, asked)[1:]
     assert head.startswith("# Size  Latency(us)  Overhead(us)  Bandwidth(MB/s)  ")
     assert head.endswith("Latency P90  Latency Min  Latency Max  Latency Samples")
     assert values.split() == ["1000", "6", "1", "166.7", "10", "1", "11", "11"]
@@ -267,7 +286,9 @@ def test_details_have_bandwidth_percentiles_and_extremes():
     ],
 )
 def test_a_rate_that_changed_during_the_probe_is_called_out(size, factor, warned):
-    pair = Series(SIZES, [np.full((1, 2), time) for time in exact()]).measured()
-    later = dict.fromkeys(patterns.patterns(2), factor * (SECONDS + 8 * size / RATE))
-    said = patterns.unsteady(pair, patterns.fitted(2, size, later))
+    pair = SampleSeries(SIZES, [np.full((1, 2), time) for time in exact()]).measured()
+    later = dict.fromkeys(
+        patterns.build_patterns(2), factor * (SECONDS + 8 * size / RATE)
+    )
+    said = patterns.warn_about_drift(pair, patterns.fit_nic_parameters(2, size, later))
     assert ("probe again" in "".join(said)) == warned

@@ -669,7 +669,7 @@ def test_a_broken_download_leaves_nothing_behind(
     archives = offered("cifar-10")
     ((name, content),) = archives.items()
     write(server[1], {name: harm(content)})
-    assert cli.main(["data", "fetch", "cifar-10"]) == cli.REFUSED
+    assert cli.main(["data", "fetch", "cifar-10"]) == cli.USAGE_ERROR
     said = capsys.readouterr().err
     assert "hash" in said
     assert "Traceback" not in said
@@ -681,7 +681,7 @@ def test_a_file_that_the_server_does_not_have_is_said_in_one_sentence(
 ) -> None:
     (name,) = offered("cifar-10")
     (server[1] / name).unlink()
-    assert cli.main(["data", "fetch", "cifar-10"]) == cli.REFUSED
+    assert cli.main(["data", "fetch", "cifar-10"]) == cli.USAGE_ERROR
     assert f"{server[0]}{name} could not be downloaded (404" in capsys.readouterr().err
 
 
@@ -691,7 +691,7 @@ def test_without_a_network_fetch_says_how_to_get_the_files_by_hand(
     archives = offered("mnist")
     nowhere = "http://127.0.0.1:9/"  # the discard port, with no listener
     publish("mnist", {}, archives, url=nowhere)
-    assert cli.main(["data", "fetch", "mnist"]) == cli.REFUSED
+    assert cli.main(["data", "fetch", "mnist"]) == cli.USAGE_ERROR
     said = capsys.readouterr().err
     assert f"{nowhere}{next(iter(archives))} could not be downloaded (" in said
     assert f"download {', '.join(archives)} from {nowhere} into data/mnist" in said
@@ -712,7 +712,7 @@ def test_without_pooch_fetch_says_how_to_do_without(
 def test_an_unknown_data_set_is_refused_with_those_there_are(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert cli.main(["data", "fetch", "imagenet"]) == cli.REFUSED
+    assert cli.main(["data", "fetch", "imagenet"]) == cli.USAGE_ERROR
     assert "mnist, fashion-mnist, cifar-10" in capsys.readouterr().err
 
 
@@ -753,6 +753,6 @@ def test_a_study_without_its_data_is_refused_before_anything_is_launched(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("study.toml").write_text(STUDY)
-    assert cli.main([verb, "study.toml"]) == cli.REFUSED
+    assert cli.main([verb, "study.toml"]) == cli.USAGE_ERROR
     assert "dsgd-bench data fetch mnist --folder data" in capsys.readouterr().err
     assert not Path("results").exists()

@@ -227,9 +227,9 @@ def test_latency_between_nodes_needs_several(monkeypatch):
 
 def test_a_model_need_not_fit_into_the_memory_here(monkeypatch):
     monkeypatch.setattr(flags.environment, "available_memory", lambda: 10**6)
-    assert flags.simulated_size("280G") == 280 * flags.GIB
+    assert flags.parse_size("280G") == 280 * flags.GIB
     with pytest.raises(argparse.ArgumentTypeError, match="available memory"):
-        flags.size("2M")
+        flags.parse_allocatable_size("2M")
 
 
 OWN = """

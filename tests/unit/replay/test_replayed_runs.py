@@ -13,9 +13,14 @@ from msgspec import structs
 from dsgd_bench.cli.progress import SilentDisplay
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
-from dsgd_bench.replay.record import NEEDED, Change, Record, seconds_per_epoch
-from dsgd_bench.replay.scenes import faster, fitted, replay
-from dsgd_bench.replay.whatif import ask
+from dsgd_bench.replay.record import (
+    STEP_VARIABLES,
+    RecordedRun,
+    ReplayScenario,
+    seconds_per_epoch,
+)
+from dsgd_bench.replay.scenes import fit_network, replay_run, scale_network
+from dsgd_bench.replay.whatif import analyze_run
 from dsgd_bench.spec.network import preset
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -64,10 +69,10 @@ def simulated(folder: Path, which: Trial) -> Path:
 def test_a_replay_with_nothing_changed_takes_as_long_as_the_run(
     kind: str, tmp_path: Path
 ) -> None:
-    record = Record(simulated(tmp_path, trial(kind)))
-    again = seconds_per_epoch(replay(record, fitted(record), Change()))
+    record = RecordedRun(simulated(tmp_path, trial(kind)))
+    again = seconds_per_epoch(replay_run(record, fit_network(record), ReplayScenario()))
     # a different waiting order shifts the end by up to two gradient times
-    assert again == pytest.approx(record.epoch, rel=0.02)
+    assert again == pytest.approx(record.epoch_seconds, rel=0.02)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -75,11 +80,13 @@ def test_a_replay_with_nothing_changed_takes_as_long_as_the_run(
 def test_a_replay_without_the_slow_rank_takes_as_long_as_a_run_without_it(
     kind: str, tmp_path: Path
 ) -> None:
-    record = Record(simulated(tmp_path, trial(kind)))
-    even = Record(simulated(tmp_path, trial(kind, SlowdownSpec())))
-    assert record.epoch > 1.1 * even.epoch
-    mended = seconds_per_epoch(replay(record, fitted(record), Change(frozenset({1}))))
-    assert mended == pytest.approx(even.epoch, rel=0.02)
+    record = RecordedRun(simulated(tmp_path, trial(kind)))
+    even = RecordedRun(simulated(tmp_path, trial(kind, SlowdownSpec())))
+    assert record.epoch_seconds > 1.1 * even.epoch_seconds
+    mended = seconds_per_epoch(
+        replay_run(record, fit_network(record), ReplayScenario(frozenset({1})))
+    )
+    assert mended == pytest.approx(even.epoch_seconds, rel=0.02)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -87,11 +94,13 @@ def test_a_replay_without_the_slow_rank_takes_as_long_as_a_run_without_it(
 def test_a_replay_over_a_faster_network_takes_as_long_as_a_run_over_it(
     kind: str, tmp_path: Path
 ) -> None:
-    slow = faster(preset("ethernet-10"), 0.1)
-    record = Record(simulated(tmp_path, structs.replace(trial(kind), network=slow)))
-    quick = Record(simulated(tmp_path, trial(kind)))
-    found = seconds_per_epoch(replay(record, slow, Change(network=10.0)))
-    assert found == pytest.approx(quick.epoch, rel=0.02)
+    slow = scale_network(preset("ethernet-10"), 0.1)
+    record = RecordedRun(
+        simulated(tmp_path, structs.replace(trial(kind), network=slow))
+    )
+    quick = RecordedRun(simulated(tmp_path, trial(kind)))
+    found = seconds_per_epoch(replay_run(record, slow, ReplayScenario(network=10.0)))
+    assert found == pytest.approx(quick.epoch_seconds, rel=0.02)
 
 
 def test_a_rank_that_is_slow_by_itself_is_found_and_mended(tmp_path: Path) -> None:
@@ -99,12 +108,14 @@ def test_a_rank_that_is_slow_by_itself_is_found_and_mended(tmp_path: Path) -> No
     with h5py.File(path, "r+") as file:
         file["compute"][1] += file["injected"][1]
         file["injected"][1] = 0.0
-    record = Record(path)
-    assert record.slowness[1] == pytest.approx(4.0, rel=0.05)
-    assert max(np.delete(record.slowness, 1)) < 1.05
-    even = Record(simulated(tmp_path, trial("allreduce", SlowdownSpec())))
-    mended = seconds_per_epoch(replay(record, fitted(record), Change(frozenset({1}))))
-    assert mended == pytest.approx(even.epoch, rel=0.03)
+    record = RecordedRun(path)
+    assert record.slowdowns[1] == pytest.approx(4.0, rel=0.05)
+    assert max(np.delete(record.slowdowns, 1)) < 1.05
+    even = RecordedRun(simulated(tmp_path, trial("allreduce", SlowdownSpec())))
+    mended = seconds_per_epoch(
+        replay_run(record, fit_network(record), ReplayScenario(frozenset({1})))
+    )
+    assert mended == pytest.approx(even.epoch_seconds, rel=0.03)
 
 
 @pytest.mark.parametrize("kind", ["allreduce", "allreduce-coded"])
@@ -112,20 +123,22 @@ def test_a_rank_that_is_slow_by_itself_is_found_and_mended(tmp_path: Path) -> No
 def test_the_slow_rank_costs_most_and_is_the_one_that_is_waited_for(
     kind: str, tmp_path: Path
 ) -> None:
-    answers = ask(simulated(tmp_path, trial(kind)), without_slow=(1,), times=2)
-    assert answers.culprits[0].name.startswith("rank 1, ")
-    assert answers.culprits[0].seconds > 0.6 * answers.replayed
+    answers = analyze_run(
+        simulated(tmp_path, trial(kind)), without_slow=(1,), network_speedup=2
+    )
+    assert answers.causes[0].name.startswith("rank 1, ")
+    assert answers.causes[0].seconds > 0.6 * answers.replayed
     assert answers.waited.index(max(w or 0.0 for w in answers.waited)) == 1
-    asked = answers.scenes["rank 1 not slow, network 2x faster"]
-    assert asked < answers.scenes["no slowdown"] < answers.replayed
+    asked = answers.scenarios["rank 1 not slow, network 2x faster"]
+    assert asked < answers.scenarios["no slowdown"] < answers.replayed
 
 
 def test_a_network_is_fitted_to_what_moving_took(tmp_path: Path) -> None:
     """A measured run needs this, because its trial specifies no network."""
     path = simulated(tmp_path, trial("dpsgd"))
-    record = Record(path)
+    record = RecordedRun(path)
     record.trace.trial = structs.replace(record.trace.trial, network=None)
-    found = fitted(record)
+    found = fit_network(record)
     truth = preset("ethernet-10")
     assert found.far.latency == pytest.approx(truth.far.latency, rel=0.05)
 
@@ -138,13 +151,13 @@ def test_more_steps_than_were_measured_begin_again() -> None:
 @pytest.mark.parametrize("times", [0.0, -1.0, float("nan")])
 def test_a_network_that_cannot_be_is_refused(times: float, tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"--faster-network is .* must be above 0"):
-        ask(tmp_path / "trace.h5", times=times)
+        analyze_run(tmp_path / "trace.h5", network_speedup=times)
 
 
 def test_a_server_is_no_worker(tmp_path: Path) -> None:
     path = simulated(tmp_path, trial("asgd"))
     with pytest.raises(ConfigError, match=r"rank 5, which is not a worker .* 0 to 4"):
-        ask(path, without_slow=(5,))
+        analyze_run(path, without_slow=(5,))
 
 
 def test_a_trace_without_columns_is_refused_by_their_names(tmp_path: Path) -> None:
@@ -152,7 +165,7 @@ def test_a_trace_without_columns_is_refused_by_their_names(tmp_path: Path) -> No
     with h5py.File(path, "r+") as file:
         del file["injected"], file["update"]
     with pytest.raises(TraceError, match="lacks injected, update, which a replay"):
-        ask(path)
+        analyze_run(path)
 
 
 @pytest.mark.parametrize("value", [np.nan, np.inf, 1e308, -1.0])
@@ -162,12 +175,12 @@ def test_an_impossible_number_is_refused_by_its_name(
 ) -> None:
     path = simulated(tmp_path, trial("allreduce"))
     undamaged = path.read_bytes()
-    for name in {*NEEDED, "elapsed", "samples_done", "serves"} - {"waited_for"}:
+    for name in {*STEP_VARIABLES, "elapsed", "samples_done", "serves"} - {"waited_for"}:
         path.write_bytes(undamaged)
         with h5py.File(path, "r+") as file:
             file[name][(0,) * file[name].ndim] = value
         with pytest.raises(TraceError, match=f" in {name}, but must have"):
-            ask(path)
+            analyze_run(path)
 
 
 def test_the_trace_of_a_crash_is_refused(tmp_path: Path) -> None:
@@ -175,11 +188,11 @@ def test_the_trace_of_a_crash_is_refused(tmp_path: Path) -> None:
     with h5py.File(path, "r+") as file:
         file.attrs["dsgd_status"] = "crashed"
     with pytest.raises(TraceError, match="a crashed run"):
-        ask(path)
+        analyze_run(path)
 
 
 def test_a_run_of_one_rank_is_replayed(tmp_path: Path) -> None:
     alone = structs.replace(trial("allreduce", SlowdownSpec()), ranks=1)
-    answers = ask(simulated(tmp_path, alone))
+    answers = analyze_run(simulated(tmp_path, alone))
     assert answers.error == pytest.approx(0.0, abs=0.01)
-    assert answers.record.slowness == [1.0]
+    assert answers.recorded.slowdowns == [1.0]

@@ -174,7 +174,7 @@ def test_a_folder_of_trials_that_have_only_begun_says_so(tmp_path):
 
 def conclude(capsys, folder, outcome):
     of = Study(folder.name, folder, tuple(map(trial_of, range(4))))
-    code = verb_parts.conclude(outcome, of, mllog=False)
+    code = verb_parts.report_outcome(outcome, of, mllog=False)
     return code, capsys.readouterr().out
 
 
@@ -263,7 +263,7 @@ def test_a_report_names_what_differs_between_machine_files(tmp_path):
     ],
 )
 def test_settings_of_machine_files_are_compared_key_by_key(then, now, said):
-    assert skipped_trials.differences(then, now) == said
+    assert skipped_trials.diff_machines(then, now) == said
 
 
 def test_the_counts_of_a_run_are_those_of_the_trials_asked_for(tmp_path, capsys):

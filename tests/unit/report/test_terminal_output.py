@@ -9,7 +9,7 @@ import pytest
 from dsgd_bench import cli
 from dsgd_bench.analysis.verification.results import CheckResult
 from dsgd_bench.api.results import Results
-from dsgd_bench.cli.output_options import Output
+from dsgd_bench.cli.output_options import OutputMode
 from dsgd_bench.io import trial_folder
 from dsgd_bench.report import read_report
 from tests.support import synthetic
@@ -113,8 +113,8 @@ def test_simulate_follows_the_same_rules(tmp_path, command):
 def test_pseudo_terminal_of_an_mpi_launcher_keeps_the_machine_lines(monkeypatch):
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     arguments = argparse.Namespace(verbose=False, fom=False)
-    assert not Output.choose(arguments).fom
-    assert Output.choose(arguments, in_job=True).fom
+    assert not OutputMode.choose(arguments).fom
+    assert OutputMode.choose(arguments, in_job=True).fom
 
 
 @pytest.mark.parametrize("columns", [50, 80, 100, 300])

@@ -13,7 +13,7 @@ import pytest
 from rich.progress import Progress
 
 from dsgd_bench.cli import progress as display
-from dsgd_bench.cli.progress import Bar
+from dsgd_bench.cli.progress import BarProgress
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY, TrialFolder
 from dsgd_bench.spec.job import Job
@@ -152,7 +152,7 @@ def test_ranks_tell_how_far_their_evaluation_is(
 
 def test_a_bar_shows_how_far_an_evaluation_is() -> None:
     progress = Progress()
-    bar = Bar(progress, trials=2)
+    bar = BarProgress(progress, trials=2)
     bar.starting(TRIAL, 1, 2)
     bar.evaluating(16, 41)
     (task,) = progress.tasks
@@ -188,7 +188,7 @@ def test_what_another_process_ran_is_not_said_to_take_no_time(
 ):
     clock = iter([0.0, 0.0, seconds])
     monkeypatch.setattr(display.time, "monotonic", lambda: next(clock))
-    lines = display.Lines()
+    lines = display.LogProgress()
     lines.starting(TRIAL, 1, 2)
     lines.ended(TRIAL, "finished")
     monkeypatch.undo()
@@ -197,12 +197,12 @@ def test_what_another_process_ran_is_not_said_to_take_no_time(
 
 def test_a_log_shows_how_far_a_long_simulation_is_until_it_has_ended(monkeypatch):
     written = queue.Queue()
-    monkeypatch.setattr(display, "SILENCE", 0.01)
+    monkeypatch.setattr(display, "LOG_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(display.printing, "print_stderr", written.put)
     progress: Any = SimpleNamespace(
         trial=TRIAL, share=0.25, time=2.0, steps=5000, steps_per_second=80.0
     )
-    before, lines = set(threading.enumerate()), display.Lines()
+    before, lines = set(threading.enumerate()), display.LogProgress()
     lines.starting(TRIAL, 1, 2)
     lines.running(progress)
     (watching,) = set(threading.enumerate()) - before
