@@ -5,7 +5,7 @@ import math
 import string
 
 MAX_QUOTED_CHARS = 40
-"""Characters of a value that a message quotes."""
+"""Number of characters of an invalid argument that an error message quotes."""
 
 BYTE_UNITS: dict[str, float] = {
     f"{prefix}{suffix}": 1024**power
