@@ -9,11 +9,11 @@ import sys
 
 
 def main() -> int:
-    """Run the command and return its exit status (see `dsgd_bench.cli.main`)."""
+    """Run the command and return its exit status (see `dsgd_bench.cli.dispatch.main`)."""
     try:
-        from dsgd_bench import cli
+        from dsgd_bench.cli import dispatch
 
-        return cli.main()
+        return dispatch.main()
     except KeyboardInterrupt:
         import signal
 
@@ -32,7 +32,7 @@ def forget_working_folder() -> None:
     try:
         here = os.getcwd()  # noqa: PTH109 (pathlib's imports could be shadowed)
     except OSError:
-        return  # the directory was deleted; `cli.main` reports this
+        return  # the directory was deleted; `cli.dispatch.main` reports this
     if not sys.flags.safe_path and sys.path[0] == here != home:
         del sys.path[0]
 

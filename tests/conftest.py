@@ -134,7 +134,7 @@ def command(
     Exceptions that the command does not handle propagate to the test, just as a user
     would see a traceback.
     """
-    from dsgd_bench import cli
+    from dsgd_bench.cli import dispatch
 
     monkeypatch.chdir(tmp_path)
     for name in environment.THREAD_VARIABLES:  # commands set these variables
@@ -142,7 +142,7 @@ def command(
 
     def run(*words: object) -> tuple[object, str]:
         try:
-            status: object = cli.main([str(word) for word in words])
+            status: object = dispatch.main([str(word) for word in words])
         except SystemExit as refused:  # raised by argparse
             status = refused.code
         return status, capsys.readouterr().err

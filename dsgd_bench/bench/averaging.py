@@ -9,13 +9,7 @@ import numpy as np
 
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import (
-    KIB,
-    MIB,
-    BenchmarkOptions,
-    BenchmarkParser,
-    format_exact_size,
-)
+from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -24,6 +18,8 @@ from dsgd_bench.bench.output import (
     format_table,
     spread_columns,
 )
+from dsgd_bench.bench.quantities import KIB, MIB, format_exact_size
+from dsgd_bench.bench.timing import VariantTimes, time_on_both_ranks, time_on_rank_zero
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric import preflight
@@ -174,46 +170,6 @@ def _measure(
 
 def _skip_update(x: object, g: object) -> None:
     """Skip the gradient update, because this benchmark only averages models."""
-
-
-Variant = Callable[[], None]
-VariantTimes = list[list[float]]
-
-
-def time_on_rank_zero(
-    fabric: "MpiFabric", variants: Sequence[Variant], iterations: int, warm_up: int
-) -> VariantTimes:
-    """Time `variants` interleaved on rank 0 while rank 1 idles; broadcast the times."""
-    from dsgd_bench.fabric.mpi.raw_averaging import sleeping_barrier
-
-    times: VariantTimes = [[] for _ in variants]
-    if fabric.rank == 0:
-        stream = rng.generator(0, "order")
-        for _ in range(iterations + warm_up):
-            for k in stream.permutation(len(variants)):
-                started = fabric.now()
-                variants[k]()
-                times[k].append(fabric.now() - started)
-    sleeping_barrier(fabric.comm)
-    gathered: VariantTimes = fabric.gather([series[warm_up:] for series in times])[0]
-    return gathered
-
-
-def time_on_both_ranks(
-    fabric: "MpiFabric", variants: Sequence[Variant], iterations: int, warm_up: int
-) -> VariantTimes:
-    """Time `variants` interleaved on both ranks at once; keep the slower rank's times."""
-    times: VariantTimes = [[] for _ in variants]
-    stream = rng.generator(0, "order")  # the same on both ranks
-    for _ in range(iterations + warm_up):
-        for k in stream.permutation(len(variants)):
-            fabric.barrier()
-            started = fabric.now()
-            variants[k]()
-            times[k].append(fabric.now() - started)
-    gathered = fabric.gather([series[warm_up:] for series in times])
-    slower: VariantTimes = np.max(gathered, axis=0).tolist()
-    return slower
 
 
 SCENARIOS: dict[str, Callable[..., VariantTimes]] = {

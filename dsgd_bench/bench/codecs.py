@@ -17,12 +17,7 @@ import numpy as np
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench import coded_means
-from dsgd_bench.bench.flags import (
-    MIB,
-    BenchmarkOptions,
-    BenchmarkParser,
-    format_exact_size,
-)
+from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -31,6 +26,7 @@ from dsgd_bench.bench.output import (
     format_table,
     spread_columns,
 )
+from dsgd_bench.bench.quantities import MIB, format_exact_size
 from dsgd_bench.exchanges.codecs import CODECS, TopKCodec, allocate_encoded
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import provenance

@@ -4,22 +4,16 @@ import argparse
 from dataclasses import dataclass
 from pathlib import Path
 
-from dsgd_bench.bench import quantities
+from dsgd_bench.bench.quantities import (
+    format_exact_size,
+    parse_integer,
+    parse_rank_count,
+    parse_size,
+)
 from dsgd_bench.host import environment
-from dsgd_bench.spec.ranges import LARGEST_SEED, MOST_RANKS
-
-KIB, MIB, GIB = 1024, 1024**2, 1024**3
-MAX_SIZE_BYTES = 2**40
-"""Upper limit for sizes, in bytes."""
 
 MAX_SAMPLES = 10**7
 """Upper limit for the number of timing samples, all of which are kept in memory."""
-
-SECONDS_PER_DAY = 86_400.0
-"""Seconds per day."""
-
-MAX_QUOTED_CHARS = 40
-"""Number of characters of an invalid argument that an error message quotes."""
 
 
 @dataclass(frozen=True)
@@ -168,30 +162,6 @@ def _format_sizes(values: tuple[int, ...]) -> str:
     return ", ".join(map(format_exact_size, values))
 
 
-def parse_integer(text: str, minimum: int, maximum: int) -> int:
-    """Parse an integer from `minimum` to `maximum`, inclusive.
-
-    Raises
-    ------
-    argparse.ArgumentTypeError
-        If `text` is not an integer in that range.
-    """
-    try:
-        value = int(text)
-    except ValueError:  # also raised for thousands of digits
-        value = minimum - 1
-    if not minimum <= value <= maximum:
-        raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} is not an integer from {minimum} to {maximum}"
-        )
-    return value
-
-
-def parse_count(text: str) -> int:
-    """Parse a positive integer."""
-    return parse_integer(text, 1, 10**9)
-
-
 def parse_iterations(text: str) -> int:
     """Parse a number of timed iterations."""
     return parse_integer(text, 1, MAX_SAMPLES)
@@ -202,42 +172,6 @@ def parse_warm_up(text: str) -> int:
     return parse_integer(text, 0, MAX_SAMPLES)
 
 
-def parse_rank_count(text: str) -> int:
-    """Parse a number of ranks."""
-    return parse_integer(text, 1, MOST_RANKS)
-
-
-def parse_rank_counts(text: str) -> list[int]:
-    """Parse rank counts such as "128,1024"; reject thousands separators ("1,024")."""
-    items = text.split(",")
-    if any(len(item) == 3 and item.startswith("0") for item in items[1:]):
-        raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} seems to have a thousands separator, but commas "
-            "separate numbers of ranks: write 1024 for 1,024"
-        )
-    return [parse_rank_count(item) for item in items]
-
-
-def parse_rank(text: str) -> int:
-    """Parse a rank index."""
-    return parse_integer(text, 0, MOST_RANKS - 1)
-
-
-def parse_seed(text: str) -> int:
-    """Parse a seed."""
-    return parse_integer(text, 0, LARGEST_SEED)
-
-
-def parse_duration(text: str) -> float:
-    """Parse a positive time of at most a day; the unit may be s, ms, us or ns."""
-    value = quantities.parse_seconds(text)
-    if not 0 < value <= SECONDS_PER_DAY:
-        raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} is not a number of seconds above 0 and up to {SECONDS_PER_DAY:g}"
-        )
-    return value
-
-
 def parse_percentiles(text: str) -> tuple[float, ...]:
     """Parse "99,90" into (99.0, 90.0)."""
     values = tuple(float(item) for item in text.split(","))
@@ -246,22 +180,6 @@ def parse_percentiles(text: str) -> tuple[float, ...]:
             f"{text}: percentiles must be between 0 and 100"
         )
     return values
-
-
-def parse_size(text: str) -> int:
-    """Parse a size such as "4M", "256KiB" or "1000" that need not fit in memory."""
-    nbytes = quantities.parse_bytes(text)
-    if nbytes > MAX_SIZE_BYTES:
-        raise argparse.ArgumentTypeError(
-            f"{text} exceeds the limit of {format_exact_size(MAX_SIZE_BYTES)}"
-        )
-    return nbytes
-
-
-def parse_model_size(text: str) -> int:
-    """Parse a simulated model's size in bytes; reject parameter counts like "7B"."""
-    quantities.reject_parameter_count(text)
-    return parse_size(text)
 
 
 def parse_allocatable_size(text: str) -> int:
@@ -285,11 +203,3 @@ def parse_size_range(text: str) -> tuple[int, ...]:
         series.append(first)
         first *= 2
     return (*series, last)
-
-
-def format_exact_size(nbytes: int) -> str:
-    """Format a size in the largest binary unit that divides it: "4MiB" or "1000"."""
-    for unit, factor in (("GiB", GIB), ("MiB", MIB), ("KiB", KIB)):
-        if nbytes % factor == 0:
-            return f"{nbytes // factor}{unit}"
-    return str(nbytes)

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.arrays.blas import PRECISIONS
 from dsgd_bench.arrays.layers import matmul
-from dsgd_bench.bench.flags import MIB
+from dsgd_bench.bench.quantities import MIB
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.step_timers import monotonic
 

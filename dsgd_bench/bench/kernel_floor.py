@@ -14,12 +14,7 @@ from typing import Any, Self
 from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import estimate, median, ratio_of_medians
 from dsgd_bench.arrays import Device, rng
-from dsgd_bench.bench.flags import (
-    MIB,
-    BenchmarkOptions,
-    BenchmarkParser,
-    format_exact_size,
-)
+from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.kernel_cases import (
     Kernel,
     KernelCase,
@@ -36,6 +31,7 @@ from dsgd_bench.bench.output import (
     spread_columns,
     write_json,
 )
+from dsgd_bench.bench.quantities import MIB, format_exact_size
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.host import provenance

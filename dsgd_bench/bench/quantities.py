@@ -4,6 +4,9 @@ import argparse
 import math
 import string
 
+from dsgd_bench.bench import quantities
+from dsgd_bench.spec.ranges import FASTEST, LARGEST_SEED, MOST_RANKS, SLOWEST
+
 MAX_QUOTED_CHARS = 40
 """Number of characters of an invalid argument that an error message quotes."""
 
@@ -102,3 +105,119 @@ def parse_seconds(text: str) -> float:
     """Parse "0.3", "0.3s", "300ms" or "50us" into seconds, or NaN if invalid."""
     number, unit = _split_unit(text)
     return number / TIME_UNITS.get(unit, math.nan)
+
+
+KIB, MIB, GIB = 1024, 1024**2, 1024**3
+
+MAX_SIZE_BYTES = 2**40
+"""Upper limit for sizes, in bytes."""
+
+SECONDS_PER_DAY = 86_400.0
+"""Seconds per day."""
+
+
+def parse_integer(text: str, minimum: int, maximum: int) -> int:
+    """Parse an integer from `minimum` to `maximum`, inclusive.
+
+    Raises
+    ------
+    argparse.ArgumentTypeError
+        If `text` is not an integer in that range.
+    """
+    try:
+        value = int(text)
+    except ValueError:  # also raised for thousands of digits
+        value = minimum - 1
+    if not minimum <= value <= maximum:
+        raise argparse.ArgumentTypeError(
+            f"{text[:MAX_QUOTED_CHARS]!r} is not an integer from {minimum} to {maximum}"
+        )
+    return value
+
+
+def parse_count(text: str) -> int:
+    """Parse a positive integer."""
+    return parse_integer(text, 1, 10**9)
+
+
+def parse_rank_count(text: str) -> int:
+    """Parse a number of ranks."""
+    return parse_integer(text, 1, MOST_RANKS)
+
+
+def parse_rank_counts(text: str) -> list[int]:
+    """Parse rank counts such as "128,1024"; reject thousands separators ("1,024")."""
+    items = text.split(",")
+    if any(len(item) == 3 and item.startswith("0") for item in items[1:]):
+        raise argparse.ArgumentTypeError(
+            f"{text[:MAX_QUOTED_CHARS]!r} seems to have a thousands separator, but commas "
+            "separate numbers of ranks: write 1024 for 1,024"
+        )
+    return [parse_rank_count(item) for item in items]
+
+
+def parse_rank(text: str) -> int:
+    """Parse a rank index."""
+    return parse_integer(text, 0, MOST_RANKS - 1)
+
+
+def parse_seed(text: str) -> int:
+    """Parse a seed."""
+    return parse_integer(text, 0, LARGEST_SEED)
+
+
+def parse_duration(text: str) -> float:
+    """Parse a positive time of at most a day; the unit may be s, ms, us or ns."""
+    value = quantities.parse_seconds(text)
+    if not 0 < value <= SECONDS_PER_DAY:
+        raise argparse.ArgumentTypeError(
+            f"{text[:MAX_QUOTED_CHARS]!r} is not a number of seconds above 0 and up to {SECONDS_PER_DAY:g}"
+        )
+    return value
+
+
+def parse_size(text: str) -> int:
+    """Parse a size such as "4M", "256KiB" or "1000" that need not fit in memory."""
+    nbytes = quantities.parse_bytes(text)
+    if nbytes > MAX_SIZE_BYTES:
+        raise argparse.ArgumentTypeError(
+            f"{text} exceeds the limit of {format_exact_size(MAX_SIZE_BYTES)}"
+        )
+    return nbytes
+
+
+def parse_model_size(text: str) -> int:
+    """Parse a simulated model's size in bytes; reject parameter counts like "7B"."""
+    quantities.reject_parameter_count(text)
+    return parse_size(text)
+
+
+def format_exact_size(nbytes: int) -> str:
+    """Format a size in the largest binary unit that divides it: "4MiB" or "1000"."""
+    for unit, factor in (("GiB", GIB), ("MiB", MIB), ("KiB", KIB)):
+        if nbytes % factor == 0:
+            return f"{nbytes // factor}{unit}"
+    return str(nbytes)
+
+
+def parse_bandwidth(text: str) -> float:
+    """Parse a bandwidth in bit/s, with an optional suffix K, M or G."""
+    rate = quantities.parse_bit_rate(text)
+    if not SLOWEST <= rate <= FASTEST:
+        raise argparse.ArgumentTypeError(
+            f"{text[: quantities.MAX_QUOTED_CHARS]!r} is not a bit rate from {SLOWEST:g} to "
+            f"{FASTEST:g}: write 10G for 10 Gbit/s"
+        )
+    return rate
+
+
+def parse_float(text: str, *, minimum: float, maximum: float) -> float:
+    try:
+        value = float(text)
+    except ValueError:
+        value = minimum - 1
+    if not minimum <= value <= maximum:
+        raise argparse.ArgumentTypeError(
+            f"{text[: quantities.MAX_QUOTED_CHARS]!r} is not a number from {minimum:g} to {maximum:g}"
+        )
+    return value

@@ -14,12 +14,7 @@ from dsgd_bench import trace
 from dsgd_bench.algorithms.adpsgd import adpsgd
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import (
-    BenchmarkOptions,
-    BenchmarkParser,
-    parse_count,
-    parse_duration,
-)
+from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -28,6 +23,7 @@ from dsgd_bench.bench.output import (
     format_table,
     spread_columns,
 )
+from dsgd_bench.bench.quantities import parse_count, parse_duration
 from dsgd_bench.errors import TraceError
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric

@@ -17,20 +17,19 @@ from dsgd_bench.algorithms.adpsgd import adpsgd
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench import bare_simulation
-from dsgd_bench.bench.flags import (
-    MIB,
-    BenchmarkOptions,
-    BenchmarkParser,
-    parse_count,
-    parse_rank_count,
-    parse_rank_counts,
-)
+from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
     format_header,
     format_table,
     spread_columns,
+)
+from dsgd_bench.bench.quantities import (
+    MIB,
+    parse_count,
+    parse_rank_count,
+    parse_rank_counts,
 )
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric

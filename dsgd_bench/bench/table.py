@@ -7,8 +7,7 @@ from typing import Any
 from dsgd_bench.bench.averaging import AverageOptions, benchmark_averaging
 from dsgd_bench.bench.codecs import CodecOptions, benchmark_codecs
 from dsgd_bench.bench.exchange import ExchangeOptions, benchmark_exchanges
-from dsgd_bench.bench.gradient_options import ProblemOptions
-from dsgd_bench.bench.gradient_times import benchmark_gradients
+from dsgd_bench.bench.gradient_options import ProblemOptions, benchmark_gradients
 from dsgd_bench.bench.kernel_floor import KernelOptions, benchmark_kernels
 from dsgd_bench.bench.record import RecordingOptions, benchmark_recording
 from dsgd_bench.bench.simulator import SimulatorOptions, benchmark_simulator

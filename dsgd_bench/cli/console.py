@@ -1,33 +1,17 @@
 """Rich console for tables, and formatting of sizes and durations."""
 
 import math
-from typing import Any
 
 from rich.console import Console
 from rich.table import Table
-from rich.text import Text
 
-from dsgd_bench.io.escape import printable
+from dsgd_bench.io.console import PlainConsole
 
 PIPE_WIDTH = 140
 """Table width in columns when the output is not a terminal."""
 
 UNLIMITED_WIDTH = 100_000
 """A width in columns that no table reaches."""
-
-
-class PlainConsole(Console):
-    """Console that prints strings on one line, without markup, emoji or escape codes.
-
-    To print styled or multi-line output, pass a `Text` built from trusted strings.
-    """
-
-    def render_str(self, text: str, **options: Any) -> Text:
-        """Convert a string to a `Text` without interpreting markup."""
-        kept = ("style", "justify", "overflow")
-        return Text(
-            printable(text), **{name: options[name] for name in kept if name in options}
-        )
 
 
 def format_size(nbytes: float) -> str:

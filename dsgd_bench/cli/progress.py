@@ -16,9 +16,9 @@ from rich.progress import (
     TimeRemainingColumn,
 )
 
-from dsgd_bench.cli.console import PlainConsole
 from dsgd_bench.config import naming
 from dsgd_bench.io import printing
+from dsgd_bench.io.console import PlainConsole
 from dsgd_bench.io.escape import printable
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.process_pool import SilentDisplay

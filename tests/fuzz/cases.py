@@ -24,7 +24,8 @@ from typing import Any
 
 import numpy as np
 
-from dsgd_bench import cli, config, report, trace
+from dsgd_bench import config, report, trace
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError, TraceError
 from dsgd_bench.fabric.virtual.fabric import World
@@ -74,7 +75,7 @@ def command(*words: object) -> tuple[int, str, str]:
     out, errors = io.StringIO(), io.StringIO()
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(errors):
         try:
-            status = cli.main([str(word) for word in words])
+            status = dispatch.main([str(word) for word in words])
         except SystemExit as ended:
             status = int(ended.code or 0)
     return status, out.getvalue(), errors.getvalue()
@@ -123,7 +124,7 @@ def starting(virtual: runner.TrialExecutor) -> Callable[..., runner.StudyOutcome
 def prepare(home: Path) -> None:
     """Create the study to be damaged, with finished, stopped and failed trials."""
     runner.run_study = starting(virtual)
-    cli.parser = functools.cache(cli.parser)
+    dispatch.parser = functools.cache(dispatch.parser)
     draw(False)
     (home / "toy.toml").write_text(STUDY, encoding="utf-8")
     (home / "small.toml").write_text(SMALL, encoding="utf-8")

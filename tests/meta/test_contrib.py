@@ -18,7 +18,7 @@ from xml.etree import ElementTree
 import pytest
 import yaml
 
-from dsgd_bench import cli
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
 from tests.support import synthetic
 from tests.support.paths import ROOT
@@ -43,7 +43,7 @@ def output(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         printed = []
         patch.setattr("builtins.print", lambda *words, **_: printed.extend(words))
-        assert cli.main(["report", str(folder / "toy")]) == 0
+        assert dispatch.main(["report", str(folder / "toy")]) == 0
     return "\n".join(map(str, printed)) + "\n"
 
 

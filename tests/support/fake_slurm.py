@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench import cli
 from dsgd_bench.batch import records
+from dsgd_bench.cli import dispatch
 from tests.support.paths import ROOT
 
 JOBS = ROOT / "jobs"
@@ -71,7 +71,7 @@ class FakeSlurm:
 
     def submit(self, *words: str, study: str = "study.toml") -> int:
         """Submit and return the exit status."""
-        return cli.main(["submit", study, "--machine", "machine.toml", *words])
+        return dispatch.main(["submit", study, "--machine", "machine.toml", *words])
 
     def sent(self) -> int:
         """Return how often sbatch was called."""

@@ -4,24 +4,14 @@ import argparse
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
-from math import inf
 from pathlib import Path, PurePosixPath
 
-from dsgd_bench.cli.verb_parts import (
-    VERIFICATION_FAILED,
-    Subparsers,
-    add_command,
-    check_output_file,
-)
+from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
 from dsgd_bench.io import printing
 
 DESCRIPTION = """\
 Pack results, their report, a description and checksums into one .tar.gz file
 for sharing. Recipients can check it with verify."""
-
-VERIFY_DESCRIPTION = """\
-Check the checksums, runs and report of a bundle."""
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -52,22 +42,6 @@ def add_parser(subparsers: Subparsers) -> None:
         help="include the error messages of failed trials, which may contain secrets",
     )
     command.set_defaults(verb=execute)
-
-
-def add_verify(subparsers: Subparsers) -> None:
-    """Add the ``verify`` subcommand to the parser."""
-    command = add_command(
-        subparsers, "verify", VERIFY_DESCRIPTION, "dsgd-bench verify smoke.tar.gz"
-    )
-    command.add_argument("bundle", type=Path, help="file written by dsgd-bench bundle")
-    command.add_argument(
-        "--max-size",
-        type=_parse_megabytes,
-        metavar="MB",
-        help="maximum unpacked size in megabytes (default: 100 times the file "
-        "size, at least 64 and at most 16000)",
-    )
-    command.set_defaults(verb=verify)
 
 
 def execute(arguments: argparse.Namespace) -> int:
@@ -103,39 +77,6 @@ def execute(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def verify(arguments: argparse.Namespace) -> int:
-    """Check a bundle and print the tables recomputed from its traces."""
-    from dsgd_bench.report.export import bundle as bundles
-
-    checked = bundles.check_bundle(arguments.bundle, arguments.max_size)
-    printing.print_lines(checked.report.summary().split("\n"))
-    printing.print_line(f"{checked.files} files match their checksums")
-    study_status = checked.report.status()
-    checks = [check for trial in study_status.verified for check in trial.checks]
-    failed = sum(not check.passed for check in checks)
-    printing.print_line(
-        f"{len(checks)} checks of {len(study_status.verified)} runs, {failed} failed"
-    )
-    printing.print_lines(
-        f"not compared: {part}"
-        for part in checked.skipped[: bundles.MAX_LISTED_DIFFERENCES]
-    )
-    if len(checked.skipped) > bundles.MAX_LISTED_DIFFERENCES:
-        printing.print_line(
-            f"not compared: {len(checked.skipped) - bundles.MAX_LISTED_DIFFERENCES} "
-            "more parts"
-        )
-    printing.print_lines(
-        f"differs: {difference}"
-        for difference in checked.differences[: bundles.MAX_LISTED_DIFFERENCES]
-    )
-    if not checked.differences:
-        printing.print_line(
-            f"all {checked.values} compared values of the report match the traces"
-        )
-    return VERIFICATION_FAILED if checked.differences or study_status.invalid else 0
-
-
 def _format_members(members: Mapping[str, int]) -> Iterator[str]:
     """Yield one line per file, grouping per-trial files and figures."""
     sizes = defaultdict(list)
@@ -148,11 +89,3 @@ def _format_members(members: Mapping[str, int]) -> Iterator[str]:
         sizes[path].append(size)
     for path, group in sizes.items():
         yield f"  {len(group):5} {sum(group) / 1e3:10.1f} kB  {path}"
-
-
-def _parse_megabytes(text: str) -> int:
-    """Convert the value of ``--max-size`` to bytes."""
-    with suppress(ValueError):
-        if 0 < (size := float(text) * 1e6) < inf:
-            return int(size)
-    raise argparse.ArgumentTypeError(f"{text!r} is not a positive number of megabytes")

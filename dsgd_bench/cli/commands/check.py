@@ -3,14 +3,15 @@
 import argparse
 import shlex
 
-from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import (
-    FAILED,
-    Subparsers,
-    add_command,
-    add_machine_option,
-)
+from rich.text import Text
+
+from dsgd_bench.bench import quantities
+from dsgd_bench.cli.console import create_console
+from dsgd_bench.cli.exit_codes import FAILED
+from dsgd_bench.cli.verb_parts import Subparsers, add_command, add_machine_option
 from dsgd_bench.io import printing
+from dsgd_bench.testing.check import ContractResult
+from dsgd_bench.testing.contracts import CONTRACTS
 
 DESCRIPTION = """\
 Run the contract tests on built-in or plug-in algorithms, first in the
@@ -41,13 +42,13 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     command.add_argument(
         "--ranks",
-        type=flags.parse_rank_count,
+        type=quantities.parse_rank_count,
         metavar="N",
         help="number of ranks (default: 1 to 8 in the simulator, 4 on MPI)",
     )
     command.add_argument(
         "--seed",
-        type=flags.parse_seed,
+        type=quantities.parse_seed,
         help="test only the simulated schedule with this seed, and skip MPI "
         "(default: several seeds)",
     )
@@ -63,7 +64,6 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Check the contracts of the named algorithms; return 1 if any is violated."""
     from dsgd_bench import config
-    from dsgd_bench.cli.commands.check_display import CheckDisplay
     from dsgd_bench.spec.machine import Machine
     from dsgd_bench.testing import check as checking
     from dsgd_bench.testing.case import resolve_algorithm
@@ -89,3 +89,75 @@ def execute(arguments: argparse.Namespace) -> int:
         display.print_summary()
         passed = passed and not display.broken
     return 0 if passed else FAILED
+
+
+PASSED_LABEL, FAILED_LABEL = ("passed", "green"), ("failed", "bold red")
+
+WIDTH = max(map(len, CONTRACTS))
+
+
+class CheckDisplay:
+    """Printer of the contract results of one algorithm.
+
+    Parameters
+    ----------
+    command : str
+        Command line that checks this algorithm, used to print how to reproduce a
+        failure.
+
+    Attributes
+    ----------
+    broken : list of ContractResult
+        Results of the violated contracts.
+    """
+
+    def __init__(self, command: str) -> None:
+        self.broken: list[ContractResult] = []
+        self._command = command
+        self._console = create_console()
+        self._passed_on_mpi = 0
+        self._not_applicable: list[str] = []
+
+    def show(self, finding: ContractResult) -> None:
+        """Print a result, except for an MPI pass that repeats a simulated pass."""
+        contract = finding.contract
+        if finding.violation:
+            self.broken.append(finding)
+            passed_in_simulator = finding.backend == "mpi" and contract.only != "mpi"
+            prefix = "on MPI: " if passed_in_simulator else ""
+            self._print_result(FAILED_LABEL, contract.name, prefix + contract.sentence)
+        elif not finding.backend:
+            self._not_applicable.append(contract.name)
+        elif finding.backend in {"virtual", contract.only}:
+            self._print_result(PASSED_LABEL, contract.name, contract.sentence)
+        self._passed_on_mpi += finding.backend == "mpi" and not finding.violation
+
+    def _print_result(self, verdict: tuple[str, str], name: str, text: str) -> None:
+        label, style = verdict
+        self._console.print(
+            Text(f"{label:7}", style) + Text(f"{name:{WIDTH + 2}}{text}")
+        )
+
+    def print_summary(self) -> None:
+        """Print each violation's smallest failing case and how to reproduce it."""
+        if self._not_applicable:
+            names = ", ".join(self._not_applicable)
+            self._console.print(Text(f"not applicable to its traits: {names}", "dim"))
+        if self._passed_on_mpi:
+            self._console.print(f"{self._passed_on_mpi} passed on MPI")
+        for finding in self.broken:
+            name, failure = finding.contract.name, finding.violation
+            if failure is None:
+                continue
+            case = failure.case
+            ranks = f"{case.size} rank{'s' * (case.size > 1)}"
+            where = f"schedule {case.seed}" if finding.backend == "virtual" else "MPI"
+            self._console.print()
+            self._console.print(f"{name} failed on {ranks}, {where}:")
+            self._console.print(Text(f"  {failure.error}", "bold"))
+            reproduce = f"{self._command} --contract {name} --ranks {case.size}"
+            if finding.backend == "virtual":
+                reproduce += f" --seed {case.seed}"
+            self._console.print(f"  {reproduce}")
+            if finding.contract.hint:
+                self._console.print(Text(f"  hint: {finding.contract.hint}"))

@@ -2,7 +2,7 @@
 
 import argparse
 
-from dsgd_bench.bench import flags
+from dsgd_bench.bench import quantities
 from dsgd_bench.cli.verb_parts import Subparsers, add_command
 
 DESCRIPTION = """\
@@ -19,7 +19,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     command.add_argument("name", help="algorithm to test")
     command.add_argument(
-        "ranks", type=flags.parse_rank_count, help="expected number of ranks"
+        "ranks", type=quantities.parse_rank_count, help="expected number of ranks"
     )
     command.add_argument("contracts", nargs="+", help="contracts to test")
     command.set_defaults(verb=execute)

@@ -2,14 +2,16 @@
 
 import argparse
 
-from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import (
-    FAILED,
-    Subparsers,
-    add_command,
-    add_machine_option,
-)
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from dsgd_bench.bench import quantities
+from dsgd_bench.cli.console import create_console
+from dsgd_bench.cli.exit_codes import FAILED
+from dsgd_bench.cli.verb_parts import Subparsers, add_command, add_machine_option
 from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study.doctor import Diagnostic
 
 DESCRIPTION = """\
 Diagnose the installation: the MPI library, launcher, cores and HDF5. A short
@@ -28,7 +30,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "-n",
         "--ranks",
-        type=flags.parse_rank_count,
+        type=quantities.parse_rank_count,
         default=2,
         help="number of ranks in the test job (default: 2)",
     )
@@ -39,7 +41,6 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Run the diagnostics on this machine; return 1 if any of them fails."""
     from dsgd_bench import config
-    from dsgd_bench.cli.commands.doctor_table import print_findings
     from dsgd_bench.study import doctor
 
     machine_file = arguments.machine
@@ -47,3 +48,15 @@ def execute(arguments: argparse.Namespace) -> int:
     findings = doctor.diagnose(machine, arguments.ranks)
     print_findings(findings)
     return FAILED if any(f.verdict == doctor.BAD for f in findings) else 0
+
+
+VERDICT_STYLES = {"ok": "green", "note": "yellow", "bad": "red"}
+
+
+def print_findings(findings: list[Diagnostic]) -> None:
+    """Print the diagnostic results as a table."""
+    table = Table("", "check", "result", box=box.SIMPLE_HEAD)
+    for finding in findings:
+        verdict = Text(finding.verdict, style=VERDICT_STYLES[finding.verdict])
+        table.add_row(verdict, finding.item, finding.detail)
+    create_console().print(table)

@@ -2,7 +2,7 @@
 
 import argparse
 
-from dsgd_bench.bench import flags
+from dsgd_bench.bench import quantities
 from dsgd_bench.cli.verb_parts import Subparsers, add_command
 
 DESCRIPTION = """\
@@ -18,7 +18,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "mpiexec -n 2 dsgd-bench doctor-rank 2 auto",
     )
     command.add_argument(
-        "ranks", type=flags.parse_rank_count, help="expected number of ranks"
+        "ranks", type=quantities.parse_rank_count, help="expected number of ranks"
     )
     command.add_argument("mode", help="progress setting of the machine file")
     command.set_defaults(verb=execute)

@@ -1,8 +1,28 @@
 """The ``list`` command: algorithms and the other components of a study."""
 
 import argparse
+import re
+from itertools import takewhile
+from pathlib import Path
 
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.base import Algorithm
+from dsgd_bench.cli.console import create_console
 from dsgd_bench.cli.verb_parts import Subparsers, add_command
+from dsgd_bench.config import shipped
+from dsgd_bench.config.checks import EFFECTIVE
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.exchanges.codecs import CODECS
+from dsgd_bench.graphs import EXAMPLES, GRAPHS, make, usage
+from dsgd_bench.problems import PROBLEMS, settings
+from dsgd_bench.slowdowns import KINDS
+from dsgd_bench.spec.network import DEFAULT, PRESETS
+from dsgd_bench.spec.strict import keys_of
+from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 
 DESCRIPTION = """\
 List the algorithms by family, with their settings and papers, followed by the
@@ -18,8 +38,178 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the available components and their settings."""
-    from dsgd_bench.cli.commands.listing_table import print_components
 
     del arguments
     print_components()
     return 0
+
+
+LISTED_RANKS = (4, 8, 16)
+"""Rank counts at which graph properties are listed."""
+
+OPTIMIZER_DESCRIPTIONS = {
+    "sgd": "SGD with optional momentum.",
+    "adam": "Adam; weight decay is an L2 penalty.",
+    "adamw": "Adam with decoupled weight decay.",
+}
+"""Description of each ``optimizer.kind``."""
+
+
+def print_components() -> None:
+    """Print one table per kind of component, and then the installed plug-ins."""
+    out = create_console()
+    out.print(_algorithm_table())
+    out.print(_optimizer_table())
+    out.print(_codec_table())
+    out.print(_problem_table())
+    out.print(_graph_table())
+    random_graphs = " and ".join(name for name in EXAMPLES if ":" in name)
+    out.print(
+        f"Each message is one model. Random graphs are shown for {random_graphs}. "
+        "A dash marks an unsupported rank count."
+    )
+    out.print(_slowdown_table())
+    out.print(_network_preset_table())
+    out.print(_study_table())
+    for kind, registry in (
+        ("algorithm", ALGORITHMS),
+        ("problem", PROBLEMS),
+        ("graph", GRAPHS),
+        ("slowdown", KINDS),
+    ):
+        for name, location in registry.installed().items():
+            out.print(Text(f"{kind} {name}: installed, {location}"))
+
+
+def classify_family(algorithm: Algorithm) -> str:
+    """Return an algorithm's family, derived from its declared traits and traffic."""
+    traits, all_reduces = algorithm.traits, algorithm.traffic == "all-reduce"
+    rules = {
+        "Control": algorithm.control,
+        "Parameter server": "center" in traits,
+        "Push-sum": "push-sum" in traits,
+        "All-reduce": all_reduces and "identical" in traits,
+        "Local SGD": all_reduces,
+        "Synchronous gossip": algorithm.synchronous,
+        "Asynchronous gossip": "asynchronous" in traits,
+    }
+    return next((name for name, applies in rules.items() if applies), "Other")
+
+
+def _algorithm_table() -> Table:
+    """Return a table of the algorithms, with one section per family."""
+    families: dict[str, dict[str, Algorithm]] = {}
+    for name, entry in ALGORITHMS.items():
+        families.setdefault(classify_family(entry), {})[name] = entry
+    table = Table("algorithm", "description", "settings", "traits", box=box.SIMPLE_HEAD)
+    for heading, members in families.items():
+        table.add_row(f"{heading}:", style="bold")
+        for name, entry in members.items():
+            settings_text = ", ".join(f"{k}={v[1]}" for k, v in entry.settings.items())
+            description = Text(f"{entry.summary}\n{entry.paper}")
+            table.add_row(
+                name, description, settings_text, ", ".join(sorted(entry.traits))
+            )
+        table.add_section()
+    return table
+
+
+def _optimizer_table() -> Table:
+    table = Table("optimizer", "description", "settings", box=box.SIMPLE_HEAD)
+    defaults = keys_of(OptimizerSpec)
+    _, keys_by_kind = EFFECTIVE["optimizer"]
+    for name, keys in keys_by_kind.items():
+        # The schedule is a table of its own and does not fit in a cell.
+        settings_text = (
+            f"{key}={defaults[key][1]}" for key in keys if key != "schedule"
+        )
+        table.add_row(name, OPTIMIZER_DESCRIPTIONS[name], ", ".join(settings_text))
+    return table
+
+
+def _codec_table() -> Table:
+    table = Table("codec", "description", box=box.SIMPLE_HEAD)
+    for name, codec in CODECS.items():
+        table.add_row(name, (codec.__doc__ or "").partition("\n")[0])
+    return table
+
+
+def _network_preset_table() -> Table:
+    """Return a table of the simulator's presets and their inter-node links."""
+    headings = ("network preset", "bandwidth", "latency", "overhead per message")
+    table = Table(*headings, box=box.SIMPLE_HEAD)
+    for name, network in PRESETS.items():
+        link = network.far
+        table.add_row(
+            f"{name} (default)" if name == DEFAULT else name,
+            f"{link.rate / 1e9:g} Gbit/s",
+            f"{link.latency * 1e6:g} us",
+            f"{link.overhead * 1e6:g} us",
+        )
+    return table
+
+
+def _study_table() -> Table:
+    table = Table("shipped study", "description", box=box.SIMPLE_HEAD)
+    for name, path in shipped.studies().items():
+        table.add_row(name, _study_summary(path))
+    return table
+
+
+def _study_summary(path: Path) -> str:
+    """Return the first sentence of the comment at the top of a study file."""
+    lines = path.read_text(encoding="utf-8").splitlines()
+    comment = takewhile(lambda line: line.startswith("# "), lines)
+    paragraph = " ".join(line.removeprefix("# ") for line in comment)
+    return re.split(r"(?<=\.) (?=[A-Z0-9])", paragraph, maxsplit=1)[0]
+
+
+def _problem_table() -> Table:
+    table = Table("problem", "description", "settings", box=box.SIMPLE_HEAD)
+    for name, kind in PROBLEMS.items():
+        settings_text = ", ".join(f"{k}={v[1]}" for k, v in settings(name).items())
+        table.add_row(name, (kind.__doc__ or "").partition(";")[0], settings_text)
+    return table
+
+
+def _graph_table() -> Table:
+    rank_counts = ", ".join(map(str, LISTED_RANKS))
+    headings = (
+        "graph",
+        "description",
+        f"spectral gap\nat {rank_counts}",
+        f"messages per step\nat {rank_counts}",
+    )
+    table = Table(box=box.SIMPLE_HEAD)
+    for heading in headings:
+        table.add_column(Text(heading))
+    for name, builder in GRAPHS.items():
+        description = (builder.__doc__ or "").partition("\n")[0]
+        table.add_row(usage(name), description, *_format_graph_properties(name))
+    return table
+
+
+def _slowdown_table() -> Table:
+    """Return a table of the ``[slowdown]`` kinds and their settings."""
+    table = Table("slowdown", "description", "settings", box=box.SIMPLE_HEAD)
+    defaults = keys_of(SlowdownSpec)
+    for name, kind in KINDS.items():
+        settings_text = ", ".join(f"{key}={defaults[key][1]}" for key in kind.settings)
+        table.add_row(name, (kind.__doc__ or "").partition("\n")[0], settings_text)
+    return table
+
+
+def _format_graph_properties(base: str) -> tuple[str, str]:
+    """Return spectral gaps and messages per step at `LISTED_RANKS`."""
+    names = [name for name in EXAMPLES if name.partition(":")[0] == base]
+    gaps, messages = [], []
+    for ranks in LISTED_RANKS if names else ():
+        try:
+            graph = make(names[0], ranks)
+        except ConfigError:
+            gaps.append("-")
+            messages.append("-")
+        else:
+            gaps.append(f"{graph.spectral_gap():.3f}")
+            messages.append(f"{graph.messages_per_step():.3g}")
+    return ", ".join(gaps) or "-", ", ".join(messages) or "-"

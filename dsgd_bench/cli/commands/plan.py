@@ -1,16 +1,31 @@
 """The ``plan`` command: cost estimates for a study."""
 
 import argparse
+from collections.abc import Sequence
 
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from dsgd_bench.analysis import labels, recorded_series
+from dsgd_bench.cli.console import (
+    create_console,
+    format_duration,
+    format_size,
+    print_unwrapped,
+)
+from dsgd_bench.cli.study_input import read_study_and_machine, warn_about_mpi_bugs
 from dsgd_bench.cli.verb_parts import (
     Subparsers,
     add_command,
     add_machine_option,
     add_study_arguments,
-    read_study_and_machine,
-    warn_about_mpi_bugs,
 )
+from dsgd_bench.config import naming
+from dsgd_bench.host import environment
 from dsgd_bench.io import printing
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study import plan
 
 DESCRIPTION = """\
 Validate a study and list its trials with their estimated memory use, traffic
@@ -29,7 +44,6 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the estimated cost of a study without running it."""
-    from dsgd_bench.cli.commands.plan_table import print_plan
     from dsgd_bench.study.plan import capacity_warnings
 
     study, machine = read_study_and_machine(arguments)
@@ -38,3 +52,139 @@ def execute(arguments: argparse.Namespace) -> int:
     for warning in capacity_warnings(study, machine):
         printing.print_stderr(f"dsgd-bench: {warning}")
     return 0
+
+
+TEXT_COLUMNS = ("algorithm", "slowdown", "graph")
+
+NUMERIC_COLUMNS = (
+    "ranks",
+    "repeats",
+    "model size",
+    "spectral gap",
+    "messages\nper step",
+    "sent\nper step",
+    "memory\nper rank",
+    "seconds",
+)
+"""Headings of the numeric columns."""
+
+
+def print_plan(study: Study) -> None:
+    """Print the estimated cost of a study's trials, and the total."""
+    costs = plan.estimate_costs(study)
+    out = create_console()
+    print_unwrapped(out, _plan_table(study, costs))
+    for trial, reason in study.excluded:
+        out.print(f"excluded: {naming.description(trial)}: {reason}", soft_wrap=True)
+    warnings = [message for cost in costs for message in _recording_warnings(cost)]
+    for message in dict.fromkeys([*map(_describe_evaluation, costs), *warnings]):
+        out.print(message, soft_wrap=True)
+    largest = max((cost.memory or 0 for cost in costs), default=0)
+    if largest:
+        available = environment.available_memory()
+        of_available = (
+            "" if available is None else f" of {format_size(available)} available"
+        )
+        out.print(
+            f"memory per simulation process: at most {format_size(largest)}{of_available}"
+        )
+        out.print(f"{_format_trial_count(costs)}; nothing was simulated")
+        return
+    known = [cost.seconds for cost in costs if cost.seconds is not None]
+    total = format_duration(sum(known)) if len(known) == len(costs) else "unknown"
+    core_hours = sum((c.seconds or 0) * c.trial.ranks for c in costs) / 3600
+    out.print(
+        f"{_format_trial_count(costs)}, estimated duration {total}, "
+        f"{core_hours:.2f} rank-hours; nothing was run"
+    )
+
+
+def _format_trial_count(costs: Sequence[plan.TrialCost]) -> str:
+    return f"{len(costs)} trial{'s' * (len(costs) != 1)}"
+
+
+def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
+    """Return a table with one row per configuration and its number of repeats."""
+    table = Table(
+        box=box.SIMPLE_HEAD, title=f"study {study.name}", title_justify="left"
+    )
+    for heading in TEXT_COLUMNS:
+        table.add_column(heading)
+    for heading in NUMERIC_COLUMNS:
+        table.add_column(Text(heading), justify="right")
+    groups: dict[tuple[str, str, int, int, str], list[plan.TrialCost]] = {}
+    sweep_labels = _sweep_labels([cost.trial for cost in costs])
+    for cost, sweep_label in zip(costs, sweep_labels, strict=True):
+        trial = cost.trial
+        key = (
+            naming.label(trial.algorithm),
+            naming.slowdown(trial),
+            trial.ranks,
+            cost.model_bytes,
+            sweep_label,
+        )
+        groups.setdefault(key, []).append(cost)
+    for (label, slowdown, ranks, model_bytes, sweep_label), group in sorted(
+        groups.items()
+    ):
+        first = group[0]
+        sent, gap, seconds = first.bytes_per_step, first.spectral_gap, first.seconds
+        messages = first.messages_per_step
+        table.add_row(
+            f"{label}, {sweep_label}" if sweep_label else label,
+            slowdown,
+            first.graph,
+            str(ranks),
+            str(len(group)),
+            format_size(model_bytes),
+            "" if gap is None else f"{gap:.3f}",
+            "" if messages is None else f"{messages:.3g}",
+            "varies" if sent is None else format_size(sent),
+            format_size(first.memory_per_rank),
+            "unknown" if seconds is None else f"{seconds:.1f}",
+        )
+    return table
+
+
+def _describe_evaluation(cost: plan.TrialCost) -> str:
+    """Describe the evaluation of a trial in one sentence."""
+    measure, extent = cost.trial.measure, cost.evaluation
+    curve = (
+        f"evaluation: a loss curve of at most {extent.intervals(measure) + 1} points"
+    )
+    curve += " and a search for the target" * measure.has_target
+    if cost.held is None:
+        return f"{curve}, in closed form"
+    if not extent.sample:
+        return (
+            f"{curve}, on all {cost.samples:,} training samples and {cost.held:,}"
+            " held-out samples"
+        )
+    return (
+        f"{curve}, on a subset of {extent.sample:,} of {cost.samples:,} training"
+        f" samples and on all {cost.held:,} held-out samples; set measure.sample = 0"
+        " for exact losses"
+    )
+
+
+def _recording_warnings(cost: plan.TrialCost) -> list[str]:
+    """Return warnings on speed or bandwidth recordings that start late or end early."""
+    seconds = (cost.seconds or 0.0) - plan.TRIAL_OVERHEAD_SECONDS
+    factors = labels.config_settings(cost.trial)
+    late = [
+        f"{recording.key}: has no effect before {recording.first:g} s, and a trial takes about "
+        f"{seconds:.4g} s; write times as seconds since the start of the run"
+        for recording in recorded_series.starting_after(seconds, factors)
+    ]
+    return late + [
+        f"{recording.key}: the recording ends at {recording.last:g} s, but a trial takes about "
+        f"{seconds:.4g} s; {recording.afterwards}"
+        for recording in recorded_series.ending_before(seconds, factors)
+    ]
+
+
+def _sweep_labels(trials: Sequence[Trial]) -> list[str]:
+    """Return a label for each trial that lists the other swept settings."""
+    factors = [labels.config_settings(trial) for trial in trials]
+    varying = [name for name in labels.varying_keys(factors) if name != "ranks"]
+    return [labels.format_settings(trial_factors, varying) for trial_factors in factors]

@@ -40,7 +40,8 @@ def execute(arguments: argparse.Namespace) -> int:
     """Run one rank of the probe; rank 0 writes the profile and prints the tables."""
     environment.limit_threads()
     from dsgd_bench.cli.progress import show_stage_progress
-    from dsgd_bench.probe import Probe, ProbeOptions
+    from dsgd_bench.probe import ProbeOptions
+    from dsgd_bench.probe.runner import Probe
     from dsgd_bench.study import rank_process
 
     rank_process.prepare_process()

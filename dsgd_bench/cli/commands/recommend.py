@@ -7,18 +7,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from dsgd_bench.bench import flags, quantities
+from dsgd_bench.bench import quantities
+from dsgd_bench.bench.quantities import parse_bandwidth, parse_float
+from dsgd_bench.cli.exit_codes import FAILED
 from dsgd_bench.cli.rerun import add_rerun_legacy_option, set_aside_legacy
-from dsgd_bench.cli.verb_parts import (
-    FAILED,
-    Subparsers,
-    add_command,
-    add_results_option,
-)
+from dsgd_bench.cli.verb_parts import Subparsers, add_command, add_results_option
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing, user_text
 from dsgd_bench.spec.network import DEFAULT
-from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 from dsgd_bench.spec.strict import nearest
 
 if TYPE_CHECKING:
@@ -42,36 +38,13 @@ def _parse_slowdown_factor(text: str) -> float:
     return parse_float(text, minimum=1.0, maximum=1e6)
 
 
-def parse_bandwidth(text: str) -> float:
-    """Parse a bandwidth in bit/s, with an optional suffix K, M or G."""
-    rate = quantities.parse_bit_rate(text)
-    if not SLOWEST <= rate <= FASTEST:
-        raise argparse.ArgumentTypeError(
-            f"{text[: flags.MAX_QUOTED_CHARS]!r} is not a bit rate from {SLOWEST:g} to "
-            f"{FASTEST:g}: write 10G for 10 Gbit/s"
-        )
-    return rate
-
-
-def parse_float(text: str, *, minimum: float, maximum: float) -> float:
-    try:
-        value = float(text)
-    except ValueError:
-        value = minimum - 1
-    if not minimum <= value <= maximum:
-        raise argparse.ArgumentTypeError(
-            f"{text[: flags.MAX_QUOTED_CHARS]!r} is not a number from {minimum:g} to {maximum:g}"
-        )
-    return value
-
-
 AXIS_PARSERS: dict[str, Callable[[str], float]] = {
-    "latency": flags.parse_duration,
+    "latency": quantities.parse_duration,
     "rate": parse_bandwidth,
     "slow": _parse_slowdown_factor,
-    "ranks": flags.parse_rank_count,
-    "bytes": flags.parse_model_size,
-    "gradient": flags.parse_duration,
+    "ranks": quantities.parse_rank_count,
+    "bytes": quantities.parse_model_size,
+    "gradient": quantities.parse_duration,
 }
 """Conditions that can be axes of a winner map, and the parser of each."""
 
@@ -82,10 +55,10 @@ def _parse_stragglers(text: str) -> tuple[int, float, str]:
         return 1, 1.0, text
     count, _, factor = text.partition(":")
     try:
-        return flags.parse_count(count), _parse_slowdown_factor(factor), ""
+        return quantities.parse_count(count), _parse_slowdown_factor(factor), ""
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: flags.MAX_QUOTED_CHARS]}' is neither WORKERS:FACTOR nor an existing file: "
+            f"'{text[: quantities.MAX_QUOTED_CHARS]}' is neither WORKERS:FACTOR nor an existing file: "
             "write 1:10 for one worker that is ten times slower, or give a file of "
             "recorded speeds"
         ) from None
@@ -95,10 +68,10 @@ def _parse_slow_links(text: str) -> tuple[int, float]:
     """Parse "1:100M" (number of ranks with slow links, bandwidth of these links)."""
     count, _, rate = text.partition(":")
     try:
-        return flags.parse_count(count), parse_bandwidth(rate)
+        return quantities.parse_count(count), parse_bandwidth(rate)
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: flags.MAX_QUOTED_CHARS]}' is not RANKS:BANDWIDTH: write 1:100M "
+            f"'{text[: quantities.MAX_QUOTED_CHARS]}' is not RANKS:BANDWIDTH: write 1:100M "
             "for one rank with a link of 100 Mbit/s"
         ) from None
 
@@ -110,7 +83,7 @@ def _parse_axes(text: str) -> Axes:
         name, separator, values = item.partition("=")
         if name not in AXIS_PARSERS:
             raise argparse.ArgumentTypeError(
-                f"'{name[: flags.MAX_QUOTED_CHARS]}'{nearest(name, AXIS_PARSERS)} is not a map axis: "
+                f"'{name[: quantities.MAX_QUOTED_CHARS]}'{nearest(name, AXIS_PARSERS)} is not a map axis: "
                 f"choose two of {', '.join(AXIS_PARSERS)}"
             )
         points = {*map(AXIS_PARSERS[name], values.split(":"))} if separator else set()
@@ -122,7 +95,7 @@ def _parse_axes(text: str) -> Axes:
         axes[name] = tuple(sorted(points))
     if len(axes) != 2:
         raise argparse.ArgumentTypeError(
-            f"'{text[: flags.MAX_QUOTED_CHARS]}' does not name two axes: write latency,rate"
+            f"'{text[: quantities.MAX_QUOTED_CHARS]}' does not name two axes: write latency,rate"
         )
     return axes
 
@@ -142,7 +115,7 @@ def add_parser(subparsers: Subparsers) -> None:
     _add_workload_options(command)
     add(
         "--repeats",
-        type=flags.parse_count,
+        type=quantities.parse_count,
         metavar="N",
         help="number of simulations per algorithm (default: 3, or 1 per cell with "
         "--map)",
@@ -150,7 +123,7 @@ def add_parser(subparsers: Subparsers) -> None:
     cores = len(os.sched_getaffinity(0))
     add(
         "-j",
-        type=flags.parse_count,
+        type=quantities.parse_count,
         default=cores,
         metavar="N",
         help="number of parallel simulations (default: number of available cores)",
@@ -173,7 +146,7 @@ def _add_cluster_options(command: argparse.ArgumentParser) -> None:
     add = command.add_argument
     add(
         "--ranks",
-        type=flags.parse_rank_count,
+        type=quantities.parse_rank_count,
         required=True,
         metavar="N",
         help="number of ranks (required)",
@@ -187,7 +160,7 @@ def _add_cluster_options(command: argparse.ArgumentParser) -> None:
     )
     add(
         "--latency",
-        type=flags.parse_duration,
+        type=quantities.parse_duration,
         metavar="S",
         help="inter-node latency in seconds, or with a unit, such as 50us "
         "(default: from the profile)",
@@ -227,14 +200,14 @@ def _add_workload_options(command: argparse.ArgumentParser) -> None:
     add = command.add_argument
     add(
         "--model-bytes",
-        type=flags.parse_model_size,
+        type=quantities.parse_model_size,
         metavar="B",
         help="model size in bytes; K, M and G are powers of 1024 (default: 100 "
         "MB, as for ResNet-50, or the model size of --study)",
     )
     add(
         "--gradient",
-        type=flags.parse_duration,
+        type=quantities.parse_duration,
         default=0.3,
         metavar="S",
         help="time per gradient in seconds, or with a unit, such as 300ms "

@@ -3,7 +3,7 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.bench import flags
+from dsgd_bench.bench import quantities
 from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -16,7 +16,7 @@ the network, and estimate what-if scenarios."""
 
 def _parse_worker_ranks(text: str) -> tuple[int, ...]:
     """Parse a comma-separated list of ranks, such as "0,3"."""
-    return tuple(flags.parse_rank(item) for item in text.split(","))
+    return tuple(quantities.parse_rank(item) for item in text.split(","))
 
 
 def add_parser(subparsers: Subparsers) -> None:

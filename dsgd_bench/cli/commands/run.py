@@ -6,10 +6,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from dsgd_bench.api.sequential_testing import run_until_significant
-from dsgd_bench.bench import flags
+from dsgd_bench.bench import quantities
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.repeat_option import add_until_told
 from dsgd_bench.cli.rerun import add_rerun_legacy_option, set_aside_legacy
+from dsgd_bench.cli.study_input import read_study_for_mpi
+from dsgd_bench.cli.study_outcome import report_outcome
 from dsgd_bench.cli.verb_parts import (
     Subparsers,
     add_command,
@@ -17,8 +19,6 @@ from dsgd_bench.cli.verb_parts import (
     add_mllog_option,
     add_results_option,
     add_study_arguments,
-    read_study_for_mpi,
-    report_outcome,
 )
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
@@ -46,7 +46,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_results_option(command)
     command.add_argument(
         "--ranks",
-        type=flags.parse_rank_count,
+        type=quantities.parse_rank_count,
         action="append",
         metavar="N",
         help="run only the trials that have N ranks; repeatable (default: all trials)",

@@ -2,12 +2,19 @@
 
 import argparse
 
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from dsgd_bench.batch.records import JobRecord
+from dsgd_bench.cli.console import create_console
 from dsgd_bench.cli.verb_parts import (
     Subparsers,
     add_command,
     add_results_option,
     add_study_arguments,
 )
+from dsgd_bench.study.status import STATE_EXPLANATIONS, StatusSummary
 
 DESCRIPTION = """\
 Show the progress of a study's trials and the state of its batch jobs."""
@@ -28,7 +35,6 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Print how many trials are finished, failed, running, queued or missing."""
     from dsgd_bench import config
-    from dsgd_bench.cli.commands.status_table import print_status
     from dsgd_bench.study.status import read_status
 
     if arguments.study.is_dir():
@@ -37,3 +43,42 @@ def execute(arguments: argparse.Namespace) -> int:
         study = config.read_study(arguments.study, arguments.set)
         print_status(read_status(arguments.results / study.name, study))
     return 0
+
+
+def print_status(status: StatusSummary) -> None:
+    """Print the trial counts by state, the jobs, and the reasons for failures."""
+    out = create_console()
+    table = Table("trials", "", "", box=box.SIMPLE_HEAD)
+    table.columns[0].justify = "right"
+    for state, count in status.counts.items():
+        table.add_row(str(count), state, STATE_EXPLANATIONS[state])
+    out.print(table)
+    if status.jobs:
+        table = Table("job", "state", box=box.SIMPLE_HEAD)
+        for heading in ("ranks", "nodes", "trials", "finished\ntrials"):
+            table.add_column(Text(heading), justify="right")
+        table.add_column("submitted")
+        for record, state in status.jobs:
+            states = [status.trials.get(trial, ("", ""))[1] for trial in record.trials]
+            table.add_row(
+                _format_job_id(record),
+                state,
+                str(record.ranks),
+                str(record.nodes),
+                str(len(states)),
+                str(states.count("finished")),
+                record.submitted,
+            )
+        out.print(table)
+    for note in status.notes:
+        out.print(note, soft_wrap=True)
+    for name, reason in status.reasons.items():
+        message = f"{status.trials[name][0]} ({name}) failed: {reason}"
+        out.print(message, soft_wrap=True)
+
+
+def _format_job_id(record: JobRecord) -> str:
+    """Return the job id with its array range, or the job name if there is no id."""
+    if not record.job:
+        return record.name
+    return record.job + (f"_[1-{record.jobs}]" if record.jobs > 1 else "")

@@ -1,18 +1,28 @@
 """The ``submit`` command: submission of a study's missing trials as batch jobs."""
 
 import argparse
+from collections.abc import Sequence
 from pathlib import Path
 
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
+from dsgd_bench.batch.registry import SYSTEMS
+from dsgd_bench.cli.console import create_console, format_duration
 from dsgd_bench.cli.rerun import add_rerun_legacy_option
+from dsgd_bench.cli.study_input import read_study_for_mpi, warn_about_mpi_bugs
 from dsgd_bench.cli.verb_parts import (
     MACHINE_HELP,
     Subparsers,
     add_command,
     add_results_option,
     add_study_arguments,
-    read_study_for_mpi,
-    warn_about_mpi_bugs,
 )
+from dsgd_bench.io import printing
+from dsgd_bench.study import legacy_trials
+from dsgd_bench.study import submit as sending
 
 DESCRIPTION = """\
 Submit the unfinished trials of a study to Slurm or to a local queue, as
@@ -51,7 +61,6 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
     from dsgd_bench.batch.groups import Submission
-    from dsgd_bench.cli.commands import submit_table
     from dsgd_bench.config import shipped
     from dsgd_bench.study import unhashed_results
 
@@ -61,8 +70,121 @@ def execute(arguments: argparse.Namespace) -> int:
     machine_file = shipped.machine_file(arguments.machine)
     order = Submission(study, overrides, machine, machine_file, results)
     warn_about_mpi_bugs(study, machine, order.max_nodes)
-    action = (
-        submit_table.print_dry_run if arguments.dry_run else submit_table.submit_jobs
-    )
+    action = print_dry_run if arguments.dry_run else submit_jobs
     action(order, failed=arguments.failed, rerun_legacy=arguments.rerun_legacy)
     return 0
+
+
+def submit_jobs(order: Submission, *, failed: bool, rerun_legacy: bool = False) -> None:
+    """Submit the missing trials of a study and print the submitted jobs.
+
+    Raises
+    ------
+    LaunchError
+        If another submission to the same folder is in progress, or the batch system
+        rejects a job.
+    """
+    with sending.lock_jobs_folder(order.folder / JOBS_FOLDER):
+        rerun_ids = (
+            _set_aside_legacy_trials(order, dry_run=False) if rerun_legacy else set()
+        )
+        missing = sending.plan_submission(order, failed=failed, resubmit=rerun_ids)
+        _print_overview(order, missing)
+        _warn_about_withheld_variables(order, missing)
+        for record in sending.submit_groups(order, missing.groups):
+            array = f", an array of {record.jobs}" if record.jobs > 1 else ""
+            message = (
+                f"job {record.job}{array}: {len(record.trials)} trials on "
+                f"{record.ranks} ranks, nodes: {record.nodes}"
+            )
+            printing.print_lines([message])
+
+
+def print_dry_run(
+    order: Submission, *, failed: bool, rerun_legacy: bool = False
+) -> None:
+    """Print the scripts that `submit_jobs` would submit, and their estimated cost."""
+    rerun_ids = _set_aside_legacy_trials(order, dry_run=True) if rerun_legacy else set()
+    missing = sending.plan_submission(order, failed=failed, resubmit=rerun_ids)
+    for script in _render_scripts(order, missing):
+        printing.print_lines(script.split("\n"))
+    _print_overview(order, missing)
+    _warn_about_withheld_variables(order, missing)
+    printing.print_line("nothing was submitted")
+
+
+def _set_aside_legacy_trials(order: Submission, *, dry_run: bool) -> set[str]:
+    """Set the study's legacy trials aside, and return their ids."""
+    return legacy_trials.move_to_superseded(
+        order.study, order.folder.parent, dry_run=dry_run
+    )
+
+
+def _render_scripts(order: Submission, missing: sending.SubmissionPlan) -> list[str]:
+    """Return the job scripts, with a placeholder for each job folder's number."""
+    system = SYSTEMS[order.batch.system]
+    return [
+        system.render(
+            order, group, order.folder / JOBS_FOLDER / f"NNNN-{group.ranks}-ranks"
+        )
+        for group in missing.groups
+    ]
+
+
+def _warn_about_withheld_variables(
+    order: Submission, missing: sending.SubmissionPlan
+) -> None:
+    """Report the environment variables that are withheld from ``sbatch``, and why."""
+    system = SYSTEMS[order.batch.system]
+    withheld: dict[str, str] = {}
+    for script in _render_scripts(order, missing):
+        withheld |= system.hidden_variables(script)
+    for name, reason in withheld.items():
+        printing.print_stderr(f"dsgd-bench: {name} is not passed to sbatch: {reason}")
+
+
+def _print_overview(order: Submission, missing: sending.SubmissionPlan) -> None:
+    if missing.groups:
+        print_job_table(missing.groups, order.machine.stop_margin)
+        printing.print_line(
+            f"not submitted: {missing.skipped_summary}"
+            if missing.skipped_summary
+            else "the jobs cover the whole study"
+        )
+    else:
+        printing.print_line(f"nothing to submit: {missing.skipped_summary}")
+    printing.print_lines(missing.notes)
+
+
+def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
+    """Print the jobs, their cost, and warnings about their time limits."""
+    table = Table(box=box.SIMPLE_HEAD)
+    headings = (
+        "ranks,nodes,trials,jobs,time limit\nper job,estimated\ntotal time,"
+        "estimated\ncore-hours,maximum\ncore-hours"
+    )
+    for heading in headings.split(","):
+        table.add_column(Text(heading), justify="right")
+    for group in groups:
+        hours = group.core_hours
+        table.add_row(
+            str(group.ranks),
+            str(group.nodes),
+            str(len(group.trials)),
+            str(group.jobs),
+            format_duration(group.batch.seconds),
+            "unknown" if group.seconds is None else format_duration(group.seconds),
+            "unknown" if hours is None else f"{hours:.3g}",
+            f"{group.max_core_hours:.3g}",
+        )
+    out = create_console()
+    out.print(table)
+    known = [group.core_hours for group in groups if group.core_hours is not None]
+    total = f"{sum(known):.3g}" if len(known) == len(groups) else "unknown"
+    out.print(
+        f"{sum(len(group.trials) for group in groups)} trials, {total} core-hours "
+        f"estimated, {sum(group.max_core_hours for group in groups):.3g} at most"
+    )
+    for group in groups:
+        if warning := group.time_limit_warning(stop_margin):
+            out.print(f"warning: {warning}", soft_wrap=True)

@@ -3,7 +3,7 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.bench import flags
+from dsgd_bench.bench import quantities
 from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import TRACE
@@ -27,7 +27,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument("trace", type=Path, help=f"the {TRACE} file of a run")
     command.add_argument(
         "--steps",
-        type=flags.parse_count,
+        type=quantities.parse_count,
         default=DEFAULT_STEPS,
         metavar="N",
         help=f"export the first N steps of each rank (default: {DEFAULT_STEPS})",

@@ -8,11 +8,11 @@ from typing import get_args, get_type_hints
 
 import pytest
 
-from dsgd_bench import cli
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.bench import flags
 from dsgd_bench.bench.table import BENCHMARKS
-from dsgd_bench.cli.commands import bench, listing_table
+from dsgd_bench.cli import dispatch
+from dsgd_bench.cli.commands import bench, listing
 from dsgd_bench.config import shipped
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.spec.network import PRESETS
@@ -46,7 +46,7 @@ def benchmark_parser(name: str) -> argparse.ArgumentParser:
 
 @pytest.fixture(scope="module")
 def parsers() -> list[argparse.ArgumentParser]:
-    return [*walk(cli.parser()), *map(benchmark_parser, BENCHMARKS)]
+    return [*walk(dispatch.parser()), *map(benchmark_parser, BENCHMARKS)]
 
 
 def test_every_command_has_a_description_and_an_example_that_parses(parsers):
@@ -57,7 +57,7 @@ def test_every_command_has_a_description_and_an_example_that_parses(parsers):
         for example in examples:
             assert f"{example} ".startswith(f"{parser.prog} ")
             assert example in parser.format_help()
-            arguments = cli.parser().parse_args(shlex.split(example)[1:])
+            arguments = dispatch.parser().parse_args(shlex.split(example)[1:])
             if arguments.verb is bench.execute:
                 BENCHMARKS[arguments.name].options.from_argv(arguments.words)
 
@@ -72,15 +72,15 @@ def test_every_option_has_help_that_states_its_default(parsers):
 
 
 def test_help_lists_each_public_command_once_and_no_internal_command():
-    text = cli.parser().format_help()
+    text = dispatch.parser().format_help()
     listed = re.findall(r"(?m)^  ([a-z][a-z-]*)  +\S", text)
-    assert sorted(listed) == sorted(cli.COMMANDS.keys() - INTERNAL)
+    assert sorted(listed) == sorted(dispatch.COMMANDS.keys() - INTERNAL)
     assert [name for name in INTERNAL if name in text] == []
 
 
 def test_invalid_command_error_lists_only_public_commands(capsys):
     with pytest.raises(SystemExit):
-        cli.main(["nonsense"])
+        dispatch.main(["nonsense"])
     error = capsys.readouterr().err
     assert "argument COMMAND: invalid choice: 'nonsense' (choose from plan, " in error
     assert [name for name in INTERNAL if name in error] == []
@@ -91,7 +91,7 @@ def test_bench_help_lists_every_benchmark():
 
 
 def test_list_shows_optimizers_codecs_presets_and_studies(capsys):
-    assert cli.main(["list"]) == 0
+    assert dispatch.main(["list"]) == 0
     text = capsys.readouterr().out
     optimizers = get_args(get_type_hints(OptimizerSpec)["kind"])
     for name in (*optimizers, *CODECS, *PRESETS, *shipped.studies()):
@@ -99,7 +99,7 @@ def test_list_shows_optimizers_codecs_presets_and_studies(capsys):
 
 
 def test_list_shows_each_algorithm_under_its_family(capsys):
-    assert cli.main(["list"]) == 0
+    assert dispatch.main(["list"]) == 0
     families, heading = {}, ""
     for cell in re.findall(r"(?m)^  (\S+(?: \S+)*)", capsys.readouterr().out):
         if cell.endswith(":"):
@@ -107,7 +107,7 @@ def test_list_shows_each_algorithm_under_its_family(capsys):
         elif cell in ALGORITHMS:
             families[cell] = heading
     assert families == {
-        name: listing_table.classify_family(a) for name, a in ALGORITHMS.items()
+        name: listing.classify_family(a) for name, a in ALGORITHMS.items()
     }
     assert "Other" not in families.values()
     expected = {

@@ -18,8 +18,9 @@ from pathlib import Path
 import msgspec
 
 import dsgd_bench
-from dsgd_bench import cli, config, graphs, problems, trace
+from dsgd_bench import config, graphs, problems, trace
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import DsgdError
 from tests.integration.compat import released_names
 
@@ -235,7 +236,7 @@ def names():
         path for folder in ("configs", "jobs") for path in TREE.glob(f"{folder}/**/*")
     )
     return {
-        "command line": sorted(set(released_names.command_line(cli.parser()))),
+        "command line": sorted(set(released_names.command_line(dispatch.parser()))),
         "study overrides": {
             "; ".join(overrides): trial_ids(read_study(overrides))
             for overrides in study_examples()

@@ -9,7 +9,7 @@ import pytest
 
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.verification.invariants import verify_trace
-from dsgd_bench.cli import main
+from dsgd_bench.cli.dispatch import main
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.trace import SCHEMA, VARIABLES

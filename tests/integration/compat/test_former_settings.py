@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd_bench import cli
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from tests.integration.compat.released_names import figures_of_merit
@@ -53,7 +53,7 @@ def test_a_wrong_use_is_rejected(table, message):
 @pytest.mark.usefixtures("few_figures", "command")
 def test_fom_names_follow_the_study_and_report_prints_both(tmp_path, capsys):
     def labels(*arguments):
-        assert cli.main(list(arguments)) == 0
+        assert dispatch.main(list(arguments)) == 0
         names = figures_of_merit(capsys.readouterr().out)
         return [
             name[5:].partition(",ranks")[0]

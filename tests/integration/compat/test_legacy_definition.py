@@ -12,10 +12,11 @@ from dataclasses import replace
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench import cli, report
+from dsgd_bench import report
 from dsgd_bench.analysis import legacy_runs
 from dsgd_bench.analysis.aggregation import row_without_trace
 from dsgd_bench.analysis.metrics import trace_metrics
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import networks
 from dsgd_bench.errors import TraceError
 from dsgd_bench.history import archive, run_set, trends
@@ -67,7 +68,7 @@ def traces(folder):
 
 def simulate(home, *options):
     words = ["simulate", str(home / "aimed.toml"), "--results", str(home / "results")]
-    assert cli.main([*words, *options]) in (0, 4)
+    assert dispatch.main([*words, *options]) in (0, 4)
 
 
 def simulated_study(home, changes=()):
@@ -205,7 +206,7 @@ def test_history_does_not_judge_a_change_of_definition(old, new, tmp_path, capsy
         archive.add_runs(path, run_set.read_runs(folder))
     (allreduce,) = trends.select_histories(archive.read_archive(path), ["allreduce"])
     assert [entry.change for entry in allreduce.entries] == [None, None]
-    assert cli.main(["history", "allreduce", "--of", str(path)]) == 0
+    assert dispatch.main(["history", "allreduce", "--of", str(path)]) == 0
     table, _, warning = capsys.readouterr().out.partition("Warning")
     assert table.count(legacy_runs.LEGACY_SUFFIX) == 1
     assert OPTION in warning

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 import dsgd_bench
-from dsgd_bench import cli
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
@@ -59,7 +59,7 @@ def changed_ids(recorded, read):
 
 
 def test_commands_flags_and_choices_are_accepted(release):
-    current = released_names.command_line(cli.parser())
+    current = released_names.command_line(dispatch.parser())
     assert missing(NAMES[release]["command line"], current) == []
 
 

@@ -12,8 +12,9 @@ import numpy as np
 import pytest
 
 import dsgd_bench
-from dsgd_bench import cli, report, trace
+from dsgd_bench import report, trace
 from dsgd_bench.analysis.verification.invariants import verify_trace
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.host import environment
@@ -105,13 +106,13 @@ def test_finished_trials_are_skipped_and_give_the_same_numbers(version, study, c
         arguments += ["--set", 'network={preset="ethernet-10", model="ports"}']
     released = figures_of_merit(Path(f"{study}.fom").read_text())
     if version in RELEASES:
-        assert cli.main(["report", str(folder)]) == 0
+        assert dispatch.main(["report", str(folder)]) == 0
         printed = figures_of_merit(capsys.readouterr().out)
         assert {name: printed.get(name) for name in released} == released
         for old, new in zip(rows, csv_rows(folder / "summary.csv"), strict=True):
             current = {column: numbers(new).get(column) for column in numbers(old)}
             assert current == pytest.approx(numbers(old), rel=1e-6)
-    assert cli.main(arguments) == 0
+    assert dispatch.main(arguments) == 0
     assert {path: path.read_bytes() for path in before} == before
     added = [path for path in traces(folder) if path not in before]
     kinds = {dsgd_bench.open_trace(path).trial.algorithm.kind for path in added}
@@ -127,7 +128,7 @@ def test_finished_trials_are_skipped_and_give_the_same_numbers(version, study, c
 def test_report_prints_the_released_fom_names_and_replaces_the_summary(capsys):
     summary = Path("results/measured/summary.json")
     written = summary.read_text()
-    assert cli.main(["report", "results/measured"]) == 0
+    assert dispatch.main(["report", "results/measured"]) == 0
     printed = figures_of_merit(capsys.readouterr().out)
     assert figures_of_merit(Path("measured.fom").read_text()).keys() <= printed.keys()
     assert summary.read_text() != written
@@ -177,16 +178,16 @@ def test_the_same_command_resumes_a_checkpoint_on_mpi():
 @pytest.mark.slow
 def test_a_machine_profile_can_be_simulated():
     arguments = ["measured.toml", "--profile", "profile.json", "--results", "new"]
-    assert cli.main(["simulate", *arguments, "--set", "study.ranks=2"]) == 0
+    assert dispatch.main(["simulate", *arguments, "--set", "study.ranks=2"]) == 0
     assert len(traces("new/measured")) == len(traces("results/measured"))
 
 
 @pytest.mark.parametrize("version", ["fbbef06"])
 def test_an_archive_is_read_and_extended(capsys):
-    assert cli.main(["history", "adpsgd"]) == 0
+    assert dispatch.main(["history", "adpsgd"]) == 0
     assert "adpsgd" in capsys.readouterr().out
-    assert cli.main(["archive", "results/measured"]) == 0
-    assert cli.main(["compare", "archive.db", "results/measured"]) == 0
+    assert dispatch.main(["archive", "results/measured"]) == 0
+    assert dispatch.main(["compare", "archive.db", "results/measured"]) == 0
     printed = figures_of_merit(capsys.readouterr().out)
     ratios = [
         v for name, (v, _) in printed.items() if name.startswith("after_over_before[")
@@ -196,7 +197,7 @@ def test_an_archive_is_read_and_extended(capsys):
 
 @pytest.mark.parametrize("version", ["fbbef06"])
 def test_a_bundle_is_verified():
-    assert cli.main(["verify", "bundle.tar.gz"]) == 0
+    assert dispatch.main(["verify", "bundle.tar.gz"]) == 0
 
 
 def simulate_plugins(names):

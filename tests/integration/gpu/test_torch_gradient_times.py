@@ -3,8 +3,11 @@
 import pytest
 
 from dsgd_bench.bench.cases import NETWORKS
-from dsgd_bench.bench.gradient_options import ProblemOptions
-from dsgd_bench.bench.gradient_times import ERROR_TOLERANCE, benchmark_gradients
+from dsgd_bench.bench.gradient_options import (
+    ERROR_TOLERANCE,
+    ProblemOptions,
+    benchmark_gradients,
+)
 from dsgd_bench.fabric.virtual.fabric import World
 
 pytestmark = pytest.mark.gpu

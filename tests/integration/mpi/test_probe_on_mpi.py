@@ -15,19 +15,14 @@ from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.raw_averaging import create_user_memory_window
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
-from dsgd_bench.probe import (
-    Probe,
-    ProbeOptions,
-    choose_group_sizes,
-    computing,
-    patterns,
-)
+from dsgd_bench.probe import ProbeOptions, computing, patterns
 from dsgd_bench.probe.operations import (
     COLLECTIVE_OPERATIONS,
     PAIR_OPERATIONS,
     VECTOR_OPERATIONS,
     WORD_OPERATIONS,
 )
+from dsgd_bench.probe.runner import Probe, choose_group_sizes
 from dsgd_bench.spec import machine_profile
 
 pytestmark = [pytest.mark.mpi(min_size=2), pytest.mark.timeout(100)]
@@ -124,7 +119,7 @@ def test_a_probe_measures_everything_and_its_profile_is_a_network(
 
 def test_the_first_rank_of_every_node_times_patterns(fabric, folder, monkeypatch):
     nodes = ["a", "b", "a", "c", *range(fabric.size)][: fabric.size]
-    monkeypatch.setattr("dsgd_bench.probe._identify_nodes", lambda _: nodes)
+    monkeypatch.setattr("dsgd_bench.probe.runner._identify_nodes", lambda _: nodes)
     found = Probe(fabric, options(folder / "profile.json"))._measure_contention()
     assert (found is None) == (fabric.rank == 2)
     if found is not None:

@@ -6,8 +6,11 @@ import pytest
 
 from dsgd_bench.bench.cases import NETWORKS
 from dsgd_bench.bench.floors import Roofline
-from dsgd_bench.bench.gradient_options import ProblemOptions
-from dsgd_bench.bench.gradient_times import MISSING_CELL, benchmark_gradients
+from dsgd_bench.bench.gradient_options import (
+    MISSING_CELL,
+    ProblemOptions,
+    benchmark_gradients,
+)
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.fabric.virtual.fabric import World
 
@@ -20,7 +23,7 @@ FLOOR = Roofline(bandwidth=1e10, flop_rate=1e11)
 def bench(monkeypatch, capsys):
     """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
-        "dsgd_bench.bench.gradient_times.measure_roofline",
+        "dsgd_bench.bench.gradient_options.measure_roofline",
         lambda device, options: FLOOR,
     )
 

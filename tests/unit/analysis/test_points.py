@@ -12,7 +12,7 @@ from matplotlib.text import Text
 from dsgd_bench import config
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.aggregation import group_runs, row_without_trace
-from dsgd_bench.cli.commands import plan_table
+from dsgd_bench.cli.commands import plan as commands_plan
 from dsgd_bench.report import write_report
 from dsgd_bench.report.export import fom
 from dsgd_bench.spec.strict import exact, nearly
@@ -43,7 +43,7 @@ def test_six_digits_are_not_enough_to_make_two_settings_one_point(tmp_path, caps
     with (tmp_path / "toy" / "summary.csv").open() as file:
         algorithms = [record["algorithm"] for record in csv.DictReader(file)]
     names = fom.trial_names(found.studies[0].rows)
-    plan_table.print_plan(Study("toy", tmp_path / "toy.toml", tuple(trials)))
+    commands_plan.print_plan(Study("toy", tmp_path / "toy.toml", tuple(trials)))
     plan = capsys.readouterr().out
     svg = " ".join(path.name for path in found.files)
     assert "loss.png" in svg

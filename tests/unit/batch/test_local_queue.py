@@ -18,6 +18,7 @@ from dsgd_bench.batch import job_env, records, states
 from dsgd_bench.batch.local import VARIABLES, supervisor, tickets
 from dsgd_bench.batch.local.system import LOG_FILE, LocalQueue
 from dsgd_bench.batch.script import SCRIPT_FILE
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.study import stopping
@@ -229,7 +230,7 @@ def test_a_queue_that_cannot_be_written_is_one_sentence_and_sends_nothing(
     place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(place / "study.toml"))
-    assert cli.main(SUBMIT) == cli.USAGE_ERROR
+    assert dispatch.main(SUBMIT) == cli.USAGE_ERROR
     said = capsys.readouterr().err
     assert "set XDG_STATE_HOME" in said
     assert said.count("\n") == 1

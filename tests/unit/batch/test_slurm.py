@@ -17,6 +17,7 @@ from dsgd_bench import cli, config
 from dsgd_bench.batch import records
 from dsgd_bench.batch.groups import Submission
 from dsgd_bench.batch.slurm import queue, script
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import naming, read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
@@ -155,7 +156,7 @@ def options_of(text):
 
 def send(*words, expected=0):
     command = ["submit", "study.toml", "--machine", "machine.toml", *words]
-    assert cli.main(command) == expected
+    assert dispatch.main(command) == expected
 
 
 def sent(slurm):
@@ -366,7 +367,7 @@ def test_commands_in_texts_arrive_as_text(files, slurm, monkeypatch):
 def test_a_study_whose_name_slurm_would_misread_is_refused(files, slurm, capsys):
     (files / "study.toml").rename(files / "it's.toml")
     command = ["submit", "it's.toml", "--machine", "machine.toml"]
-    assert cli.main(command) == cli.USAGE_ERROR
+    assert dispatch.main(command) == cli.USAGE_ERROR
     assert "rename it without quotes" in capsys.readouterr().err
     assert sent(slurm) == []
 
@@ -598,7 +599,7 @@ def test_a_job_has_the_users_own_code_as_it_was(files, slurm):
     text = STUDY.replace('"allreduce"', '"mine.py:mine"').replace("[4, 1]", "4")
     (own / "study.toml").write_text(text)
     command = ["submit", "own/study.toml", "--machine", "machine.toml"]
-    assert cli.main(command) == 0
+    assert dispatch.main(command) == 0
     code.write_text("changed")
     (folder,) = (files / "results" / "study" / "jobs").glob("*-ranks")
     trials = read_study(folder / "study.toml").trials
@@ -608,7 +609,7 @@ def test_a_job_has_the_users_own_code_as_it_was(files, slurm):
     code.write_text("def mine(x, worker):\n    yield x\n")
     (own / "study.toml").write_text(text.replace("mine.py", "../own/mine.py"))
     expected = set(map(trial_id, read_study(own / "study.toml").trials))
-    assert cli.main(command) == 0
+    assert dispatch.main(command) == 0
     code.unlink()
     folder = folder.with_name(sent(slurm)[-1])
     study = job_snapshot.read(folder / "study.toml", folder / "trials.txt")
@@ -857,7 +858,7 @@ def test_status_counts_every_trial_once_and_says_why_some_failed(files, slurm, c
     mark(order, four[1], trial_folder.LEASE)
     capsys.readouterr()
     for words in (["results/study"], ["study.toml", "--results", "results"]):
-        assert cli.main(["status", *words]) == 0
+        assert dispatch.main(["status", *words]) == 0
         out = capsys.readouterr().out
         assert re.findall(r"^ +1 +(\w+)", out, re.MULTILINE) == [
             "finished",
@@ -875,12 +876,12 @@ def test_status_counts_every_trial_once_and_says_why_some_failed(files, slurm, c
 
 def test_status_of_a_folder_without_trials_is_refused(files, slurm, capsys):
     (files / "empty").mkdir()
-    assert cli.main(["status", "empty"]) == cli.USAGE_ERROR
+    assert dispatch.main(["status", "empty"]) == cli.USAGE_ERROR
     assert "contains no trials and no jobs" in capsys.readouterr().err
 
 
 def test_status_before_anything_was_run_says_that_all_is_missing(files, slurm, capsys):
-    assert cli.main(["status", "study.toml"]) == 0
+    assert dispatch.main(["status", "study.toml"]) == 0
     assert re.search(r"^ +6 +missing", capsys.readouterr().out, re.MULTILINE)
 
 

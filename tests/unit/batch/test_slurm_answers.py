@@ -10,6 +10,7 @@ import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.batch.slurm import commands, queue
+from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io import trial_folder
 from tests.support import fake_slurm
@@ -127,7 +128,7 @@ def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
     assert "nothing to submit: 3 in jobs that may be queued" in out
     assert f"sacct --name={record.name}" in out
     assert fake.sent() == 1
-    assert cli.main(["status", "results/study"]) == 0
+    assert dispatch.main(["status", "results/study"]) == 0
     out = capsys.readouterr().out
     assert "may be queued" in out
     assert re.search(r"3 +queued", out)

@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from dsgd_bench import cli
 from dsgd_bench.batch.slurm import queue, states
 from dsgd_bench.batch.states import is_active, is_unknown
+from dsgd_bench.cli import dispatch
 from tests.support import fake_slurm
 from tests.support.paths import ROOT
 
@@ -76,7 +76,7 @@ def test_an_unknown_state_is_taken_for_alive_and_named(word, fake, capsys):
     said = f"the job 101 may be alive ({name}): dsgd-bench does not recognize"
     assert said in capsys.readouterr().out
     assert fake.sent() == 1
-    assert cli.main(["status", "results/study"]) == 0
+    assert dispatch.main(["status", "results/study"]) == 0
     assert f"may be alive ({name})" in capsys.readouterr().out
 
 

@@ -8,16 +8,12 @@ import pytest
 
 from dsgd_bench.bench import codecs
 from dsgd_bench.bench.averaging import AverageOptions, AverageTimings, format_results
-from dsgd_bench.bench.flags import (
-    MIB,
-    format_exact_size,
-    parse_allocatable_size,
-    parse_size_range,
-)
+from dsgd_bench.bench.flags import parse_allocatable_size, parse_size_range
 from dsgd_bench.bench.kernel_cases import KernelCase
 from dsgd_bench.bench.kernel_floor import KernelOptions, KernelTimings
 from dsgd_bench.bench.kernel_floor import benchmark_kernels as time_kernels
 from dsgd_bench.bench.output import format_table
+from dsgd_bench.bench.quantities import MIB, format_exact_size
 from dsgd_bench.bench.record import (
     RecordingOptions,
     TimestampingLedger,

@@ -10,10 +10,10 @@ import pytest
 from dsgd_bench.arrays import HOST
 from dsgd_bench.bench.cases import NETWORKS, MatrixProduct, resnet20_products
 from dsgd_bench.bench.floors import Roofline
-from dsgd_bench.bench.gradient_options import ProblemOptions
-from dsgd_bench.bench.gradient_times import (
+from dsgd_bench.bench.gradient_options import (
     MISSING_CELL,
     GradientTimings,
+    ProblemOptions,
     benchmark_gradients,
     format_results,
     time_gradients,
@@ -139,7 +139,7 @@ def test_what_torch_could_not_do_is_a_dash():
 def bench(monkeypatch, capsys):
     """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
-        "dsgd_bench.bench.gradient_times.measure_roofline",
+        "dsgd_bench.bench.gradient_options.measure_roofline",
         lambda device, options: FLOOR,
     )
 

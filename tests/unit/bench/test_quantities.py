@@ -4,7 +4,7 @@ import argparse
 
 import pytest
 
-from dsgd_bench.bench import flags
+from dsgd_bench.bench import flags, quantities
 from dsgd_bench.cli.commands import recommend
 
 
@@ -67,6 +67,6 @@ def test_a_message_size_may_be_a_few_bytes():
 
 
 def test_a_thousands_separator_does_not_split_a_list_of_ranks():
-    assert flags.parse_rank_counts("128,1024") == [128, 1024]
+    assert quantities.parse_rank_counts("128,1024") == [128, 1024]
     with pytest.raises(argparse.ArgumentTypeError, match="thousands separator"):
-        flags.parse_rank_counts("1,024")
+        quantities.parse_rank_counts("1,024")

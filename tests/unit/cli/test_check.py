@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench import cli
+from dsgd_bench.cli import dispatch
 from dsgd_bench.testing import shrinking
 
 MINE = """
@@ -42,7 +42,7 @@ def check(tmp_path, monkeypatch, capsys):
             Path("mine.py").write_text(MINE.format(line=line, shown=shown))
             only = ("--contract", contract) if contract else ()
             words = ("mine.py:mine", "--no-mpi", *only)
-        status = cli.main(["check", *words])
+        status = dispatch.main(["check", *words])
         return status, "".join(capsys.readouterr())
 
     return run

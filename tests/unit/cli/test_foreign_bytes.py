@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench import cli
+from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import LaunchError
 from tests.support.paths import ROOT
 
@@ -62,7 +63,7 @@ def options(verb):
     """Return the options of a command that take a value."""
     (verbs,) = [
         action
-        for action in cli.parser()._actions
+        for action in dispatch.parser()._actions
         if isinstance(action, argparse._SubParsersAction)
     ]
     actions = verbs.choices[verb]._actions

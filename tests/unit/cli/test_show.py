@@ -16,8 +16,9 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.cli.console import PlainConsole
+from dsgd_bench.cli import dispatch
 from dsgd_bench.io import escape
+from dsgd_bench.io.console import PlainConsole
 from dsgd_bench.report import read_report, write_report
 from tests.support import synthetic
 
@@ -203,7 +204,7 @@ def hostile(tmp_path, monkeypatch):
 
 
 def test_nothing_foreign_forges_a_line_or_reaches_the_terminal(hostile, capsys):
-    assert cli.main(["report", str(hostile), "--mllog"]) == 0
+    assert dispatch.main(["report", str(hostile), "--mllog"]) == 0
     printed = capsys.readouterr()
     assert not hidden(printed.out + printed.err)
     lines = printed.out.splitlines()
@@ -260,7 +261,7 @@ reason = "see [/docs/limits] :b: <b>"
 
 def test_brackets_in_a_reason_are_shown_as_they_are(tmp_path, capsys):
     (tmp_path / "x.toml").write_text(EXCLUDING)
-    assert cli.main(["plan", str(tmp_path / "x.toml")]) == 0
+    assert dispatch.main(["plan", str(tmp_path / "x.toml")]) == 0
     assert "see [/docs/limits] :b: <b>\n" in capsys.readouterr().out
 
 
@@ -270,18 +271,18 @@ def test_brackets_in_the_name_of_a_graph_are_shown_as_they_are(tmp_path, capsys,
     graph = drawn_by(tmp_path / name)
     words = ["--set", "study.ranks=4", "--set", 'algorithm.kind="sgp"']
     words += ["--set", f'algorithm.graph="{graph}"', "--set", "exclude=[]"]
-    assert cli.main(["plan", str(tmp_path / "x.toml"), *words]) == 0
+    assert dispatch.main(["plan", str(tmp_path / "x.toml"), *words]) == 0
     assert graph in capsys.readouterr().out
 
 
 def test_words_that_are_not_understood_are_shown_without_escapes(capsys):
     with pytest.raises(SystemExit):
-        cli.main(["plan", "a.toml", "--no\x1b[31m"])
+        dispatch.main(["plan", "a.toml", "--no\x1b[31m"])
     assert r"unrecognized arguments: --no\x1b[31m" in capsys.readouterr().err
 
 
 def test_an_error_is_one_line_whatever_the_user_wrote(capsys):
-    assert cli.main(["report", "no\nsuch\x1b[31m folder"]) == 2
+    assert dispatch.main(["report", "no\nsuch\x1b[31m folder"]) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert line.startswith(r"dsgd-bench: no\nsuch\x1b[31m folder does not exist")
 
@@ -426,7 +427,7 @@ def test_bench_json_and_the_like_are_refused_before_anything_is_measured(
     tmp_path, monkeypatch, capsys, words, target
 ):
     monkeypatch.chdir(tmp_path)
-    assert cli.main([*words, target]) == 2
+    assert dispatch.main([*words, target]) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert line.startswith(f"dsgd-bench: {words[-1]} {target} cannot be written (")
     assert list(tmp_path.iterdir()) == []
@@ -435,7 +436,7 @@ def test_bench_json_and_the_like_are_refused_before_anything_is_measured(
 def test_a_target_that_can_be_written_is_left_as_it_is(tmp_path, monkeypatch, capsys):
     (tmp_path / "x.json").write_text("of yesterday")
     monkeypatch.chdir(tmp_path)
-    assert cli.main(["replay", "trace.h5", "--json", "x.json"]) == 2
+    assert dispatch.main(["replay", "trace.h5", "--json", "x.json"]) == 2
     assert "--json" not in capsys.readouterr().err
     assert (tmp_path / "x.json").read_text() == "of yesterday"
     assert list(tmp_path.iterdir()) == [tmp_path / "x.json"]

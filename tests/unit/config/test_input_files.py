@@ -10,9 +10,9 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
-from dsgd_bench import cli
 from dsgd_bench.batch import records, registry
 from dsgd_bench.batch.base import SubmitResponse
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import listed, networks, read_study
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.errors import ConfigError, TraceError
@@ -189,7 +189,7 @@ def test_an_edited_file_is_run_again_and_not_pooled_with_the_old_one():
     edit()
     (new,) = db.simulate(study, progress=False).traces  # read before the edit
     assert final_loss(new) == pytest.approx(4 * final_loss(old), rel=1e-4)
-    assert cli.main(["report", "results/study"]) == 0
+    assert dispatch.main(["report", "results/study"]) == 0
     summary = Path("results/study/summary.csv").read_text()
     assert "problem.inputs" in summary.splitlines()[0]
 
@@ -197,7 +197,7 @@ def test_an_edited_file_is_run_again_and_not_pooled_with_the_old_one():
 def test_results_are_readable_without_their_input():
     simulate(OWN)
     Path("y.txt").unlink()
-    assert cli.main(["report", "results/study"]) == 0
+    assert dispatch.main(["report", "results/study"]) == 0
     study = networks.simulated(read_study("study.toml", [OWN]))
     assert status.read_status(Path("results/study"), study).counts == {"finished": 1}
 
@@ -231,7 +231,7 @@ def test_results_without_hashes_are_reused_until_an_edit(changes, name, text, ca
 def test_new_repeats_join_the_results_without_hashes():
     old = simulate_without_hashes(OWN)
     assert simulate(OWN, "study.repeats=2") > old
-    assert cli.main(["report", "results/study"]) == 0
+    assert dispatch.main(["report", "results/study"]) == 0
     assert "problem.inputs" not in Path("results/study/summary.csv").read_text()
 
 
@@ -250,7 +250,9 @@ def submit(monkeypatch):
 
     def submitted(*changes, study="study.toml"):
         words = [word for change in changes for word in ("--set", change)]
-        assert cli.main(["submit", study, "--machine", "machine.toml", *words]) == 0
+        assert (
+            dispatch.main(["submit", study, "--machine", "machine.toml", *words]) == 0
+        )
         (job,) = Path("results/study/jobs").glob("*-ranks")
         return job
 
@@ -302,7 +304,7 @@ def test_ranks_of_a_job_read_the_copy(submit):
     job = submit(OWN, "study.ranks=2")
     edit(text="not a number\n")
     words = f"run {job}/study.toml --trials {job}/trials.txt --results results"
-    assert cli.main(shlex.split(words)) == 0
+    assert dispatch.main(shlex.split(words)) == 0
     assert finished() == set(records.read_job_trials(job))
 
 

@@ -5,7 +5,7 @@ from msgspec import structs
 
 from dsgd_bench import config, report
 from dsgd_bench.analysis import labels
-from dsgd_bench.cli.commands.plan_table import print_plan
+from dsgd_bench.cli.commands.plan import print_plan
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.spec.trial import Trial

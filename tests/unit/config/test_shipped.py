@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd_bench import cli
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_machine, read_study, shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
@@ -49,7 +49,7 @@ def test_a_file_of_that_name_wins_and_a_folder_does_not(tmp_path):
 
 @pytest.mark.parametrize("verb", ["plan", "run", "simulate", "status"])
 def test_an_unknown_name_is_one_sentence_with_the_known_ones(verb, capsys):
-    assert cli.main([verb, "smokes"]) == 2
+    assert dispatch.main([verb, "smokes"]) == 2
     said = capsys.readouterr().err
     meant = "dsgd-bench: smokes is not a file (did you mean 'smoke'?): give a path, or"
     assert said.startswith(meant)
@@ -65,37 +65,39 @@ def test_a_command_from_a_document_is_answered_with_the_name():
 
 
 def test_jobs_are_made_by_names_alone(tmp_path, capsys):
-    assert cli.main(["submit", "smoke", "--machine", "slurm-cpu", "--dry-run"]) == 0
+    assert (
+        dispatch.main(["submit", "smoke", "--machine", "slurm-cpu", "--dry-run"]) == 0
+    )
     assert "--machine" in capsys.readouterr().out
 
 
 def test_new_copies_and_never_over_what_is_there(capsys):
-    assert cli.main(["new", "study", "--from", "straggler"]) == 0
+    assert dispatch.main(["new", "study", "--from", "straggler"]) == 0
     assert Path("straggler.toml").read_bytes() == (
         (ROOT / "configs" / "straggler.toml").read_bytes()
     )
-    assert cli.main(["new", "study", "straggler.toml"]) == 2
+    assert dispatch.main(["new", "study", "straggler.toml"]) == 2
     assert "already exists: choose another file" in capsys.readouterr().err
     assert len(read_study("straggler.toml").trials) == 16
 
 
 def test_new_copies_into_a_folder_and_prints_what_a_shell_reads(capsys):
     Path("my code").mkdir()
-    assert cli.main(["new", "algorithm", "my code"]) == 0
+    assert dispatch.main(["new", "algorithm", "my code"]) == 0
     assert Path("my code", "my_sgd.py").exists()
     said = capsys.readouterr().out
     assert shlex.split(said)[-1] == "my code/my_sgd.py:my_sgd"
-    assert cli.main(["new", "algorithm", "mine.toml"]) == 2
+    assert dispatch.main(["new", "algorithm", "mine.toml"]) == 2
     assert "name must end in .py" in capsys.readouterr().err
     assert not Path("mine.toml").exists()
 
 
 def test_new_code_works_before_it_is_changed(capsys):
-    assert cli.main(["new", "algorithm", "lazy"]) == 0
+    assert dispatch.main(["new", "algorithm", "lazy"]) == 0
     assert "dsgd-bench check lazy.py:my_sgd" in capsys.readouterr().out
-    assert cli.main(["check", "lazy.py:my_sgd", "--no-mpi", "--ranks", "3"]) == 0
+    assert dispatch.main(["check", "lazy.py:my_sgd", "--no-mpi", "--ranks", "3"]) == 0
     assert "broken" not in capsys.readouterr().out
-    assert cli.main(["new", "problem"]) == 0
+    assert dispatch.main(["new", "problem"]) == 0
     kinds = (
         "algorithm.kind='lazy.py:my_sgd'",
         "problem.kind='my_problem.py:MyProblem'",
@@ -111,16 +113,16 @@ def test_new_code_works_before_it_is_changed(capsys):
 
 
 def test_an_algorithm_of_ours_is_copied_to_be_changed(capsys):
-    assert cli.main(["new", "algorithm", "mine.py", "--from", "dpsgd-atc"]) == 0
+    assert dispatch.main(["new", "algorithm", "mine.py", "--from", "dpsgd-atc"]) == 0
     assert "dsgd-bench check mine.py:dpsgd_atc" in capsys.readouterr().out
     copy = ALGORITHMS[resolve_algorithm("mine.py:dpsgd_atc")]
     assert copy.traits == ALGORITHMS["dpsgd-atc"].traits
-    assert cli.main(["new", "algorithm", "--from", "dpsdg"]) == 2
+    assert dispatch.main(["new", "algorithm", "--from", "dpsdg"]) == 2
     assert "did you mean 'dpsgd'?" in capsys.readouterr().err
 
 
 def test_a_copied_machine_file_finds_the_templates_that_come_with_the_package():
-    assert cli.main(["new", "machine", "mine.toml"]) == 0
+    assert dispatch.main(["new", "machine", "mine.toml"]) == 0
     template = Path(read_machine("mine.toml").slurm.template)
     assert template.samefile(ROOT / "jobs" / "mpich.sbatch.j2")
     own = Path("mpich.sbatch.j2").resolve()

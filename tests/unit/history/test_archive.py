@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench import cli
 from dsgd_bench.analysis.regressions import compare_runs
+from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import TraceError
 from dsgd_bench.history import archive, run_set
 from tests.support import synthetic
@@ -120,20 +120,21 @@ def test_commands_keep_results_and_compare_with_them(tmp_path, monkeypatch, caps
     monkeypatch.chdir(tmp_path)
     saved(tmp_path, "a")
     saved(tmp_path, "b", noise=0.2)
-    assert cli.main(["archive", "a", "b"]) == 0
+    assert dispatch.main(["archive", "a", "b"]) == 0
     assert (
         "6 runs of b added to archive.db, 0 already archived\n"
         in capsys.readouterr().out
     )
     assert (
-        cli.main(["compare", "archive.db@2026-12-01", "b", "--fail-above", "1%"]) == 5
+        dispatch.main(["compare", "archive.db@2026-12-01", "b", "--fail-above", "1%"])
+        == 5
     )
     assert "FOM points_slower 1 count" in capsys.readouterr().out
     # the whole archive has two commits, and the latest run of each trial is used
-    assert cli.main(["compare", "archive.db", "archive.db@node1"]) == 0
+    assert dispatch.main(["compare", "archive.db", "archive.db@node1"]) == 0
     said = capsys.readouterr().out
     assert "Excluded from archive.db: 6 earlier runs of trials" in said
-    assert cli.main(["compare", "a@2026-12-01", "b"]) == 2
+    assert dispatch.main(["compare", "a@2026-12-01", "b"]) == 2
 
 
 def test_the_page_describes_every_column():

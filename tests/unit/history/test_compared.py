@@ -8,11 +8,11 @@ import msgspec
 import numpy as np
 import pytest
 
-from dsgd_bench import cli
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
 from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history.regression_report import RunComparison
 from dsgd_bench.history.run_set import RunSet, read_runs
@@ -171,7 +171,7 @@ def saved(folder, *, noise=0.0, kinds=("allreduce", "adpsgd"), repeats=6, commit
 @pytest.fixture
 def compare(capsys, any_trace_is_valid):
     def run(*words):
-        code = cli.main(["compare", *map(str, words)])
+        code = dispatch.main(["compare", *map(str, words)])
         said = capsys.readouterr()
         return code, said.out, said.err
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from dsgd_bench import cli
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
+from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import archive, trends
 from dsgd_bench.history.run_set import RunSet
@@ -77,11 +77,11 @@ def test_points_are_chosen_by_parts_of_their_names():
 @pytest.mark.usefixtures("any_trace_is_valid")
 def test_the_command_prints_and_draws_it(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    assert cli.main(["history"]) == 2
+    assert dispatch.main(["history"]) == 2
     assert "archive.db cannot be opened" in capsys.readouterr().err
     synthetic.save(synthetic.run(synthetic.trial()), tmp_path / "toy")
-    assert cli.main(["archive", "toy"]) == 0
-    assert cli.main(["history", "allreduce", "--figure", "new/over.svg"]) == 0
+    assert dispatch.main(["archive", "toy"]) == 0
+    assert dispatch.main(["history", "allreduce", "--figure", "new/over.svg"]) == 0
     said = capsys.readouterr().out
     assert re.search(r"^allreduce,ranks=4,slowdown=none:$", said, re.M)
     assert re.search(r"^2025-01-01T00:00 +\S +1 +[\d.]+ +\S ", said, re.M)

@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.batch.slurm import VARIABLES
-from dsgd_bench.cli import verb_parts
+from dsgd_bench.cli import dispatch, exit_codes
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
@@ -64,7 +64,7 @@ def test_odd_environment_numbers_are_refused_by_name_before_anything_is_made(
     name, text, monkeypatch, capsys
 ):
     monkeypatch.setenv(name, text)
-    assert cli.main(["run", "study.toml"]) == cli.USAGE_ERROR
+    assert dispatch.main(["run", "study.toml"]) == cli.USAGE_ERROR
     said = capsys.readouterr().err
     assert said.startswith(f"dsgd-bench: the environment variable {name} is '")
     assert said.count("\n") == 1
@@ -103,7 +103,7 @@ def test_whatever_starts_ranks_minds_empty_and_odd_numbers():
 def test_an_end_in_the_past_is_named_and_promises_nothing(ends, monkeypatch, capsys):
     monkeypatch.setenv("SLURM_JOB_ID", "5")
     monkeypatch.setenv(VARIABLES.end, ends)
-    assert cli.main(["run", "study.toml"]) == cli.USAGE_ERROR
+    assert dispatch.main(["run", "study.toml"]) == cli.USAGE_ERROR
     said = capsys.readouterr().err
     assert f"{VARIABLES.end} is {ends} (" in said
     assert "in the past" in said
@@ -113,7 +113,7 @@ def test_an_end_in_the_past_is_named_and_promises_nothing(ends, monkeypatch, cap
 
 def test_an_end_that_is_near_still_stops_the_study(monkeypatch, capsys):
     monkeypatch.setenv(VARIABLES.end, str(int(time.time()) + 30))
-    assert cli.main(["run", "study.toml"]) == verb_parts.STOPPED
+    assert dispatch.main(["run", "study.toml"]) == exit_codes.STOPPED
     assert "run the same command again" in capsys.readouterr().out
 
 
@@ -128,7 +128,7 @@ def test_a_job_without_an_end_does_not_end(ends, monkeypatch):
 @pytest.mark.parametrize("ends", ["tomorrow", "1.7e9", "-5", "2030-01-01T00:00:00"])
 def test_an_end_that_is_no_time_is_refused(ends, monkeypatch, capsys):
     monkeypatch.setenv(VARIABLES.end, ends)
-    assert cli.main(["run", "study.toml"]) == cli.USAGE_ERROR
+    assert dispatch.main(["run", "study.toml"]) == cli.USAGE_ERROR
     assert f"{VARIABLES.end} is {ends!r}" in capsys.readouterr().err
 
 

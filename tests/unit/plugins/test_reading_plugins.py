@@ -13,7 +13,6 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
-from dsgd_bench import cli
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import comparison
 from dsgd_bench.analysis.aggregation import group_runs, summarize
@@ -21,6 +20,7 @@ from dsgd_bench.analysis.expectations import checks
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.analysis.metrics import step_time
 from dsgd_bench.analysis.verification.invariants import verify_trace
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import networks
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
@@ -249,16 +249,16 @@ def test_the_bound_of_a_plugin_is_stored(simulate, monkeypatch):
 def test_replay_runs_a_plugin_only_when_asked(simulate, monkeypatch, capsys, plugin):
     path = simulate(PLUGINS[plugin])
     monkeypatch.setattr(loader, "_known", {})
-    assert cli.main(["replay", str(path)]) == 2
+    assert dispatch.main(["replay", str(path)]) == 2
     assert "pass --run-plugins" in capsys.readouterr().err
     assert not loader._known
-    assert cli.main(["replay", str(path), "--run-plugins"]) == 0
+    assert dispatch.main(["replay", str(path), "--run-plugins"]) == 0
 
 
 def test_replay_needs_neither_the_problem_nor_the_slowdown(simulate, monkeypatch):
     path = simulate(PLUGINS["problem"] | PLUGINS["slowdown"])
     monkeypatch.setattr(loader, "_known", {})
-    assert cli.main(["replay", str(path)]) == 0
+    assert dispatch.main(["replay", str(path)]) == 0
     assert not loader._known
 
 

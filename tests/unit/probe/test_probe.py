@@ -11,15 +11,8 @@ import pytest
 
 from dsgd_bench.bench.flags import parse_size_range
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.probe import (
-    ProbeOptions,
-    busy,
-    choose_group_sizes,
-    choose_pairs,
-    fit,
-    patterns,
-    tables,
-)
+from dsgd_bench.probe import ProbeOptions, busy, fit, patterns, tables
+from dsgd_bench.probe.runner import choose_group_sizes, choose_pairs
 from dsgd_bench.probe.samples import (
     BUDGET_SECONDS,
     CALIBRATION_CALLS,

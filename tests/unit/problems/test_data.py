@@ -19,6 +19,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli
+from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import Batches, catalog, data, fetch, formats
 from dsgd_bench.problems.catalog import (
@@ -263,7 +264,9 @@ def test_the_folder_of_a_package_is_found_and_the_users_own_comes_first(
     write(catalog.SYSTEM_FOLDER / name, repacked(name, contents))
     own = tmp_path / "data"
     assert Softmax(data=name, folder=str(own)).samples == 30
-    cli.main(["data", "fetch", name, "--folder", str(own)])  # needs no network access
+    dispatch.main(
+        ["data", "fetch", name, "--folder", str(own)]
+    )  # needs no network access
     assert str(catalog.SYSTEM_FOLDER / name) in capsys.readouterr().out
     write(own / name, {IDX_NAMES[0]: b""})
     data.load_published.cache_clear()
@@ -632,15 +635,15 @@ def test_fetch_brings_a_data_set_that_problems_can_use(
     name: str, offered: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     archives = offered(name)
-    assert cli.main(["data", "list"]) == 0
+    assert dispatch.main(["data", "list"]) == 0
     assert "intact" not in capsys.readouterr().out
-    assert cli.main(["data", "fetch", name]) == 0
+    assert dispatch.main(["data", "fetch", name]) == 0
     printed = capsys.readouterr()
     assert printed.out == f"{name} is complete in data/{name}\n"
     assert all(f"downloading {file}, " in printed.err for file in archives)
     assert Softmax(data=name).samples in (30, 25)
     assert {path.name for path in Path("data", name).iterdir()} == set(archives)
-    assert cli.main(["data", "list"]) == 0
+    assert dispatch.main(["data", "list"]) == 0
     assert capsys.readouterr().out.count("intact") == 1
 
 
@@ -651,9 +654,9 @@ def test_fetch_downloads_only_what_is_missing_or_broken(
     missing, broken, *intact = archives
     write(Path("here/mnist"), {file: archives[file] for file in intact})
     write(Path("here/mnist"), {broken: b"half of it"})
-    assert cli.main(["data", "list", "--folder", "here"]) == 0
+    assert dispatch.main(["data", "list", "--folder", "here"]) == 0
     assert "10 bytes" in capsys.readouterr().out
-    assert cli.main(["data", "fetch", "mnist", "--folder", "here"]) == 0
+    assert dispatch.main(["data", "fetch", "mnist", "--folder", "here"]) == 0
     said = capsys.readouterr().err
     assert {file for file in archives if file in said} == {missing, broken}
     assert Path("here/mnist", broken).read_bytes() == archives[broken]
@@ -669,7 +672,7 @@ def test_a_broken_download_leaves_nothing_behind(
     archives = offered("cifar-10")
     ((name, content),) = archives.items()
     write(server[1], {name: harm(content)})
-    assert cli.main(["data", "fetch", "cifar-10"]) == cli.USAGE_ERROR
+    assert dispatch.main(["data", "fetch", "cifar-10"]) == cli.USAGE_ERROR
     said = capsys.readouterr().err
     assert "hash" in said
     assert "Traceback" not in said
@@ -681,7 +684,7 @@ def test_a_file_that_the_server_does_not_have_is_said_in_one_sentence(
 ) -> None:
     (name,) = offered("cifar-10")
     (server[1] / name).unlink()
-    assert cli.main(["data", "fetch", "cifar-10"]) == cli.USAGE_ERROR
+    assert dispatch.main(["data", "fetch", "cifar-10"]) == cli.USAGE_ERROR
     assert f"{server[0]}{name} could not be downloaded (404" in capsys.readouterr().err
 
 
@@ -691,7 +694,7 @@ def test_without_a_network_fetch_says_how_to_get_the_files_by_hand(
     archives = offered("mnist")
     nowhere = "http://127.0.0.1:9/"  # the discard port, with no listener
     publish("mnist", {}, archives, url=nowhere)
-    assert cli.main(["data", "fetch", "mnist"]) == cli.USAGE_ERROR
+    assert dispatch.main(["data", "fetch", "mnist"]) == cli.USAGE_ERROR
     said = capsys.readouterr().err
     assert f"{nowhere}{next(iter(archives))} could not be downloaded (" in said
     assert f"download {', '.join(archives)} from {nowhere} into data/mnist" in said
@@ -712,7 +715,7 @@ def test_without_pooch_fetch_says_how_to_do_without(
 def test_an_unknown_data_set_is_refused_with_those_there_are(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert cli.main(["data", "fetch", "imagenet"]) == cli.USAGE_ERROR
+    assert dispatch.main(["data", "fetch", "imagenet"]) == cli.USAGE_ERROR
     assert "mnist, fashion-mnist, cifar-10" in capsys.readouterr().err
 
 
@@ -753,6 +756,6 @@ def test_a_study_without_its_data_is_refused_before_anything_is_launched(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("study.toml").write_text(STUDY)
-    assert cli.main([verb, "study.toml"]) == cli.USAGE_ERROR
+    assert dispatch.main([verb, "study.toml"]) == cli.USAGE_ERROR
     assert "dsgd-bench data fetch mnist --folder data" in capsys.readouterr().err
     assert not Path("results").exists()

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench import cli, problems
-from dsgd_bench.bench import flags
+from dsgd_bench import problems
+from dsgd_bench.bench import flags, quantities
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import conditions, read_study
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.errors import ConfigError
@@ -98,12 +99,12 @@ def test_who_is_first_changes_with_the_slow_worker(two_algorithms, tmp_path, cap
     words = (
         "recommend --ranks 4 --model-bytes 1M -j 1 --map slow=1:20,latency=1e-5:1e-4"
     )
-    assert cli.main(words.split()) == 0
+    assert dispatch.main(words.split()) == 0
     said = capsys.readouterr().out.splitlines()
     rows = [line for line in said if re.match(r"(1|20) ", line)]
     assert rows[0].count("adpsgd") == 2
     assert (tmp_path / said[-1].removeprefix("figure: ")).is_file()
-    assert cli.main(words.split()) == 0
+    assert dispatch.main(words.split()) == 0
     assert capsys.readouterr() == ("\n".join([*said, ""]), "")  # nothing is run again
 
 
@@ -119,7 +120,7 @@ def test_who_is_first_changes_with_the_slow_worker(two_algorithms, tmp_path, cap
 )
 def test_a_map_that_cannot_be_is_one_sentence(axes, said, capsys):
     with pytest.raises(SystemExit) as ended:
-        cli.main(["recommend", "--ranks", "4", "--map", axes])
+        dispatch.main(["recommend", "--ranks", "4", "--map", axes])
     assert ended.value.code == 2
     assert said in capsys.readouterr().err
 
@@ -139,7 +140,7 @@ def test_a_file_says_who_is_slow_when(two_algorithms, tmp_path):
 def test_speeds_that_end_too_early_are_named(more, two_algorithms, tmp_path, capsys):
     (tmp_path / "speeds.csv").write_text("seconds,rank,factor\n0,0,1\n0.5,0,4\n")
     words = ["recommend", "--ranks", "4", "--slow", "speeds.csv", "--repeats", "1"]
-    assert cli.main([*words, "-j", "1", *more]) == 0
+    assert dispatch.main([*words, "-j", "1", *more]) == 0
     assert "The entries of slowdown.speeds end at 0.500 s" in capsys.readouterr().out
 
 
@@ -160,7 +161,7 @@ def test_a_file_of_speeds_that_cannot_be_is_one_sentence(
         (tmp_path / "speeds.csv").write_text(text)
     words = ["recommend", "--ranks", "4", "--slow", "speeds.csv"]
     with pytest.raises(SystemExit, match="2"):
-        sys.exit(cli.main(words))
+        sys.exit(dispatch.main(words))
     [*_, last] = capsys.readouterr().err.splitlines()
     assert "speeds.csv" in last
     assert re.search(said, last)
@@ -170,7 +171,7 @@ def test_more_workers_than_memory_are_refused_with_both_figures(
     two_algorithms, monkeypatch, capsys
 ):
     monkeypatch.setattr(plan.environment, "available_memory", lambda: 2**28)
-    assert cli.main(["recommend", "--ranks", "5000", "-j", "1"]) == 2
+    assert dispatch.main(["recommend", "--ranks", "5000", "-j", "1"]) == 2
     said = capsys.readouterr().err
     assert re.search(r"on 5000 ranks.* needs about [\d.]+ GiB .* only 0.2 GiB is", said)
 
@@ -227,7 +228,7 @@ def test_latency_between_nodes_needs_several(monkeypatch):
 
 def test_a_model_need_not_fit_into_the_memory_here(monkeypatch):
     monkeypatch.setattr(flags.environment, "available_memory", lambda: 10**6)
-    assert flags.parse_size("280G") == 280 * flags.GIB
+    assert quantities.parse_size("280G") == 280 * quantities.GIB
     with pytest.raises(argparse.ArgumentTypeError, match="available memory"):
         flags.parse_allocatable_size("2M")
 
@@ -295,7 +296,7 @@ def test_a_study_of_ones_own_is_ranked_or_refused(batch, words, status, said, ca
     Path("mine.toml").write_text(OWN.replace("16", batch))
     command = f"recommend --ranks 2 -j 1 --repeats 1 --study mine.toml {words}"
     with pytest.raises(SystemExit, match=str(status)):
-        sys.exit(cli.main(command.split()))
+        sys.exit(dispatch.main(command.split()))
     assert said in "".join(capsys.readouterr())
 
 
@@ -316,7 +317,7 @@ def test_a_target_that_one_repeat_of_three_starts_at_is_refused(tmp_path, capsys
         losses.append(problem.evaluate([problem.initial()])[0].loss)
     target = sum(sorted(set(losses))[:2]) / 2
     words = f"recommend --ranks 2 -j 1 --target {target}".split()
-    assert cli.main([*words, f"--study={study}", f"--results={tmp_path}"]) == 2
+    assert dispatch.main([*words, f"--study={study}", f"--results={tmp_path}"]) == 2
     assert "the initial model already meets the target" in capsys.readouterr().err
 
 

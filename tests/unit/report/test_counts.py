@@ -4,8 +4,12 @@ import shutil
 
 import pytest
 
-from dsgd_bench import cli
-from dsgd_bench.cli import skipped_trials, verb_parts
+from dsgd_bench.cli import (
+    dispatch,
+    exit_codes,
+    skipped_trials,
+    study_outcome,
+)
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import trial_folder
@@ -174,7 +178,7 @@ def test_a_folder_of_trials_that_have_only_begun_says_so(tmp_path):
 
 def conclude(capsys, folder, outcome):
     of = Study(folder.name, folder, tuple(map(trial_of, range(4))))
-    code = verb_parts.report_outcome(outcome, of, mllog=False)
+    code = study_outcome.report_outcome(outcome, of, mllog=False)
     return code, capsys.readouterr().out
 
 
@@ -277,7 +281,7 @@ def test_the_counts_of_a_run_are_those_of_the_trials_asked_for(tmp_path, capsys)
     outcome.failed = [(trial_of(1), "rank 1 was killed")]
     outcome.locked = 1
     code, out = conclude(capsys, folder, outcome)
-    assert code == verb_parts.FAILED
+    assert code == exit_codes.FAILED
     lines = out.splitlines()
     for name, count in {
         "trials": 4,
@@ -297,7 +301,7 @@ def test_a_run_in_which_all_failed_counts_them_too(tmp_path, capsys):
     outcome = runner.StudyOutcome(folder, 0.0, Machine())
     outcome.failed = [(trial_of(repeat), "no disk") for repeat in range(4)]
     code, out = conclude(capsys, folder, outcome)
-    assert code == verb_parts.FAILED
+    assert code == exit_codes.FAILED
     assert "FOM trials 4 count" in out.splitlines()
     assert "FOM trials_failed 4 count" in out.splitlines()
     assert out.splitlines()[-1].startswith("DSGD_BENCH_RESULT FAIL")
@@ -310,5 +314,5 @@ def test_report_and_run_name_the_same_trials_by_one_hash(tmp_path, capsys):
     outcome = outcome_of(folder, Machine(), (0, 2, 3))
     outcome.failed = [(trial_of(1), "rank 1 was killed")]
     _, out = conclude(capsys, folder, outcome)
-    cli.main(["report", str(folder)])
+    dispatch.main(["report", str(folder)])
     assert out.splitlines()[-1] == capsys.readouterr().out.splitlines()[-1]

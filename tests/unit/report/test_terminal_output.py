@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from dsgd_bench import cli
 from dsgd_bench.analysis.verification.results import CheckResult
 from dsgd_bench.api.results import Results
+from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.output_options import OutputMode
 from dsgd_bench.io import trial_folder
 from dsgd_bench.report import read_report
@@ -60,7 +60,7 @@ def study(tmp_path_factory):
 def command(capsys, monkeypatch):
     def run(*words, terminal=True):
         monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
-        status = cli.main(list(map(str, words)))
+        status = dispatch.main(list(map(str, words)))
         return status, capsys.readouterr().out.splitlines()
 
     return run

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench import problems
-from dsgd_bench.cli.commands.plan_table import print_plan
+from dsgd_bench.cli.commands.plan import print_plan
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError

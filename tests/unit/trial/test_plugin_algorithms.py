@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from dsgd_bench import cli
+from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.plugins import loader
@@ -187,11 +187,16 @@ def test_check_finds_state_that_is_lost_at_a_stop(place, name, ranks):
 @pytest.mark.parametrize("name", ["lossy", "exact"])
 @pytest.mark.parametrize("ranks", ["1", "2"])
 def test_check_accepts_a_declared_lossy_method(place, name, ranks):
-    assert cli.main(["check", f"{place}:{name}", "--ranks", ranks, "--seed", "0"]) == 0
+    assert (
+        dispatch.main(["check", f"{place}:{name}", "--ranks", ranks, "--seed", "0"])
+        == 0
+    )
 
 
 def test_check_explains_how_to_declare_a_lossy_method(place, capsys):
-    assert cli.main(["check", f"{place}:top_k", "--ranks", "1", "--seed", "0"]) == 1
+    assert (
+        dispatch.main(["check", f"{place}:top_k", "--ranks", "1", "--seed", "0"]) == 1
+    )
     output = capsys.readouterr().out
     assert output.count(" failed on") == 1
     assert "checked_with" in output

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench import cli, report
+from dsgd_bench import report
+from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import TraceError
 from dsgd_bench.report.export import bundle, bundle_unpacking, records
 from dsgd_bench.report.html import table_parser
@@ -33,7 +34,7 @@ def fresh(tmp_path_factory):
     study.write_text(STUDY)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(report, "find_spec", lambda _: None)
-        assert cli.main(["simulate", str(study), "--results", str(results)]) == 0
+        assert dispatch.main(["simulate", str(study), "--results", str(results)]) == 0
         bundle.write_bundle([results], home / "fresh.tar.gz")
     return home / "fresh.tar.gz"
 

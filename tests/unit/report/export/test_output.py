@@ -7,7 +7,7 @@ from datetime import datetime
 import pytest
 from msgspec import structs
 
-from dsgd_bench import cli
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import read_report
 from dsgd_bench.report.export import fom, mllog
@@ -96,7 +96,7 @@ def test_report_prints_them_before_the_table_and_never_wraps_them(
 ):
     monkeypatch.setenv("COLUMNS", columns)
     folder = study(tmp_path, synthetic.trial("adpsgd", factor=10.0))
-    assert cli.main(["report", str(folder), "--out", str(tmp_path / "out")]) == 0
+    assert dispatch.main(["report", str(folder), "--out", str(tmp_path / "out")]) == 0
     lines = capsys.readouterr().out.splitlines()
     shown = next(k for k, line in enumerate(lines) if not line.startswith("FOM "))
     assert shown > 0
@@ -204,9 +204,9 @@ def test_mllog_names_the_optimizer_and_counts_held_out_samples(kind, tmp_path):
 def test_report_prints_mllog_lines_on_request_only(tmp_path, capsys):
     folder = study(tmp_path, synthetic.trial(target=None))
     words = ["report", str(folder), "--out", str(tmp_path / "out")]
-    assert cli.main(words) == 0
+    assert dispatch.main(words) == 0
     assert ":::MLLOG" not in capsys.readouterr().out
-    assert cli.main([*words, "--mllog"]) == 0
+    assert dispatch.main([*words, "--mllog"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert sum(line.startswith(":::MLLOG {") for line in lines) > 100
     assert SENTINEL.match(lines[-1])

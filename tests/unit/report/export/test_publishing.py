@@ -10,8 +10,9 @@ import msgspec
 import numpy as np
 import pytest
 
-from dsgd_bench import cli, report
+from dsgd_bench import report
 from dsgd_bench.analysis.regressions import compare_runs
+from dsgd_bench.cli import dispatch
 from dsgd_bench.history import archive, provenance_diff, run_set
 from dsgd_bench.host import provenance
 from dsgd_bench.io.redaction import WITHHELD, redact_setting, redact_text
@@ -145,7 +146,9 @@ def test_names_and_errors_are_published_on_request(results, tmp_path, command):
 
 @pytest.mark.slow
 def test_the_command_lists_the_contents(results, tmp_path, capsys):
-    assert cli.main(["bundle", str(results), "--out", str(tmp_path / "b.tgz")]) == 0
+    assert (
+        dispatch.main(["bundle", str(results), "--out", str(tmp_path / "b.tgz")]) == 0
+    )
     printed = capsys.readouterr().out
     assert re.search(r"^ +5 .* kB  results/toy/\*/trace.h5$", printed, re.M)
     counts = re.findall(r"^ +(\d+) .* kB  ", printed, re.M)

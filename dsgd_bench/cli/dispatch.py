@@ -1,0 +1,188 @@
+"""Top-level argument parser, command dispatch and error handling."""
+
+import argparse
+import errno
+import signal
+import sys
+from collections.abc import Callable, Sequence
+from typing import NoReturn
+
+from dsgd_bench import __version__
+from dsgd_bench.cli.exit_codes import FAILED, INTERRUPTED, USAGE_ERROR
+from dsgd_bench.cli.verb_parts import Subparsers, format_section
+from dsgd_bench.errors import DsgdError
+from dsgd_bench.host import environment
+from dsgd_bench.io import printing
+from dsgd_bench.io.escape import printable
+from dsgd_bench.plugins.registry import Offers
+
+COMMANDS = Offers[Callable[[Subparsers], None]](
+    __name__,
+    {
+        "run": "commands.run.add_parser",
+        "simulate": "commands.simulate.add_parser",
+        "recommend": "commands.recommend.add_parser",
+        "replay": "commands.replay.add_parser",
+        "timeline": "commands.timeline.add_parser",
+        "plan": "commands.plan.add_parser",
+        "submit": "commands.submit.add_parser",
+        "status": "commands.status.add_parser",
+        "report": "commands.report.add_parser",
+        "compare": "commands.compare.add_parser",
+        "bundle": "commands.bundle.add_parser",
+        "verify": "commands.verify.add_verify",
+        "archive": "commands.archive.add_parser",
+        "history": "commands.history.add_parser",
+        "list": "commands.listing.add_parser",
+        "new": "commands.new.add_parser",
+        "data": "commands.data.add_parser",
+        "check": "commands.check.add_parser",
+        "doctor": "commands.doctor.add_parser",
+        "bench": "commands.bench.add_parser",
+        "probe": "commands.probe.add_parser",
+        "worker": "commands.worker.add_parser",
+        "check-rank": "commands.check_rank.add_parser",
+        "doctor-rank": "commands.doctor_rank.add_parser",
+        "bench-rank": "commands.bench_rank.add_parser",
+    },
+)
+"""Registry of the functions that add each subcommand. The last four subcommands are
+internal: the suite launches them on MPI ranks."""
+
+HELP_SECTIONS = {
+    "run studies": {
+        "plan": "estimate the memory use, traffic and duration of a study",
+        "run": "run a study on MPI and print the report",
+        "submit": "submit a study to Slurm or a local queue",
+        "status": "show the progress of a study and its jobs",
+    },
+    "simulate and predict": {
+        "simulate": "run a study in the discrete-event simulator",
+        "recommend": "predict the fastest algorithm for a machine and workload",
+        "replay": "attribute a run's time to stragglers and the network",
+        "probe": "measure a machine profile for the simulator",
+    },
+    "analyze results": {
+        "report": "write tables, figures and an HTML page from results",
+        "timeline": "export a run for Perfetto or Chrome's trace viewer",
+        "compare": "find regressions between two sets of results",
+        "history": "show archived timings by commit",
+    },
+    "store and share results": {
+        "archive": "store timings in an SQLite database",
+        "bundle": "pack results, report and checksums into one file",
+        "verify": "check a bundle",
+    },
+    "set up studies and plug-ins": {
+        "list": "list algorithms, problems, studies and other components",
+        "new": "write an algorithm, problem, study or machine template",
+        "data": "download and verify public data sets",
+        "check": "run the contract tests on an algorithm",
+    },
+    "diagnose the installation": {
+        "doctor": "check the MPI library, launcher, cores and HDF5",
+        "bench": "run microbenchmarks of the suite itself",
+    },
+}
+"""Sections of ``--help``: title -> command -> summary. Omits the internal commands."""
+
+DESCRIPTION = """\
+Benchmark distributed SGD algorithms on MPI or in simulation: find out which
+one reaches a target loss first on your cluster, and why."""
+
+EPILOG = """\
+examples:
+  dsgd-bench doctor
+  dsgd-bench run smoke
+
+Each command has its own help, such as: dsgd-bench run --help"""
+
+OUTPUT_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
+"""Error numbers that indicate a full or unusable standard output."""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the command and return its exit status.
+
+    - 0: success.
+    - 1: a trial failed, or output could not be written (broken pipe, full disk).
+    - 2: the command line, study or machine file is invalid.
+    - 3: a finished trial failed verification.
+    - 4: a trial did not reach its target.
+    - 5: a configuration has slowed down by more than the allowed amount.
+    - 75: stopped before the enclosing batch job ended; the study can be resumed.
+    - 130: interrupted.
+
+    If several apply, the order of precedence is 130, 2, 75, 1, 3, 4, 5.
+    """
+    printing.prepare_streams()
+    try:
+        argv = sys.argv[1:] if argv is None else argv
+        arguments = parser(argv[0] if argv else "").parse_args(argv)
+        environment.check_working_directory()
+        status = int(arguments.verb(arguments))
+        printing.flush()  # a write error during interpreter exit would go unreported
+        return status
+    except DsgdError as error:
+        printing.print_stderr(f"dsgd-bench: {error}")
+        return USAGE_ERROR
+    except KeyboardInterrupt:
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # ignore a second Ctrl-C
+        printing.print_stderr("dsgd-bench: interrupted; finished trials are kept")
+        return INTERRUPTED
+    except BrokenPipeError:  # the reader, such as `head`, closed the pipe
+        printing.silence(sys.stdout)
+        return FAILED
+    except OSError as error:
+        return _report_os_error(error)
+
+
+def _report_os_error(error: OSError) -> int:
+    """Report an output failure or an unexpected OS error; return the exit status."""
+    message = error.strerror or str(error)
+    if error.filename is not None:
+        message = f"{error.filename}: {message}"
+    elif error.errno in OUTPUT_ERRNOS:
+        printing.silence(sys.stdout)
+        message = (
+            f"cannot write to standard output ({message}): free disk space, or redirect "
+            "the output"
+        )
+    printing.print_stderr(f"dsgd-bench: {message}")
+    return FAILED
+
+
+class _CommandParser(argparse.ArgumentParser):
+    """Argument parser that escapes terminal control characters in error messages."""
+
+    def error(self, message: str) -> NoReturn:
+        super().error(printable(message))
+
+    def _check_value(self, action: argparse.Action, value: str) -> None:
+        """Reject an unknown command without listing the internal commands."""
+        if action.metavar == "COMMAND" and value not in COMMANDS:
+            public = ", ".join(
+                name for group in HELP_SECTIONS.values() for name in group
+            )
+            raise argparse.ArgumentError(
+                action, f"invalid choice: {value!r} (choose from {public})"
+            )
+        super()._check_value(action, value)
+
+
+def parser(requested: str = "") -> argparse.ArgumentParser:
+    """Return the parser for the subcommand `requested`, or for all if it is unknown."""
+    sections = [format_section(title, group) for title, group in HELP_SECTIONS.items()]
+    root: argparse.ArgumentParser = _CommandParser(
+        prog="dsgd-bench",
+        description="\n\n".join([DESCRIPTION, *sections]),
+        epilog=EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    root.add_argument("--version", action="version", version=__version__)
+    subparsers = root.add_subparsers(
+        required=True, metavar="COMMAND", help="one of the commands listed above"
+    )
+    for name in [requested] if requested in COMMANDS else COMMANDS:
+        COMMANDS[name](subparsers)
+    return root

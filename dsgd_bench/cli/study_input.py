@@ -1,0 +1,57 @@
+"""Loading and validation of the study and machine file named on the command line."""
+
+import argparse
+import sys
+from typing import TYPE_CHECKING
+
+from dsgd_bench.errors import LaunchError
+from dsgd_bench.io import printing
+from dsgd_bench.spec.machine import Machine
+
+if TYPE_CHECKING:
+    from dsgd_bench.spec.trial import Study
+
+
+def read_study_and_machine(arguments: argparse.Namespace) -> tuple["Study", Machine]:
+    """Read and validate the study and the machine file.
+
+    Raises
+    ------
+    ConfigError
+        If either is invalid.
+    """
+    from dsgd_bench import config
+    from dsgd_bench.study import loader, plan
+
+    study = loader.read_study(arguments.study, arguments.set)
+    if getattr(arguments, "ranks", None):
+        study = config.on_ranks(study, arguments.ranks)
+    if getattr(arguments, "trials", None):
+        study = config.listed(study, arguments.trials)
+    machine_file = getattr(arguments, "machine", None)
+    machine = config.read_machine(machine_file) if machine_file else Machine()
+    plan.check(study, machine)
+    return study, machine
+
+
+def read_study_for_mpi(arguments: argparse.Namespace) -> tuple["Study", Machine]:
+    """Read the study and machine file, and check that the study can run on MPI."""
+    from dsgd_bench import config
+
+    study, machine = read_study_and_machine(arguments)
+    config.check_measured(study)
+    return study, machine
+
+
+def warn_about_mpi_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
+    """Warn about known bugs of the installed MPI library that the study may hit."""
+    from dsgd_bench.host import mpi_bugs
+    from dsgd_bench.study import launch
+
+    ranks = max(trial.ranks for trial in study.trials)
+    try:
+        variables = launch.launcher_environment(ranks, machine, sys.executable)
+    except LaunchError:
+        return  # planning must work without an MPI library
+    for message in mpi_bugs.bugs_of_planned_job(ranks, nodes, variables):
+        printing.print_stderr(f"dsgd-bench: known bug: {message}")

@@ -1,0 +1,109 @@
+"""Final output and exit code of the commands that run a study."""
+
+from typing import TYPE_CHECKING
+
+from dsgd_bench.cli.exit_codes import (
+    FAILED,
+    STOPPED,
+    TARGET_MISSED,
+    VERIFICATION_FAILED,
+)
+from dsgd_bench.cli.output_options import OutputMode
+from dsgd_bench.io import printing
+
+if TYPE_CHECKING:
+    from dsgd_bench.report.export.fom import Spelling
+if TYPE_CHECKING:
+    from dsgd_bench.spec.trial import Study
+if TYPE_CHECKING:
+    from dsgd_bench.study.runner import StudyOutcome
+if TYPE_CHECKING:
+    from dsgd_bench.report import StudyStatus
+
+FULL_OUTPUT = OutputMode()
+
+
+def report_outcome(
+    outcome: "StudyOutcome",
+    study: "Study",
+    *,
+    mllog: bool,
+    output: OutputMode = FULL_OUTPUT,
+) -> int:
+    """Report the available results and the failures; return the exit status."""
+    from dsgd_bench import report
+    from dsgd_bench.cli import skipped_trials
+    from dsgd_bench.config import former_settings
+    from dsgd_bench.config.identity import trial_id
+
+    ids = {trial_id(trial) for trial in study.trials}
+    _print_unfinished(outcome)
+    has_results = bool(outcome.finished or outcome.skipped)
+    study_report = (
+        report.read_report(outcome.folder) if has_results else report.Report((), "")
+    )
+    failed = {trial_id(trial) for trial, _ in outcome.failed}
+    study_status = study_report.status(ids, failed, outcome.folder)
+    printing.print_lines(
+        skipped_trials.describe_skipped(outcome, study_status.rows, len(ids))
+    )
+    spelling: Spelling = (
+        "former" if former_settings.are_used(study.tables) else "current"
+    )
+    print_machine_readable(study_status, spelling, mllog=mllog, fom=output.fom)
+    fully_written = True
+    if has_results:
+        written = study_report.write(outcome.folder)
+        printing.print_lines(output.lines(written))  # last, so that it stays on screen
+        fully_written = written.complete
+    status = _exit_code(outcome, study_status)
+    if output.fom:
+        printing.print_lines([report.sentinel(status in (0, TARGET_MISSED), ids)])
+    return status if fully_written or status not in (0, TARGET_MISSED) else FAILED
+
+
+def _print_unfinished(outcome: "StudyOutcome") -> None:
+    """Print the trials that failed, were stopped, or are being run elsewhere."""
+    from dsgd_bench.config import naming
+    from dsgd_bench.study import runner
+
+    for trial, reason in outcome.failed:
+        printing.print_stderr(
+            f"dsgd-bench: {naming.label(trial.algorithm)} failed: {reason}"
+        )
+        for line in runner.log_tail(outcome.places.of(trial)).splitlines():
+            printing.print_stderr(line)
+    if outcome.locked:
+        printing.print_line(
+            f"{outcome.locked} trials are being run by another dsgd-bench process"
+        )
+    if outcome.stopped:
+        printing.print_line(
+            f"{len(outcome.stopped)} trials were stopped, or not started, because the "
+            "enclosing batch job is ending: run the same command again to resume"
+        )
+
+
+def print_machine_readable(
+    study_status: "StudyStatus",
+    spelling: "Spelling" = "both",
+    *,
+    mllog: bool,
+    fom: bool = True,
+) -> None:
+    """Print the machine-readable lines; called before figures and files are written."""
+    if fom:
+        printing.print_lines(study_status.fom_lines(spelling))
+    if mllog:
+        printing.print_lines(study_status.mllog())
+
+
+def _exit_code(outcome: "StudyOutcome", study_status: "StudyStatus") -> int:
+    """Return the exit status of a study (see `cli.dispatch.main`)."""
+    if outcome.stopped:
+        return STOPPED
+    if outcome.failed:
+        return FAILED
+    if study_status.invalid:
+        return VERIFICATION_FAILED
+    return TARGET_MISSED if study_status.missed else 0
