@@ -20,8 +20,8 @@ def simulate_with_progress(
     TraceError
         If the results folder cannot be written.
     """
-    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import plan, simulation, unhashed_results
+    from dsgd_bench.study.progress import show_study_progress
 
     plan.check_memory(plan.estimate_costs(study), jobs)
     study = unhashed_results.adopt(study, results)

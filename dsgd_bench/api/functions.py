@@ -91,8 +91,8 @@ def run(
     >>> import dsgd_bench as db
     >>> results = db.run("smoke", ranks=2)  # doctest: +SKIP
     """
-    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import plan, runner, unhashed_results
+    from dsgd_bench.study.progress import show_study_progress
 
     environment.check_integer_variables()
     environment.check_working_directory()

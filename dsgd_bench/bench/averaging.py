@@ -9,7 +9,7 @@ import numpy as np
 
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -18,13 +18,13 @@ from dsgd_bench.bench.output import (
     format_table,
     spread_columns,
 )
-from dsgd_bench.bench.quantities import KIB, MIB, format_exact_size
 from dsgd_bench.bench.timing import VariantTimes, time_on_both_ranks, time_on_rank_zero
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.io import printing
+from dsgd_bench.spec.argument_types import KIB, MIB, format_exact_size
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

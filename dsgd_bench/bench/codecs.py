@@ -16,8 +16,8 @@ import numpy as np
 
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench import coded_means
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.bench import compressed_allreduce
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -26,11 +26,11 @@ from dsgd_bench.bench.output import (
     format_table,
     spread_columns,
 )
-from dsgd_bench.bench.quantities import MIB, format_exact_size
 from dsgd_bench.exchanges.codecs import CODECS, TopKCodec, allocate_encoded
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
+from dsgd_bench.spec.argument_types import MIB, format_exact_size
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -142,9 +142,9 @@ def _benchmark_allreduce(fabric: "MpiFabric", options: CodecOptions) -> list[str
     timings = [
         timing
         for nbytes in options.sizes
-        for timing in coded_means.measure(fabric, nbytes, DENSITY, options)
+        for timing in compressed_allreduce.measure(fabric, nbytes, DENSITY, options)
     ]
-    return coded_means.format_results(timings, options)
+    return compressed_allreduce.format_results(timings, options)
 
 
 def measure(nbytes: int, options: CodecOptions) -> list[CodecTimings]:

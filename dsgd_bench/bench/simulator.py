@@ -16,8 +16,8 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.adpsgd import adpsgd
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench import bare_simulation
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.bench import simulator_baseline
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -25,16 +25,16 @@ from dsgd_bench.bench.output import (
     format_table,
     spread_columns,
 )
-from dsgd_bench.bench.quantities import (
+from dsgd_bench.exchanges.termination import TerminationCounters
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import Interconnect, World
+from dsgd_bench.io import printing
+from dsgd_bench.spec.argument_types import (
     MIB,
     parse_count,
     parse_rank_count,
     parse_rank_counts,
 )
-from dsgd_bench.exchanges.termination import TerminationCounters
-from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Interconnect, World
-from dsgd_bench.io import printing
 from dsgd_bench.spec.network import preset
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -244,7 +244,7 @@ def _measure(size: int, options: SimulatorOptions) -> SimulatorTimings:
         )
         idle = World(size, Interconnect(preset(NETWORK), size), seed=number)
         kept.sleeps.append(_time_sleeps(idle) / idle.events)
-        elapsed = bare_simulation.simulate_gossip(
+        elapsed = simulator_baseline.simulate_gossip(
             size, options.dimension, options.steps, STEP_SECONDS
         )
         kept.baseline.append(elapsed / (size * options.steps))

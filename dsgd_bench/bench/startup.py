@@ -11,7 +11,7 @@ from typing import Self
 
 from dsgd_bench.algorithms.allreduce import allreduce
 from dsgd_bench.analysis.stats.medians import median
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -20,11 +20,11 @@ from dsgd_bench.bench.output import (
     format_table,
     spread_columns,
 )
-from dsgd_bench.bench.quantities import parse_rank_counts
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment, milestones
 from dsgd_bench.io import printing
 from dsgd_bench.io.escape import printable
+from dsgd_bench.spec.argument_types import parse_rank_counts
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
 from dsgd_bench.study import launch, runner

@@ -14,7 +14,7 @@ from dsgd_bench.algorithms.allreduce import allreduce
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.analysis.stats.medians import estimate, median
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,

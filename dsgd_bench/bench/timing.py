@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import BenchmarkOptions
+from dsgd_bench.bench.options import BenchmarkOptions
 from dsgd_bench.fabric.base import Fabric
 
 if TYPE_CHECKING:

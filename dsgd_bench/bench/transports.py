@@ -11,7 +11,7 @@ import numpy as np
 from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import Array, rng
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -21,12 +21,12 @@ from dsgd_bench.bench.output import (
     spread_columns,
     write_json,
 )
-from dsgd_bench.bench.quantities import MIB, format_exact_size
 from dsgd_bench.bench.timing import time_on_both_ranks, time_on_rank_zero
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.io import printing
+from dsgd_bench.spec.argument_types import MIB, format_exact_size
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn
 
 from dsgd_bench import __version__
+from dsgd_bench.cli.arguments import Subparsers, format_section
 from dsgd_bench.cli.exit_codes import FAILED, INTERRUPTED, USAGE_ERROR
-from dsgd_bench.cli.verb_parts import Subparsers, format_section
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -30,7 +30,7 @@ COMMANDS = Offers[Callable[[Subparsers], None]](
         "report": "commands.report.add_parser",
         "compare": "commands.compare.add_parser",
         "bundle": "commands.bundle.add_parser",
-        "verify": "commands.verify.add_verify",
+        "verify": "commands.verify.add_parser",
         "archive": "commands.archive.add_parser",
         "history": "commands.history.add_parser",
         "list": "commands.listing.add_parser",

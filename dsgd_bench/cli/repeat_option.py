@@ -2,14 +2,14 @@
 
 import argparse
 
-from dsgd_bench.bench import quantities
+from dsgd_bench.spec import argument_types
 
 
 def add_until_told(verb: argparse.ArgumentParser) -> None:
     """Add the option to a command that runs a study."""
     verb.add_argument(
         "--until-told",
-        type=quantities.parse_count,
+        type=argument_types.parse_count,
         metavar="N",
         help="add repeats, up to N per configuration, until the differences from "
         "AllReduce-SGD are statistically significant (default: only the "

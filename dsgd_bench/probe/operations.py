@@ -16,7 +16,7 @@ from dsgd_bench import graphs
 from dsgd_bench.arrays import Scratch, axpy
 from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
 from dsgd_bench.fabric.base import VectorWindow, WordWindow
-from dsgd_bench.probe.samples import (
+from dsgd_bench.probe.sampling import (
     ELEMENT_BYTES,
     ProbeOptions,
     Sample,

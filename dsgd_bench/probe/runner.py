@@ -9,22 +9,23 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from msgspec import structs
 
 from dsgd_bench.bench.output import format_header
-from dsgd_bench.bench.quantities import GIB, format_exact_size
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.preflight import BUSY_SECONDS
 from dsgd_bench.host import mpi_bugs, provenance
-from dsgd_bench.probe import busy, computing, patterns, tables
+from dsgd_bench.probe import compute, contention, tables
+from dsgd_bench.probe import rma_progress as busy
 from dsgd_bench.probe.operations import (
     COLLECTIVE_OPERATIONS,
     PAIR_OPERATIONS,
     UPDATE_OPERATIONS,
 )
-from dsgd_bench.probe.samples import (
+from dsgd_bench.probe.sampling import (
     BUDGET_SECONDS,
     MIN_SAMPLES,
     ProbeOptions,
     SampleSeries,
 )
+from dsgd_bench.spec.argument_types import GIB, format_exact_size
 from dsgd_bench.spec.machine_profile import (
     ALLOCATED,
     FAR,
@@ -92,7 +93,7 @@ class Probe:
         self.stages += len(self._groups) * len(COLLECTIVE_OPERATIONS) + len(
             UPDATE_OPERATIONS
         )
-        self.stages += len(computing.TIMED_PROBLEMS) + 1 + (FAR in self._pairs)
+        self.stages += len(compute.TIMED_PROBLEMS) + 1 + (FAR in self._pairs)
 
     def _check_requirements(self) -> str:
         """Return the reason why this rank cannot take part, or "" if it can."""
@@ -146,7 +147,7 @@ class Probe:
                     ]
         if profile.sharing is not None:
             lines += ["", *tables.format_contention(profile.sharing)]
-            lines += patterns.warn_about_drift(
+            lines += contention.warn_about_drift(
                 profile.pairs[FAR][MESSAGES], profile.sharing
             )
         for format_section in (
@@ -188,11 +189,11 @@ class Probe:
                 participants, range(size), operations, stage
             )
         times = {}
-        for kind in computing.TIMED_PROBLEMS:
+        for kind in compute.TIMED_PROBLEMS:
             with stage(f"gradients of {kind}"):
-                times[kind] = computing.time_gradient(self._fabric, kind, self._options)
+                times[kind] = compute.time_gradient(self._fabric, kind, self._options)
         with stage("codecs"):
-            codecs = computing.time_codecs(self._fabric, self._options)
+            codecs = compute.time_codecs(self._fabric, self._options)
         profile = structs.replace(
             self._build_profile(rma_progress, series, times), codecs=codecs
         )
@@ -203,15 +204,15 @@ class Probe:
 
     def _measure_contention(self) -> Sharing | None:
         """Time contention patterns on the first rank of each node; None on others."""
-        nodes = [*dict.fromkeys(self._nodes)][: patterns.MAX_NODES]
+        nodes = [*dict.fromkeys(self._nodes)][: contention.MAX_NODES]
         with self._subgroup(
             [*map(self._nodes.index, nodes)], thread=self._progress_thread
         ) as part:
             if part is None:
                 return None
-            size, seconds = patterns.time_patterns(part, self._options)
-            rate = patterns.measure_cpu_rate(part, size, seconds[patterns.RING])
-        sharing = patterns.fit_nic_parameters(len(nodes), size, seconds)
+            size, seconds = contention.time_patterns(part, self._options)
+            rate = contention.measure_cpu_rate(part, size, seconds[contention.RING])
+        sharing = contention.fit_nic_parameters(len(nodes), size, seconds)
         return structs.replace(sharing, cpu_rate=rate)
 
     def _test_rma_progress(self, stage: StageDisplay) -> Busy:
@@ -314,7 +315,7 @@ class Probe:
                 for name in UPDATE_OPERATIONS
                 if measured[f"{self._fabric.size} ranks"]
             },
-            timer=computing.time_clock_read(self._fabric.now),
+            timer=compute.time_clock_read(self._fabric.now),
         )
 
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.bench.output import OutputRow, format_table, spread_columns
-from dsgd_bench.probe.samples import ProbeOptions, SampleSeries
+from dsgd_bench.probe.sampling import ProbeOptions, SampleSeries
 from dsgd_bench.spec.machine_profile import (
     ALLOCATED,
     FAR,

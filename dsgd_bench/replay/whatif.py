@@ -5,14 +5,14 @@ from functools import cache
 from pathlib import Path
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.replay.permission import permit_plugins
-from dsgd_bench.replay.record import (
+from dsgd_bench.replay.engine import fit_network, replay_run
+from dsgd_bench.replay.plugin_trust import permit_plugins
+from dsgd_bench.replay.recorded_run import (
     STRAGGLER_THRESHOLD,
     RecordedRun,
     ReplayScenario,
     seconds_per_epoch,
 )
-from dsgd_bench.replay.scenes import fit_network, replay_run
 from dsgd_bench.spec.network import NetworkSpec
 
 FREE_NETWORK_SPEEDUP = 1e6

@@ -48,7 +48,7 @@ DOORS = {
     "pooch": {"problems/fetch.py"},
     "sklearn": {"problems/formats.py"},
     "torch": {
-        "bench/torch_forms.py",
+        "bench/torch_reference.py",
         "problems/pytorch/buffers.py",
         "problems/pytorch/hooks.py",
         "problems/pytorch/memory.py",

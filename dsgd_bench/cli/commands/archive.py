@@ -3,7 +3,7 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.cli.verb_parts import Subparsers, add_command
+from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.io import printing
 
 DESCRIPTION = """\

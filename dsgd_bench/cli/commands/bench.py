@@ -2,7 +2,7 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import (
+from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
     check_output_file,
@@ -57,7 +57,7 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Run one microbenchmark, launching MPI ranks if it needs them."""
     from dsgd_bench import config
-    from dsgd_bench.bench.table import BENCHMARKS
+    from dsgd_bench.bench.registry import BENCHMARKS
     from dsgd_bench.study import rank_process
 
     benchmark = BENCHMARKS[arguments.name]

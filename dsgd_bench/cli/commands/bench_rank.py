@@ -2,7 +2,7 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import Subparsers, add_command
+from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.errors import DsgdError
 
 DESCRIPTION = """\
@@ -26,7 +26,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of a benchmark."""
-    from dsgd_bench.bench.table import BENCHMARKS
+    from dsgd_bench.bench.registry import BENCHMARKS
     from dsgd_bench.study import rank_process
 
     rank_process.prepare_process()

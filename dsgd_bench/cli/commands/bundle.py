@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from pathlib import Path, PurePosixPath
 
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
+from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
 from dsgd_bench.io import printing
 
 DESCRIPTION = """\

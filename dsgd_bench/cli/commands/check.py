@@ -5,11 +5,11 @@ import shlex
 
 from rich.text import Text
 
-from dsgd_bench.bench import quantities
+from dsgd_bench.cli.arguments import Subparsers, add_command, add_machine_option
 from dsgd_bench.cli.console import create_console
 from dsgd_bench.cli.exit_codes import FAILED
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, add_machine_option
 from dsgd_bench.io import printing
+from dsgd_bench.spec import argument_types
 from dsgd_bench.testing.check import ContractResult
 from dsgd_bench.testing.contracts import CONTRACTS
 
@@ -42,13 +42,13 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     command.add_argument(
         "--ranks",
-        type=quantities.parse_rank_count,
+        type=argument_types.parse_rank_count,
         metavar="N",
         help="number of ranks (default: 1 to 8 in the simulator, 4 on MPI)",
     )
     command.add_argument(
         "--seed",
-        type=quantities.parse_seed,
+        type=argument_types.parse_seed,
         help="test only the simulated schedule with this seed, and skip MPI "
         "(default: several seeds)",
     )

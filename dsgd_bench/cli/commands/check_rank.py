@@ -2,8 +2,8 @@
 
 import argparse
 
-from dsgd_bench.bench import quantities
-from dsgd_bench.cli.verb_parts import Subparsers, add_command
+from dsgd_bench.cli.arguments import Subparsers, add_command
+from dsgd_bench.spec import argument_types
 
 DESCRIPTION = """\
 Internal: run one rank of the contract tests. The check command launches it."""
@@ -19,7 +19,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     command.add_argument("name", help="algorithm to test")
     command.add_argument(
-        "ranks", type=quantities.parse_rank_count, help="expected number of ranks"
+        "ranks", type=argument_types.parse_rank_count, help="expected number of ranks"
     )
     command.add_argument("contracts", nargs="+", help="contracts to test")
     command.set_defaults(verb=execute)

@@ -4,11 +4,11 @@ import argparse
 import re
 from typing import TYPE_CHECKING
 
-from dsgd_bench.bench.quantities import MAX_QUOTED_CHARS
+from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.cli.exit_codes import FAILED, REGRESSION, VERIFICATION_FAILED
-from dsgd_bench.cli.verb_parts import Subparsers, add_command
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
+from dsgd_bench.spec.argument_types import MAX_QUOTED_CHARS
 
 if TYPE_CHECKING:
     from dsgd_bench.history.run_set import RunSet

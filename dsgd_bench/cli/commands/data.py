@@ -15,8 +15,8 @@ from rich.progress import (
 )
 from rich.table import Table
 
+from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.cli.console import create_console, format_size
-from dsgd_bench.cli.verb_parts import Subparsers, add_command
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 from dsgd_bench.io.console import PlainConsole

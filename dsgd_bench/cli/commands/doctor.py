@@ -6,10 +6,10 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from dsgd_bench.bench import quantities
+from dsgd_bench.cli.arguments import Subparsers, add_command, add_machine_option
 from dsgd_bench.cli.console import create_console
 from dsgd_bench.cli.exit_codes import FAILED
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, add_machine_option
+from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.doctor import Diagnostic
 
@@ -30,7 +30,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "-n",
         "--ranks",
-        type=quantities.parse_rank_count,
+        type=argument_types.parse_rank_count,
         default=2,
         help="number of ranks in the test job (default: 2)",
     )

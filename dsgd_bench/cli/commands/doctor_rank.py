@@ -2,8 +2,8 @@
 
 import argparse
 
-from dsgd_bench.bench import quantities
-from dsgd_bench.cli.verb_parts import Subparsers, add_command
+from dsgd_bench.cli.arguments import Subparsers, add_command
+from dsgd_bench.spec import argument_types
 
 DESCRIPTION = """\
 Internal: run one rank of the diagnostic job. The doctor command launches it."""
@@ -18,7 +18,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "mpiexec -n 2 dsgd-bench doctor-rank 2 auto",
     )
     command.add_argument(
-        "ranks", type=quantities.parse_rank_count, help="expected number of ranks"
+        "ranks", type=argument_types.parse_rank_count, help="expected number of ranks"
     )
     command.add_argument("mode", help="progress setting of the machine file")
     command.set_defaults(verb=execute)

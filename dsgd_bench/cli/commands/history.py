@@ -3,7 +3,7 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
+from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
 from dsgd_bench.io import printing
 
 DESCRIPTION = """\

@@ -11,8 +11,8 @@ from rich.text import Text
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
+from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.cli.console import create_console
-from dsgd_bench.cli.verb_parts import Subparsers, add_command
 from dsgd_bench.config import shipped
 from dsgd_bench.config.checks import EFFECTIVE
 from dsgd_bench.errors import ConfigError

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from dsgd_bench import config
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
+from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
 from dsgd_bench.config import shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, printing, user_text

@@ -8,6 +8,12 @@ from rich.table import Table
 from rich.text import Text
 
 from dsgd_bench.analysis import labels, recorded_series
+from dsgd_bench.cli.arguments import (
+    Subparsers,
+    add_command,
+    add_machine_option,
+    add_study_arguments,
+)
 from dsgd_bench.cli.console import (
     create_console,
     format_duration,
@@ -15,12 +21,6 @@ from dsgd_bench.cli.console import (
     print_unwrapped,
 )
 from dsgd_bench.cli.study_input import read_study_and_machine, warn_about_mpi_bugs
-from dsgd_bench.cli.verb_parts import (
-    Subparsers,
-    add_command,
-    add_machine_option,
-    add_study_arguments,
-)
 from dsgd_bench.config import naming
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing

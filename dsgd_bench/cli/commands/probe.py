@@ -5,8 +5,8 @@ import shlex
 import sys
 from pathlib import Path
 
-from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
+from dsgd_bench.bench import options
+from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 
@@ -24,8 +24,8 @@ def add_parser(subparsers: Subparsers) -> None:
         DESCRIPTION,
         "mpiexec -n 4 dsgd-bench probe -m 8:4M -o cluster.json",
     )
-    flags.add_sampling_options(command, iterations=100, warm_up=10)
-    flags.add_size_option(command, flags.parse_size_range("8:64M"), "vector size")
+    options.add_sampling_options(command, iterations=100, warm_up=10)
+    options.add_size_option(command, options.parse_size_range("8:64M"), "vector size")
     command.add_argument(
         "-o",
         "--output",
@@ -39,10 +39,10 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Run one rank of the probe; rank 0 writes the profile and prints the tables."""
     environment.limit_threads()
-    from dsgd_bench.cli.progress import show_stage_progress
     from dsgd_bench.probe import ProbeOptions
     from dsgd_bench.probe.runner import Probe
     from dsgd_bench.study import rank_process
+    from dsgd_bench.study.progress import show_stage_progress
 
     rank_process.prepare_process()
     fabric = rank_process.connect_with_watchdog()

@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from dsgd_bench.bench import quantities
-from dsgd_bench.bench.quantities import parse_bandwidth, parse_float
+from dsgd_bench.cli.arguments import Subparsers, add_command, add_results_option
 from dsgd_bench.cli.exit_codes import FAILED
-from dsgd_bench.cli.rerun import add_rerun_legacy_option, set_aside_legacy
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, add_results_option
+from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing, user_text
+from dsgd_bench.spec import argument_types
+from dsgd_bench.spec.argument_types import parse_bandwidth, parse_float
 from dsgd_bench.spec.network import DEFAULT
 from dsgd_bench.spec.strict import nearest
 
@@ -39,12 +39,12 @@ def _parse_slowdown_factor(text: str) -> float:
 
 
 AXIS_PARSERS: dict[str, Callable[[str], float]] = {
-    "latency": quantities.parse_duration,
+    "latency": argument_types.parse_duration,
     "rate": parse_bandwidth,
     "slow": _parse_slowdown_factor,
-    "ranks": quantities.parse_rank_count,
-    "bytes": quantities.parse_model_size,
-    "gradient": quantities.parse_duration,
+    "ranks": argument_types.parse_rank_count,
+    "bytes": argument_types.parse_model_size,
+    "gradient": argument_types.parse_duration,
 }
 """Conditions that can be axes of a winner map, and the parser of each."""
 
@@ -55,10 +55,10 @@ def _parse_stragglers(text: str) -> tuple[int, float, str]:
         return 1, 1.0, text
     count, _, factor = text.partition(":")
     try:
-        return quantities.parse_count(count), _parse_slowdown_factor(factor), ""
+        return argument_types.parse_count(count), _parse_slowdown_factor(factor), ""
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: quantities.MAX_QUOTED_CHARS]}' is neither WORKERS:FACTOR nor an existing file: "
+            f"'{text[: argument_types.MAX_QUOTED_CHARS]}' is neither WORKERS:FACTOR nor an existing file: "
             "write 1:10 for one worker that is ten times slower, or give a file of "
             "recorded speeds"
         ) from None
@@ -68,10 +68,10 @@ def _parse_slow_links(text: str) -> tuple[int, float]:
     """Parse "1:100M" (number of ranks with slow links, bandwidth of these links)."""
     count, _, rate = text.partition(":")
     try:
-        return quantities.parse_count(count), parse_bandwidth(rate)
+        return argument_types.parse_count(count), parse_bandwidth(rate)
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: quantities.MAX_QUOTED_CHARS]}' is not RANKS:BANDWIDTH: write 1:100M "
+            f"'{text[: argument_types.MAX_QUOTED_CHARS]}' is not RANKS:BANDWIDTH: write 1:100M "
             "for one rank with a link of 100 Mbit/s"
         ) from None
 
@@ -83,7 +83,7 @@ def _parse_axes(text: str) -> Axes:
         name, separator, values = item.partition("=")
         if name not in AXIS_PARSERS:
             raise argparse.ArgumentTypeError(
-                f"'{name[: quantities.MAX_QUOTED_CHARS]}'{nearest(name, AXIS_PARSERS)} is not a map axis: "
+                f"'{name[: argument_types.MAX_QUOTED_CHARS]}'{nearest(name, AXIS_PARSERS)} is not a map axis: "
                 f"choose two of {', '.join(AXIS_PARSERS)}"
             )
         points = {*map(AXIS_PARSERS[name], values.split(":"))} if separator else set()
@@ -95,7 +95,7 @@ def _parse_axes(text: str) -> Axes:
         axes[name] = tuple(sorted(points))
     if len(axes) != 2:
         raise argparse.ArgumentTypeError(
-            f"'{text[: quantities.MAX_QUOTED_CHARS]}' does not name two axes: write latency,rate"
+            f"'{text[: argument_types.MAX_QUOTED_CHARS]}' does not name two axes: write latency,rate"
         )
     return axes
 
@@ -115,7 +115,7 @@ def add_parser(subparsers: Subparsers) -> None:
     _add_workload_options(command)
     add(
         "--repeats",
-        type=quantities.parse_count,
+        type=argument_types.parse_count,
         metavar="N",
         help="number of simulations per algorithm (default: 3, or 1 per cell with "
         "--map)",
@@ -123,7 +123,7 @@ def add_parser(subparsers: Subparsers) -> None:
     cores = len(os.sched_getaffinity(0))
     add(
         "-j",
-        type=quantities.parse_count,
+        type=argument_types.parse_count,
         default=cores,
         metavar="N",
         help="number of parallel simulations (default: number of available cores)",
@@ -146,7 +146,7 @@ def _add_cluster_options(command: argparse.ArgumentParser) -> None:
     add = command.add_argument
     add(
         "--ranks",
-        type=quantities.parse_rank_count,
+        type=argument_types.parse_rank_count,
         required=True,
         metavar="N",
         help="number of ranks (required)",
@@ -160,7 +160,7 @@ def _add_cluster_options(command: argparse.ArgumentParser) -> None:
     )
     add(
         "--latency",
-        type=quantities.parse_duration,
+        type=argument_types.parse_duration,
         metavar="S",
         help="inter-node latency in seconds, or with a unit, such as 50us "
         "(default: from the profile)",
@@ -200,14 +200,14 @@ def _add_workload_options(command: argparse.ArgumentParser) -> None:
     add = command.add_argument
     add(
         "--model-bytes",
-        type=quantities.parse_model_size,
+        type=argument_types.parse_model_size,
         metavar="B",
         help="model size in bytes; K, M and G are powers of 1024 (default: 100 "
         "MB, as for ResNet-50, or the model size of --study)",
     )
     add(
         "--gradient",
-        type=quantities.parse_duration,
+        type=argument_types.parse_duration,
         default=0.3,
         metavar="S",
         help="time per gradient in seconds, or with a unit, such as 300ms "

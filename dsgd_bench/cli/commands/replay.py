@@ -3,11 +3,11 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.bench import quantities
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
+from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TRACE
+from dsgd_bench.spec import argument_types
 
 DESCRIPTION = """\
 Replay a recorded run in the simulator. Attribute its time to stragglers and
@@ -16,7 +16,7 @@ the network, and estimate what-if scenarios."""
 
 def _parse_worker_ranks(text: str) -> tuple[int, ...]:
     """Parse a comma-separated list of ranks, such as "0,3"."""
-    return tuple(quantities.parse_rank(item) for item in text.split(","))
+    return tuple(argument_types.parse_rank(item) for item in text.split(","))
 
 
 def add_parser(subparsers: Subparsers) -> None:

@@ -3,10 +3,10 @@
 import argparse
 from pathlib import Path
 
+from dsgd_bench.cli.arguments import Subparsers, add_command, add_mllog_option
 from dsgd_bench.cli.exit_codes import FAILED
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.study_outcome import print_machine_readable
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, add_mllog_option
 from dsgd_bench.io import printing
 
 VECTOR_FORMATS = ("pdf", "pgf", "svg")

@@ -6,13 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from dsgd_bench.api.sequential_testing import run_until_significant
-from dsgd_bench.bench import quantities
-from dsgd_bench.cli.output_options import OutputMode, add_output_options
-from dsgd_bench.cli.repeat_option import add_until_told
-from dsgd_bench.cli.rerun import add_rerun_legacy_option, set_aside_legacy
-from dsgd_bench.cli.study_input import read_study_for_mpi
-from dsgd_bench.cli.study_outcome import report_outcome
-from dsgd_bench.cli.verb_parts import (
+from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
     add_machine_option,
@@ -20,7 +14,13 @@ from dsgd_bench.cli.verb_parts import (
     add_results_option,
     add_study_arguments,
 )
+from dsgd_bench.cli.output_options import OutputMode, add_output_options
+from dsgd_bench.cli.repeat_option import add_until_told
+from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
+from dsgd_bench.cli.study_input import read_study_for_mpi
+from dsgd_bench.cli.study_outcome import report_outcome
 from dsgd_bench.host import environment
+from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.machine import Machine
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_results_option(command)
     command.add_argument(
         "--ranks",
-        type=quantities.parse_rank_count,
+        type=argument_types.parse_rank_count,
         action="append",
         metavar="N",
         help="run only the trials that have N ranks; repeatable (default: all trials)",
@@ -71,8 +71,8 @@ def execute(arguments: argparse.Namespace) -> int:
     if environment.launcher_world_size() is not None:
         environment.limit_threads()
         return _run_in_job(arguments)
-    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import runner, unhashed_results
+    from dsgd_bench.study.progress import show_study_progress
 
     study, machine = _read_inputs(arguments)
     study = unhashed_results.adopt(study, arguments.results)
@@ -104,8 +104,8 @@ def _read_inputs(arguments: argparse.Namespace) -> tuple["Study", Machine]:
 
 
 def _run_in_job(arguments: argparse.Namespace) -> int:
-    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import inside_job, rank_process, unhashed_results
+    from dsgd_bench.study.progress import show_study_progress
 
     rank_process.prepare_process()
     fabric = rank_process.connect_with_watchdog()

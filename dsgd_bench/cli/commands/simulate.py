@@ -5,21 +5,21 @@ import json
 from typing import TYPE_CHECKING
 
 from dsgd_bench.api.sequential_testing import run_until_significant
-from dsgd_bench.bench import quantities
-from dsgd_bench.cli.output_options import OutputMode, add_output_options
-from dsgd_bench.cli.repeat_option import add_until_told
-from dsgd_bench.cli.rerun import add_rerun_legacy_option, set_aside_legacy
-from dsgd_bench.cli.study_outcome import report_outcome
-from dsgd_bench.cli.verb_parts import (
+from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
     add_mllog_option,
     add_results_option,
     add_study_arguments,
 )
+from dsgd_bench.cli.output_options import OutputMode, add_output_options
+from dsgd_bench.cli.repeat_option import add_until_told
+from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
+from dsgd_bench.cli.study_outcome import report_outcome
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TRACE
+from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.network import DEFAULT
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ thousands of ranks. Finished trials are skipped."""
 
 def _ranks(text: str) -> list[int]:
     """Parse a comma-separated list of rank counts, such as "128,1024,10000"."""
-    return quantities.parse_rank_counts(text)
+    return argument_types.parse_rank_counts(text)
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -90,7 +90,7 @@ def _add_simulation_options(command: argparse.ArgumentParser) -> None:
     )
     command.add_argument(
         "-j",
-        type=quantities.parse_count,
+        type=argument_types.parse_count,
         default=1,
         metavar="N",
         help="number of trials to simulate in parallel (default: 1)",
@@ -104,8 +104,8 @@ def execute(arguments: argparse.Namespace) -> int:
     """Simulate the unfinished trials of a study and print the report."""
     environment.limit_threads()
     from dsgd_bench.cli.commands.plan import print_plan
-    from dsgd_bench.cli.progress import show_study_progress
     from dsgd_bench.study import plan, simulation, unhashed_results
+    from dsgd_bench.study.progress import show_study_progress
 
     study = _read_study(arguments)
     costs = plan.estimate_costs(study)  # also rejects invalid trials
@@ -134,7 +134,11 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
     from dsgd_bench.study import loader
 
     try:
-        seed = None if arguments.seed is None else quantities.parse_seed(arguments.seed)
+        seed = (
+            None
+            if arguments.seed is None
+            else argument_types.parse_seed(arguments.seed)
+        )
     except argparse.ArgumentTypeError as error:
         raise ConfigError(f"--seed: {error}") from None
     overrides = list(arguments.set)

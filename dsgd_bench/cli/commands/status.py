@@ -7,13 +7,13 @@ from rich.table import Table
 from rich.text import Text
 
 from dsgd_bench.batch.records import JobRecord
-from dsgd_bench.cli.console import create_console
-from dsgd_bench.cli.verb_parts import (
+from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
     add_results_option,
     add_study_arguments,
 )
+from dsgd_bench.cli.console import create_console
 from dsgd_bench.study.status import STATE_EXPLANATIONS, StatusSummary
 
 DESCRIPTION = """\

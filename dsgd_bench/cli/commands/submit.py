@@ -10,16 +10,16 @@ from rich.text import Text
 
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
 from dsgd_bench.batch.registry import SYSTEMS
-from dsgd_bench.cli.console import create_console, format_duration
-from dsgd_bench.cli.rerun import add_rerun_legacy_option
-from dsgd_bench.cli.study_input import read_study_for_mpi, warn_about_mpi_bugs
-from dsgd_bench.cli.verb_parts import (
+from dsgd_bench.cli.arguments import (
     MACHINE_HELP,
     Subparsers,
     add_command,
     add_results_option,
     add_study_arguments,
 )
+from dsgd_bench.cli.console import create_console, format_duration
+from dsgd_bench.cli.rerun_option import add_rerun_legacy_option
+from dsgd_bench.cli.study_input import read_study_for_mpi, warn_about_mpi_bugs
 from dsgd_bench.io import printing
 from dsgd_bench.study import legacy_trials
 from dsgd_bench.study import submit as sending

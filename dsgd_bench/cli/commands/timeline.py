@@ -3,10 +3,10 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.bench import quantities
-from dsgd_bench.cli.verb_parts import Subparsers, add_command, check_output_file
+from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import TRACE
+from dsgd_bench.spec import argument_types
 
 DEFAULT_STEPS = 1000
 """Default number of steps per rank. Viewers become slow at about a million slices."""
@@ -27,7 +27,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument("trace", type=Path, help=f"the {TRACE} file of a run")
     command.add_argument(
         "--steps",
-        type=quantities.parse_count,
+        type=argument_types.parse_count,
         default=DEFAULT_STEPS,
         metavar="N",
         help=f"export the first N steps of each rank (default: {DEFAULT_STEPS})",

@@ -5,18 +5,18 @@ from contextlib import suppress
 from math import inf
 from pathlib import Path
 
+from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.cli.exit_codes import VERIFICATION_FAILED
-from dsgd_bench.cli.verb_parts import Subparsers, add_command
 from dsgd_bench.io import printing
 
-VERIFY_DESCRIPTION = """\
+DESCRIPTION = """\
 Check the checksums, runs and report of a bundle."""
 
 
-def add_verify(subparsers: Subparsers) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the ``verify`` subcommand to the parser."""
     command = add_command(
-        subparsers, "verify", VERIFY_DESCRIPTION, "dsgd-bench verify smoke.tar.gz"
+        subparsers, "verify", DESCRIPTION, "dsgd-bench verify smoke.tar.gz"
     )
     command.add_argument("bundle", type=Path, help="file written by dsgd-bench bundle")
     command.add_argument(
@@ -26,10 +26,10 @@ def add_verify(subparsers: Subparsers) -> None:
         help="maximum unpacked size in megabytes (default: 100 times the file "
         "size, at least 64 and at most 16000)",
     )
-    command.set_defaults(verb=verify)
+    command.set_defaults(verb=execute)
 
 
-def verify(arguments: argparse.Namespace) -> int:
+def execute(arguments: argparse.Namespace) -> int:
     """Check a bundle and print the tables recomputed from its traces."""
     from dsgd_bench.report.export import bundle as bundles
 

@@ -4,7 +4,7 @@ import argparse
 import gc
 from pathlib import Path
 
-from dsgd_bench.cli.verb_parts import Subparsers, add_command
+from dsgd_bench.cli.arguments import Subparsers, add_command
 
 DESCRIPTION = """\
 Internal: run one rank of a trial. The run command launches it."""

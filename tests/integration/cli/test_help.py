@@ -9,8 +9,8 @@ from typing import get_args, get_type_hints
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.bench import flags
-from dsgd_bench.bench.table import BENCHMARKS
+from dsgd_bench.bench import options
+from dsgd_bench.bench.registry import BENCHMARKS
 from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.commands import bench, listing
 from dsgd_bench.config import shipped
@@ -39,7 +39,7 @@ def benchmark_parser(name: str) -> argparse.ArgumentParser:
         return argparse.Namespace()
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(flags.BenchmarkParser, "parse_args", capture)
+        patch.setattr(options.BenchmarkParser, "parse_args", capture)
         BENCHMARKS[name].options.from_argv([])
     return parsers[0]
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dsgd_bench.bench.cases import NETWORKS
-from dsgd_bench.bench.gradient_options import (
+from dsgd_bench.bench.gradient_cases import NETWORKS
+from dsgd_bench.bench.gradients import (
     ERROR_TOLERANCE,
     ProblemOptions,
     benchmark_gradients,

@@ -8,9 +8,9 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench.bench.averaging import SCENARIOS, AverageOptions, benchmark_averaging
-from dsgd_bench.bench.record import RecordingOptions, benchmark_recording
+from dsgd_bench.bench.links import LinkOptions, benchmark_links
+from dsgd_bench.bench.recording import RecordingOptions, benchmark_recording
 from dsgd_bench.bench.steps import StepOptions, benchmark_steps
-from dsgd_bench.bench.traffic import LinkOptions, benchmark_links
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric.mpi.fabric import MpiFabric

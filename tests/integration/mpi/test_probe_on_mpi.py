@@ -15,7 +15,7 @@ from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.raw_averaging import create_user_memory_window
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
-from dsgd_bench.probe import ProbeOptions, computing, patterns
+from dsgd_bench.probe import ProbeOptions, compute, contention
 from dsgd_bench.probe.operations import (
     COLLECTIVE_OPERATIONS,
     PAIR_OPERATIONS,
@@ -53,7 +53,7 @@ def options(output: Path) -> ProbeOptions:
 def test_a_probe_measures_everything_and_its_profile_is_a_network(
     fabric, folder, monkeypatch
 ):
-    monkeypatch.setattr(computing, "TIMED_PROBLEMS", ("quadratic", "softmax"))
+    monkeypatch.setattr(compute, "TIMED_PROBLEMS", ("quadratic", "softmax"))
     stages: list[str] = []
 
     def begins(name):
@@ -124,7 +124,7 @@ def test_the_first_rank_of_every_node_times_patterns(fabric, folder, monkeypatch
     assert (found is None) == (fabric.rank == 2)
     if found is not None:
         assert found.nodes == len(set(nodes))
-        assert list(found.patterns) == list(patterns.build_patterns(found.nodes))
+        assert list(found.patterns) == list(contention.build_patterns(found.nodes))
         assert all(time.measured > 0 for time in found.patterns.values())
         assert (
             msgspec.json.decode(msgspec.json.encode(found), type=type(found)) == found

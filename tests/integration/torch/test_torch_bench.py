@@ -4,13 +4,9 @@ from itertools import product
 
 import pytest
 
-from dsgd_bench.bench.cases import NETWORKS
-from dsgd_bench.bench.floors import Roofline
-from dsgd_bench.bench.gradient_options import (
-    MISSING_CELL,
-    ProblemOptions,
-    benchmark_gradients,
-)
+from dsgd_bench.bench.gradient_cases import NETWORKS
+from dsgd_bench.bench.gradients import MISSING_CELL, ProblemOptions, benchmark_gradients
+from dsgd_bench.bench.roofline import Roofline
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.fabric.virtual.fabric import World
 
@@ -23,7 +19,7 @@ FLOOR = Roofline(bandwidth=1e10, flop_rate=1e11)
 def bench(monkeypatch, capsys):
     """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
-        "dsgd_bench.bench.gradient_options.measure_roofline",
+        "dsgd_bench.bench.gradients.measure_roofline",
         lambda device, options: FLOOR,
     )
 
@@ -48,7 +44,7 @@ def test_torch_computes_the_same_gradient(bench, name, dtype):
 
 
 def test_another_gradient_than_ours_is_refused(bench, monkeypatch):
-    from dsgd_bench.bench.torch_forms import TorchReference
+    from dsgd_bench.bench.torch_reference import TorchReference
 
     # keeps its initial model
     monkeypatch.setattr(TorchReference, "load_parameters", lambda self, x: None)
@@ -57,7 +53,7 @@ def test_another_gradient_than_ours_is_refused(bench, monkeypatch):
 
 
 def test_a_compiler_that_fails_leaves_a_dash_and_its_reason(bench, monkeypatch):
-    from dsgd_bench.bench.torch_forms import TorchReference
+    from dsgd_bench.bench.torch_reference import TorchReference
 
     def fail(self, positions):
         raise RuntimeError("Failed to find C compiler.\nPlease specify via CC.")

@@ -8,13 +8,12 @@ import pytest
 
 from dsgd_bench.bench import codecs
 from dsgd_bench.bench.averaging import AverageOptions, AverageTimings, format_results
-from dsgd_bench.bench.flags import parse_allocatable_size, parse_size_range
 from dsgd_bench.bench.kernel_cases import KernelCase
-from dsgd_bench.bench.kernel_floor import KernelOptions, KernelTimings
-from dsgd_bench.bench.kernel_floor import benchmark_kernels as time_kernels
+from dsgd_bench.bench.kernels import KernelOptions, KernelTimings
+from dsgd_bench.bench.kernels import benchmark_kernels as time_kernels
+from dsgd_bench.bench.options import parse_allocatable_size, parse_size_range
 from dsgd_bench.bench.output import format_table
-from dsgd_bench.bench.quantities import MIB, format_exact_size
-from dsgd_bench.bench.record import (
+from dsgd_bench.bench.recording import (
     RecordingOptions,
     TimestampingLedger,
     benchmark_recording,
@@ -27,6 +26,7 @@ from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import AdversarialNetwork
+from dsgd_bench.spec.argument_types import MIB, format_exact_size
 
 
 @pytest.mark.parametrize(
@@ -183,8 +183,8 @@ def test_recording_runs_in_virtual_time_and_costs_nothing_there(
 
 
 def test_kernels_are_timed_beside_their_naive_forms(tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr("dsgd_bench.bench.kernel_floor.SAMPLE_SECONDS", 0.0)
-    monkeypatch.setattr("dsgd_bench.bench.kernel_floor.MATRIX_ORDER", {"cpu": 16})
+    monkeypatch.setattr("dsgd_bench.bench.kernels.SAMPLE_SECONDS", 0.0)
+    monkeypatch.setattr("dsgd_bench.bench.kernels.MATRIX_ORDER", {"cpu": 16})
     words = ["-m", "1M", "-i", "2", "-x", "0", "--json", str(tmp_path / "out.json")]
     options = KernelOptions.from_argv(words)
     World(1).run(lambda fabric: time_kernels(fabric, options))

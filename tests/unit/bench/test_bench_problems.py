@@ -8,9 +8,8 @@ import numpy as np
 import pytest
 
 from dsgd_bench.arrays import HOST
-from dsgd_bench.bench.cases import NETWORKS, MatrixProduct, resnet20_products
-from dsgd_bench.bench.floors import Roofline
-from dsgd_bench.bench.gradient_options import (
+from dsgd_bench.bench.gradient_cases import NETWORKS, MatrixProduct, resnet20_products
+from dsgd_bench.bench.gradients import (
     MISSING_CELL,
     GradientTimings,
     ProblemOptions,
@@ -18,6 +17,7 @@ from dsgd_bench.bench.gradient_options import (
     format_results,
     time_gradients,
 )
+from dsgd_bench.bench.roofline import Roofline
 from dsgd_bench.fabric.virtual.fabric import World
 
 FLOOR = Roofline(bandwidth=1e10, flop_rate=1e11)
@@ -139,7 +139,7 @@ def test_what_torch_could_not_do_is_a_dash():
 def bench(monkeypatch, capsys):
     """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
-        "dsgd_bench.bench.gradient_options.measure_roofline",
+        "dsgd_bench.bench.gradients.measure_roofline",
         lambda device, options: FLOOR,
     )
 
@@ -153,8 +153,10 @@ def bench(monkeypatch, capsys):
 
 
 def test_without_torch_ours_is_timed_and_the_reason_said(bench, monkeypatch):
-    monkeypatch.setitem(sys.modules, "dsgd_bench.bench.torch_forms", None)
-    monkeypatch.delattr("dsgd_bench.bench.torch_forms", raising=False)  # if imported
+    monkeypatch.setitem(sys.modules, "dsgd_bench.bench.torch_reference", None)
+    monkeypatch.delattr(
+        "dsgd_bench.bench.torch_reference", raising=False
+    )  # if imported
     lines = bench()
     assert any(line.startswith("# No PyTorch: cannot be loaded") for line in lines)
     (row,) = [line for line in lines if line.startswith("mlp ")]

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from dsgd_bench.arrays import HOST
-from dsgd_bench.bench import floors
-from dsgd_bench.bench.floors import (
+from dsgd_bench.bench import roofline
+from dsgd_bench.bench.roofline import (
     Roofline,
     measure_best_time,
     measure_copy_bandwidth,
@@ -18,7 +18,7 @@ from dsgd_bench.errors import ConfigError
 def clock(monkeypatch):
     """Provide a manually advanced clock."""
     now = [0.0]
-    monkeypatch.setattr(floors, "monotonic", lambda: now[0])
+    monkeypatch.setattr(roofline, "monotonic", lambda: now[0])
     return now
 
 
@@ -39,11 +39,11 @@ def test_short_calls_are_repeated_until_a_stretch_is_long_enough(clock):
         clock[0] += 1e-4
 
     assert measure_best_time(HOST, work) == pytest.approx(1e-4)
-    assert calls[0] >= floors.TIMED_RUNS * floors.MIN_RUN_SECONDS / 1e-4
+    assert calls[0] >= roofline.TIMED_RUNS * roofline.MIN_RUN_SECONDS / 1e-4
 
 
 def test_a_copy_counts_what_it_reads_and_what_it_writes(monkeypatch):
-    monkeypatch.setattr(floors, "measure_best_time", lambda device, work: 0.5)
+    monkeypatch.setattr(roofline, "measure_best_time", lambda device, work: 0.5)
     assert measure_copy_bandwidth(nbytes=4000) == 2 * 4000 / 0.5
 
 
@@ -57,13 +57,13 @@ def test_all_of_the_vector_is_copied_by_however_many_threads(monkeypatch, thread
         copied.append(bool(np.all(target == 1)))
         return 1.0
 
-    monkeypatch.setattr(floors, "measure_best_time", once)
+    monkeypatch.setattr(roofline, "measure_best_time", once)
     measure_copy_bandwidth(nbytes=4004, threads=threads)
     assert copied == [True]
 
 
 def test_a_product_counts_an_addition_for_every_multiplication(monkeypatch):
-    monkeypatch.setattr(floors, "measure_best_time", lambda device, work: 0.25)
+    monkeypatch.setattr(roofline, "measure_best_time", lambda device, work: 0.25)
     assert measure_flop_rate(order=10) == 2 * 10**3 / 0.25
 
 

@@ -4,8 +4,9 @@ import argparse
 
 import pytest
 
-from dsgd_bench.bench import flags, quantities
+from dsgd_bench.bench import options
 from dsgd_bench.cli.commands import recommend
+from dsgd_bench.spec import argument_types
 
 
 def parse(*words):
@@ -63,10 +64,10 @@ def test_an_ambiguous_value_is_rejected(capsys, flag, text, message):
 
 
 def test_a_message_size_may_be_a_few_bytes():
-    assert flags.parse_size_range("8B:16B") == (8, 16)
+    assert options.parse_size_range("8B:16B") == (8, 16)
 
 
 def test_a_thousands_separator_does_not_split_a_list_of_ranks():
-    assert quantities.parse_rank_counts("128,1024") == [128, 1024]
+    assert argument_types.parse_rank_counts("128,1024") == [128, 1024]
     with pytest.raises(argparse.ArgumentTypeError, match="thousands separator"):
-        quantities.parse_rank_counts("1,024")
+        argument_types.parse_rank_counts("1,024")

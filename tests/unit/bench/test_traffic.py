@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.bench.traffic import LinkOptions, format_results
+from dsgd_bench.bench.links import LinkOptions, format_results
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.spec.machine import LinksSpec
 

@@ -17,7 +17,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect, create_interconnect
 from dsgd_bench.fabric.virtual.flows import completion_time
-from dsgd_bench.replay.scenes import scale_network
+from dsgd_bench.replay.engine import scale_network
 from dsgd_bench.spec.network import (
     AllReduceSpec,
     BackgroundSpec,

@@ -6,7 +6,7 @@ import pytest
 
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
-from dsgd_bench.probe import ProbeOptions, patterns, tables
+from dsgd_bench.probe import ProbeOptions, contention, tables
 from dsgd_bench.spec.machine_profile import Sharing
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
 
@@ -17,8 +17,10 @@ RATE = 8e6
 def probed(nodes: int, **keys) -> Sharing:
     spec = NetworkSpec(far=LinkSpec(rate=RATE), model="flows", **keys)
     world = World(nodes, create_interconnect(spec, nodes))
-    size, seconds = world.run(lambda fabric: patterns.time_patterns(fabric, OPTIONS))[0]
-    return patterns.fit_nic_parameters(nodes, size, seconds)
+    size, seconds = world.run(lambda fabric: contention.time_patterns(fabric, OPTIONS))[
+        0
+    ]
+    return contention.fit_nic_parameters(nodes, size, seconds)
 
 
 def test_a_pattern_takes_what_its_fullest_port_does():
@@ -56,7 +58,7 @@ def test_the_table_shows_what_ports_do_not_explain():
 def test_lost_computing_is_charged_to_bytes_out_and_in(left, rate, monkeypatch):
     speeds = [iter([1.0, left] * 100) for _ in range(3)]
     monkeypatch.setattr(
-        patterns, "_measure_compute_speed", lambda group, _: next(speeds[group.rank])
+        contention, "_measure_compute_speed", lambda group, _: next(speeds[group.rank])
     )
-    found = World(3).run(lambda fabric: patterns.measure_cpu_rate(fabric, 1000, 2.0))
+    found = World(3).run(lambda fabric: contention.measure_cpu_rate(fabric, 1000, 2.0))
     assert found == pytest.approx([rate] * 3)

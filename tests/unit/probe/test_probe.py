@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from dsgd_bench.bench.flags import parse_size_range
+from dsgd_bench.bench.options import parse_size_range
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.probe import ProbeOptions, busy, fit, patterns, tables
+from dsgd_bench.probe import ProbeOptions, contention, fit, rma_progress, tables
 from dsgd_bench.probe.runner import choose_group_sizes, choose_pairs
-from dsgd_bench.probe.samples import (
+from dsgd_bench.probe.sampling import (
     BUDGET_SECONDS,
     CALIBRATION_CALLS,
     MIN_SAMPLES,
@@ -198,7 +198,7 @@ def found_busy(**verdicts: tuple[float, float]) -> dict[str, dict[str, Answer]]:
     """Return the results for ``put`` and ``get`` on each kind of window."""
     alone = {flavor: {"put": 1e-5, "get": t[0]} for flavor, t in verdicts.items()}
     after = {flavor: {"put": 1e-5, "get": t[1]} for flavor, t in verdicts.items()}
-    return busy.classify_operations(alone, after)
+    return rma_progress.classify_operations(alone, after)
 
 
 QUICK, WAITED = 1e-5, 0.06
@@ -222,12 +222,12 @@ def test_verdicts(times, verdict):
 
 def test_where_nobody_waits_nothing_needs_mending():
     found = found_busy(allocate=(QUICK, QUICK), create=(QUICK, QUICK))
-    assert busy.suggest_remedies({"near": found}, "mpich") == ()
+    assert rma_progress.suggest_remedies({"near": found}, "mpich") == ()
 
 
 def test_windows_of_memory_of_ones_own_are_warned_of():
     found = found_busy(allocate=(QUICK, QUICK), create=(WAITED, QUICK))
-    (said,) = busy.suggest_remedies({"near": found}, "mpich")
+    (said,) = rma_progress.suggest_remedies({"near": found}, "mpich")
     assert said.startswith("near: get wait only in MPI_Win_create windows")
 
 
@@ -237,14 +237,14 @@ def test_windows_of_memory_of_ones_own_are_warned_of():
 )
 def test_what_needs_progress_is_told_the_setting_of_its_library(family, setting):
     found = found_busy(allocate=(WAITED, QUICK), create=(WAITED, QUICK))
-    (said,) = busy.suggest_remedies({"far": found}, family)
+    (said,) = rma_progress.suggest_remedies({"far": found}, family)
     assert said.startswith("far: get need a progress thread")
     assert f" {setting}," in said
 
 
 def test_what_nothing_mends_is_said_to_be_so():
     found = found_busy(allocate=(WAITED, WAITED), create=(WAITED, WAITED))
-    (said,) = busy.suggest_remedies({"far": found}, "openmpi")
+    (said,) = rma_progress.suggest_remedies({"far": found}, "openmpi")
     assert "even with a progress thread" in said
 
 
@@ -281,7 +281,9 @@ def test_details_have_bandwidth_percentiles_and_extremes():
 def test_a_rate_that_changed_during_the_probe_is_called_out(size, factor, warned):
     pair = SampleSeries(SIZES, [np.full((1, 2), time) for time in exact()]).measured()
     later = dict.fromkeys(
-        patterns.build_patterns(2), factor * (SECONDS + 8 * size / RATE)
+        contention.build_patterns(2), factor * (SECONDS + 8 * size / RATE)
     )
-    said = patterns.warn_about_drift(pair, patterns.fit_nic_parameters(2, size, later))
+    said = contention.warn_about_drift(
+        pair, contention.fit_nic_parameters(2, size, later)
+    )
     assert ("probe again" in "".join(said)) == warned

@@ -10,11 +10,12 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench import problems
-from dsgd_bench.bench import flags, quantities
+from dsgd_bench.bench import options
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import conditions, read_study
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.network import (
     PRESETS,
     AllReduceSpec,
@@ -227,10 +228,10 @@ def test_latency_between_nodes_needs_several(monkeypatch):
 
 
 def test_a_model_need_not_fit_into_the_memory_here(monkeypatch):
-    monkeypatch.setattr(flags.environment, "available_memory", lambda: 10**6)
-    assert quantities.parse_size("280G") == 280 * quantities.GIB
+    monkeypatch.setattr(options.environment, "available_memory", lambda: 10**6)
+    assert argument_types.parse_size("280G") == 280 * argument_types.GIB
     with pytest.raises(argparse.ArgumentTypeError, match="available memory"):
-        flags.parse_allocatable_size("2M")
+        options.parse_allocatable_size("2M")
 
 
 OWN = """

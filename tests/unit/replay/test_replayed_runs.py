@@ -10,16 +10,15 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from dsgd_bench.cli.progress import SilentDisplay
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
-from dsgd_bench.replay.record import (
+from dsgd_bench.replay.engine import fit_network, replay_run, scale_network
+from dsgd_bench.replay.recorded_run import (
     STEP_VARIABLES,
     RecordedRun,
     ReplayScenario,
     seconds_per_epoch,
 )
-from dsgd_bench.replay.scenes import fit_network, replay_run, scale_network
 from dsgd_bench.replay.whatif import analyze_run
 from dsgd_bench.spec.network import preset
 from dsgd_bench.spec.trial import (
@@ -33,6 +32,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import simulation
+from dsgd_bench.study.progress import SilentDisplay
 from dsgd_bench.trial.gradient_time import ReplayedTimes
 
 KINDS = [

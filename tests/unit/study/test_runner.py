@@ -12,15 +12,15 @@ import msgspec
 import pytest
 from rich.progress import Progress
 
-from dsgd_bench.cli import progress as display
-from dsgd_bench.cli.progress import BarProgress
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
 from dsgd_bench.study import lock, rank_process, runner, stopping
+from dsgd_bench.study import progress as display
 from dsgd_bench.study.decision import Decision, decide
+from dsgd_bench.study.progress import BarProgress
 
 TRIAL = Trial(
     ranks=2,

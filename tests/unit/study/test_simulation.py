@@ -13,7 +13,6 @@ from msgspec import structs
 
 from dsgd_bench import problems
 from dsgd_bench.analysis.verification.invariants import verify_trace
-from dsgd_bench.cli.progress import SilentDisplay
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
@@ -30,6 +29,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import plan, simulation
+from dsgd_bench.study.progress import SilentDisplay
 from dsgd_bench.trace import write_trace
 from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trial.run import TrialRun

@@ -14,7 +14,6 @@ from typing import Any, Self
 from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import estimate, median, ratio_of_medians
 from dsgd_bench.arrays import Device, rng
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.kernel_cases import (
     Kernel,
     KernelCase,
@@ -22,6 +21,7 @@ from dsgd_bench.bench.kernel_cases import (
     product_cases,
     vector_cases,
 )
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -31,11 +31,11 @@ from dsgd_bench.bench.output import (
     spread_columns,
     write_json,
 )
-from dsgd_bench.bench.quantities import MIB, format_exact_size
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
+from dsgd_bench.spec.argument_types import MIB, format_exact_size
 
 TARGET_FRACTION = 0.85
 """Target fraction of the copy bandwidth for a model update on a GPU."""

@@ -18,9 +18,9 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.arrays.blas import PRECISIONS
 from dsgd_bench.arrays.layers import matmul
-from dsgd_bench.bench.quantities import MIB
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.step_timers import monotonic
+from dsgd_bench.spec.argument_types import MIB
 
 COPY_BYTES = {"cpu": 128 * MIB, "cuda": 512 * MIB}
 """Size of the copied vector in bytes, far larger than any cache."""

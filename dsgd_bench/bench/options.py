@@ -4,13 +4,13 @@ import argparse
 from dataclasses import dataclass
 from pathlib import Path
 
-from dsgd_bench.bench.quantities import (
+from dsgd_bench.host import environment
+from dsgd_bench.spec.argument_types import (
     format_exact_size,
     parse_integer,
     parse_rank_count,
     parse_size,
 )
-from dsgd_bench.host import environment
 
 MAX_SAMPLES = 10**7
 """Upper limit for the number of timing samples, all of which are kept in memory."""

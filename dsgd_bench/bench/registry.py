@@ -7,13 +7,13 @@ from typing import Any
 from dsgd_bench.bench.averaging import AverageOptions, benchmark_averaging
 from dsgd_bench.bench.codecs import CodecOptions, benchmark_codecs
 from dsgd_bench.bench.exchange import ExchangeOptions, benchmark_exchanges
-from dsgd_bench.bench.gradient_options import ProblemOptions, benchmark_gradients
-from dsgd_bench.bench.kernel_floor import KernelOptions, benchmark_kernels
-from dsgd_bench.bench.record import RecordingOptions, benchmark_recording
+from dsgd_bench.bench.gradients import ProblemOptions, benchmark_gradients
+from dsgd_bench.bench.kernels import KernelOptions, benchmark_kernels
+from dsgd_bench.bench.links import LinkOptions, benchmark_links
+from dsgd_bench.bench.recording import RecordingOptions, benchmark_recording
 from dsgd_bench.bench.simulator import SimulatorOptions, benchmark_simulator
 from dsgd_bench.bench.startup import StartupOptions, benchmark_startup
 from dsgd_bench.bench.steps import StepOptions, benchmark_steps
-from dsgd_bench.bench.traffic import LinkOptions, benchmark_links
 from dsgd_bench.bench.transports import TransportOptions, benchmark_transports
 
 

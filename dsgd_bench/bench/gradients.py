@@ -14,9 +14,8 @@ from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import Array, Device, rng
 from dsgd_bench.arrays.blas import PRECISIONS
-from dsgd_bench.bench.cases import NETWORKS, SAMPLES, NetworkCase
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
-from dsgd_bench.bench.floors import Roofline, measure_copy_bandwidth, measure_flop_rate
+from dsgd_bench.bench.gradient_cases import NETWORKS, SAMPLES, NetworkCase
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -26,15 +25,20 @@ from dsgd_bench.bench.output import (
     spread_columns,
     write_json,
 )
-from dsgd_bench.bench.quantities import parse_count
+from dsgd_bench.bench.roofline import (
+    Roofline,
+    measure_copy_bandwidth,
+    measure_flop_rate,
+)
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
+from dsgd_bench.spec.argument_types import parse_count
 
 if TYPE_CHECKING:
-    from dsgd_bench.bench.torch_forms import TorchReference
+    from dsgd_bench.bench.torch_reference import TorchReference
 
 DESCRIPTION = """\
 Time the gradients of the built-in neural networks, compared with the roofline
@@ -319,7 +323,7 @@ def load_torch_reference(
         unavailable["PyTorch"] = "disabled by --no-torch"
         return None
     try:
-        from dsgd_bench.bench import torch_forms as module
+        from dsgd_bench.bench import torch_reference as module
     except (ImportError, OSError) as error:
         unavailable["PyTorch"] = f"cannot be loaded ({error})"
         return None
@@ -431,7 +435,7 @@ def _describe_setup(
         "apart": "relative error of PyTorch's gradient from the built-in gradient",
     }
     if "PyTorch" not in unavailable:
-        from dsgd_bench.bench import torch_forms as module
+        from dsgd_bench.bench import torch_reference as module
 
         setup["PyTorch"] = module.describe_torch()
     return setup | {f"No {name}": reason for name, reason in unavailable.items()}

@@ -14,7 +14,7 @@ from dsgd_bench import trace
 from dsgd_bench.algorithms.adpsgd import adpsgd
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -23,7 +23,6 @@ from dsgd_bench.bench.output import (
     format_table,
     spread_columns,
 )
-from dsgd_bench.bench.quantities import parse_count, parse_duration
 from dsgd_bench.errors import TraceError
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric
@@ -32,6 +31,7 @@ from dsgd_bench.fabric.step_timers import TIME_CATEGORIES, StepTimers
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import shard_path
 from dsgd_bench.problems.message import MessageProblem
+from dsgd_bench.spec.argument_types import parse_count, parse_duration
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,

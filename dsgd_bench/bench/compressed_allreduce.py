@@ -9,13 +9,13 @@ import numpy as np
 
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
-from dsgd_bench.bench.flags import BenchmarkOptions
+from dsgd_bench.bench.options import BenchmarkOptions
 from dsgd_bench.bench.output import OutputRow, fom, format_table, spread_columns
-from dsgd_bench.bench.quantities import format_exact_size
 from dsgd_bench.bench.timing import TimedCall, time_interleaved
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import CODECS, CodecName
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
+from dsgd_bench.spec.argument_types import format_exact_size
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

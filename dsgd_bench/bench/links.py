@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Self
 
 from dsgd_bench import config
 from dsgd_bench.analysis.stats.medians import median
-from dsgd_bench.bench.flags import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
@@ -16,11 +16,11 @@ from dsgd_bench.bench.output import (
     format_table,
     spread_columns,
 )
-from dsgd_bench.bench.quantities import MIB, format_exact_size
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.host.links import BITS_PER_BYTE, HostLinks
 from dsgd_bench.io import printing
+from dsgd_bench.spec.argument_types import MIB, format_exact_size
 from dsgd_bench.spec.machine import LinksSpec, Machine
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
 from dsgd_bench.fabric.base import BITS_PER_BYTE, Fabric
 from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect
 from dsgd_bench.fabric.virtual.flows import FlowAllocator
-from dsgd_bench.probe.samples import (
+from dsgd_bench.probe.sampling import (
     ELEMENT_BYTES,
     MIN_SAMPLES,
     ProbeOptions,

@@ -4,7 +4,6 @@ import argparse
 import math
 import string
 
-from dsgd_bench.bench import quantities
 from dsgd_bench.spec.ranges import FASTEST, LARGEST_SEED, MOST_RANKS, SLOWEST
 
 MAX_QUOTED_CHARS = 40
@@ -168,7 +167,7 @@ def parse_seed(text: str) -> int:
 
 def parse_duration(text: str) -> float:
     """Parse a positive time of at most a day; the unit may be s, ms, us or ns."""
-    value = quantities.parse_seconds(text)
+    value = parse_seconds(text)
     if not 0 < value <= SECONDS_PER_DAY:
         raise argparse.ArgumentTypeError(
             f"{text[:MAX_QUOTED_CHARS]!r} is not a number of seconds above 0 and up to {SECONDS_PER_DAY:g}"
@@ -178,7 +177,7 @@ def parse_duration(text: str) -> float:
 
 def parse_size(text: str) -> int:
     """Parse a size such as "4M", "256KiB" or "1000" that need not fit in memory."""
-    nbytes = quantities.parse_bytes(text)
+    nbytes = parse_bytes(text)
     if nbytes > MAX_SIZE_BYTES:
         raise argparse.ArgumentTypeError(
             f"{text} exceeds the limit of {format_exact_size(MAX_SIZE_BYTES)}"
@@ -188,7 +187,7 @@ def parse_size(text: str) -> int:
 
 def parse_model_size(text: str) -> int:
     """Parse a simulated model's size in bytes; reject parameter counts like "7B"."""
-    quantities.reject_parameter_count(text)
+    reject_parameter_count(text)
     return parse_size(text)
 
 
@@ -202,10 +201,10 @@ def format_exact_size(nbytes: int) -> str:
 
 def parse_bandwidth(text: str) -> float:
     """Parse a bandwidth in bit/s, with an optional suffix K, M or G."""
-    rate = quantities.parse_bit_rate(text)
+    rate = parse_bit_rate(text)
     if not SLOWEST <= rate <= FASTEST:
         raise argparse.ArgumentTypeError(
-            f"{text[: quantities.MAX_QUOTED_CHARS]!r} is not a bit rate from {SLOWEST:g} to "
+            f"{text[:MAX_QUOTED_CHARS]!r} is not a bit rate from {SLOWEST:g} to "
             f"{FASTEST:g}: write 10G for 10 Gbit/s"
         )
     return rate
@@ -218,6 +217,6 @@ def parse_float(text: str, *, minimum: float, maximum: float) -> float:
         value = minimum - 1
     if not minimum <= value <= maximum:
         raise argparse.ArgumentTypeError(
-            f"{text[: quantities.MAX_QUOTED_CHARS]!r} is not a number from {minimum:g} to {maximum:g}"
+            f"{text[:MAX_QUOTED_CHARS]!r} is not a number from {minimum:g} to {maximum:g}"
         )
     return value

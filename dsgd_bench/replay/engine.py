@@ -7,7 +7,11 @@ from dsgd_bench import problems, trace
 from dsgd_bench.config import identity
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
-from dsgd_bench.replay.record import RecordedRun, ReplayScenario, mean_transfer_seconds
+from dsgd_bench.replay.recorded_run import (
+    RecordedRun,
+    ReplayScenario,
+    mean_transfer_seconds,
+)
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, OperationSpec, preset
 from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 from dsgd_bench.spec.strict import exact

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 from dsgd_bench import problems
 from dsgd_bench.arrays import rng
 from dsgd_bench.exchanges.codecs import CODECS, allocate_encoded
-from dsgd_bench.probe.samples import ProbeOptions, Sample, collect_samples
+from dsgd_bench.probe.sampling import ProbeOptions, Sample, collect_samples
 from dsgd_bench.spec.machine_profile import GradientTime
 from dsgd_bench.spec.network import CodecSpec
 from dsgd_bench.spec.trial import ProblemSpec

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from torch.nn.functional import cross_entropy
 
 from dsgd_bench.arrays import Array, Device
-from dsgd_bench.bench.cases import CLASSES, NetworkCase
+from dsgd_bench.bench.gradient_cases import CLASSES, NetworkCase
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.pytorch.memory import allow_tf32
 from dsgd_bench.problems.torch_models import MODELS
