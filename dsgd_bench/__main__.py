@@ -9,7 +9,7 @@ import sys
 
 
 def main() -> int:
-    """Run the command and return its exit status (see `dsgd_bench.cli.dispatch.main`)."""
+    """Run the command and return its exit status (see `dsgd_bench.cli.main`)."""
     try:
         from dsgd_bench.cli import dispatch
 
@@ -32,7 +32,7 @@ def forget_working_folder() -> None:
     try:
         here = os.getcwd()  # noqa: PTH109 (pathlib's imports could be shadowed)
     except OSError:
-        return  # the directory was deleted; `cli.dispatch.main` reports this
+        return  # the directory was deleted; `cli.main` reports this
     if not sys.flags.safe_path and sys.path[0] == here != home:
         del sys.path[0]
 

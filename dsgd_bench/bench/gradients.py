@@ -3,7 +3,7 @@
 import argparse
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
@@ -228,6 +228,17 @@ class GradientTimings:
     seconds: dict[str, list[float]] = field(default_factory=dict)
     errors: dict[str, float] = field(default_factory=dict)
 
+    def to_json(self) -> dict[str, object]:
+        """Return the row that ``--json`` writes."""
+        return {
+            "name": self.name,
+            "batch": self.batch,
+            "dimension": self.dimension,
+            "floor": self.lower_bound,
+            "seconds": self.seconds,
+            "apart": self.errors,
+        }
+
 
 def benchmark_gradients(fabric: Fabric, options: ProblemOptions) -> None:
     """Time the built-in and PyTorch gradients interleaved, and print the results.
@@ -254,7 +265,7 @@ def benchmark_gradients(fabric: Fabric, options: ProblemOptions) -> None:
     )
     printing.print_lines([*lines, *format_results(timings, options)])
     if options.json:
-        rows = [asdict(timing) for timing in timings]
+        rows = [timing.to_json() for timing in timings]
         write_json(options.json, format_command("problems", options.argv), setup, rows)
 
 
@@ -288,7 +299,9 @@ def _measure(
         "operations": case.operations(batch),
         "nbytes": case.nbytes(batch, problem),
     }
-    timing = GradientTimings(name, batch, problem.dimension, roofline.seconds(**work))
+    timing = GradientTimings(
+        name, batch, problem.dimension, roofline.lower_bound(**work)
+    )
     variants: dict[str, GradientFunction] = {
         "ours": lambda indices: problem.gradient(x, indices, out)
     }
@@ -359,9 +372,9 @@ def _check_error(
     kind = options.precision if options.precision != "float32" else options.dtype
     if not error <= ERROR_TOLERANCE[kind]:
         raise DsgdError(
-            f"PyTorch's gradient of {name} ({variant}) differs from the built-in gradient "
-            f"by a relative error of {error:.2g} (tolerance {ERROR_TOLERANCE[kind]:g}): report "
-            "this as a bug in dsgd-bench"
+            f"PyTorch's gradient of {name} ({variant}) differs from the built-in "
+            f"gradient by a relative error of {error:.2g} (tolerance "
+            f"{ERROR_TOLERANCE[kind]:g}): report this as a bug in dsgd-bench"
         )
 
 
@@ -429,8 +442,8 @@ def _describe_setup(
         "Iterations": f"{options.iterations} runs of about {1e3 * RUN_SECONDS:g} ms "
         f"(or one gradient, if that takes longer), warm-up {options.warm_up}",
         "Floor": f"copy {roofline.bandwidth / 1e9:.4g} GB/s read and written, matmul "
-        f"{roofline.flop_rate / 1e9:.4g} Gflop/s; the lower bound is the larger of memory "
-        "time and compute time",
+        f"{roofline.flop_rate / 1e9:.4g} Gflop/s; the lower bound is the larger of "
+        "memory time and compute time",
         "Gradient": "gather the batch, forward, backward, read the loss",
         "apart": "relative error of PyTorch's gradient from the built-in gradient",
     }

@@ -150,8 +150,8 @@ def add_size_option(
         type=parse_size_range,
         metavar="[MIN:]MAX",
         default=default,
-        help=f"{description} in bytes; K, M and G are powers of 1024, and MIN:MAX doubles "
-        f"the size from MIN to MAX (default: {_format_sizes(default)})",
+        help=f"{description} in bytes; K, M and G are powers of 1024, and MIN:MAX "
+        f"doubles the size from MIN to MAX (default: {_format_sizes(default)})",
     )
 
 

@@ -228,7 +228,7 @@ def _run(
     folder: Path | None,
     measurements: RecordingMeasurements,
 ) -> None:
-    """Do one run, traced to `folder` if given, and add its measurements to `measurements`."""
+    """Do one run, traced to `folder` if given, and add to `measurements`."""
     ledger = fabric.ledger
     fabric.ledger = stamping = TimestampingLedger(
         fabric.now, recorded=folder is not None
@@ -296,7 +296,7 @@ def _open_shard(
 def _check_shard(
     shard: trace.Shard, stamps: NDArray[np.float64], measurements: RecordingMeasurements
 ) -> None:
-    """Compare the steps read back from a shard with the `TimestampingLedger` timestamps."""
+    """Compare the steps read back from a shard with the independent timestamps."""
     if shard.steps != len(stamps) - 1:
         raise TraceError(
             f"{len(stamps) - 1} steps were taken but {shard.steps} were recorded: "

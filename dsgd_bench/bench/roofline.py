@@ -156,7 +156,7 @@ def _random_matrix(stream: np.random.Generator, n: int, dtype: str) -> NDArray[A
 
 
 def measure_best_time(device: Device, work: Callable[[], object]) -> float:
-    """Return the lowest time per call of `work` in seconds, over `TIMED_RUNS` timed runs.
+    """Return the lowest time per call of `work` in seconds, over `TIMED_RUNS` runs.
 
     The calls of a run are launched back to back and synchronized only at the end, so a
     GPU is never idle between them.

@@ -121,8 +121,8 @@ def benchmark_startup(_: None, options: StartupOptions) -> None:
     """
     setup = {
         "Trial": "one step of AllReduce-SGD, quadratic, 10 parameters; no report",
-        "Libraries": f"{BASELINE_PROGRAM}, on the same number of ranks, alternating with "
-        "the trials",
+        "Libraries": f"{BASELINE_PROGRAM}, on the same number of ranks, alternating "
+        "with the trials",
         "Cores": f"{len(os.sched_getaffinity(0))}",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
     }

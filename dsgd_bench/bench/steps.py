@@ -136,7 +136,7 @@ def benchmark_steps(fabric: "MpiFabric", options: StepOptions) -> None:
 
 
 TimedRun = Callable[[], float]
-"""Function that takes `STEPS_PER_RUN` steps and returns the median step time in seconds."""
+"""Function that takes `STEPS_PER_RUN` steps and returns their median seconds."""
 
 
 def _time_runs(

@@ -39,7 +39,7 @@ def time_on_rank_zero(
 def time_on_both_ranks(
     fabric: "MpiFabric", variants: Sequence[Variant], iterations: int, warm_up: int
 ) -> VariantTimes:
-    """Time `variants` interleaved on both ranks at once; keep the slower rank's times."""
+    """Time `variants` interleaved on both ranks; keep the slower rank's times."""
     times: VariantTimes = [[] for _ in variants]
     stream = rng.generator(0, "order")  # the same on both ranks
     for _ in range(iterations + warm_up):

@@ -1,7 +1,7 @@
 """``bench transports``: GPU-to-GPU transfers by staging, GPU-aware MPI and CUDA IPC."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
@@ -90,6 +90,15 @@ class TransportTimings:
     transport: str
     seconds: list[float]
 
+    def to_json(self) -> dict[str, object]:
+        """Return the row that ``--json`` writes."""
+        return {
+            "operation": self.operation,
+            "nbytes": self.nbytes,
+            "way": self.transport,
+            "seconds": self.seconds,
+        }
+
 
 def benchmark_transports(fabric: "MpiFabric", options: TransportOptions) -> None:
     """Time averaging, exchange and all-reduce on each transport; rank 0 prints.
@@ -125,7 +134,7 @@ def benchmark_transports(fabric: "MpiFabric", options: TransportOptions) -> None
     if fabric.rank == 0:
         printing.print_lines([*lines, *format_results(timings, options)])
         if options.json:
-            rows = [asdict(timing) for timing in timings]
+            rows = [timing.to_json() for timing in timings]
             write_json(
                 options.json, format_command("transports", options.argv), setup, rows
             )
@@ -139,8 +148,9 @@ def _open_gpu_fabrics(fabric: "MpiFabric", setup: dict[str, str]) -> dict[str, A
 
     device_info = gpu.describe()
     setup["GPU"] = (
-        f"{device_info['name']}, {device_info['ranks']} ranks on it, MPS {device_info['mps']}, CuPy "
-        f"{device_info['cupy']}, driver for CUDA {device_info['driver'] // 1000}"
+        f"{device_info['name']}, {device_info['ranks']} ranks on it, "
+        f"MPS {device_info['mps']}, CuPy {device_info['cupy']}, "
+        f"driver for CUDA {device_info['driver'] // 1000}"
     )
     fabrics: dict[str, Any] = {}
     for transport in GPU_TRANSPORTS:
@@ -204,8 +214,7 @@ def format_results(
                 ),
             }
         )
-        name = f"{timing.operation}_{timing.transport}_{format_exact_size(timing.nbytes)}".replace(
-            "-", "_"
-        )
+        size = format_exact_size(timing.nbytes)
+        name = f"{timing.operation}_{timing.transport}_{size}".replace("-", "_")
         lines.append(fom(f"transport_{name}", 1e3 * seconds, "ms"))
     return [*format_table(rows), *lines, format_command("transports", options.argv)]

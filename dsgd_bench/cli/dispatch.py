@@ -17,33 +17,33 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins.registry import Offers
 
 COMMANDS = Offers[Callable[[Subparsers], None]](
-    __name__,
+    "dsgd_bench.cli.commands",
     {
-        "run": "commands.run.add_parser",
-        "simulate": "commands.simulate.add_parser",
-        "recommend": "commands.recommend.add_parser",
-        "replay": "commands.replay.add_parser",
-        "timeline": "commands.timeline.add_parser",
-        "plan": "commands.plan.add_parser",
-        "submit": "commands.submit.add_parser",
-        "status": "commands.status.add_parser",
-        "report": "commands.report.add_parser",
-        "compare": "commands.compare.add_parser",
-        "bundle": "commands.bundle.add_parser",
-        "verify": "commands.verify.add_parser",
-        "archive": "commands.archive.add_parser",
-        "history": "commands.history.add_parser",
-        "list": "commands.listing.add_parser",
-        "new": "commands.new.add_parser",
-        "data": "commands.data.add_parser",
-        "check": "commands.check.add_parser",
-        "doctor": "commands.doctor.add_parser",
-        "bench": "commands.bench.add_parser",
-        "probe": "commands.probe.add_parser",
-        "worker": "commands.worker.add_parser",
-        "check-rank": "commands.check_rank.add_parser",
-        "doctor-rank": "commands.doctor_rank.add_parser",
-        "bench-rank": "commands.bench_rank.add_parser",
+        "run": "run.add_parser",
+        "simulate": "simulate.add_parser",
+        "recommend": "recommend.add_parser",
+        "replay": "replay.add_parser",
+        "timeline": "timeline.add_parser",
+        "plan": "plan.add_parser",
+        "submit": "submit.add_parser",
+        "status": "status.add_parser",
+        "report": "report.add_parser",
+        "compare": "compare.add_parser",
+        "bundle": "bundle.add_parser",
+        "verify": "verify.add_parser",
+        "archive": "archive.add_parser",
+        "history": "history.add_parser",
+        "list": "listing.add_parser",
+        "new": "new.add_parser",
+        "data": "data.add_parser",
+        "check": "check.add_parser",
+        "doctor": "doctor.add_parser",
+        "bench": "bench.add_parser",
+        "probe": "probe.add_parser",
+        "worker": "worker.add_parser",
+        "check-rank": "check_rank.add_parser",
+        "doctor-rank": "doctor_rank.add_parser",
+        "bench-rank": "bench_rank.add_parser",
     },
 )
 """Registry of the functions that add each subcommand. The last four subcommands are
@@ -120,7 +120,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         argv = sys.argv[1:] if argv is None else argv
         arguments = parser(argv[0] if argv else "").parse_args(argv)
         environment.check_working_directory()
-        status = int(arguments.verb(arguments))
+        status = int(arguments.handler(arguments))
         printing.flush()  # a write error during interpreter exit would go unreported
         return status
     except DsgdError as error:
@@ -145,8 +145,8 @@ def _report_os_error(error: OSError) -> int:
     elif error.errno in OUTPUT_ERRNOS:
         printing.silence(sys.stdout)
         message = (
-            f"cannot write to standard output ({message}): free disk space, or redirect "
-            "the output"
+            f"cannot write to standard output ({message}): free disk space, or "
+            "redirect the output"
         )
     printing.print_stderr(f"dsgd-bench: {message}")
     return FAILED

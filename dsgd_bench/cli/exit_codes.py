@@ -1,13 +1,22 @@
-"""Exit codes of the commands."""
+"""Exit codes of the commands; `dsgd_bench.cli.main` gives their order of precedence."""
 
-(
-    FAILED,
-    USAGE_ERROR,
-    VERIFICATION_FAILED,
-    TARGET_MISSED,
-    REGRESSION,
-    STOPPED,
-    INTERRUPTED,
-) = 1, 2, 3, 4, 5, 75, 130
-"""Exit statuses; see `dsgd_bench.cli.dispatch.main` for their meaning. `TARGET_MISSED` is a valid
-result rather than a failure. After `STOPPED`, the same command resumes the study."""
+FAILED = 1
+"""A trial failed, or output could not be written."""
+
+USAGE_ERROR = 2
+"""The command line, study or machine file is invalid."""
+
+VERIFICATION_FAILED = 3
+"""A finished trial or a bundle failed verification."""
+
+TARGET_MISSED = 4
+"""A trial did not reach its target, which is a valid result rather than a failure."""
+
+REGRESSION = 5
+"""A configuration has slowed down by more than the allowed amount."""
+
+STOPPED = 75
+"""Stopped before the enclosing batch job ended; the same command resumes the study."""
+
+INTERRUPTED = 130
+"""Interrupted by Ctrl-C."""

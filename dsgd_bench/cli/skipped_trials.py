@@ -71,15 +71,15 @@ def _warn_about_settings(
     for changes, count in counts.items():
         if changes:
             yield (
-                f"warning: {_format_count(count, 'skipped ')} ran with settings that differ "
-                f"from the current machine file: {_join_truncated(changes, '; ')}; to rerun with "
-                "the current settings, choose another --results folder or delete the "
-                "trial folders"
+                f"warning: {_format_count(count, 'skipped ')} ran with settings that "
+                "differ from the current machine file: "
+                f"{_join_truncated(changes, '; ')}; to rerun with the current "
+                "settings, choose another --results folder or delete the trial folders"
             )
     if unknown:
         yield (
-            f"warning: the machine settings of {_format_count(unknown, 'skipped ')} are "
-            f"unknown, because {JOB} cannot be read"
+            f"warning: the machine settings of {_format_count(unknown, 'skipped ')} "
+            f"are unknown, because {JOB} cannot be read"
         )
 
 

@@ -86,7 +86,7 @@ def time_send_receive(pair: "MpiFabric", options: ProbeOptions) -> SampleSeries:
 def time_vector_operation(
     name: str, pair: "MpiFabric", options: ProbeOptions
 ) -> SampleSeries:
-    """Time one of `VECTOR_OPERATIONS` including its flush; only rank 0 has the result."""
+    """Time one of `VECTOR_OPERATIONS` with its flush; only rank 0 has the result."""
     operation, longest = VECTOR_OPERATIONS[name], max(options.lengths)
     window = pair.vectors(longest, np.empty(0, np.float32))
     series = SampleSeries((), [])
@@ -157,7 +157,7 @@ def time_update(group: "MpiFabric", options: ProbeOptions) -> SampleSeries:
 
 
 def time_overlapped_update(group: "MpiFabric", options: ProbeOptions) -> SampleSeries:
-    """Time the update of `time_update` while every rank sends a vector to the next rank.
+    """Time the update while every rank sends a vector to the next rank.
 
     The updates are staggered over the first half of the transfer. If all began at its
     start, they would compete with each other and with the filling of empty socket
@@ -228,7 +228,7 @@ def _time_collective(
 def _sample_on_all_ranks(
     group: "MpiFabric", options: ProbeOptions, sample_once: Callable[[], Sample]
 ) -> SampleSeries:
-    """Sample `sample_once` on all ranks simultaneously, at the largest vector size only."""
+    """Sample `sample_once` on all ranks at once, at the largest vector size only."""
     group.barrier()
     local = collect_samples(
         sample_once, options, lambda _: min(MAX_UPDATE_SAMPLES, options.iterations)

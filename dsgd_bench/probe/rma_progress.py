@@ -133,9 +133,9 @@ def suggest_remedies(busy: Busy, family: str) -> tuple[str, ...]:
             )
         if names := _names_with_verdict(allocated, NONE):
             advice.append(
-                f"{pair}: {_format_names(names)} wait for the target even with a progress "
-                "thread: use another MPI library or a network with RDMA, or algorithms "
-                "that do not use RMA"
+                f"{pair}: {_format_names(names)} wait for the target even with a "
+                "progress thread: use another MPI library or a network with RDMA, or "
+                "algorithms that do not use RMA"
             )
         waiting = _names_with_verdict(created, NEEDS_PROGRESS, NONE)
         if names := [name for name in waiting if allocated[name].verdict == PASSIVE]:

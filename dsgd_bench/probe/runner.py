@@ -103,7 +103,8 @@ class Probe:
         if need > MEMORY_FRACTION * (host.memory_limit or host.memory_bytes):
             return (
                 f"{self._per_node} ranks on a node need {need / GIB:.3g} GiB for "
-                f"vectors of {format_exact_size(largest)}: use smaller sizes, such as -m 8:4M"
+                f"vectors of {format_exact_size(largest)}: use smaller sizes, such as "
+                "-m 8:4M"
             )
         folder = output.absolute().parent
         writable = os.access(folder, os.W_OK) and not output.is_dir()
@@ -125,8 +126,8 @@ class Probe:
             "MPI library": profile.provenance["mpi_library"],
             "Nodes": f"{profile.nodes}, up to {profile.ranks_per_node} ranks per node",
             "Pairs": measured + "".join(f"; no {name} pair" for name in missing),
-            "Iterations": f"{options.iterations}, reduced to fit {BUDGET_SECONDS:g} s per "
-            f"size but at least {MIN_SAMPLES}; warm-up {options.warm_up}",
+            "Iterations": f"{options.iterations}, reduced to fit {BUDGET_SECONDS:g} s "
+            f"per size but at least {MIN_SAMPLES}; warm-up {options.warm_up}",
             "Progress thread": "yes, as in trials on this machine"
             if self._progress_thread
             else "no",

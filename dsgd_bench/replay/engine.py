@@ -188,8 +188,8 @@ def _ranks_per_node(recorded: RecordedRun) -> int:
     remainder = ranks % per_node
     if (counts[: ranks - remainder] != per_node).any():
         raise ConfigError(
-            f"{recorded.trace.path} has nodes with {counts.min()} to {per_node} ranks, which "
-            "the simulator does not support: use a run with the same number of ranks "
-            "on each node"
+            f"{recorded.trace.path} has nodes with {counts.min()} to {per_node} ranks, "
+            "which the simulator does not support: use a run with the same number of "
+            "ranks on each node"
         )
     return per_node

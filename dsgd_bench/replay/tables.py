@@ -59,8 +59,8 @@ def _describe_error(results: ReplayResults) -> str:
     if abs(error) <= MAX_TRUSTED_ERROR:
         return f"{message}."
     return (
-        f"{message}, more than {100 * MAX_TRUSTED_ERROR:.0f} %: it does not reproduce this run, so "
-        "the estimates are unreliable."
+        f"{message}, more than {100 * MAX_TRUSTED_ERROR:.0f} %: it does not reproduce "
+        "this run, so the estimates are unreliable."
     )
 
 

@@ -101,7 +101,8 @@ def analyze_run(
     """
     if network_speedup is not None and not 0 < network_speedup < FREE_NETWORK_SPEEDUP:
         raise ConfigError(
-            f"--faster-network is {network_speedup:g} but must be above 0 and below {FREE_NETWORK_SPEEDUP:g}"
+            f"--faster-network is {network_speedup:g} but must be above 0 and below "
+            f"{FREE_NETWORK_SPEEDUP:g}"
         )
     recorded = RecordedRun(path)
     for rank in without_slow:

@@ -1,4 +1,4 @@
-"""Command-line values with units: sizes, bit rates and times."""
+"""Argument types for argparse: counts, ranks, sizes, bandwidths and durations."""
 
 import argparse
 import math
@@ -149,8 +149,8 @@ def parse_rank_counts(text: str) -> list[int]:
     items = text.split(",")
     if any(len(item) == 3 and item.startswith("0") for item in items[1:]):
         raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} seems to have a thousands separator, but commas "
-            "separate numbers of ranks: write 1024 for 1,024"
+            f"{text[:MAX_QUOTED_CHARS]!r} seems to have a thousands separator, but "
+            "commas separate numbers of ranks: write 1024 for 1,024"
         )
     return [parse_rank_count(item) for item in items]
 
@@ -170,7 +170,8 @@ def parse_duration(text: str) -> float:
     value = parse_seconds(text)
     if not 0 < value <= SECONDS_PER_DAY:
         raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} is not a number of seconds above 0 and up to {SECONDS_PER_DAY:g}"
+            f"{text[:MAX_QUOTED_CHARS]!r} is not a number of seconds above 0 and up to "
+            f"{SECONDS_PER_DAY:g}"
         )
     return value
 
@@ -211,12 +212,14 @@ def parse_bandwidth(text: str) -> float:
 
 
 def parse_float(text: str, *, minimum: float, maximum: float) -> float:
+    """Parse a number from `minimum` to `maximum`, inclusive."""
     try:
         value = float(text)
     except ValueError:
         value = minimum - 1
     if not minimum <= value <= maximum:
         raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} is not a number from {minimum:g} to {maximum:g}"
+            f"{text[:MAX_QUOTED_CHARS]!r} is not a number from {minimum:g} to "
+            f"{maximum:g}"
         )
     return value

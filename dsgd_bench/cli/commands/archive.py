@@ -34,7 +34,7 @@ def add_parser(subparsers: Subparsers) -> None:
         action="store_true",
         help="store paths and the names of users, accounts, partitions and modules",
     )
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

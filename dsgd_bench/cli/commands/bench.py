@@ -51,7 +51,7 @@ def add_parser(subparsers: Subparsers) -> None:
         metavar="...",
         help="options of the benchmark; see dsgd-bench bench NAME --help",
     )
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -21,7 +21,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "words", nargs=argparse.REMAINDER, help="options of the benchmark"
     )
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -41,7 +41,7 @@ def add_parser(subparsers: Subparsers) -> None:
         action="store_true",
         help="include the error messages of failed trials, which may contain secrets",
     )
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -58,7 +58,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="test in the simulator only, which takes seconds",
     )
     add_machine_option(command)
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -55,7 +55,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "significantly slower by more than this percentage, such as 5%% "
         "(default: no limit)",
     )
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def _read_runs(text: str) -> "RunSet":

@@ -47,7 +47,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="download a data set",
     )
     fetch.add_argument("name", help="data set, such as mnist; see dsgd-bench data list")
-    fetch.set_defaults(verb=execute_fetch)
+    fetch.set_defaults(handler=execute_fetch)
     listing = add_command(
         actions,
         "list",
@@ -55,7 +55,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "dsgd-bench data list --folder data",
         help="list and verify the data sets",
     )
-    listing.set_defaults(verb=execute_list)
+    listing.set_defaults(handler=execute_list)
     for action in (fetch, listing):
         action.add_argument(
             "--folder",
@@ -81,7 +81,6 @@ def execute_fetch(arguments: argparse.Namespace) -> int:
 
 def execute_list(arguments: argparse.Namespace) -> int:
     """List the downloadable data sets and whether each is present and intact."""
-
     print_data_sets(arguments.folder)
     return 0
 

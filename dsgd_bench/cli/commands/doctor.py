@@ -35,7 +35,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="number of ranks in the test job (default: 2)",
     )
     add_machine_option(command)
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -21,7 +21,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "ranks", type=argument_types.parse_rank_count, help="expected number of ranks"
     )
     command.add_argument("mode", help="progress setting of the machine file")
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

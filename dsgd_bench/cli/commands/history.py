@@ -38,7 +38,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="also write a figure to FILE: .png, .svg, .pdf or .pgf (default: no "
         "figure)",
     )
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

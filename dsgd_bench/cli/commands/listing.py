@@ -33,12 +33,11 @@ shipped studies and installed plug-ins."""
 def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
     command = add_command(subparsers, "list", DESCRIPTION, "dsgd-bench list")
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the available components and their settings."""
-
     del arguments
     print_components()
     return 0

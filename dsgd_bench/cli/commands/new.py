@@ -78,7 +78,7 @@ def _add_template_command(
         help="file or folder to write to (default: the template's name, in the "
         "current folder)",
     )
-    command.set_defaults(verb=write)
+    command.set_defaults(handler=write)
     return command
 
 

@@ -39,7 +39,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     add_study_arguments(command)
     add_machine_option(command)
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:
@@ -86,7 +86,8 @@ def print_plan(study: Study) -> None:
             "" if available is None else f" of {format_size(available)} available"
         )
         out.print(
-            f"memory per simulation process: at most {format_size(largest)}{of_available}"
+            f"memory per simulation process: at most {format_size(largest)}"
+            f"{of_available}"
         )
         out.print(f"{_format_trial_count(costs)}; nothing was simulated")
         return
@@ -172,13 +173,14 @@ def _recording_warnings(cost: plan.TrialCost) -> list[str]:
     seconds = (cost.seconds or 0.0) - plan.TRIAL_OVERHEAD_SECONDS
     factors = labels.config_settings(cost.trial)
     late = [
-        f"{recording.key}: has no effect before {recording.first:g} s, and a trial takes about "
-        f"{seconds:.4g} s; write times as seconds since the start of the run"
+        f"{recording.key}: has no effect before {recording.first:g} s, and a trial "
+        f"takes about {seconds:.4g} s; write times as seconds since the start of the "
+        "run"
         for recording in recorded_series.starting_after(seconds, factors)
     ]
     return late + [
-        f"{recording.key}: the recording ends at {recording.last:g} s, but a trial takes about "
-        f"{seconds:.4g} s; {recording.afterwards}"
+        f"{recording.key}: the recording ends at {recording.last:g} s, but a trial "
+        f"takes about {seconds:.4g} s; {recording.afterwards}"
         for recording in recorded_series.ending_before(seconds, factors)
     ]
 

@@ -33,14 +33,14 @@ def add_parser(subparsers: Subparsers) -> None:
         default=Path("profile.json"),
         help="output file for the machine profile (default: profile.json)",
     )
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:
     """Run one rank of the probe; rank 0 writes the profile and prints the tables."""
     environment.limit_threads()
-    from dsgd_bench.probe import ProbeOptions
     from dsgd_bench.probe.runner import Probe
+    from dsgd_bench.probe.sampling import ProbeOptions
     from dsgd_bench.study import rank_process
     from dsgd_bench.study.progress import show_stage_progress
 

@@ -13,7 +13,11 @@ from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legac
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing, user_text
 from dsgd_bench.spec import argument_types
-from dsgd_bench.spec.argument_types import parse_bandwidth, parse_float
+from dsgd_bench.spec.argument_types import (
+    MAX_QUOTED_CHARS,
+    parse_bandwidth,
+    parse_float,
+)
 from dsgd_bench.spec.network import DEFAULT
 from dsgd_bench.spec.strict import nearest
 
@@ -58,9 +62,9 @@ def _parse_stragglers(text: str) -> tuple[int, float, str]:
         return argument_types.parse_count(count), _parse_slowdown_factor(factor), ""
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: argument_types.MAX_QUOTED_CHARS]}' is neither WORKERS:FACTOR nor an existing file: "
-            "write 1:10 for one worker that is ten times slower, or give a file of "
-            "recorded speeds"
+            f"'{text[:MAX_QUOTED_CHARS]}' is neither WORKERS:FACTOR nor an existing "
+            "file: write 1:10 for one worker that is ten times slower, or give a file "
+            "of recorded speeds"
         ) from None
 
 
@@ -71,7 +75,7 @@ def _parse_slow_links(text: str) -> tuple[int, float]:
         return argument_types.parse_count(count), parse_bandwidth(rate)
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: argument_types.MAX_QUOTED_CHARS]}' is not RANKS:BANDWIDTH: write 1:100M "
+            f"'{text[:MAX_QUOTED_CHARS]}' is not RANKS:BANDWIDTH: write 1:100M "
             "for one rank with a link of 100 Mbit/s"
         ) from None
 
@@ -83,8 +87,8 @@ def _parse_axes(text: str) -> Axes:
         name, separator, values = item.partition("=")
         if name not in AXIS_PARSERS:
             raise argparse.ArgumentTypeError(
-                f"'{name[: argument_types.MAX_QUOTED_CHARS]}'{nearest(name, AXIS_PARSERS)} is not a map axis: "
-                f"choose two of {', '.join(AXIS_PARSERS)}"
+                f"'{name[:MAX_QUOTED_CHARS]}'{nearest(name, AXIS_PARSERS)} is not a "
+                f"map axis: choose two of {', '.join(AXIS_PARSERS)}"
             )
         points = {*map(AXIS_PARSERS[name], values.split(":"))} if separator else set()
         if len(points) == 1:
@@ -95,7 +99,7 @@ def _parse_axes(text: str) -> Axes:
         axes[name] = tuple(sorted(points))
     if len(axes) != 2:
         raise argparse.ArgumentTypeError(
-            f"'{text[: argument_types.MAX_QUOTED_CHARS]}' does not name two axes: write latency,rate"
+            f"'{text[:MAX_QUOTED_CHARS]}' does not name two axes: write latency,rate"
         )
     return axes
 
@@ -138,7 +142,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     add_results_option(command)
     add_rerun_legacy_option(command)
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def _add_cluster_options(command: argparse.ArgumentParser) -> None:

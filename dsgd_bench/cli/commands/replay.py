@@ -43,7 +43,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "figure)",
     )
     _add_run_plugins_option(command)
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def _add_scenario_options(command: argparse.ArgumentParser) -> None:

@@ -62,7 +62,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_rerun_legacy_option(command)
     add_output_options(command)
     add_mllog_option(command)
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

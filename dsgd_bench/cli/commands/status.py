@@ -29,7 +29,7 @@ def add_parser(subparsers: Subparsers) -> None:
         command, "results folder of a study, such as results/smoke, or a study file"
     )
     add_results_option(command)
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

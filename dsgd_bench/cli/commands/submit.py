@@ -55,7 +55,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "--failed", action="store_true", help="submit only the trials that failed"
     )
     add_rerun_legacy_option(command)
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -39,7 +39,7 @@ def add_parser(subparsers: Subparsers) -> None:
         metavar="FILE",
         help="output file (default: timeline.json)",
     )
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -26,7 +26,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="maximum unpacked size in megabytes (default: 100 times the file "
         "size, at least 64 and at most 16000)",
     )
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -16,7 +16,7 @@ def add_parser(subparsers: Subparsers) -> None:
         subparsers, "worker", DESCRIPTION, "dsgd-bench worker JOB_FILE"
     )
     command.add_argument("job", type=Path, help="job file in the trial's folder")
-    command.set_defaults(verb=execute)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -58,7 +58,7 @@ def test_every_command_has_a_description_and_an_example_that_parses(parsers):
             assert f"{example} ".startswith(f"{parser.prog} ")
             assert example in parser.format_help()
             arguments = dispatch.parser().parse_args(shlex.split(example)[1:])
-            if arguments.verb is bench.execute:
+            if arguments.handler is bench.execute:
                 BENCHMARKS[arguments.name].options.from_argv(arguments.words)
 
 

@@ -15,7 +15,7 @@ from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.raw_averaging import create_user_memory_window
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
-from dsgd_bench.probe import ProbeOptions, compute, contention
+from dsgd_bench.probe import compute, contention
 from dsgd_bench.probe.operations import (
     COLLECTIVE_OPERATIONS,
     PAIR_OPERATIONS,
@@ -23,6 +23,7 @@ from dsgd_bench.probe.operations import (
     WORD_OPERATIONS,
 )
 from dsgd_bench.probe.runner import Probe, choose_group_sizes
+from dsgd_bench.probe.sampling import ProbeOptions
 from dsgd_bench.spec import machine_profile
 
 pytestmark = [pytest.mark.mpi(min_size=2), pytest.mark.timeout(100)]

@@ -6,7 +6,8 @@ import pytest
 
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
-from dsgd_bench.probe import ProbeOptions, contention, tables
+from dsgd_bench.probe import contention, tables
+from dsgd_bench.probe.sampling import ProbeOptions
 from dsgd_bench.spec.machine_profile import Sharing
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
 

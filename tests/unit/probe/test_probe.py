@@ -11,12 +11,13 @@ import pytest
 
 from dsgd_bench.bench.options import parse_size_range
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.probe import ProbeOptions, contention, fit, rma_progress, tables
+from dsgd_bench.probe import contention, fit, rma_progress, tables
 from dsgd_bench.probe.runner import choose_group_sizes, choose_pairs
 from dsgd_bench.probe.sampling import (
     BUDGET_SECONDS,
     CALIBRATION_CALLS,
     MIN_SAMPLES,
+    ProbeOptions,
     SampleSeries,
     collect_samples,
 )
