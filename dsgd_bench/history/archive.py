@@ -31,7 +31,7 @@ from dsgd_bench.io import files, user_text
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.export.publishing import DEFAULT_POLICY, PublishingPolicy
-from dsgd_bench.report.provenance_warnings import flatten_provenance
+from dsgd_bench.report.provenance import flatten_provenance
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
 

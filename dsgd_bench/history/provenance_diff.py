@@ -11,9 +11,9 @@ from dsgd_bench.analysis.regressions import start_time
 from dsgd_bench.host.provenance import UNSET
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.report.export.publishing import DEFAULT_POLICY
-from dsgd_bench.report.provenance_warnings import flatten_provenance, machine_settings
+from dsgd_bench.report.provenance import flatten_provenance, machine_settings
 from dsgd_bench.report.tables.numbers import MISSING
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.spec.input_file import INPUT_KEYS
 
 IGNORED_PATH_KEYS = ("libmpi_path", "software.libmpi")

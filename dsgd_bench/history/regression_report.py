@@ -24,7 +24,7 @@ from dsgd_bench.history import provenance_diff, regression_table
 from dsgd_bench.history.regression_table import ChangeRow
 from dsgd_bench.history.run_set import RunSet, pluralize
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report import legacy_warning
+from dsgd_bench.report import warnings
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables import renderers, results
 
@@ -155,7 +155,7 @@ class RunComparison:
         groups = [g for change in self.changes for g in (change.before, change.after)]
         if not any(legacy_runs.has_legacy(group.rows) for group in groups):
             return
-        yield f"Warning: some runs use {legacy_warning.LEGACY_CAUSE}."
+        yield f"Warning: some runs use {warnings.LEGACY_CAUSE}."
         mixed = _mixed_configs(self.before, self.after)
         if affected := [
             c.after for c in self.changes if config_key(c.after.first) in mixed
@@ -164,7 +164,7 @@ class RunComparison:
                 "Other runs use the current definition, so only the time per epoch is "
                 f"compared for: {self._list_configs(affected)}."
             )
-        yield legacy_warning.LEGACY_REMEDY
+        yield warnings.LEGACY_REMEDY
 
     def _exclusion_messages(
         self,

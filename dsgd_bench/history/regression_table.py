@@ -9,7 +9,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.regressions import TimeChange
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 
 class ChangeRow(NamedTuple):

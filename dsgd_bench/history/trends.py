@@ -21,10 +21,10 @@ from dsgd_bench.history import provenance_diff
 from dsgd_bench.history.archive import commit_hash
 from dsgd_bench.history.run_set import RunSet
 from dsgd_bench.io.escape import token
-from dsgd_bench.report import legacy_warning
+from dsgd_bench.report import warnings
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 COMMIT_KEY, COMMIT_DIGITS = "commit.hash", 12
 """Provenance key of the commit hash, and the number of its digits that are shown."""
@@ -185,8 +185,8 @@ def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
         return []
     return [
         f"Warning: times marked {legacy_runs.LEGACY_SUFFIX} use "
-        f"{legacy_warning.LEGACY_CAUSE}. They are not compared with other times.",
-        legacy_warning.LEGACY_REMEDY,
+        f"{warnings.LEGACY_CAUSE}. They are not compared with other times.",
+        warnings.LEGACY_REMEDY,
     ]
 
 

@@ -16,7 +16,7 @@ from dsgd_bench.config import conditions, naming
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.recommender import ranking
-from dsgd_bench.report import legacy_warning, verdict, warnings
+from dsgd_bench.report import verdict, warnings
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.spec.trial import Study
@@ -153,7 +153,7 @@ def input_warnings(results: Results) -> list[str]:
     reported = (
         warning for study in results.report.studies for warning in study.warnings
     )
-    kinds = warnings.SHORT_RECORDINGS, legacy_warning.LEGACY_DEFINITION
+    kinds = warnings.SHORT_RECORDINGS, warnings.LEGACY_DEFINITION
     return [warning.text for warning in reported if warning.kind in kinds]
 
 

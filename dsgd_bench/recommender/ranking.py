@@ -7,7 +7,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import leads_every_repeat, median_seconds, sort_by_time
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 COST_DESCRIPTIONS = {
     "compute": "computes {} % of the time",

@@ -12,7 +12,7 @@ from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers, results, supplementary, verification
 from dsgd_bench.report.tables.numbers import format_number, format_percent
 from dsgd_bench.report.tables.renderers import wrap_paragraph
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 MAX_WARNINGS_PER_KIND = 2
 """Number of warnings of one kind that are printed; the rest are counted."""

@@ -15,13 +15,12 @@ from dsgd_bench.analysis.metrics.servers import ServerLoad
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
-from dsgd_bench.report import provenance_warnings, verdict, warnings
+from dsgd_bench.report import provenance, verdict, warnings
 from dsgd_bench.report.collect import CollectedTrials
-from dsgd_bench.report.evidence import WarningContext
 from dsgd_bench.report.tables import results as tables
-from dsgd_bench.report.tables.results import ReportTable
+from dsgd_bench.report.tables.table import ReportTable
 from dsgd_bench.report.verdict import Verdict
-from dsgd_bench.report.warnings import ReportWarning
+from dsgd_bench.report.warnings import ReportWarning, WarningContext
 
 
 @dataclass(frozen=True)
@@ -169,7 +168,7 @@ class StudyReport:
         values: dict[str, Counter[str]] = {}
         for group in self.groups:
             for run in group.rows:
-                facts = provenance_warnings.flatten_provenance(run.provenance)
+                facts = provenance.flatten_provenance(run.provenance)
                 placements = placement.describe_nodes(run.origin.placement)
                 facts |= {f"node {host}": text for host, text in placements.items()}
                 for name, value in facts.items():

@@ -4,27 +4,30 @@
 remedy.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 
+from dsgd_bench.analysis import legacy_runs as definitions
 from dsgd_bench.analysis.aggregation import missed_target
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.recorded_series import (
+    RecordedSeries,
+    ending_before,
+    starting_after,
+)
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
+from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.host.links import HostLinks
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import JOB, LOG
-from dsgd_bench.report import legacy_warning, no_traffic_warning
-from dsgd_bench.report.divergence import divergence_advice
-from dsgd_bench.report.evidence import WarningContext
-from dsgd_bench.report.link_warnings import (
-    check_recording_coverage,
-    check_unknown_link_hosts,
-)
-from dsgd_bench.report.provenance_warnings import (
-    check_mixed_machines,
-    check_mixed_provenance,
-)
+from dsgd_bench.report import verdict
+from dsgd_bench.report.collect import CollectedTrials
+from dsgd_bench.report.provenance import flatten_provenance, machine_settings
 from dsgd_bench.report.tables.numbers import format_number
 
 PASSIVE = "passive"
@@ -327,9 +330,9 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "copied": check_duplicates,
     "unreadable": check_unreadable,
     "unfinished": check_unfinished,
-    legacy_warning.LEGACY_DEFINITION: legacy_warning.check_legacy_definition,
+    LEGACY_DEFINITION: check_legacy_definition,
     "diverged": check_diverged,
-    no_traffic_warning.NO_TRAFFIC: no_traffic_warning.check_no_traffic,
+    NO_TRAFFIC: check_no_traffic,
     "unreached": check_target_never_reached,
     "flatters": check_target_partly_missed,
     "mixed-provenance": check_mixed_provenance,
@@ -403,3 +406,204 @@ def _config_label(config: ConfigSummary) -> str:
     if config.group.first.trial.slowdown != "none":
         parts.append(config.group.first.trial.slowdown)
     return ", ".join(part for part in parts if part)
+
+
+def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
+    """Warn if the runs of one table differ in their hosts or software."""
+    # Compare each rank count separately, because more ranks may need more hosts.
+    seen: dict[tuple[str, int], set[str]] = {}
+    for run in context.rows:
+        for name, value in flatten_provenance(run.provenance).items():
+            seen.setdefault((name, run.trial.ranks), set()).add(value)
+    mixed = {name: values for (name, _), values in seen.items() if len(values) > 1}
+    if mixed:
+        details = "; ".join(
+            f"{name}: {' and '.join(sorted(values))}"
+            for name, values in sorted(mixed.items())[:4]
+        )
+        yield (
+            f"The runs differ in hardware or software ({details}). Their times are not"
+            " comparable. Run the whole study on one machine with one MPI library, and"
+            " use a separate results folder for each setup."
+        )
+
+
+def check_mixed_machines(context: WarningContext) -> Iterator[str]:
+    """Warn if the runs of one table used different machine file settings."""
+    values_by_key = machine_settings(context.rows)
+    mixed = {
+        key: set(values)
+        for key, values in values_by_key.items()
+        if len(set(values)) > 1
+    }
+    if mixed:
+        details = "; ".join(
+            f"{key}: {' and '.join(sorted(values))}"
+            for key, values in list(mixed.items())[:4]
+        )
+        yield (
+            f"The runs were started with different machine files ({details}). Their"
+            " times are not comparable. Run the whole study with one machine file, and"
+            " use a separate results folder for each machine file."
+        )
+
+
+@dataclass(frozen=True)
+class WarningContext:
+    """The data of one study that the warning checks inspect.
+
+    Attributes
+    ----------
+    lines : sequence of ConfigSummary
+        The configurations in the study's results table.
+    collected : CollectedTrials
+        The contents of the study folder, including unreadable and unfinished trials.
+    """
+
+    lines: Sequence[ConfigSummary]
+    collected: CollectedTrials
+
+    @property
+    def rows(self) -> list[RunMetrics]:
+        """Every run of the study."""
+        return [run for config in self.lines for run in config.group.rows]
+
+
+LEGACY_DEFINITION = "legacy-definition"
+
+LEGACY_CAUSE = (
+    "the legacy definition of time to target (trace formats 1 to 8), which favors"
+    " gossip and local methods"
+)
+
+LEGACY_REMEDY = (
+    "To replace such runs, repeat the run, simulate, submit or recommend command with"
+    " --rerun-legacy; the old traces are kept."
+)
+
+
+def check_legacy_definition(context: WarningContext) -> Iterator[str]:
+    """Count the runs of a study that use the legacy definition of time to target."""
+    runs = context.rows
+    if count := sum(run.target.legacy for run in runs):
+        effect = (
+            "Their times are not comparable with the others, and are listed as a"
+            " separate case."
+            if definitions.is_mixed(runs)
+            else "Do not rank algorithms by these times."
+        )
+        verb = "uses" if count == 1 else "use"
+        yield (
+            f"{count} of {len(runs)} runs {verb} {LEGACY_CAUSE}. {effect}"
+            f" {LEGACY_REMEDY}"
+        )
+
+
+NO_TRAFFIC = "no-traffic"
+
+
+def check_no_traffic(context: WarningContext) -> Iterator[str]:
+    """Warn about algorithms that send nothing yet come close to the best time."""
+    names = [
+        config.algorithm
+        for result in verdict.decide(context.lines)
+        if result.winner and result.measure == verdict.TO_TARGET
+        for config in result.lines
+        if _sent_nothing(config)
+        and median_seconds(config)
+        <= verdict.MAX_CONTROL_RATIO * median_seconds(result.winner)
+        < inf
+    ]
+    for name in dict.fromkeys(names):
+        yield (
+            f"The workers of {name} never communicate during training, yet they reach"
+            f" the target within {verdict.MAX_CONTROL_RATIO:g} times the best time,"
+            " with their local models or one final average. This workload does not need"
+            " communication; set a tighter target or use a harder problem."
+        )
+
+
+def _sent_nothing(config: ConfigSummary) -> bool:
+    return not config.is_control and all(
+        run.trial.workers > 1 and run.traffic.bytes_out == 0
+        for run in config.group.rows
+    )
+
+
+def check_unknown_link_hosts(context: WarningContext) -> Iterator[str]:
+    """Warn about hosts that have links in the machine file but ran no rank."""
+    all_links = [
+        links for run in context.rows if (links := HostLinks.of(run.provenance))
+    ]
+    unknown = sorted({printable(name) for links in all_links for name in links.unknown})
+    if unknown:
+        yield (
+            f"The machine file lists links for {', '.join(unknown)}, where no rank of"
+            " these runs ran, so those entries do not affect the lower bounds. Use the"
+            " host names shown in the provenance."
+        )
+
+
+def check_recording_coverage(context: WarningContext) -> Iterator[str]:
+    """Warn about runs that outlasted their recording of speeds or bandwidths.
+
+    Also warn about runs that ended before their recording had any effect.
+    """
+    late: Counter[RecordedSeries] = Counter()
+    outlasted: dict[RecordedSeries, list[float]] = {}
+    for run in context.rows:
+        seconds = run.quality.curve[-1][0] if run.quality.curve else 0.0
+        for recording in ending_before(seconds, run.trial.factors):
+            outlasted.setdefault(recording, []).append(seconds)
+        late.update(starting_after(seconds, run.trial.factors))
+    for recording, count in sorted(late.items()):
+        yield (
+            f"{recording.key} has no effect before {format_number(recording.first)} s,"
+            f" and {count} of {len(context.rows)} runs ended earlier, so it slowed"
+            " nothing in them. Write its times as seconds since the start of the run."
+        )
+    for recording, durations in sorted(outlasted.items()):
+        yield (
+            f"The entries of {recording.key} end at {format_number(recording.last)} s,"
+            f" but {len(durations)} of {len(context.rows)} runs lasted longer, up to"
+            f" {format_number(max(durations))} s: {recording.afterwards}. If this is"
+            " not intended, extend the file to cover the whole run."
+        )
+
+
+LOWER_LR = "optimizer.lr for all algorithms."
+
+SPARSE_OR_SIGN_CODECS = ("sign", "top", "stride")
+
+
+def divergence_advice(settings: Mapping[str, Any]) -> str:
+    """Return advice for a diverged run, based on its algorithm settings."""
+    if cause := _compression_cause(settings):
+        return f"{cause} If it still diverges, lower {LOWER_LR}"
+    return f"Lower {LOWER_LR}"
+
+
+def _compression_cause(settings: Mapping[str, Any]) -> str:
+    """Return advice if compression can explain the divergence, otherwise ``""``."""
+    codec = settings.get("codec")
+    if codec == "half":
+        return (
+            "The codec half (fp16) overflows above 65,504, whatever the learning rate:"
+            ' set algorithm.codec = "bfloat16", or normalize the data.'
+        )
+    if "gamma" in settings and codec in SPARSE_OR_SIGN_CODECS:
+        return (
+            "Compressed gossip is unstable if its consensus step size is too large:"
+            " lower algorithm.gamma."
+        )
+    if "theta" in settings:
+        return (
+            "Models that differ by more than algorithm.theta drift further apart:"
+            " increase algorithm.theta."
+        )
+    if settings.get("feedback") is False and codec in SPARSE_OR_SIGN_CODECS:
+        return (
+            f"The codec {codec} may not converge without error feedback: set"
+            " algorithm.feedback = true."
+        )
+    return ""

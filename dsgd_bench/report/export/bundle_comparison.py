@@ -21,7 +21,7 @@ from dsgd_bench.report.html import table_parser
 from dsgd_bench.report.html.table_parser import PageColumn, PageTable
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.report.tables.results import ReportTable
+from dsgd_bench.report.tables.table import ReportTable
 from dsgd_bench.spec.source import PINNED
 
 RELATIVE_TOLERANCE = 1e-6

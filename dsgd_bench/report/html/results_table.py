@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables import table as tables_table
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.report.verdict import Certainty, Verdict, decide
 
 
@@ -59,7 +60,7 @@ def ranked_table(study: StudyReport) -> RankedTable:
     Bars replace most columns of time shares.
     """
     ranking = list(_ranked_rows(study))
-    table = results.drop_columns(study.results, results.BAR_ONLY_CATEGORIES)
+    table = tables_table.drop_columns(study.results, results.BAR_ONLY_CATEGORIES)
     roles = [_css_class(column, study) for column in table.columns]
     order = sorted(
         range(len(roles)), key=lambda i: (not table.columns[i].left, not roles[i])

@@ -14,7 +14,7 @@ from dsgd_bench.analysis.expectations.findings import (
 from dsgd_bench.io.escape import markdown as safe
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.tables.numbers import DASH, MISSING, format_number
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 TITLE = "Expected behavior from the papers"
 VERDICT_MARKS = {HOLDS: "+", FAILS: "!", INCONCLUSIVE: "?", NOT_CHECKED: "?"}

@@ -14,7 +14,7 @@ from dsgd_bench.report.tables.numbers import (
     format_number,
     format_percent,
 )
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 TITLE = "Time per step vs. its lower bound"
 NOTES = (

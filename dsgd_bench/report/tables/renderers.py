@@ -21,7 +21,8 @@ from dsgd_bench.io import escape
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.figures.style import CATEGORY_COLORS, HEAT_COLORS
 from dsgd_bench.report.tables.numbers import format_percent
-from dsgd_bench.report.tables.results import SPEEDUP_HEADER, ReportColumn, ReportTable
+from dsgd_bench.report.tables.results import SPEEDUP_HEADER
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 if TYPE_CHECKING:
     import jinja2

@@ -1,9 +1,7 @@
 """Results tables of a study as text cells, shared by terminal, Markdown and HTML."""
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
 from math import inf
-from typing import Any
 
 from dsgd_bench.algorithms.facts import STALENESS
 from dsgd_bench.analysis import legacy_runs
@@ -19,6 +17,7 @@ from dsgd_bench.report.tables.numbers import (
     format_percent,
     format_speedup,
 )
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 SPEEDUP_HEADER = f"vs. {REFERENCE}"
 """Name of the column that compares each algorithm with the reference algorithm."""
@@ -28,59 +27,6 @@ TIME_CATEGORIES = ("compute", "injected", "waiting", "transfer", "update", "othe
 """Time categories shown in the table; snapshot time is included in "other"."""
 BAR_ONLY_CATEGORIES = tuple(span for span in TIME_CATEGORIES if span != "waiting")
 """Time categories that the HTML page shows only in a stacked bar, not as columns."""
-
-
-@dataclass(frozen=True)
-class ReportColumn:
-    """A table column: its header, and the function that formats its cells.
-
-    Attributes
-    ----------
-    name, unit : str
-        The header. `unit` is a unit such as "s" or "%", or names the counted quantity.
-    cell : callable
-        Takes the object behind a row, usually a `ConfigSummary`, and returns the cell's
-        text.
-    left : bool
-        Whether the cells are text and therefore left-aligned.
-    wide : bool
-        Whether the cells are sentences, which the HTML page may wrap.
-    sort_key : callable, optional
-        Numeric sort key for the HTML page, for cells that do not begin with that value.
-    """
-
-    name: str
-    unit: str
-    cell: Callable[[Any], str]
-    left: bool = False
-    wide: bool = False
-    sort_key: Callable[[Any], float | None] | None = None
-
-
-@dataclass(frozen=True)
-class ReportTable:
-    """A table of formatted text cells, independent of the output format.
-
-    Attributes
-    ----------
-    columns : tuple of ReportColumn
-    cells : tuple of tuple of str
-        One tuple per row, in the order of the columns.
-    block_starts : tuple of int
-        Indices of the rows that begin a new block.
-    sort_keys : mapping of str to tuple of float or None
-        Sort keys by column name, which the HTML page uses instead of the cell text.
-    """
-
-    columns: tuple[ReportColumn, ...]
-    cells: tuple[tuple[str, ...], ...]
-    block_starts: tuple[int, ...] = ()
-    sort_keys: Mapping[str, tuple[float | None, ...]] = field(default_factory=dict)
-
-    @property
-    def has_units(self) -> bool:
-        """Whether a header has a unit, so that headers take two lines."""
-        return any(column.unit for column in self.columns)
 
 
 def results_table(configs: Sequence[ConfigSummary]) -> ReportTable:
@@ -228,14 +174,6 @@ def _inconclusive_notes(configs: Sequence[ConfigSummary]) -> list[str]:
             " not decide them."
         )
     return sentences
-
-
-def drop_columns(table: ReportTable, names: Sequence[str]) -> ReportTable:
-    """Return the table without the named columns."""
-    kept = [i for i, column in enumerate(table.columns) if column.name not in names]
-    columns = tuple(table.columns[i] for i in kept)
-    cells = tuple(tuple(row[i] for i in kept) for row in table.cells)
-    return ReportTable(columns, cells, table.block_starts, table.sort_keys)
 
 
 def reached_cell(config: ConfigSummary) -> str:

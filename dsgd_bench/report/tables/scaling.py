@@ -15,7 +15,7 @@ from dsgd_bench.analysis.metrics.scaling import (
 )
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import DASH, format_estimate, format_number
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 TITLE = "excess loss vs. total gradients"
 ALL_WORKER_COUNTS = "all"

@@ -10,7 +10,8 @@ from dsgd_bench.analysis.simulator_validation import ValidationPair
 from dsgd_bench.io.escape import csv_cell
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable, staleness_cell
+from dsgd_bench.report.tables.results import staleness_cell
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 TITLE = "Simulated vs. measured"
 NOTES = (

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import lower_bounds, scaling, simulator_validation
 from dsgd_bench.report.tables import winners as winners_table
-from dsgd_bench.report.tables.results import ReportTable
+from dsgd_bench.report.tables.table import ReportTable
 
 
 class TableSection(NamedTuple):

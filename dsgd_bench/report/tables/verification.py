@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dsgd_bench.analysis.verification.results import CheckResult, TrialVerification
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 TITLE = "Verification"
 MAX_WIDTH = 100

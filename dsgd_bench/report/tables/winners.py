@@ -6,7 +6,7 @@ from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.winners import Coordinates, WinnerCell, WinnerMap, winner_map
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number, format_si
-from dsgd_bench.report.tables.results import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 TITLE = "map of winners"
 

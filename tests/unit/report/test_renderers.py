@@ -5,7 +5,8 @@ import re
 import pytest
 
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.report.tables.results import SPEEDUP_HEADER, ReportColumn, ReportTable
+from dsgd_bench.report.tables.results import SPEEDUP_HEADER
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 TABLE = ReportTable(
     (

@@ -15,7 +15,7 @@ from dsgd_bench import report
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
-from dsgd_bench.report import provenance_warnings
+from dsgd_bench.report import provenance
 from dsgd_bench.report.figures import drawing
 from dsgd_bench.report.figures import style as looks
 from dsgd_bench.report.tables import numbers
@@ -341,7 +341,7 @@ def test_six_fine_runs_of_every_point_need_no_warning(tmp_path):
 
 def test_provenance_that_changes_with_every_run_is_not_compared():
     bare = {"bare_traffic": {"form": "ring", "seconds": [0.1, 0.2]}}
-    facts = provenance_warnings.flatten_provenance(synthetic.PROVENANCE | bare)
+    facts = provenance.flatten_provenance(synthetic.PROVENANCE | bare)
     assert facts["software.packages.numpy"] == "2.4.0"
     assert "time_utc" not in facts
     assert not any("bare_traffic" in name for name in facts)

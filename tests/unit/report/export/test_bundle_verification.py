@@ -18,6 +18,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.report.export import bundle, bundle_unpacking, records
 from dsgd_bench.report.html import table_parser
 from dsgd_bench.report.tables import results as tables
+from dsgd_bench.report.tables import table as tables_table
 from dsgd_bench.trace import safe_read
 from tests.support.bundle_files import STUDY, checksums, read_members, repack
 from tests.support.paths import DATA
@@ -79,7 +80,7 @@ def test_a_released_bundle_passes_after_columns_are_added_and_reworded(monkeypat
             (*(cell.replace("reference", "baseline") for cell in row), "1.5")
             for row in table.cells
         ]
-        added = tables.ReportColumn("throughput", "1/s", str)
+        added = tables_table.ReportColumn("throughput", "1/s", str)
         return replace(table, columns=(*columns, added), cells=tuple(cells))
 
     monkeypatch.setattr(tables, "results_table", reworded)

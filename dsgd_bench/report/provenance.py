@@ -1,11 +1,10 @@
 """Warnings about runs in one table that differ in host, software or machine file."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.host import provenance
-from dsgd_bench.report.evidence import WarningContext
 
 VOLATILE_KEYS = (
     "environment",
@@ -35,46 +34,6 @@ IGNORED_MACHINE_KEYS = (
 )
 """Prefixes of machine file keys that are not compared. They do not affect the results
 of an uninterrupted run, except for links, which define separate configurations."""
-
-
-def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
-    """Warn if the runs of one table differ in their hosts or software."""
-    # Compare each rank count separately, because more ranks may need more hosts.
-    seen: dict[tuple[str, int], set[str]] = {}
-    for run in context.rows:
-        for name, value in flatten_provenance(run.provenance).items():
-            seen.setdefault((name, run.trial.ranks), set()).add(value)
-    mixed = {name: values for (name, _), values in seen.items() if len(values) > 1}
-    if mixed:
-        details = "; ".join(
-            f"{name}: {' and '.join(sorted(values))}"
-            for name, values in sorted(mixed.items())[:4]
-        )
-        yield (
-            f"The runs differ in hardware or software ({details}). Their times are not"
-            " comparable. Run the whole study on one machine with one MPI library, and"
-            " use a separate results folder for each setup."
-        )
-
-
-def check_mixed_machines(context: WarningContext) -> Iterator[str]:
-    """Warn if the runs of one table used different machine file settings."""
-    values_by_key = machine_settings(context.rows)
-    mixed = {
-        key: set(values)
-        for key, values in values_by_key.items()
-        if len(set(values)) > 1
-    }
-    if mixed:
-        details = "; ".join(
-            f"{key}: {' and '.join(sorted(values))}"
-            for key, values in list(mixed.items())[:4]
-        )
-        yield (
-            f"The runs were started with different machine files ({details}). Their"
-            " times are not comparable. Run the whole study with one machine file, and"
-            " use a separate results folder for each machine file."
-        )
 
 
 def machine_settings(runs: Sequence[RunMetrics]) -> dict[str, list[str]]:
