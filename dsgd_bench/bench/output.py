@@ -12,6 +12,7 @@ from dsgd_bench.analysis.stats.medians import quantile
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import provenance
+from dsgd_bench.io.alignment import align_row
 from dsgd_bench.io.files import write_text
 
 OutputRow = dict[str, str]
@@ -34,13 +35,8 @@ def format_table(rows: Sequence[OutputRow]) -> list[str]:
     names = list(rows[0])
     lines = [["# " + names[0], *names[1:]], *([row[n] for n in names] for row in rows)]
     widths = [max(len(line[k]) for line in lines) for k in range(len(names))]
-    return [
-        "  ".join(
-            cell.ljust(width) if k == 0 else cell.rjust(width)
-            for k, (cell, width) in enumerate(zip(line, widths, strict=True))
-        ).rstrip()
-        for line in lines
-    ]
+    left = [k == 0 for k in range(len(widths))]
+    return [align_row(line, widths, left) for line in lines]
 
 
 def spread_columns(

@@ -1,4 +1,4 @@
-"""Warnings about runs in one table that differ in host, software or machine file."""
+"""Provenance and machine file settings of runs, flattened for comparison."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any

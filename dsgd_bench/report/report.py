@@ -1,4 +1,4 @@
-"""Report generation: tables, figures, warnings and an HTML page from trial traces."""
+"""The `Report` of one or more results folders: reading, printing and writing it."""
 
 import shlex
 from collections.abc import Collection, Iterator, Sequence
@@ -46,12 +46,8 @@ from dsgd_bench.trace.reader import open_trace
 if TYPE_CHECKING:
     from dsgd_bench.report.figures.drawing import RenderedFigure
 
-__all__ = ["Report", "StudyStatus", "read_report", "sentinel", "write_report"]
 
 UNRELATED_FILE = "an existing file with that name is not from a report"
-
-_ANY_NUMBER = np.errstate(all="ignore")
-"""Silences floating-point warnings, because damaged traces can contain infinities."""
 
 
 @dataclass(frozen=True)
@@ -164,7 +160,7 @@ class Report:
         )
         figures = [path for each in drawings for path in (each.path, *each.extra_files)]
         files, failed = [], {}
-        for name, text in _render_text_files(self, drawings, out).items():
+        for name, text in render_text_files(self, drawings, out).items():
             if is_unrelated_file(out / name):
                 failed[name] = UNRELATED_FILE
                 continue
@@ -396,7 +392,7 @@ def write_report(*folders: Path, out: Path | None = None) -> Report:
     return report
 
 
-def _render_text_files(
+def render_text_files(
     report: Report, drawings: Sequence["RenderedFigure"], out: Path
 ) -> dict[str, str]:
     """Return the contents of the report's text files, keyed by file name."""

@@ -38,6 +38,18 @@ UNCERTAIN_STANDARD_ERRORS = 2.0
 """Number of standard errors within which a loss may be on either side of the target."""
 MAX_RELATIVE_RESOLUTION = 0.1
 """Resolution, as a fraction of the time to target, above which a report warns."""
+LEGACY_DEFINITION = "legacy-definition"
+LEGACY_CAUSE = (
+    "the legacy definition of time to target (trace formats 1 to 8), which favors"
+    " gossip and local methods"
+)
+LEGACY_REMEDY = (
+    "To replace such runs, repeat the run, simulate, submit or recommend command with"
+    " --rerun-legacy; the old traces are kept."
+)
+NO_TRAFFIC = "no-traffic"
+LOWER_LR = "optimizer.lr for all algorithms."
+SPARSE_OR_SIGN_CODECS = ("sign", "top", "stride")
 
 
 @dataclass(frozen=True)
@@ -46,6 +58,27 @@ class ReportWarning:
 
     kind: str
     text: str
+
+
+@dataclass(frozen=True)
+class WarningContext:
+    """The data of one study that the warning checks inspect.
+
+    Attributes
+    ----------
+    lines : sequence of ConfigSummary
+        The configurations in the study's results table.
+    collected : CollectedTrials
+        The contents of the study folder, including unreadable and unfinished trials.
+    """
+
+    lines: Sequence[ConfigSummary]
+    collected: CollectedTrials
+
+    @property
+    def rows(self) -> list[RunMetrics]:
+        """Every run of the study."""
+        return [run for config in self.lines for run in config.group.rows]
 
 
 def check_crashed(context: WarningContext) -> Iterator[str]:
@@ -98,6 +131,23 @@ def check_unfinished(context: WarningContext) -> Iterator[str]:
         )
 
 
+def check_legacy_definition(context: WarningContext) -> Iterator[str]:
+    """Count the runs of a study that use the legacy definition of time to target."""
+    runs = context.rows
+    if count := sum(run.target.legacy for run in runs):
+        effect = (
+            "Their times are not comparable with the others, and are listed as a"
+            " separate case."
+            if definitions.is_mixed(runs)
+            else "Do not rank algorithms by these times."
+        )
+        verb = "uses" if count == 1 else "use"
+        yield (
+            f"{count} of {len(runs)} runs {verb} {LEGACY_CAUSE}. {effect}"
+            f" {LEGACY_REMEDY}"
+        )
+
+
 def check_diverged(context: WarningContext) -> Iterator[str]:
     """Warn about runs whose loss became infinite or NaN."""
     for config, runs in _runs_with_status(context, "diverged"):
@@ -105,6 +155,27 @@ def check_diverged(context: WarningContext) -> Iterator[str]:
         yield (
             f"{_config_label(config)}: {_count_runs(runs, config)} diverged, so the"
             f" time per epoch is not meaningful. {advice}"
+        )
+
+
+def check_no_traffic(context: WarningContext) -> Iterator[str]:
+    """Warn about algorithms that send nothing yet come close to the best time."""
+    names = [
+        config.algorithm
+        for result in verdict.decide(context.lines)
+        if result.winner and result.measure == verdict.TO_TARGET
+        for config in result.lines
+        if _sent_nothing(config)
+        and median_seconds(config)
+        <= verdict.MAX_CONTROL_RATIO * median_seconds(result.winner)
+        < inf
+    ]
+    for name in dict.fromkeys(names):
+        yield (
+            f"The workers of {name} never communicate during training, yet they reach"
+            f" the target within {verdict.MAX_CONTROL_RATIO:g} times the best time,"
+            " with their local models or one final average. This workload does not need"
+            " communication; set a tighter target or use a harder problem."
         )
 
 
@@ -139,46 +210,118 @@ def check_target_partly_missed(context: WarningContext) -> Iterator[str]:
             )
 
 
-def check_target_within_sampling_error(context: WarningContext) -> Iterator[str]:
-    """Warn if sampling error in the loss may decide whether the target was reached."""
-    groups = [config.group for config in context.lines if not config.is_control]
-    runs = [
-        run for group in groups for run in group.rows if _is_within_sampling_error(run)
+def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
+    """Warn if the runs of one table differ in their hosts or software."""
+    # Compare each rank count separately, because more ranks may need more hosts.
+    seen: dict[tuple[str, int], set[str]] = {}
+    for run in context.rows:
+        for name, value in flatten_provenance(run.provenance).items():
+            seen.setdefault((name, run.trial.ranks), set()).add(value)
+    mixed = {name: values for (name, _), values in seen.items() if len(values) > 1}
+    if mixed:
+        details = "; ".join(
+            f"{name}: {' and '.join(sorted(values))}"
+            for name, values in sorted(mixed.items())[:4]
+        )
+        yield (
+            f"The runs differ in hardware or software ({details}). Their times are not"
+            " comparable. Run the whole study on one machine with one MPI library, and"
+            " use a separate results folder for each setup."
+        )
+
+
+def check_mixed_machines(context: WarningContext) -> Iterator[str]:
+    """Warn if the runs of one table used different machine file settings."""
+    values_by_key = machine_settings(context.rows)
+    mixed = {
+        key: set(values)
+        for key, values in values_by_key.items()
+        if len(set(values)) > 1
+    }
+    if mixed:
+        details = "; ".join(
+            f"{key}: {' and '.join(sorted(values))}"
+            for key, values in list(mixed.items())[:4]
+        )
+        yield (
+            f"The runs were started with different machine files ({details}). Their"
+            " times are not comparable. Run the whole study with one machine file, and"
+            " use a separate results folder for each machine file."
+        )
+
+
+def check_known_mpi_bugs(context: WarningContext) -> Iterator[str]:
+    """Warn about known MPI library bugs that could have affected the runs."""
+    counts: dict[str, int] = {}
+    for run in context.rows:
+        for bug in run.origin.known_bugs:
+            counts[bug] = counts.get(bug, 0) + 1
+    for bug, count in counts.items():
+        yield (
+            f"{count} of {len(context.rows)} runs may be affected by a known bug in"
+            f" their MPI library: {bug}."
+        )
+
+
+def check_unknown_link_hosts(context: WarningContext) -> Iterator[str]:
+    """Warn about hosts that have links in the machine file but ran no rank."""
+    all_links = [
+        links for run in context.rows if (links := HostLinks.of(run.provenance))
     ]
-    if runs:
-        largest_error = max(run.quality.loss_error or 0.0 for run in runs)
+    unknown = sorted({printable(name) for links in all_links for name in links.unknown})
+    if unknown:
         yield (
-            f"In {len(runs)} of {len(context.rows)} runs the lowest loss is within"
-            f" {UNCERTAIN_STANDARD_ERRORS:g} standard errors"
-            f" ({format_number(largest_error)}) of the target. The loss is estimated on"
-            " a sample, so evaluating all training data could change whether the target"
-            " is reached. Set measure.sample = 0 to be sure."
+            f"The machine file lists links for {', '.join(unknown)}, where no rank of"
+            " these runs ran, so those entries do not affect the lower bounds. Use the"
+            " host names shown in the provenance."
         )
 
 
-def check_mixed_evaluation(context: WarningContext) -> Iterator[str]:
-    """Warn if some runs were evaluated on a sample and others on all training data."""
-    errors = [run.quality.loss_error for run in context.rows]
-    sampled = sum(1 for error in errors if error)
-    if sampled and 0.0 in errors:
+def check_recording_coverage(context: WarningContext) -> Iterator[str]:
+    """Warn about runs that outlasted their recording of speeds or bandwidths.
+
+    Also warn about runs that ended before their recording had any effect.
+    """
+    late: Counter[RecordedSeries] = Counter()
+    outlasted: dict[RecordedSeries, list[float]] = {}
+    for run in context.rows:
+        seconds = run.quality.curve[-1][0] if run.quality.curve else 0.0
+        for recording in ending_before(seconds, run.trial.factors):
+            outlasted.setdefault(recording, []).append(seconds)
+        late.update(starting_after(seconds, run.trial.factors))
+    for recording, count in sorted(late.items()):
         yield (
-            f"{sampled} of {len(errors)} runs were evaluated on a sample, and others on"
-            " all training data (by an earlier version, or as set in the study). Their"
-            " losses and times to target differ by the sampling error. Run all trials"
-            " with measure.sample = 0."
+            f"{recording.key} has no effect before {format_number(recording.first)} s,"
+            f" and {count} of {len(context.rows)} runs ended earlier, so it slowed"
+            " nothing in them. Write its times as seconds since the start of the run."
+        )
+    for recording, durations in sorted(outlasted.items()):
+        yield (
+            f"The entries of {recording.key} end at {format_number(recording.last)} s,"
+            f" but {len(durations)} of {len(context.rows)} runs lasted longer, up to"
+            f" {format_number(max(durations))} s: {recording.afterwards}. If this is"
+            " not intended, extend the file to cover the whole run."
         )
 
 
-def check_few_repeats(context: WarningContext) -> Iterator[str]:
-    """Warn if a configuration has too few runs for a confidence interval."""
-    counts = [len(config.group.rows) for config in context.lines]
-    fewest = min(counts, default=MIN_RUNS)
-    if fewest < MIN_RUNS:
-        yield (
-            f"With {fewest} run{'s' if fewest > 1 else ''} per configuration there is"
-            f" no 95 % confidence interval of the median, which needs {MIN_RUNS} runs."
-            f" Differences may be noise. Set study.repeats to {MIN_RUNS} or more."
-        )
+def check_incomplete_facts(context: WarningContext) -> Iterator[str]:
+    """Warn about algorithms whose declared `Facts` are incomplete or not stored."""
+    facts = {run.trial.algorithm: run.trial.facts for run in context.rows}
+    for kind, declared in facts.items():
+        if declared is None or (
+            isinstance(declared, StoredAlgorithm) and not declared.complete
+        ):
+            yield (
+                f"The results of {kind} do not include the properties (Facts) of the"
+                " algorithm or its graph, so the checks and lower bounds that need them"
+                " are omitted. Run the trials again in another results folder."
+            )
+        elif declared.unsaid:
+            yield (
+                f"{kind} does not declare its {', '.join(declared.unsaid)}, so the"
+                " checks that depend on this are skipped. Add it to the algorithm's"
+                " Facts."
+            )
 
 
 def check_oversubscribed(context: WarningContext) -> Iterator[str]:
@@ -215,31 +358,6 @@ def check_shared_gpus(context: WarningContext) -> Iterator[str]:
             " Service: their kernels ran in turn, so each rank's compute time includes"
             " the kernels of other ranks. Start nvidia-cuda-mps-control -d before the"
             " ranks, or use one rank per GPU."
-        )
-
-
-def _describe_shared_cores(run: RunMetrics) -> str:
-    """Return a short phrase describing how the ranks of a run shared cores."""
-    placements = run.origin.placement
-    cores = run.origin.cores or run.origin.cores_allowed
-    if placements and not all(placement.shares for placement in placements):
-        sharing = sum(placement.shares for placement in placements)
-        return f"({sharing} of them sharing cores)"
-    if placements and placements[-1].node:
-        return f"on {placements[-1].node + 1} nodes, sharing cores"
-    return "shared cores" if cores is None else f"on {cores:g} cores"
-
-
-def check_known_mpi_bugs(context: WarningContext) -> Iterator[str]:
-    """Warn about known MPI library bugs that could have affected the runs."""
-    counts: dict[str, int] = {}
-    for run in context.rows:
-        for bug in run.origin.known_bugs:
-            counts[bug] = counts.get(bug, 0) + 1
-    for bug, count in counts.items():
-        yield (
-            f"{count} of {len(context.rows)} runs may be affected by a known bug in"
-            f" their MPI library: {bug}."
         )
 
 
@@ -286,26 +404,6 @@ def check_interrupted(context: WarningContext) -> Iterator[str]:
         )
 
 
-def check_incomplete_facts(context: WarningContext) -> Iterator[str]:
-    """Warn about algorithms whose declared `Facts` are incomplete or not stored."""
-    facts = {run.trial.algorithm: run.trial.facts for run in context.rows}
-    for kind, declared in facts.items():
-        if declared is None or (
-            isinstance(declared, StoredAlgorithm) and not declared.complete
-        ):
-            yield (
-                f"The results of {kind} do not include the properties (Facts) of the"
-                " algorithm or its graph, so the checks and lower bounds that need them"
-                " are omitted. Run the trials again in another results folder."
-            )
-        elif declared.unsaid:
-            yield (
-                f"{kind} does not declare its {', '.join(declared.unsaid)}, so the"
-                " checks that depend on this are skipped. Add it to the algorithm's"
-                " Facts."
-            )
-
-
 def check_time_resolution(context: WarningContext) -> Iterator[str]:
     """Warn about the time to target with the coarsest resolution, if too coarse."""
     gaps = {
@@ -321,6 +419,48 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
             f" {format_number(run.target.resolution)} s, because snapshots were far"
             " apart at the crossing. Smaller differences are not significant. Raise"
             " measure.copies, or lower study.budget."
+        )
+
+
+def check_target_within_sampling_error(context: WarningContext) -> Iterator[str]:
+    """Warn if sampling error in the loss may decide whether the target was reached."""
+    groups = [config.group for config in context.lines if not config.is_control]
+    runs = [
+        run for group in groups for run in group.rows if _is_within_sampling_error(run)
+    ]
+    if runs:
+        largest_error = max(run.quality.loss_error or 0.0 for run in runs)
+        yield (
+            f"In {len(runs)} of {len(context.rows)} runs the lowest loss is within"
+            f" {UNCERTAIN_STANDARD_ERRORS:g} standard errors"
+            f" ({format_number(largest_error)}) of the target. The loss is estimated on"
+            " a sample, so evaluating all training data could change whether the target"
+            " is reached. Set measure.sample = 0 to be sure."
+        )
+
+
+def check_mixed_evaluation(context: WarningContext) -> Iterator[str]:
+    """Warn if some runs were evaluated on a sample and others on all training data."""
+    errors = [run.quality.loss_error for run in context.rows]
+    sampled = sum(1 for error in errors if error)
+    if sampled and 0.0 in errors:
+        yield (
+            f"{sampled} of {len(errors)} runs were evaluated on a sample, and others on"
+            " all training data (by an earlier version, or as set in the study). Their"
+            " losses and times to target differ by the sampling error. Run all trials"
+            " with measure.sample = 0."
+        )
+
+
+def check_few_repeats(context: WarningContext) -> Iterator[str]:
+    """Warn if a configuration has too few runs for a confidence interval."""
+    counts = [len(config.group.rows) for config in context.lines]
+    fewest = min(counts, default=MIN_RUNS)
+    if fewest < MIN_RUNS:
+        yield (
+            f"With {fewest} run{'s' if fewest > 1 else ''} per configuration there is"
+            f" no 95 % confidence interval of the median, which needs {MIN_RUNS} runs."
+            f" Differences may be noise. Set study.repeats to {MIN_RUNS} or more."
         )
 
 
@@ -360,6 +500,25 @@ def collect_warnings(context: WarningContext) -> list[ReportWarning]:
         for kind, check in CHECKS.items()
         for text in check(context)
     ]
+
+
+def divergence_advice(settings: Mapping[str, Any]) -> str:
+    """Return advice for a diverged run, based on its algorithm settings."""
+    if cause := _compression_cause(settings):
+        return f"{cause} If it still diverges, lower {LOWER_LR}"
+    return f"Lower {LOWER_LR}"
+
+
+def _describe_shared_cores(run: RunMetrics) -> str:
+    """Return a short phrase describing how the ranks of a run shared cores."""
+    placements = run.origin.placement
+    cores = run.origin.cores or run.origin.cores_allowed
+    if placements and not all(placement.shares for placement in placements):
+        sharing = sum(placement.shares for placement in placements)
+        return f"({sharing} of them sharing cores)"
+    if placements and placements[-1].node:
+        return f"on {placements[-1].node + 1} nodes, sharing cores"
+    return "shared cores" if cores is None else f"on {cores:g} cores"
 
 
 def _non_passive_verdicts(progress: Mapping[str, Any]) -> set[str]:
@@ -408,179 +567,11 @@ def _config_label(config: ConfigSummary) -> str:
     return ", ".join(part for part in parts if part)
 
 
-def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
-    """Warn if the runs of one table differ in their hosts or software."""
-    # Compare each rank count separately, because more ranks may need more hosts.
-    seen: dict[tuple[str, int], set[str]] = {}
-    for run in context.rows:
-        for name, value in flatten_provenance(run.provenance).items():
-            seen.setdefault((name, run.trial.ranks), set()).add(value)
-    mixed = {name: values for (name, _), values in seen.items() if len(values) > 1}
-    if mixed:
-        details = "; ".join(
-            f"{name}: {' and '.join(sorted(values))}"
-            for name, values in sorted(mixed.items())[:4]
-        )
-        yield (
-            f"The runs differ in hardware or software ({details}). Their times are not"
-            " comparable. Run the whole study on one machine with one MPI library, and"
-            " use a separate results folder for each setup."
-        )
-
-
-def check_mixed_machines(context: WarningContext) -> Iterator[str]:
-    """Warn if the runs of one table used different machine file settings."""
-    values_by_key = machine_settings(context.rows)
-    mixed = {
-        key: set(values)
-        for key, values in values_by_key.items()
-        if len(set(values)) > 1
-    }
-    if mixed:
-        details = "; ".join(
-            f"{key}: {' and '.join(sorted(values))}"
-            for key, values in list(mixed.items())[:4]
-        )
-        yield (
-            f"The runs were started with different machine files ({details}). Their"
-            " times are not comparable. Run the whole study with one machine file, and"
-            " use a separate results folder for each machine file."
-        )
-
-
-@dataclass(frozen=True)
-class WarningContext:
-    """The data of one study that the warning checks inspect.
-
-    Attributes
-    ----------
-    lines : sequence of ConfigSummary
-        The configurations in the study's results table.
-    collected : CollectedTrials
-        The contents of the study folder, including unreadable and unfinished trials.
-    """
-
-    lines: Sequence[ConfigSummary]
-    collected: CollectedTrials
-
-    @property
-    def rows(self) -> list[RunMetrics]:
-        """Every run of the study."""
-        return [run for config in self.lines for run in config.group.rows]
-
-
-LEGACY_DEFINITION = "legacy-definition"
-
-LEGACY_CAUSE = (
-    "the legacy definition of time to target (trace formats 1 to 8), which favors"
-    " gossip and local methods"
-)
-
-LEGACY_REMEDY = (
-    "To replace such runs, repeat the run, simulate, submit or recommend command with"
-    " --rerun-legacy; the old traces are kept."
-)
-
-
-def check_legacy_definition(context: WarningContext) -> Iterator[str]:
-    """Count the runs of a study that use the legacy definition of time to target."""
-    runs = context.rows
-    if count := sum(run.target.legacy for run in runs):
-        effect = (
-            "Their times are not comparable with the others, and are listed as a"
-            " separate case."
-            if definitions.is_mixed(runs)
-            else "Do not rank algorithms by these times."
-        )
-        verb = "uses" if count == 1 else "use"
-        yield (
-            f"{count} of {len(runs)} runs {verb} {LEGACY_CAUSE}. {effect}"
-            f" {LEGACY_REMEDY}"
-        )
-
-
-NO_TRAFFIC = "no-traffic"
-
-
-def check_no_traffic(context: WarningContext) -> Iterator[str]:
-    """Warn about algorithms that send nothing yet come close to the best time."""
-    names = [
-        config.algorithm
-        for result in verdict.decide(context.lines)
-        if result.winner and result.measure == verdict.TO_TARGET
-        for config in result.lines
-        if _sent_nothing(config)
-        and median_seconds(config)
-        <= verdict.MAX_CONTROL_RATIO * median_seconds(result.winner)
-        < inf
-    ]
-    for name in dict.fromkeys(names):
-        yield (
-            f"The workers of {name} never communicate during training, yet they reach"
-            f" the target within {verdict.MAX_CONTROL_RATIO:g} times the best time,"
-            " with their local models or one final average. This workload does not need"
-            " communication; set a tighter target or use a harder problem."
-        )
-
-
 def _sent_nothing(config: ConfigSummary) -> bool:
     return not config.is_control and all(
         run.trial.workers > 1 and run.traffic.bytes_out == 0
         for run in config.group.rows
     )
-
-
-def check_unknown_link_hosts(context: WarningContext) -> Iterator[str]:
-    """Warn about hosts that have links in the machine file but ran no rank."""
-    all_links = [
-        links for run in context.rows if (links := HostLinks.of(run.provenance))
-    ]
-    unknown = sorted({printable(name) for links in all_links for name in links.unknown})
-    if unknown:
-        yield (
-            f"The machine file lists links for {', '.join(unknown)}, where no rank of"
-            " these runs ran, so those entries do not affect the lower bounds. Use the"
-            " host names shown in the provenance."
-        )
-
-
-def check_recording_coverage(context: WarningContext) -> Iterator[str]:
-    """Warn about runs that outlasted their recording of speeds or bandwidths.
-
-    Also warn about runs that ended before their recording had any effect.
-    """
-    late: Counter[RecordedSeries] = Counter()
-    outlasted: dict[RecordedSeries, list[float]] = {}
-    for run in context.rows:
-        seconds = run.quality.curve[-1][0] if run.quality.curve else 0.0
-        for recording in ending_before(seconds, run.trial.factors):
-            outlasted.setdefault(recording, []).append(seconds)
-        late.update(starting_after(seconds, run.trial.factors))
-    for recording, count in sorted(late.items()):
-        yield (
-            f"{recording.key} has no effect before {format_number(recording.first)} s,"
-            f" and {count} of {len(context.rows)} runs ended earlier, so it slowed"
-            " nothing in them. Write its times as seconds since the start of the run."
-        )
-    for recording, durations in sorted(outlasted.items()):
-        yield (
-            f"The entries of {recording.key} end at {format_number(recording.last)} s,"
-            f" but {len(durations)} of {len(context.rows)} runs lasted longer, up to"
-            f" {format_number(max(durations))} s: {recording.afterwards}. If this is"
-            " not intended, extend the file to cover the whole run."
-        )
-
-
-LOWER_LR = "optimizer.lr for all algorithms."
-
-SPARSE_OR_SIGN_CODECS = ("sign", "top", "stride")
-
-
-def divergence_advice(settings: Mapping[str, Any]) -> str:
-    """Return advice for a diverged run, based on its algorithm settings."""
-    if cause := _compression_cause(settings):
-        return f"{cause} If it still diverges, lower {LOWER_LR}"
-    return f"Lower {LOWER_LR}"
 
 
 def _compression_cause(settings: Mapping[str, Any]) -> str:

@@ -109,7 +109,7 @@ def virtual(
 
 def draw(wanted: bool) -> None:
     """Enable or disable report figures, which take seconds and read no further data."""
-    setattr(report, "find_spec", find_spec if wanted else lambda _: None)  # noqa: B010
+    setattr(report.report, "find_spec", find_spec if wanted else lambda _: None)  # noqa: B010
 
 
 def starting(virtual: runner.TrialExecutor) -> Callable[..., runner.StudyOutcome]:

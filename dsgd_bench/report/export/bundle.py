@@ -20,7 +20,6 @@ from dsgd_bench import __version__
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import ERROR, JOB, READY, TRACE
-from dsgd_bench.report import Report, _render_text_files, read_report
 from dsgd_bench.report.export import bundle_unpacking
 from dsgd_bench.report.export.bundle_comparison import (
     RELATIVE_TOLERANCE,
@@ -30,6 +29,7 @@ from dsgd_bench.report.export.bundle_staging import StagingFolder
 from dsgd_bench.report.export.bundle_unpacking import CHECKSUM_FILE
 from dsgd_bench.report.export.publishing import DEFAULT_POLICY, PublishingPolicy
 from dsgd_bench.report.file_names import FIGURES, SERVERS, VALIDATION
+from dsgd_bench.report.report import Report, read_report, render_text_files
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.trace import rewriting, trials
 
@@ -221,7 +221,7 @@ def _compare(report: Report, root: Path) -> ReportComparison:
         needs_plugins=not has_manifest and _has_plugins(root),
     )
     with np.errstate(all="ignore"):  # damaged traces can contain infinities
-        texts = _render_text_files(report, (), root)
+        texts = render_text_files(report, (), root)
     if has_manifest:  # READMEs of older bundles have no parsable table
         texts[README] = _readme(report)
     for name, text in texts.items():

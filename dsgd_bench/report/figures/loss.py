@@ -13,11 +13,10 @@ from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.labels import format_value as words
+from dsgd_bench.analysis.labels import format_value
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.report.export.records import FieldHeading, Record, identity_fields
-from dsgd_bench.report.figures import loss_axis, time_axis
-from dsgd_bench.report.figures import style as looks
+from dsgd_bench.report.figures import loss_axis, style, time_axis
 from dsgd_bench.report.figures.drawing import (
     Configs,
     FigureKind,
@@ -50,7 +49,7 @@ MEDIAN_CURVE_POINTS = 200
 MARKER_OVERLAP_TOLERANCE = 0.005
 """Relative difference below which a second marker would be hidden by the first."""
 
-CONTROL_STYLE = looks.SeriesStyle("#8a919c", "o", ":")
+CONTROL_STYLE = style.SeriesStyle("#8a919c", "o", ":")
 """Style of the no-communication control, which is not ranked."""
 
 TIME_LABEL = "time to target"
@@ -60,7 +59,7 @@ AVERAGE_LABEL = "free average"
 _MARKER_STYLES: dict[str, dict[str, Any]] = {
     TIME_LABEL: {"markersize": 6, "zorder": 4},
     LEGACY_LABEL: {"markersize": 7, "zorder": 4, "marker": "x"},
-    AVERAGE_LABEL: {"markersize": 6, "zorder": 3, "markerfacecolor": looks.BACKGROUND},
+    AVERAGE_LABEL: {"markersize": 6, "zorder": 3, "markerfacecolor": style.BACKGROUND},
 }
 
 
@@ -107,7 +106,7 @@ def plot_loss(configs: Configs, *, phone: bool = False) -> Figure:
         figsize=(width * columns + 0.4, 2.8 * rows + 0.4), layout="constrained"
     )
     grid = figure.subplots(rows, columns, sharey=True, squeeze=False)
-    styles = dict(looks.assign_styles([config.algorithm for config in configs]))
+    styles = dict(style.assign_styles([config.algorithm for config in configs]))
     controls = {config.algorithm for config in configs if config.is_control}
     styles |= dict.fromkeys(controls, CONTROL_STYLE)
     scale = _set_loss_axis(grid[0, 0], configs)
@@ -139,7 +138,7 @@ def _panel_title(config: ConfigSummary, inches: float) -> str:
     return textwrap.fill(", ".join(filter(None, parts)), width, max_lines=3)
 
 
-def _add_legend(figure: Figure, styles: looks.SeriesStyles, controls: set[str]) -> None:
+def _add_legend(figure: Figure, styles: style.SeriesStyles, controls: set[str]) -> None:
     """Add a legend of the algorithms and of the kinds of markers that were drawn."""
     handles = [
         Line2D(
@@ -173,7 +172,7 @@ def _add_legend(figure: Figure, styles: looks.SeriesStyles, controls: set[str]) 
 def _plot_curves(
     axes: Axes,
     config: ConfigSummary,
-    series_style: looks.SeriesStyle,
+    series_style: style.SeriesStyle,
     scale: loss_axis.LossAxis,
     window: time_axis.TimeAxis,
 ) -> None:
@@ -250,7 +249,7 @@ def _median_crossing(config: ConfigSummary) -> TargetMarker | None:
 
 
 def _plot_markers(
-    axes: Axes, config: ConfigSummary, series_style: looks.SeriesStyle
+    axes: Axes, config: ConfigSummary, series_style: style.SeriesStyle
 ) -> None:
     """Mark each time to target, and the average model's crossing where it differs."""
     crossings = _crossings([config])
@@ -285,7 +284,7 @@ def _plot_target(axes: Axes, configs: Configs) -> None:
     # Falling curves leave the lower left free, unless the target is at the bottom.
     _, height = (axes.transData + axes.transAxes.inverted()).transform((0.0, target))
     axes.annotate(
-        f"target {words(target)}",
+        f"target {format_value(target)}",
         (0.0, target),
         xycoords=("axes fraction", "data"),
         xytext=(3, -12 if height > 0.12 else 4),

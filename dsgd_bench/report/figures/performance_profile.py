@@ -15,7 +15,7 @@ from matplotlib.lines import Line2D
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.export.records import FieldHeading, Record
-from dsgd_bench.report.figures import style as looks
+from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind, add_legend, label_log_axis
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import TIMES
@@ -65,7 +65,7 @@ def plot_profile(ratios: TimeRatios) -> Figure:
     """Draw each algorithm's profile as a step function."""
     figure = Figure(figsize=(6.4, 3.8), layout="constrained")
     axes = figure.subplots()
-    styles = looks.assign_styles(list(ratios))
+    styles = style.assign_styles(list(ratios))
     finite = [ratio for values in ratios.values() for ratio in values if ratio < inf]
     end = min(1.05 * max(finite), MAX_RATIO)
     for name, values in ratios.items():

@@ -22,7 +22,7 @@ from dsgd_bench.analysis.metrics.scaling import (
     speedup,
 )
 from dsgd_bench.report.export.records import FieldHeading, Record
-from dsgd_bench.report.figures import style as looks
+from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind, add_legend
 from dsgd_bench.report.figures.loss_axis import is_diverging
 from dsgd_bench.report.study import StudyReport
@@ -115,7 +115,7 @@ def _plot_speedups(
 ) -> None:
     """Draw each algorithm's speedup in steps (top panel) and in time (bottom panel)."""
     all_curves = [curve for algorithm_curves in columns for curve in algorithm_curves]
-    styles = looks.assign_styles(
+    styles = style.assign_styles(
         [algorithm_curves[0].algorithm for algorithm_curves in columns]
     )
     worker_counts = sorted({curve.workers for curve in all_curves})

@@ -14,7 +14,7 @@ from dsgd_bench.analysis.metrics.servers import (
     median_loads,
     saturation_point,
 )
-from dsgd_bench.report.figures import style as looks
+from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind, add_legend
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import servers
@@ -36,7 +36,7 @@ def has_data(loads: Sequence[ServerLoad]) -> bool:
 def plot_server_load(loads: Sequence[ServerLoad]) -> Figure:
     """Draw throughput, server idle time and traffic per algorithm and server count."""
     curves = _group_curves(loads)
-    styles = looks.assign_styles(list(curves))
+    styles = style.assign_styles(list(curves))
     figure = Figure(figsize=(11.6, 4.2), layout="constrained")
     throughput, idle, traffic = figure.subplots(1, 3)
     for name, curve in curves.items():
@@ -109,7 +109,7 @@ def _mark_knee(axes: Axes, curve: Sequence[ServerLoad], color: str) -> None:
     )
 
 
-def _legend_handles(styles: looks.SeriesStyles) -> list[Line2D]:
+def _legend_handles(styles: style.SeriesStyles) -> list[Line2D]:
     text_color = mpl.rcParams["text.color"]
     handles = [
         Line2D([], [], color=color, marker=marker, label=name)

@@ -15,7 +15,7 @@ from dsgd_bench.report.export.records import (
     estimate_fields,
     identity_fields,
 )
-from dsgd_bench.report.figures import style as looks
+from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import (
     Configs,
     FigureKind,
@@ -52,7 +52,7 @@ def plot_slowdown(configs: Configs) -> Figure:
     asynchronous = [x for x in shown if x.group.first.trial.keeps_step is False]
     figure = Figure(figsize=(10 if asynchronous else 5.6, 4.6), layout="constrained")
     panels = figure.subplots(1, 2 if asynchronous else 1, squeeze=False)[0]
-    styles = looks.assign_styles([config.algorithm for config in configs])
+    styles = style.assign_styles([config.algorithm for config in configs])
     worst = max(config.group.first.trial.slow_factor or 1.0 for config in shown)
     factors = np.geomspace(1.0, worst, 100)
     _plot_predictions(panels[0], shown, factors)
@@ -81,7 +81,7 @@ def _plottable_configs(configs: Configs) -> Configs:
     ]
 
 
-def _legend_handles(panels: Sequence[Axes], styles: looks.SeriesStyles) -> list[Any]:
+def _legend_handles(panels: Sequence[Axes], styles: style.SeriesStyles) -> list[Any]:
     """Return one handle per label: algorithms, then predictions, then paper results."""
     pairs = [zip(*axes.get_legend_handles_labels(), strict=True) for axes in panels]
     named = {label: handle for pair in pairs for handle, label in pair}
@@ -136,7 +136,7 @@ def _plot_predictions(
             )
 
 
-def _plot_measured(axes: Axes, configs: Configs, styles: looks.SeriesStyles) -> None:
+def _plot_measured(axes: Axes, configs: Configs, styles: style.SeriesStyles) -> None:
     """Draw the measured ratios, offset to avoid overlap, and the published ratios."""
     labels = list(dict.fromkeys(config.algorithm for config in configs))
     for config in configs:

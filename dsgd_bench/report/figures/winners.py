@@ -15,7 +15,7 @@ from matplotlib.patches import Rectangle
 from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.winners import WinnerCell, WinnerMap
 from dsgd_bench.report.export.records import FieldHeading, Record
-from dsgd_bench.report.figures import style as looks
+from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind
 from dsgd_bench.report.tables import winners as winners_table
 
@@ -42,7 +42,7 @@ def plot_winner_map(grid: WinnerMap) -> Figure:
     axes = figure.subplots()
     # The most frequent winners get the first, most distinguishable colors.
     cells = Counter(cell.winner for cell in grid.cells.values())
-    styles = looks.assign_styles([name for name, _ in cells.most_common() if name])
+    styles = style.assign_styles([name for name, _ in cells.most_common() if name])
     for (x, y), cell in grid.cells.items():
         color = _tint(styles[cell.winner].color, cell) if cell.winner else EMPTY_COLOR
         _draw_cell(axes, x_values.index(x), y_values.index(y), color, _cell_label(cell))
@@ -79,7 +79,7 @@ def _cell_label(cell: WinnerCell) -> str:
 def _draw_cell(axes: Axes, column: int, row: int, color: str, label: str) -> None:
     corner = column - 0.5, row - 0.5
     axes.add_patch(Rectangle(corner, 1, 1, facecolor=color, edgecolor="none"))
-    text_color = looks.contrasting_color(color)
+    text_color = style.contrasting_color(color)
     axes.text(
         column, row, label, color=text_color, ha="center", va="center", fontsize=9
     )

@@ -4,6 +4,8 @@ import html
 import re
 from dataclasses import dataclass
 
+from dsgd_bench.compat.report_headers import RENAMED_HEADERS
+
 _MARKDOWN_RULE = re.compile(r"\|(?: :?-+:? \|)+")
 _MARKDOWN_SEPARATOR = re.compile(r"(?<!\\)\|")
 _MARKDOWN_ESCAPE = re.compile(r"\\(.)")
@@ -72,10 +74,14 @@ def html_tables(page: str) -> list[PageTable]:
 
 
 def _columns(rows: list[list[str]]) -> PageTable:
-    """Transpose a header row and body rows into columns, padding short rows."""
+    """Transpose a header row and body rows into columns, padding short rows.
+
+    Headers written by earlier versions are replaced by the current ones.
+    """
     headers, *body = [
         [" ".join(html.unescape(cell).split()) for cell in row] for row in rows
     ]
+    headers = [RENAMED_HEADERS.get(header, header) for header in headers]
     width = min(len(headers), 1000)
     return [
         PageColumn(headers[i], tuple(row[i] if i < len(row) else "" for row in body))

@@ -11,7 +11,7 @@ from dsgd_bench.analysis.expectations.findings import (
     ExpectationFinding,
     ExpectationResult,
 )
-from dsgd_bench.io.escape import markdown as safe
+from dsgd_bench.io.escape import markdown as escape_markdown
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.tables.numbers import DASH, MISSING, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
@@ -59,7 +59,9 @@ def render_markdown(results: Sequence[ExpectationResult]) -> str:
         )
         lines += [
             f"  - **{finding.verdict}**: "
-            + safe(f"{_subject_prefix(finding)}{format_finding(finding, result)}")
+            + escape_markdown(
+                f"{_subject_prefix(finding)}{format_finding(finding, result)}"
+            )
             for verdict in (FAILS, INCONCLUSIVE, NOT_CHECKED)
             for finding in result.with_verdict(verdict)
         ]

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from markupsafe import Markup
 
 from dsgd_bench.io import escape
+from dsgd_bench.io.alignment import GAP, align_row
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.figures.style import CATEGORY_COLORS, HEAT_COLORS
 from dsgd_bench.report.tables.numbers import format_percent
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
 TEMPLATES = Path(__file__).parents[1] / "templates"
 
-GAP = "  "
 PIPE_WIDTH = 220
 """Line width used when the output is a file or a pipe."""
 
@@ -196,11 +196,7 @@ def _render_block(table: ReportTable, chosen: Sequence[int]) -> str:
 def _join(
     cells: Sequence[str], columns: Sequence[ReportColumn], widths: Sequence[int]
 ) -> str:
-    padded = [
-        cell.ljust(width) if column.left else cell.rjust(width)
-        for cell, column, width in zip(cells, columns, widths, strict=True)
-    ]
-    return GAP.join(padded).rstrip()
+    return align_row(cells, widths, [column.left for column in columns])
 
 
 def _column_width(table: ReportTable, index: int) -> int:

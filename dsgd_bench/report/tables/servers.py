@@ -3,8 +3,12 @@
 from collections.abc import Mapping, Sequence
 
 from dsgd_bench.analysis.metrics.servers import LOAD_METRICS, ServerLoad, median_loads
-from dsgd_bench.report.export.records import FieldHeading, Record, with_former_columns
-from dsgd_bench.report.export.records import records_to_csv as csv
+from dsgd_bench.report.export.records import (
+    FieldHeading,
+    Record,
+    records_to_csv,
+    with_former_columns,
+)
 
 UNITS = {
     "rate": "1/s",
@@ -33,7 +37,7 @@ def records(loads: Sequence[ServerLoad]) -> list[Record]:
 
 def to_csv(studies: Mapping[str, Sequence[ServerLoad]]) -> str:
     """Return CSV text with one row per configuration; `studies` is keyed by name."""
-    return csv(
+    return records_to_csv(
         [
             with_former_columns({FieldHeading("study"): study, **record})
             for study, loads in studies.items()

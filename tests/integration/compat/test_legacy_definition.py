@@ -77,7 +77,7 @@ def simulated_study(home, changes=()):
 
 @pytest.fixture(autouse=True)
 def no_figures(monkeypatch):
-    monkeypatch.setattr(report, "find_spec", lambda _: None)
+    monkeypatch.setattr(report.report, "find_spec", lambda _: None)
 
 
 @pytest.fixture

@@ -155,7 +155,9 @@ def test_whatever_number_a_variable_has_a_report_is_printed(
     tmp_path, monkeypatch, value
 ):
     """The trace usually fails verification, but is still reported."""
-    monkeypatch.setattr("dsgd_bench.report.find_spec", lambda name: None)  # no figures
+    monkeypatch.setattr(
+        "dsgd_bench.report.report.find_spec", lambda name: None
+    )  # no figures
     place = test_verify.finished(tmp_path, "adpsgd")
     undamaged = place.read_bytes()
     for name in VARIABLES:

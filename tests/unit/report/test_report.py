@@ -16,8 +16,7 @@ from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.report import provenance
-from dsgd_bench.report.figures import drawing
-from dsgd_bench.report.figures import style as looks
+from dsgd_bench.report.figures import drawing, style
 from dsgd_bench.report.tables import numbers
 from dsgd_bench.report.tables.numbers import DASH, TIMES
 from dsgd_bench.report.warnings import CHECKS
@@ -239,12 +238,12 @@ def test_the_page_needs_no_other_file_and_hides_no_warning(written):
 
 def test_a_drawing_exchanges_paper_and_ink_on_dark_pages():
     text = io.StringIO()
-    with looks.figure_style():
+    with style.figure_style():
         Figure().savefig(text, format="svg")
-    drawn = looks.add_dark_mode(text.getvalue())
-    assert f"fill: {looks.BACKGROUND}" in text.getvalue()
-    _, _, style = drawn.partition("@media (prefers-color-scheme:dark)")
-    assert style.startswith(f'{{[style*="fill: {looks.BACKGROUND}"]')
+    drawn = style.add_dark_mode(text.getvalue())
+    assert f"fill: {style.BACKGROUND}" in text.getvalue()
+    _, _, css = drawn.partition("@media (prefers-color-scheme:dark)")
+    assert css.startswith(f'{{[style*="fill: {style.BACKGROUND}"]')
 
 
 def test_results_of_two_libraries_in_one_table_are_called_out(study):

@@ -36,7 +36,9 @@ target = { loss = 1.5 }
 
 @pytest.fixture(autouse=True)
 def _no_figures(monkeypatch):
-    monkeypatch.setattr("dsgd_bench.report._draw_figures", lambda *_, **__: ([], []))
+    monkeypatch.setattr(
+        "dsgd_bench.report.report._draw_figures", lambda *_, **__: ([], [])
+    )
     monkeypatch.setenv("COLUMNS", "200")
 
 

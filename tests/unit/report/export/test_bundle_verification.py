@@ -34,7 +34,7 @@ def fresh(tmp_path_factory):
     study, results = home / f"{NAME}.toml", home / "results"
     study.write_text(STUDY)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(report, "find_spec", lambda _: None)
+        patch.setattr(report.report, "find_spec", lambda _: None)
         assert dispatch.main(["simulate", str(study), "--results", str(results)]) == 0
         bundle.write_bundle([results], home / "fresh.tar.gz")
     return home / "fresh.tar.gz"

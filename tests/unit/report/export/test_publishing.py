@@ -75,7 +75,7 @@ SOURCES = {"0" * 8: Source("/home/NAMEn/mine.py", "# /usr/bin is kept\n")}
 
 @pytest.fixture(autouse=True)
 def _no_figures(monkeypatch):
-    monkeypatch.setattr(report, "find_spec", lambda _: None)
+    monkeypatch.setattr(report.report, "find_spec", lambda _: None)
 
 
 def save(study, *, machine=MACHINE, settings=SETTINGS, repeat=0, reason=None):
