@@ -157,7 +157,7 @@ def check_in_job(
     arguments = ["check-rank", loader.reference_to(kind), str(size), *names]
     status = rank_process.launch_subcommand(machine, size, arguments, handle_line)
     if status and started and started[-1] not in results:
-        reason = abort_parser.sentence() or f"the MPI job exited with status {status}"
+        reason = abort_parser.reason() or f"the MPI job exited with status {status}"
         results[started[-1]] = Violation(case, ContractError(reason))
     return results
 

@@ -103,7 +103,7 @@ class MemoryShardWriter:
         first = next(iter(shards.values()), None)
         shards[self._rank] = Shard(
             metadata=self._facts.to_dict() if first is None else first.metadata,
-            rows=self._rows.to_dict(),
+            rows=self._rows.table(),
             data=data | {"exchanges": pairs.reshape(-1, 2)},
             counts=dict(ledger.counts),
             offset_start=offset_start,
