@@ -25,12 +25,8 @@ from dsgd_bench.testing.harness import (
 )
 from dsgd_bench.trial.optimizer import Optimizer
 from tests.support.adversarial import SCHEDULE_COUNT, adversarial_seeds
+from tests.support.replicas import MinimalWorker, no_update, run_on_schedules
 from tests.support.worlds import Ranks
-from tests.unit.exchanges.test_replicas import (
-    MinimalWorker,
-    no_update,
-    run_on_schedules,
-)
 
 QUICK = AdversarialNetwork(latency=1e-12, bandwidth=1e18)
 """A network so fast that exchanges never overlap; gradient times set the order."""

@@ -24,12 +24,8 @@ from dsgd_bench.testing.harness import (
 )
 from dsgd_bench.trace.staleness import staleness
 from tests.support.adversarial import adversarial_seeds
+from tests.support.replicas import ADVERSARIAL_NETWORK, MinimalWorker, run_on_schedules
 from tests.support.worlds import Ranks
-from tests.unit.exchanges.test_replicas import (
-    ADVERSARIAL_NETWORK,
-    MinimalWorker,
-    run_on_schedules,
-)
 
 STEPS = 7
 """Not a multiple of 3, so that the last sum has fewer gradients."""

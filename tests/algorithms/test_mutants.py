@@ -26,6 +26,7 @@ from dsgd_bench.spec.ranges import GraphName
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.testing.violations import ContractError
+from tests.support import replicas
 from tests.support.adversarial import SCHEDULE_COUNT
 from tests.unit.exchanges import test_replicas as replica_contracts
 
@@ -274,7 +275,7 @@ def test_a_gradient_never_applied_is_caught(breed: Callable[..., str]) -> None:
 def test_averaging_one_end_only_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mutant pulls a neighbor's model and does not write the average back."""
     monkeypatch.setattr(StrictWindow, "put", lambda *_: None)
-    for kind in replica_contracts.LOCKED:
+    for kind in replicas.LOCKED:
         fails(KEEPS_MEAN, kind, 3)
 
 
@@ -286,11 +287,11 @@ def test_averaging_without_locks_is_caught(
         StrictWordWindow, "compare_and_swap", lambda self, old, new, rank, index: old
     )
     mass = partial(
-        replica_contracts.test_no_mass_is_lost_under_a_thousand_hostile_schedules,
+        replica_contracts.test_sum_is_conserved_under_adversarial_schedules,
         seeds=range(SCHEDULE_COUNT),
     )
-    torn = replica_contracts.test_no_read_is_torn_under_hostile_schedules
-    for kind in replica_contracts.LOCKED:
+    torn = replica_contracts.test_no_torn_reads_under_adversarial_schedules
+    for kind in replicas.LOCKED:
         for promise in (mass, torn):
             with pytest.raises(FAILURES):
                 promise(kind, small_blocks)

@@ -114,7 +114,7 @@ def analyze(trace: Trace) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
-def test_the_same_is_said_of_an_algorithm_and_of_its_copy(
+def test_renamed_copy_gets_same_analysis(
     kind: str, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(ALGORITHMS, COPY, replace(ALGORITHMS[kind], name=COPY))

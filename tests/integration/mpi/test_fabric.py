@@ -49,7 +49,7 @@ def values_on_all_ranks(all_ranks: Any, value: Any) -> set[Any]:
 
 
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
-def test_an_average_is_the_mean_over_all_ranks(all_ranks: Any, dtype: str) -> None:
+def test_average_is_mean_over_all_ranks(all_ranks: Any, dtype: str) -> None:
     def work(fabric: Fabric) -> tuple[Array, Array]:
         x = np.arange(5, dtype=dtype) + fabric.rank
         y = np.arange(5, dtype=dtype) * fabric.rank
@@ -66,13 +66,13 @@ def test_an_average_is_the_mean_over_all_ranks(all_ranks: Any, dtype: str) -> No
         np.testing.assert_allclose(y, np.arange(5) * middle, rtol=rounding)
 
 
-def test_gathering_gives_everybody_everything_by_rank(all_ranks: Any) -> None:
+def test_gather_orders_values_by_rank(all_ranks: Any) -> None:
     results = all_ranks(lambda fabric: fabric.gather({"rank": "x" * fabric.rank}))
     everything = [{"rank": "x" * rank} for rank in range(len(results))]
     assert results == [everything] * len(results)
 
 
-def test_all_agree_on_what_a_rule_makes_of_their_values(all_ranks: Any) -> None:
+def test_agree_applies_rule_on_every_rank(all_ranks: Any) -> None:
     results = all_ranks(lambda fabric: fabric.agree(fabric.rank + 1, tuple))
     assert results == [tuple(range(1, len(results) + 1))] * len(results)
 
@@ -91,7 +91,7 @@ def test_ranks_of_one_host_share_a_clock(all_ranks: Any) -> None:
 
 
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
-def test_a_window_moves_exactly_the_part_that_is_named(
+def test_rma_operations_affect_only_given_slice(
     all_ranks: Any, dtype: DTypeLike
 ) -> None:
     def work(fabric: Fabric) -> list[Array]:
@@ -122,7 +122,7 @@ def test_a_window_moves_exactly_the_part_that_is_named(
         np.testing.assert_array_equal(fetched, [1, 12, 10, 10])
 
 
-def test_adding_to_one_word_at_once_loses_and_repeats_nothing(all_ranks: Any) -> None:
+def test_concurrent_adds_are_atomic(all_ranks: Any) -> None:
     times = 300
 
     def work(fabric: Fabric) -> tuple[list[int], int]:
@@ -141,7 +141,7 @@ def test_adding_to_one_word_at_once_loses_and_repeats_nothing(all_ranks: Any) ->
     assert {total for _, total in results} == {times * len(results)}
 
 
-def test_one_rank_at_a_time_holds_a_word_taken_by_compare_and_swap(
+def test_compare_and_swap_gives_mutual_exclusion(
     all_ranks: Any,
 ) -> None:
     """The control word is a lock around a non-atomic read-modify-write of a counter."""
@@ -178,7 +178,7 @@ def test_one_rank_at_a_time_holds_a_word_taken_by_compare_and_swap(
 
 
 @pytest.mark.mpi(min_size=2)
-def test_no_read_is_torn_while_another_rank_writes_all_the_time(
+def test_no_torn_reads_under_constant_writes(
     all_ranks: Any,
 ) -> None:
     """The models are constant 4 MiB vectors, so a non-constant read is torn."""
@@ -216,7 +216,7 @@ CONSERVING = [
 
 
 @pytest.mark.parametrize("kind", CONSERVING)
-def test_no_mass_is_lost_in_a_hurry(all_ranks: Any, kind: str) -> None:
+def test_sum_is_conserved_without_pauses(all_ranks: Any, kind: str) -> None:
     """Sums are conserved with multi-block models and threads that never pause."""
     dimension, steps = 80_000, 40
 
@@ -287,11 +287,11 @@ class InstantWorker:
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
-def test_a_step_allocates_nothing_of_the_models_size(world: Ranks, kind: str) -> None:
+def test_step_allocates_no_model_sized_memory(world: Ranks, kind: str) -> None:
     CONTRACTS["memory"].holds(Case(kind, world.max_ranks, ranks=world))
 
 
-def test_both_kinds_of_replicas_can_be_open_at_once(all_ranks: Any) -> None:
+def test_locked_and_lock_free_replicas_coexist(all_ranks: Any) -> None:
     def work(fabric: Fabric) -> float:
         x, y = np.full(3, float(fabric.rank)), np.full(3, -float(fabric.rank))
         with (
@@ -312,7 +312,7 @@ def test_both_kinds_of_replicas_can_be_open_at_once(all_ranks: Any) -> None:
 
 
 @pytest.mark.mpi(min_size=2)
-def test_the_preflight_has_a_verdict_for_every_operation(all_ranks: Any) -> None:
+def test_preflight_covers_every_operation(all_ranks: Any) -> None:
     def work(fabric: Any) -> Any:
         verdict = preflight.preflight(fabric)
         return verdict, fabric.progress_running
@@ -331,7 +331,7 @@ def test_the_preflight_has_a_verdict_for_every_operation(all_ranks: Any) -> None
 
 
 @pytest.mark.mpi(min_size=2)
-def test_a_progress_thread_that_is_asked_for_runs_until_the_end(
+def test_requested_progress_thread_runs_until_close(
     all_ranks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(preflight, "BUSY_SECONDS", 0.02)
@@ -351,7 +351,7 @@ def test_a_progress_thread_that_is_asked_for_runs_until_the_end(
 
 
 @pytest.mark.mpi(min_size=2)
-def test_the_preflight_notices_a_window_that_waits_for_its_target(
+def test_preflight_detects_missing_progress(
     all_ranks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Windows from ``MPI_Win_create`` lack progress, so the verdict must be `waits`."""
@@ -388,7 +388,7 @@ def test_the_preflight_notices_a_window_that_waits_for_its_target(
 # --- threads and shutdown
 
 
-def test_what_a_helper_thread_raises_is_raised_by_whoever_joins_it(
+def test_helper_exception_is_reraised_by_join_and_check(
     all_ranks: Any,
 ) -> None:
     def fail() -> None:
@@ -413,7 +413,7 @@ def test_what_a_helper_thread_raises_is_raised_by_whoever_joins_it(
         assert events == ["worked", "raised", "raised"]
 
 
-def test_closing_a_fabric_leaves_no_communicator_and_no_thread(world: Ranks) -> None:
+def test_close_frees_communicator_and_threads(world: Ranks) -> None:
     from mpi4py import MPI
 
     kept = []

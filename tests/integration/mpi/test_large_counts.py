@@ -68,7 +68,7 @@ def test_every_operation_checks_its_count(monkeypatch, name):
     fabric.close()
 
 
-def test_the_detection_agrees_with_the_library():
+def test_detection_matches_library_behavior():
     """The buffer is never touched, so it takes no physical memory."""
     try:
         request = MPI.COMM_SELF.Irecv(np.empty(2**31, np.uint8), 0)

@@ -95,7 +95,7 @@ def falling_bandwidths() -> tuple[str, ...]:
     ],
     ids=lambda topology: topology.kind,
 )
-def test_they_do(
+def test_completion_times_match_simgrid(
     python: str, topology: TopologySpec, rates: tuple[str, ...], tmp_path: Path
 ) -> None:
     spec = NetworkSpec(far=INTER_NODE_LINK, topology=topology, rates=rates)

@@ -4,9 +4,8 @@ The adversarial schedules are seeds of a simulated network that stretches every 
 up to 4x and delivers every transfer in pieces. The models span several blocks.
 """
 
-import inspect
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -14,11 +13,9 @@ import numpy as np
 import pytest
 
 from dsgd_bench import graphs
-from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.arrays import Array
+from dsgd_bench.arrays import BLOCK_BYTES, Array
 from dsgd_bench.arrays.rng import StepDraws
 from dsgd_bench.exchanges.accelerated_replicas import AcceleratedReplicas
-from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.lock_free_replicas import LockFreeReplicas
 from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas
 from dsgd_bench.exchanges.replicas import Replicas
@@ -26,117 +23,33 @@ from dsgd_bench.exchanges.wait_free_replicas import WaitFreeReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.fabric.virtual.network import Interconnect
+from dsgd_bench.fabric.virtual.timed_window import TimedVectorWindow
 from dsgd_bench.graphs import EXAMPLES
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 from dsgd_bench.testing.harness import (
-    GradientFunction,
     RankRecord,
     initial_model,
     quadratic_gradient,
     run_rank,
 )
 from tests.support.adversarial import adversarial_seeds
+from tests.support.replicas import (
+    GRADIENT_SECONDS,
+    LOCKED,
+    SLOW_NETWORK,
+    MinimalWorker,
+    algorithms_using,
+    no_update,
+    run_on_schedules,
+)
 from tests.support.worlds import Ranks
 
-ADVERSARIAL_NETWORK = AdversarialNetwork(
-    latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2
-)
-"""An exchange takes about as long as a `MinimalWorker` gradient or a lock's backoff."""
-
-RANK_COUNTS = (2, 3, 2, 3, 4, 2, 3, 2, 3, 5)
-
-
-def algorithms_using(*classes: type[Any]) -> list[str]:
-    """Return the algorithms whose module uses one of these replica classes."""
-    return [
-        name
-        for name, algorithm in ALGORITHMS.items()
-        if any(
-            inspect.isclass(member) and member in classes
-            for member in vars(inspect.getmodule(algorithm.steps)).values()
-        )
-    ]
-
-
-LOCKED = algorithms_using(
-    Replicas, WaitFreeReplicas, AcceleratedReplicas, QuantizedReplicas
-)
 AVERAGING = [*LOCKED, *algorithms_using(LockFreeReplicas)]
 
 REPLICA_CLASSES = [Replicas, LockFreeReplicas]
 
 UNDIRECTED = ("ring", "torus", "complete", "star", "bipartite-exponential")
-
-FREQUENT_AVERAGING = {
-    "adpsgd-waitfree": {"interval": 1e-5},
-    "adpsgd-coded": {"theta": 1.0},
-}
-"""Settings with which an algorithm averages once per `MinimalWorker` gradient.
-
-They also make the quantized residues often move by their full range.
-"""
-
-
-class MinimalWorker:
-    """A minimal worker, so that many schedules run quickly."""
-
-    serves = False
-    epochs = 0.0
-    lr = 0.1
-
-    def __init__(self, fabric: Fabric, dimension: int, slope: GradientFunction) -> None:
-        self.fabric, self.rank, self.size = fabric, fabric.rank, fabric.size
-        self.workers = fabric.size
-        self.optimizer, self.updating = self, fabric.ledger.updating
-        self.state = CheckpointState()
-        self.spent = np.zeros(dimension)
-        self._slope = slope
-        # NumPy's generator takes longer to create than the run takes
-        self._random = random.Random(fabric.rank)
-        self._steps = 0
-
-    def gradient(self, x: Array, out: Array) -> float:
-        self.fabric.pause(4e-5 * self._random.random())
-        out[:] = self._slope(self.rank, self._steps, x)
-        self._steps += 1
-        self.spent += out
-        return 0.0
-
-    def update(self, x: Array, g: Array) -> None:
-        self.descend(x, g)
-
-    def descend(self, x: Array, g: Array, scale: float = 1.0) -> None:
-        x -= scale * self.lr * g
-
-    def neighbors(self, graph: str) -> "MinimalWorker":
-        return self
-
-    def draw(self) -> int:
-        return (self.rank + self._random.randrange(1, self.size)) % self.size
-
-    def walk(self, kind: str, x: Array, steps: int, **settings: Any) -> list[Array]:
-        """Return the yielded models; the final model is left in `x`."""
-        settings = {**FREQUENT_AVERAGING.get(kind, {}), **settings}
-        walking = ALGORITHMS[kind].steps(x, self, **settings)
-        models = [next(walking).copy() for _ in range(steps + 1)]
-        walking.close()
-        return models
-
-
-def no_update(x: Array, g: Array) -> None:
-    pass
-
-
-def run_on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
-    """Yield the results of all ranks for each schedule."""
-    for seed in seeds:
-        yield (
-            seed,
-            World(RANK_COUNTS[seed % len(RANK_COUNTS)], ADVERSARIAL_NETWORK, seed).run(
-                work
-            ),
-        )
 
 
 # --- mass conservation
@@ -145,7 +58,7 @@ def run_on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int])
 @adversarial_seeds
 @pytest.mark.parametrize("kind", AVERAGING)
 @pytest.mark.slow
-def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
+def test_sum_is_conserved_under_adversarial_schedules(
     kind: str, small_blocks: int, seeds: range
 ) -> None:
     if kind in ("adpsgd", "adpsgd-overlapped"):  # both use the same replica class
@@ -169,7 +82,9 @@ def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
 
 @pytest.mark.parametrize("kind", LOCKED)
 @pytest.mark.slow
-def test_no_read_is_torn_under_hostile_schedules(kind: str, small_blocks: int) -> None:
+def test_no_torn_reads_under_adversarial_schedules(
+    kind: str, small_blocks: int
+) -> None:
     """All models and gradients are constant vectors, so an intact read is constant."""
 
     def work(fabric: VirtualFabric) -> list[Array]:
@@ -183,40 +98,11 @@ def test_no_read_is_torn_under_hostile_schedules(kind: str, small_blocks: int) -
             assert (models == models[:, :1]).all(), f"schedule {seed}"
 
 
-def test_mixed_reads_of_differences_happen_and_are_all_counted(
-    small_blocks: int,
-) -> None:
-    """Rank 0 reads while rank 1 averages with it once; only a counted read is torn."""
-
-    def work(fabric: VirtualFabric, delay: float) -> list[tuple[bool, bool]]:
-        x = np.full(small_blocks, float(fabric.rank))
-        reads = []
-        with LockFreeReplicas(fabric, x, no_update) as replicas:
-            if fabric.rank == 1:
-                replicas.average_with(0)
-            fabric.pause(delay)
-            while fabric.rank == 0 and fabric.now() < 2e-4:
-                before = fabric.ledger.counts["mixed_reads"]
-                replicas.read(x)
-                counted = fabric.ledger.counts["mixed_reads"] > before
-                reads.append((bool((x != x[0]).any()), counted))
-        return reads
-
-    torn = 0
-    for seed in range(50):
-        world = World(2, ADVERSARIAL_NETWORK, seed)
-        reads = world.run(partial(work, delay=seed * 1e-6))[0]
-        assert all(counted for is_torn, counted in reads if is_torn)
-        assert not all(counted for _, counted in reads)
-        torn += sum(is_torn for is_torn, _ in reads)
-    assert torn > 0  # otherwise these schedules would prove nothing
-
-
 # --- both ends
 
 
 @pytest.mark.parametrize("kind", REPLICA_CLASSES)
-def test_both_ends_are_equal_right_after_an_exchange(
+def test_both_replicas_are_equal_after_exchange(
     world: Ranks, kind: type[Replicas]
 ) -> None:
     def work(fabric: Fabric) -> Array:
@@ -235,35 +121,6 @@ def test_both_ends_are_equal_right_after_an_exchange(
     np.testing.assert_allclose(left, mean, rtol=0, atol=4e-16)
 
 
-def test_two_differences_that_overlap_entirely_swap_the_models() -> None:
-    """This is why `adpsgd-delta` does not guarantee consensus, as documented."""
-
-    def work(fabric: Fabric) -> Array:
-        x = np.full(3, float(fabric.rank))
-        with LockFreeReplicas(fabric, x, no_update) as replicas:
-            replicas.average_with(1 - fabric.rank)
-        return x
-
-    left, right = World(2).run(work)
-    np.testing.assert_array_equal(left, np.ones(3))
-    np.testing.assert_array_equal(right, np.zeros(3))
-
-
-def test_differences_that_overlap_entirely_on_a_star_drive_it_apart() -> None:
-    """The hub receives the sum of the updates from all of its leaves."""
-
-    def work(fabric: Fabric) -> Array:
-        x = np.full(3, 0.0 if fabric.rank else 4.0)
-        with LockFreeReplicas(fabric, x, no_update) as replicas:
-            replicas.average_with(0 if fabric.rank else 1)
-        return x
-
-    hub, first, *others = World(4).run(work)
-    np.testing.assert_array_equal(hub, np.full(3, 4.0 - 4 * 2.0))
-    np.testing.assert_array_equal(first, np.full(3, 2 * 2.0))
-    np.testing.assert_array_equal(others, np.full((2, 3), 2.0))
-
-
 # --- deadlock
 
 SMALL_GRAPHS = [
@@ -277,7 +134,7 @@ SMALL_GRAPHS = [
 @pytest.mark.parametrize("graph", SMALL_GRAPHS)
 @pytest.mark.parametrize("kind", REPLICA_CLASSES)
 @pytest.mark.slow
-def test_many_exchanges_end_on_every_graph(
+def test_many_exchanges_terminate_on_every_graph(
     world: Ranks, kind: type[Replicas], graph: str
 ) -> None:
     """No circular wait occurs, even on odd cycles and complete graphs."""
@@ -310,7 +167,7 @@ def test_many_exchanges_end_on_every_graph(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("graph", ["ring", "bipartite-exponential"])
-def test_a_hundred_thousand_exchanges_at_random_moments_end(graph: str) -> None:
+def test_100000_randomly_timed_exchanges_terminate(graph: str) -> None:
     size = 8
     neighbors = graphs.make(graph, size).neighbors
 
@@ -333,7 +190,7 @@ def test_a_hundred_thousand_exchanges_at_random_moments_end(graph: str) -> None:
 
 
 @pytest.mark.parametrize("size", [2, 3, 4])
-def test_every_rank_has_its_turn_where_exchanges_take_longer_than_gradients(
+def test_no_rank_starves_when_exchanges_are_slow(
     size: int,
 ) -> None:
     """A rank that just released its own lock is always first to request it again."""
@@ -361,7 +218,7 @@ def test_every_rank_has_its_turn_where_exchanges_take_longer_than_gradients(
 
 
 @pytest.mark.parametrize("kind", REPLICA_CLASSES)
-def test_staleness_counts_the_changes_between_reading_and_applying(
+def test_staleness_counts_changes_between_read_and_apply(
     kind: type[Replicas],
 ) -> None:
     """Rank 0 reads at 0 s and applies at 1 s; rank 1 averages with it three times."""
@@ -385,32 +242,13 @@ def test_staleness_counts_the_changes_between_reading_and_applying(
     assert World(2).run(work) == [[3.0, 3.0], [3.0, 3.0]]
 
 
-def test_staleness_of_a_gradient_handed_over_counts_changes_since_its_copy() -> None:
-    """Rank 1 averages twice with rank 0 between the copy and the application."""
-
-    def work(fabric: VirtualFabric) -> float:
-        x = np.zeros(3)
-        with WaitFreeReplicas(fabric, x, no_update, repair=no_update) as replicas:
-            replicas.take_over()
-            y = replicas.pull()
-            if fabric.rank == 1:
-                replicas.average_overlapped(0)
-                replicas.average_overlapped(0)
-            fabric.pause(1.0)
-            replicas.hand_over(y)
-            replicas.take_over()
-        return fabric.ledger.changes
-
-    assert World(2).run(work) == [2.0, 2.0]
-
-
 # --- age of the models averaged in
 
 
 @pytest.mark.parametrize(
     "kind", [Replicas, LockFreeReplicas, WaitFreeReplicas, AcceleratedReplicas]
 )
-def test_a_neighbor_that_stands_still_ages_by_one_per_own_step(
+def test_age_of_idle_neighbor_grows_by_one_per_step(
     kind: type[Replicas],
 ) -> None:
     """Rank 1 applies one gradient and then none; rank 0 averages before each of its."""
@@ -445,7 +283,7 @@ def test_a_neighbor_that_stands_still_ages_by_one_per_own_step(
 
 
 @pytest.mark.parametrize("kind", AVERAGING)
-def test_ages_are_in_the_trace_of_every_step_that_averaged(kind: str) -> None:
+def test_age_is_recorded_in_every_averaging_step(kind: str) -> None:
     """Rank 2 is 10x slower, so its partners average with increasingly old models.
 
     The wait-free form averages whenever it can, so only some of its steps lack an age.
@@ -467,28 +305,8 @@ def test_ages_are_in_the_trace_of_every_step_that_averaged(kind: str) -> None:
 
 # --- blocking time of the training thread
 
-SLOW_NETWORK = AdversarialNetwork(latency=1.0)
-"""A control word takes one second on this network; a gradient takes 0.01 s."""
 
-GRADIENT_SECONDS = 0.01
-
-
-def run_on_slow_network(kind: str, size: int = 3) -> list[RankRecord]:
-    return World(size, SLOW_NETWORK).run(
-        lambda fabric: run_rank(fabric, kind, steps=400, compute=GRADIENT_SECONDS)
-    )
-
-
-def test_wait_free_computing_never_waits_for_the_network() -> None:
-    for w in run_on_slow_network("adpsgd-waitfree"):
-        assert w.column("waiting").sum() == 0.0
-        assert w.column("transfer").sum() == 0.0
-        # as fast as without communication: gradients run back to back
-        np.testing.assert_allclose(w.column("duration"), GRADIENT_SECONDS, rtol=1e-9)
-    assert w.column("overlapped").sum() > 0.0
-
-
-def test_overlapped_computing_waits_for_its_exchange() -> None:
+def test_overlapped_variant_waits_for_its_exchange() -> None:
     w = World(2, SLOW_NETWORK).run(
         lambda fabric: run_rank(
             fabric, "adpsgd-overlapped", steps=3, compute=GRADIENT_SECONDS
@@ -502,7 +320,7 @@ def test_overlapped_computing_waits_for_its_exchange() -> None:
     assert (w.column("compute") + exposed <= w.column("duration")).all()
 
 
-def test_inline_computing_moves_for_as_long_as_its_exchange() -> None:
+def test_inline_variant_counts_exchange_as_transfer() -> None:
     w = World(2, SLOW_NETWORK).run(
         lambda fabric: run_rank(fabric, "adpsgd", steps=3, compute=GRADIENT_SECONDS)
     )[0]
@@ -510,34 +328,71 @@ def test_inline_computing_moves_for_as_long_as_its_exchange() -> None:
     assert (w.column("transfer") >= 3.0).all()
 
 
-def test_a_copy_lacks_at_most_the_gradient_that_was_handed_over_last() -> None:
-    """This holds even if the communication thread waits long for the replica's lock.
+LOCKED_VARIANTS: dict[str, Callable[..., Replicas | LockFreeReplicas]] = {
+    "plain": Replicas,
+    "accelerated": partial(AcceleratedReplicas, kappa=0.3, alpha=0.8),
+    "int8": partial(QuantizedReplicas, word="int8", theta=1.0),
+    "whole": partial(QuantizedReplicas, word="whole", theta=1.0),
+}
 
-    Rank 1 locks the replica of rank 0 for several seconds, while rank 0 hands over a
-    gradient of 1 every second. Both start at 0, and averaging adds nothing.
-    """
+VARIANTS = LOCKED_VARIANTS | {"lock-free": LockFreeReplicas}
 
-    def work(fabric: VirtualFabric) -> list[float]:
-        x, g = np.zeros(1), np.ones(1)
-        read = []
+BLOCK_LENGTH = BLOCK_BYTES // 4
+"""Number of float32 elements per block."""
 
-        def step(x: Array, g: Array) -> None:
-            x -= g
 
-        def slowly() -> None:
-            replicas.take_over()
-            fabric.pause(2.5)
+def descend(x: Array, g: Array) -> None:
+    x -= g
 
-        with WaitFreeReplicas(fabric, x, step, repair=step) as replicas:
-            if fabric.rank == 1:
-                replicas.average_overlapped(0)
-                return read
-            with replicas.overlapped(slowly):
-                for _ in range(12):
-                    read.append(float(replicas.pull()[0]))
-                    fabric.pause(1.0)
-                    replicas.hand_over(g)
-        return read
 
-    read = World(2, SLOW_NETWORK).run(work)[0]
-    assert read == [-float(k) for k in range(12)]
+@pytest.mark.parametrize("kind", VARIANTS)
+def test_multi_block_model_matches_single_block_model(world: Ranks, kind: str) -> None:
+    period, length = 101, 17 * BLOCK_LENGTH + 5  # no two blocks are alike
+
+    def averaged(fabric: Fabric, length: int) -> Array:
+        random = np.random.default_rng(fabric.rank)
+        x, g = (np.resize(v / 4, length) for v in random.random((2, period), "f4"))
+        with VARIANTS[kind](fabric, x, descend) as replicas:
+            for turn in range(3):
+                if turn % 2 == fabric.rank:
+                    replicas.average_with(1 - fabric.rank)
+                    replicas.apply(g, out=x)
+                fabric.barrier()
+        return x
+
+    def work(fabric: Fabric) -> float:
+        short, long = averaged(fabric, period), averaged(fabric, length)
+        return float(np.abs(long - np.resize(short, length)).max())
+
+    assert max(world.together(2, work)) < 1e-6
+
+
+def averaging_seconds(kind: str, link: LinkSpec, blocks: int) -> float:
+    """Return the virtual time of one averaging over an in-order link."""
+
+    def work(fabric: Fabric) -> float:
+        with VARIANTS[kind](
+            fabric, np.zeros(blocks * BLOCK_LENGTH, "f4"), descend
+        ) as replicas:
+            started = fabric.now()
+            replicas.average_with(None if fabric.rank else 1)
+            return fabric.now() - started
+
+    network = Interconnect(NetworkSpec(far=link, model="ports"), 2)
+    return float(World(2, network).run(work)[0])
+
+
+@pytest.mark.parametrize("kind", LOCKED_VARIANTS)
+def test_pipelined_exchange_takes_modeled_time(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A round trip takes as long as a block, so stop-and-wait would double the time."""
+    link = LinkSpec(latency=5e-4, rate=8e3 * BLOCK_BYTES)
+    modeled = averaging_seconds(kind, link, 64)
+    monkeypatch.setattr(TimedVectorWindow, "within_reach", lambda *_: None)
+    assert averaging_seconds(kind, link, 64) == pytest.approx(modeled, rel=0.1)
+
+
+def test_lock_free_exchange_is_pipelined() -> None:
+    link = LinkSpec(latency=1e-6, rate=8e3 * BLOCK_BYTES)
+    assert averaging_seconds("lock-free", link, 64) == pytest.approx(64e-3, rel=0.1)

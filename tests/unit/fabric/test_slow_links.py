@@ -71,7 +71,7 @@ def timed(fabric: Fabric, operation: Callable[[], object]) -> float:
         ),
     ],
 )
-def test_links_are_slow_where_a_chosen_rank_is_at_either_end_or_a_pair_at_both(
+def test_ranks_and_pairs_select_slow_links(
     settings: SlowLinksSpec, slow: set[tuple[int, int]]
 ) -> None:
     def work(fabric: Fabric) -> list[bool]:
@@ -84,7 +84,7 @@ def test_links_are_slow_where_a_chosen_rank_is_at_either_end_or_a_pair_at_both(
             assert results[one][other] is ((min(one, other), max(one, other)) in slow)
 
 
-def test_where_nothing_is_slow_the_fabric_is_the_same_object() -> None:
+def test_fabric_is_not_wrapped_without_slow_links() -> None:
     def work(fabric: Fabric) -> bool:
         return with_slow_links(fabric, SlowLinksSpec()) is fabric
 
@@ -108,7 +108,7 @@ def transfer_vector(window: Any, kind: str, rank: int) -> None:
 
 
 @pytest.mark.parametrize("kind", ["put", "get", "accumulate", "fetch"])
-def test_a_transfer_takes_bytes_over_rate_and_the_delay_there_and_back(
+def test_rma_transfer_takes_serialization_time_and_round_trip(
     kind: str,
 ) -> None:
     def work(fabric: Fabric) -> tuple[float, float, float]:
@@ -130,7 +130,7 @@ def test_a_transfer_takes_bytes_over_rate_and_the_delay_there_and_back(
 
 
 @pytest.mark.parametrize("kind", ["add", "read", "compare_and_swap"])
-def test_a_control_word_takes_the_delay_there_and_back_and_eight_bytes(
+def test_word_operation_takes_a_round_trip(
     kind: str,
 ) -> None:
     arguments = {"add": (1, 2, 0), "read": (2, 0), "compare_and_swap": (0, 1, 2, 0)}
@@ -149,7 +149,7 @@ def test_a_control_word_takes_the_delay_there_and_back_and_eight_bytes(
     )
 
 
-def test_transfers_of_one_direction_queue_and_those_of_two_do_not() -> None:
+def test_transfers_queue_per_direction() -> None:
     def work(fabric: Fabric) -> list[float]:
         window = fabric.vectors(2 * LENGTH, np.zeros(0))
         first, second = np.ones(LENGTH), np.ones(LENGTH)
@@ -188,7 +188,7 @@ def test_transfers_of_one_direction_queue_and_those_of_two_do_not() -> None:
     )
 
 
-def test_the_port_of_a_slow_rank_is_shared_by_its_transfers_to_all_others() -> None:
+def test_slow_rank_shares_one_port_among_targets() -> None:
     def work(fabric: Fabric) -> float:
         window = fabric.vectors(LENGTH, np.zeros(0))
         values, part = np.ones(LENGTH), slice(0, LENGTH)
@@ -213,7 +213,7 @@ def test_the_port_of_a_slow_rank_is_shared_by_its_transfers_to_all_others() -> N
     )
 
 
-def test_computing_hides_a_slow_transfer() -> None:
+def test_slow_transfer_overlaps_with_computation() -> None:
     def work(fabric: Fabric) -> float:
         window = fabric.vectors(LENGTH, np.zeros(0))
         values = np.ones(LENGTH)
@@ -231,7 +231,7 @@ def test_computing_hides_a_slow_transfer() -> None:
     )
 
 
-def test_where_the_network_is_slower_it_alone_counts() -> None:
+def test_no_delay_is_added_on_slower_network() -> None:
     network = AdversarialNetwork(latency=0.0, bandwidth=BANDWIDTH / 8 / 3)
 
     def work(fabric: Fabric) -> float:
@@ -282,7 +282,7 @@ def time_messages(
 
 
 @pytest.mark.parametrize("late", [0.0, 1.0])
-def test_a_message_arrives_when_its_link_has_carried_it(late: float) -> None:
+def test_message_arrives_after_serialization_and_latency(late: float) -> None:
     results = time_messages(LAST_RANK_SLOW, [(0, 2), (2, 1)], late)
     for rank in (1, 2):
         assert results[rank][0] == pytest.approx(
@@ -293,26 +293,26 @@ def test_a_message_arrives_when_its_link_has_carried_it(late: float) -> None:
     )
 
 
-def test_messages_out_of_one_port_arrive_one_after_the_other() -> None:
+def test_outgoing_messages_are_serialized() -> None:
     results = time_messages(LAST_RANK_SLOW, [(2, 0), (2, 1)])
     assert results[0][0] == pytest.approx(VECTOR_SECONDS + LATENCY, abs=TOLERANCE)
     assert results[1][0] == pytest.approx(2 * VECTOR_SECONDS + LATENCY, abs=TOLERANCE)
     assert results[2][1] == pytest.approx(2 * VECTOR_SECONDS, abs=TOLERANCE)
 
 
-def test_messages_into_one_port_arrive_one_after_the_other() -> None:
+def test_incoming_messages_are_serialized() -> None:
     results = time_messages(LAST_RANK_SLOW, [(0, 2), (1, 2)])
     assert results[2][0] == pytest.approx(2 * VECTOR_SECONDS + LATENCY, abs=TOLERANCE)
 
 
-def test_a_message_between_two_slow_ports_passes_both_at_once() -> None:
+def test_message_occupies_both_ports_at_once() -> None:
     results = time_messages(SlowLinksSpec(rate=BANDWIDTH), [(0, 1), (1, 2), (2, 0)])
     for arrived, done in results:
         assert arrived == pytest.approx(VECTOR_SECONDS, abs=TOLERANCE)
         assert done == pytest.approx(VECTOR_SECONDS, abs=TOLERANCE)
 
 
-def test_messages_of_anybody_are_taken_when_their_link_has_carried_them() -> None:
+def test_take_is_delayed_by_slow_link() -> None:
     def work(fabric: Fabric) -> list[tuple[int, float]]:
         channel = fabric.messages()
         started, taken = fabric.now(), []
@@ -338,7 +338,7 @@ def test_messages_of_anybody_are_taken_when_their_link_has_carried_them() -> Non
 
 
 @pytest.mark.parametrize("size", [2, 3, 5])
-def test_an_average_takes_what_a_ring_takes_through_the_slowest_link(size: int) -> None:
+def test_average_takes_ring_time_on_slowest_link(size: int) -> None:
     settings = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY, rate=BANDWIDTH)
     ring = 2 * (size - 1) * LATENCY + 2 * (size - 1) / size * VECTOR_SECONDS
 
@@ -357,7 +357,7 @@ def test_an_average_takes_what_a_ring_takes_through_the_slowest_link(size: int) 
 
 
 @pytest.mark.parametrize("size", [2, 3, 5])
-def test_sending_parts_to_all_takes_half_of_an_average(size: int) -> None:
+def test_all_to_all_and_all_gather_take_half_a_ring(size: int) -> None:
     settings = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY, rate=BANDWIDTH)
 
     def work(fabric: Fabric) -> tuple[float, float]:
@@ -388,7 +388,7 @@ def walks(kind: str, links: SlowLinksSpec, **options: Any) -> list[RankRecord]:
 
 
 @pytest.mark.parametrize("kind", [n for n, a in ALGORITHMS.items() if a.synchronous])
-def test_slow_links_change_no_model_of_a_synchronous_algorithm(kind: str) -> None:
+def test_slow_links_do_not_change_synchronous_models(kind: str) -> None:
     slow, fast = walks(kind, ALL_SLOW), walks(kind, SlowLinksSpec())
     for one, other in zip(slow, fast, strict=True):
         np.testing.assert_array_equal(one.final, other.final)
@@ -396,7 +396,7 @@ def test_slow_links_change_no_model_of_a_synchronous_algorithm(kind: str) -> Non
 
 
 @pytest.mark.parametrize("kind", ["dpsgd-atc", "sgp"])
-def test_ranks_of_one_node_exchange_alike_where_one_pair_is_slow(kind: str) -> None:
+def test_slow_pair_disables_shared_memory_on_all_ranks(kind: str) -> None:
     """Ranks 2 and 3 have no slow link and could use shared memory for all peers."""
     node = World(4, replace(FAST_NETWORK, one_node=True))
     links = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY)
@@ -410,9 +410,7 @@ def test_ranks_of_one_node_exchange_alike_where_one_pair_is_slow(kind: str) -> N
 @pytest.mark.parametrize(
     "kind", [n for n, a in ALGORITHMS.items() if "mean-preserving" in a.traits]
 )
-def test_the_mean_model_moves_by_the_gradients_of_all_over_slow_links(
-    world: Ranks, kind: str, seed: int
-) -> None:
+def test_mean_is_conserved_over_slow_links(world: Ranks, kind: str, seed: int) -> None:
     """One rank has slow links; test both fabrics and adversarial schedules."""
     size = min(world.max_ranks, 4)
     links = SlowLinksSpec(ranks=(size - 1,), seconds=1e-4, rate=BANDWIDTH)
@@ -445,7 +443,7 @@ def total_seconds(results: list[RankRecord], *names: str) -> float:
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
 @pytest.mark.slow
-def test_the_time_of_slow_links_is_booked_as_communication(kind: str) -> None:
+def test_delay_is_attributed_to_communication(kind: str) -> None:
     """Also try short gradients, because long ones may hide all communication."""
     names, results = ("transfer", "overlapped", "waiting", "update"), []
     for compute in (3e-3, 2e-5):

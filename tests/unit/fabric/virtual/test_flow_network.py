@@ -68,19 +68,19 @@ def arrivals_ms(
         ([(0, 1, 0), (1, 2, 0), (2, 0, 0)], [20, 20, 20]),
     ],
 )
-def test_each_message_has_its_fair_part(
+def test_messages_get_max_min_fair_bandwidth(
     messages: list[Message], there: list[float]
 ) -> None:
     assert arrivals_ms(*messages) == pytest.approx(there)
 
 
-def test_a_port_may_carry_less_both_ways_and_with_several_messages() -> None:
+def test_duplex_limit_and_contention_reduce_bandwidth() -> None:
     assert arrivals_ms((0, 1, 0), (1, 0, 0), duplex=1.6) == pytest.approx([25, 25])
     assert arrivals_ms((0, 1, 0), duplex=1.0) == pytest.approx([20])
     assert arrivals_ms((0, 2, 0), (1, 2, 0), crowded=0.8) == pytest.approx([50, 50])
 
 
-def test_slow_links_and_the_traffic_of_others_slow_down_what_crosses_them() -> None:
+def test_slow_links_and_background_traffic_slow_flows() -> None:
     wire = SlowLinksSpec(pairs=("0-1",), rate=4e7)
     assert arrivals_ms((0, 1, 0), (2, 3, 0), slow=wire) == pytest.approx([40, 20])
     port = SlowLinksSpec(ranks=(1,), rate=4e7)
@@ -89,7 +89,7 @@ def test_slow_links_and_the_traffic_of_others_slow_down_what_crosses_them() -> N
     assert arrivals_ms((0, 1, 0), background=always) == pytest.approx([40])
 
 
-def test_cables_between_groups_are_shared_by_all_that_cross_them() -> None:
+def test_flows_share_links_between_groups() -> None:
     far_apart = [(0, 2, 0), (1, 3, 0)]
     full = TopologySpec("two-level", group=2, oversubscription=2.0)
     assert arrivals_ms(*far_apart, topology=full) == pytest.approx([40, 40])
@@ -99,7 +99,7 @@ def test_cables_between_groups_are_shared_by_all_that_cross_them() -> None:
     assert arrivals_ms(*far_apart, topology=tree) == pytest.approx([20, 20])
 
 
-def test_a_long_message_crosses_the_network_when_it_is_asked_for() -> None:
+def test_long_message_starts_when_receive_is_posted() -> None:
     def work(fabric: Fabric) -> float:
         messages = fabric.messages()
         x = np.zeros(VECTOR_LENGTH)
@@ -119,7 +119,7 @@ def test_a_long_message_crosses_the_network_when_it_is_asked_for() -> None:
         assert ended == pytest.approx([sent, max(sent, 0.1)])
 
 
-def test_an_all_reduce_meets_other_traffic() -> None:
+def test_all_reduce_competes_with_other_traffic() -> None:
     def work(fabric: Fabric, *, busy: bool) -> float:
         window = fabric.vectors(VECTOR_LENGTH, np.zeros(1))
         x, started = np.zeros(VECTOR_LENGTH), fabric.now()
@@ -147,7 +147,7 @@ def test_an_all_reduce_meets_other_traffic() -> None:
 
 
 @pytest.mark.parametrize("model", ["ports", "flows"])
-def test_an_all_reduce_is_on_its_way_while_ranks_compute(model: Any) -> None:
+def test_all_reduce_overlaps_with_computation(model: Any) -> None:
     """It ends 20 ms after the last rank enters, whatever the ranks do meanwhile."""
 
     def work(fabric: Fabric) -> float:
@@ -198,7 +198,7 @@ BOTTLENECKS: dict[str, dict[str, Any]] = {
 @pytest.mark.parametrize("size", [2, 5, 8])
 @pytest.mark.parametrize("algorithm", COLLECTIVE_ALGORITHMS["all-reduce"])
 @pytest.mark.parametrize("narrow", BOTTLENECKS)
-def test_an_all_reduce_pays_what_its_messages_would(
+def test_all_reduce_costs_as_much_as_its_messages(
     narrow: str, algorithm: str, size: int
 ) -> None:
     """Otherwise costs charged only to gossip would unfairly favor AllReduce-SGD."""
@@ -220,7 +220,7 @@ def test_an_all_reduce_pays_what_its_messages_would(
     )
 
 
-def test_only_the_round_that_crosses_a_cable_shares_it() -> None:
+def test_only_rounds_that_cross_a_link_contend_for_it() -> None:
     """Two messages of the second round cross the link, and a third one competes."""
     tree = TopologySpec("two-level", group=2, oversubscription=4.0)
     elapsed = partial(all_reduce_ms, 4, "recursive-doubling", topology=tree)
@@ -228,7 +228,7 @@ def test_only_the_round_that_crosses_a_cable_shares_it() -> None:
     assert elapsed((0, 3, 20)) == pytest.approx(20 + 3 * 40)
 
 
-def test_the_quickest_all_reduce_is_that_for_the_topology() -> None:
+def test_auto_all_reduce_depends_on_topology() -> None:
     """A ring uses one link per group; recursive halving sends less between groups."""
     narrow = TopologySpec("dragonfly", group=4, oversubscription=12.0)
     elapsed = {

@@ -1,40 +1,27 @@
-"""Simulated networks from files: arbitrary topologies and time-varying bandwidth.
+"""Custom topologies: routing, link bandwidths and rejection of invalid link lists."""
 
-The expected times are derived analytically from fair bandwidth sharing.
-"""
-
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import pytest
-from msgspec import structs
 
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect, create_interconnect
-from dsgd_bench.fabric.virtual.flows import completion_time
 from dsgd_bench.replay.engine import scale_network
-from dsgd_bench.spec.network import (
-    AllReduceSpec,
-    BackgroundSpec,
-    LinkSpec,
-    NetworkSpec,
-    TopologySpec,
-)
+from dsgd_bench.spec.network import AllReduceSpec, NetworkSpec, TopologySpec
 from dsgd_bench.spec.trial import Trial
-
-MESSAGE_BYTES = 200_000
-"""Size of a message that takes 20 ms without contention, at 100 ns per byte."""
-
-INTER_NODE_LINK = LinkSpec(rate=8e7)
+from tests.support.custom_networks import (
+    INTER_NODE_LINK,
+    MESSAGE_BYTES,
+    arrivals_ms,
+    network_spec,
+)
 
 SPINE_LINKS = tuple(
     f"leaf{leaf},spine{spine},4e7" for leaf in range(4) for spine in range(3)
 )
+
 NODE_LINKS = tuple(f"{3 * leaf}-{3 * leaf + 2},leaf{leaf}" for leaf in range(4))
 
 STUDY: dict[str, Any] = {
@@ -43,29 +30,6 @@ STUDY: dict[str, Any] = {
     "algorithm": {"kind": "dpsgd"},
     "compute": {"mode": "emulated", "seconds": 0.1},
 }
-
-
-def network_spec(*cables: str, model: Any = "flows", **options: Any) -> NetworkSpec:
-    topology = TopologySpec("cables", cables=cables) if cables else TopologySpec()
-    return NetworkSpec(far=INTER_NODE_LINK, model=model, topology=topology, **options)
-
-
-def arrivals_ms(
-    spec: NetworkSpec, *messages: tuple[int, int], ranks: int = 4
-) -> list[float]:
-    """Return the arrival times in ms of messages that start simultaneously."""
-    interconnect = create_interconnect(spec, ranks)
-
-    def work(fabric: Fabric) -> list[float]:
-        if fabric.rank:
-            return []
-        sent = [interconnect.message(*ends, MESSAGE_BYTES, 0.0)[1] for ends in messages]
-        return [1e3 * completion_time(when) for when in sent]
-
-    return World(ranks, interconnect).run(work)[0]
-
-
-# --- links
 
 
 def describe_routes(spec: NetworkSpec, ranks: int) -> list[list[tuple[int, float]]]:
@@ -79,7 +43,7 @@ def describe_routes(spec: NetworkSpec, ranks: int) -> list[list[tuple[int, float
     return [[(numbers[id(link)], link.rate) for link in route] for route in routes]
 
 
-def test_a_fat_tree_given_cable_by_cable_is_that_fat_tree() -> None:
+def test_explicit_fat_tree_matches_built_in() -> None:
     tree = TopologySpec("fat-tree", group=3, spines=3, oversubscription=2.0)
     built_in = NetworkSpec(far=INTER_NODE_LINK, model="flows", topology=tree)
     assert describe_routes(
@@ -87,7 +51,7 @@ def test_a_fat_tree_given_cable_by_cable_is_that_fat_tree() -> None:
     ) == describe_routes(built_in, 12)
 
 
-def test_messages_take_the_shortest_way_and_share_its_cables() -> None:
+def test_messages_take_shortest_path_and_share_links() -> None:
     ring = ("a,b,4e7", "b,c,4e7", "c,d,4e7", "d,a,4e7", "0,a", "1,b", "2,c", "3,d")
     assert arrivals_ms(network_spec(*ring), (0, 1), (3, 2)) == pytest.approx([40, 40])
     # d reaches b via c or a; traffic to node 1 takes the second route
@@ -96,7 +60,7 @@ def test_messages_take_the_shortest_way_and_share_its_cables() -> None:
     assert arrivals_ms(network_spec(*ring), (1, 0), (0, 1)) == pytest.approx([40, 40])
 
 
-def test_ports_of_three_levels_are_all_used() -> None:
+def test_three_level_tree_uses_all_core_switches() -> None:
     """Each level routes by one digit of the target number, so all cores are used."""
     pods = [f"edge{k},agg{k}{a}" for k in range(2) for a in range(2)]
     cores = [f"agg{k}{a},core{a}{c}" for k in range(2) for a in range(2) for c in "01"]
@@ -108,7 +72,7 @@ def test_ports_of_three_levels_are_all_used() -> None:
     assert seen == {"core00", "core01", "core10", "core11"}
 
 
-def test_a_slow_cable_makes_the_port_of_its_node_slow() -> None:
+def test_slow_node_link_limits_nic() -> None:
     spec = network_spec("0,top,4e7", "1-3,top")
     assert arrivals_ms(spec, (0, 1), (2, 3)) == pytest.approx([40, 20])
     interconnect = create_interconnect(spec, 4)
@@ -118,7 +82,7 @@ def test_a_slow_cable_makes_the_port_of_its_node_slow() -> None:
     ) == pytest.approx(2 * sum(even.collective("all-reduce", MESSAGE_BYTES, 1, 0.0)))
 
 
-def test_cables_slow_down_an_all_reduce_that_crosses_them() -> None:
+def test_slow_switch_link_slows_all_reduce() -> None:
     """The ring crosses the 4x slower link with one message per direction at a time."""
     ring = AllReduceSpec("ring")
     durations = [
@@ -131,11 +95,8 @@ def test_cables_slow_down_an_all_reduce_that_crosses_them() -> None:
     assert durations == pytest.approx([0.03, 0.12])
 
 
-# --- rails
-
-
 @pytest.mark.parametrize("model", ["flows", "ports"])
-def test_ranks_of_a_node_are_dealt_to_its_rails(model: Any) -> None:
+def test_ranks_are_assigned_to_rails_round_robin(model: Any) -> None:
     for rails, last in ((1, 40), (2, 20)):
         spec = network_spec(model=model, ranks_per_node=2, rails=rails)
         assert max(arrivals_ms(spec, (0, 2), (1, 3))) == pytest.approx(last)
@@ -147,7 +108,7 @@ def test_ranks_of_a_node_are_dealt_to_its_rails(model: Any) -> None:
     )
 
 
-def test_an_all_reduce_uses_all_rails() -> None:
+def test_all_reduce_uses_all_rails() -> None:
     one, two = (
         create_interconnect(network_spec(ranks_per_node=2, rails=rails), 4)
         for rails in (1, 2)
@@ -158,87 +119,20 @@ def test_an_all_reduce_uses_all_rails() -> None:
     assert durations[1] < durations[0]
 
 
-def test_every_rail_may_have_switches_of_its_own() -> None:
+def test_rails_can_use_separate_switches() -> None:
     cables = ("0-1,red", "0-1,blue", "red,blue,4e7")
     spec = network_spec(*cables, ranks_per_node=2, rails=2)
     assert arrivals_ms(spec, (0, 2), (1, 3)) == pytest.approx([20, 20])
     assert arrivals_ms(spec, (0, 3)) == pytest.approx([40])
 
 
-# --- time-varying bandwidth
-
-
-@pytest.mark.parametrize("model", ["flows", "ports"])
-def test_a_port_has_the_rate_that_was_recorded(model: Any) -> None:
-    def arrival(*rates: str) -> float:
-        return arrivals_ms(network_spec(model=model, rates=rates), (0, 1))[0]
-
-    assert arrival("0.01,0,4e7") == pytest.approx(30)
-    assert arrival("0.01,1,4e7", "0.02,1,8e7") == pytest.approx(25)
-    assert arrival("0,1,4e7") == pytest.approx(40), "the last line holds to the end"
-    assert arrival("0,1,1e12") == pytest.approx(20), (
-        "a port is never quicker than it is"
-    )
-    assert arrival("0,2,4e7", "0,77,4e7") == pytest.approx(20)
-
-
-HALF_BANDWIDTH: dict[str, Any] = {
-    "far": LinkSpec(rate=4e7),
-    "rates": tuple(f"0,{node},4e7" for node in range(4)),
-    "background": BackgroundSpec(share=0.5, probability=1.0),
-}
-"""Three ways to specify that all NICs have half their bandwidth."""
-
-
-def half_bandwidth_spec(key: str, **options: Any) -> NetworkSpec:
-    return structs.replace(network_spec(**options), **{key: HALF_BANDWIDTH[key]})
-
-
-def all_reduces_ms(spec: NetworkSpec, concurrent: int) -> float:
-    """Return the completion times in ms of all-reduces on four ranks."""
-
-    def work(fabric: Fabric) -> float:
-        with ExitStack() as stack:
-            for x in np.zeros((concurrent, MESSAGE_BYTES // 8)):
-                stack.enter_context(fabric.averaging(x))
-        return 1e3 * fabric.now()
-
-    return max(World(4, create_interconnect(spec, 4)).run(work))
-
-
-@pytest.mark.parametrize("key", HALF_BANDWIDTH)
-@pytest.mark.parametrize(("duplex", "ms"), [(2.0, 40), (1.6, 50), (1.0, 80)])
-def test_a_slower_port_is_slower_both_ways_at_once(
-    key: str, duplex: float, ms: float
-) -> None:
-    arrival = arrivals_ms(half_bandwidth_spec(key, duplex=duplex), (0, 1), (1, 0))
-    assert arrival == pytest.approx([ms, ms])
-
-
-@pytest.mark.parametrize("key", HALF_BANDWIDTH)
-@pytest.mark.parametrize("model", ["flows", "ports"])
-@pytest.mark.parametrize("concurrent", [1, 3])
-@pytest.mark.parametrize(("cap", "ms"), [(0.0, 60), (4e7, 60), (1.6e7, 100)])
-def test_all_reduces_take_the_longer_of_what_links_and_library_allow(
-    key: str, model: str, concurrent: int, cap: float, ms: float
-) -> None:
-    """A ring sends 1.5 vectors per NIC in 60 ms; the two caps give 40 and 100 ms."""
-    spec = half_bandwidth_spec(
-        key, model=model, allreduce=AllReduceSpec("ring", rate=cap)
-    )
-    assert all_reduces_ms(spec, concurrent) == pytest.approx(concurrent * ms)
-
-
-def test_a_faster_network_has_faster_cables_and_rates() -> None:
+def test_scaling_applies_to_links_and_recorded_bandwidths() -> None:
     spec = network_spec("0-1,a", "2-3,b,4e7", "a,b,5e7", rates=("0,0,2e7",))
     slow, fast = (
         arrivals_ms(each, (0, 2), (1, 3)) for each in (spec, scale_network(spec, 10.0))
     )
     assert slow == pytest.approx([80, 160 / 3])
     assert fast == pytest.approx([each / 10 for each in slow])
-
-
-# --- files
 
 
 @pytest.fixture
@@ -255,7 +149,7 @@ def read_trial(**network: Any) -> Trial:
     return read_study(STUDY | table).trials[0]
 
 
-def test_what_files_say_is_in_the_trial(folder: Path) -> None:
+def test_trial_contains_links_and_bandwidths_from_files(folder: Path) -> None:
     topology = {"kind": "cables", "cables": "cables.csv"}
     spec = read_trial(topology=topology, rates="rates.csv").network
     assert spec is not None
@@ -284,9 +178,7 @@ def test_what_files_say_is_in_the_trial(folder: Path) -> None:
         (["0-1,a", "2-3,b", "a,c", "b,c", "a,cc"], "has a switch cc with one link"),
     ],
 )
-def test_cables_that_make_no_network_are_refused(
-    folder: Path, cables: object, message: str
-) -> None:
+def test_rejects_invalid_links(folder: Path, cables: object, message: str) -> None:
     with pytest.raises(ConfigError) as error:
         read_trial(topology={"kind": "cables", "cables": cables})
     assert message in str(error.value)
@@ -316,7 +208,7 @@ def test_cables_that_make_no_network_are_refused(
         ),
     ],
 )
-def test_what_no_network_has_is_refused(
+def test_rejects_invalid_network_settings(
     folder: Path, table: dict[str, Any], message: str
 ) -> None:
     if isinstance(cables := table.get("topology"), list):

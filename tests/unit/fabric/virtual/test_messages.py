@@ -15,7 +15,7 @@ LARGE_LENGTH = 200_000
 
 
 @pytest.mark.parametrize("length", [3, LARGE_LENGTH])
-def test_messages_arrive_whole_and_in_the_order_sent(
+def test_messages_arrive_intact_and_in_order(
     world: Ranks, size: int, length: int
 ) -> None:
     def work(fabric: Fabric) -> list[float]:
@@ -38,7 +38,7 @@ def test_messages_arrive_whole_and_in_the_order_sent(
         assert received == [10.0 * left + step for step in range(5)][: 5 * (size > 1)]
 
 
-def test_one_rank_takes_what_anybody_sends(world: Ranks, size: int) -> None:
+def test_take_receives_from_any_source(world: Ranks, size: int) -> None:
     """Each message, even a short or empty one, arrives once and in order per sender."""
 
     def work(fabric: Fabric) -> list[tuple[int, list[float]]]:
@@ -63,9 +63,7 @@ def test_one_rank_takes_what_anybody_sends(world: Ranks, size: int) -> None:
     assert len(taken) == 3 * (size - 1)
 
 
-def test_an_answer_may_be_on_its_way_while_the_next_message_is_taken(
-    world: Ranks, size: int
-) -> None:
+def test_take_does_not_wait_for_pending_sends(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> float:
         messages = fabric.messages()
         reply, request = (
@@ -96,7 +94,7 @@ def assert_rejected(work: object, message: str) -> None:
         World(2, AdversarialNetwork()).run(work)  # type: ignore[arg-type]
 
 
-def test_a_send_that_nobody_receives_is_a_deadlock_by_name() -> None:
+def test_unmatched_send_is_reported_as_deadlock() -> None:
     def work(fabric: Fabric) -> None:
         messages = fabric.messages()
         messages.send(np.zeros(3), 1 - fabric.rank)
@@ -105,7 +103,7 @@ def test_a_send_that_nobody_receives_is_a_deadlock_by_name() -> None:
     assert_rejected(work, "rank 0 waits for its message to be received")
 
 
-def test_a_receive_of_what_nobody_sends_is_a_deadlock_by_name() -> None:
+def test_unmatched_receive_is_reported_as_deadlock() -> None:
     def work(fabric: Fabric) -> None:
         messages = fabric.messages()
         messages.receive(np.zeros(3), 1 - fabric.rank)
@@ -115,7 +113,7 @@ def test_a_receive_of_what_nobody_sends_is_a_deadlock_by_name() -> None:
 
 
 @pytest.mark.parametrize("which", ["send", "receive"])
-def test_a_buffer_touched_while_it_is_lent_is_caught(which: str) -> None:
+def test_rejects_modifying_pending_buffer(which: str) -> None:
     def work(fabric: Fabric) -> None:
         messages = fabric.messages()
         values, out = np.zeros(3), np.zeros(3)
@@ -127,7 +125,7 @@ def test_a_buffer_touched_while_it_is_lent_is_caught(which: str) -> None:
     assert_rejected(work, f"modified the buffer of a {which}")
 
 
-def test_a_buffer_of_the_wrong_size_is_caught() -> None:
+def test_rejects_receive_buffer_of_wrong_size() -> None:
     def work(fabric: Fabric) -> None:
         messages = fabric.messages()
         out = np.zeros(3 + fabric.rank)
@@ -138,7 +136,7 @@ def test_a_buffer_of_the_wrong_size_is_caught() -> None:
     assert_rejected(work, "rank 1 expects 4 elements from rank 0, which sent 3")
 
 
-def test_messages_that_nobody_took_are_caught_on_closing() -> None:
+def test_close_rejects_unreceived_messages() -> None:
     def work(fabric: Fabric) -> None:
         messages: Any = fabric.messages()
         if fabric.rank == 0:

@@ -27,7 +27,7 @@ def timed_task(fabric: Fabric) -> Any:
     return work
 
 
-def test_work_is_booked_apart_and_the_wait_for_it_where_it_ends(world: Ranks) -> None:
+def test_task_time_and_wait_are_recorded_separately(world: Ranks) -> None:
     def work(fabric: Fabric) -> Any:
         thread, waited, running = CommunicationThread(fabric), [], []
 
@@ -63,7 +63,7 @@ def test_work_is_booked_apart_and_the_wait_for_it_where_it_ends(world: Ranks) ->
             assert started < computed + TASK_SECONDS / 2, "booked from before the wait"
 
 
-def test_a_piece_of_work_begins_when_the_last_one_has_ended(world: Ranks) -> None:
+def test_tasks_run_sequentially(world: Ranks) -> None:
     def work(fabric: Fabric) -> list[str]:
         thread, seen = CommunicationThread(fabric), []
 
@@ -85,7 +85,7 @@ def test_a_piece_of_work_begins_when_the_last_one_has_ended(world: Ranks) -> Non
     assert world.together(1, work) == [expected]
 
 
-def test_a_block_that_fails_waits_for_no_work(world: Ranks) -> None:
+def test_failing_block_does_not_wait_for_task(world: Ranks) -> None:
     def work(fabric: Fabric) -> list[float]:
         thread, waited = CommunicationThread(fabric), []
         with (

@@ -40,7 +40,7 @@ def sgd_update(x, g):
 
 
 @pytest.mark.parametrize("situation", ["alone", "both"])
-def test_both_forms_end_with_the_same_average(pair, situation):
+def test_replicas_and_baseline_give_same_average(pair, situation):
     if pair is None:
         return
     model = np.random.default_rng(pair.rank).random(LENGTH, np.float32)
@@ -66,7 +66,7 @@ def test_both_forms_end_with_the_same_average(pair, situation):
         baseline.close()
 
 
-def test_a_bare_step_averages_then_updates_then_copies(pair):
+def test_baseline_step_averages_updates_and_copies(pair):
     if pair is None:
         return
     x = np.full(5, 2.0 * pair.rank, np.float32)
@@ -105,7 +105,7 @@ def test_average_prints_the_documented_lines(pair, capsys):
     assert lines[-1] == "dsgd-bench bench average " + " ".join(words)
 
 
-def test_steps_are_compared_for_each_kind_of_exchange(pair, capsys):
+def test_steps_prints_a_row_per_exchange(pair, capsys):
     if pair is None:
         return
     benchmark_steps(pair, StepOptions.from_argv(["-i", "3", "-x", "1"]))
@@ -122,7 +122,7 @@ def test_steps_are_compared_for_each_kind_of_exchange(pair, capsys):
     assert lines[-1] == "dsgd-bench bench steps -i 3 -x 1"
 
 
-def test_average_refuses_any_number_of_ranks_but_two():
+def test_average_requires_two_ranks():
     alone = MpiFabric(MPI.COMM_SELF)
     with pytest.raises(ConfigError, match="runs on 2 ranks, not 1"):
         benchmark_averaging(alone, AverageOptions())
@@ -159,9 +159,7 @@ def world_fabric():
     fabric.close()
 
 
-def test_every_form_of_traffic_runs_on_all_ranks_and_prints_a_line(
-    world_fabric, capsys
-):
+def test_links_prints_a_row_per_traffic_pattern(world_fabric, capsys):
     words = ["-n", str(world_fabric.size), "-i", "2", "-m", "1K"]
     benchmark_links(world_fabric, LinkOptions.from_argv(words))
     lines = capsys.readouterr().out.splitlines()
@@ -176,7 +174,7 @@ def test_every_form_of_traffic_runs_on_all_ranks_and_prints_a_line(
     assert lines[-1] == "dsgd-bench bench links " + " ".join(words)
 
 
-def test_bare_traffic_stops_when_it_has_taken_long_enough(world_fabric):
+def test_pattern_timing_stops_at_time_budget(world_fabric):
     samples = time_patterns(
         world_fabric, ["ring"], 1024, iterations=50, budget_seconds=0.0
     )
@@ -184,7 +182,7 @@ def test_bare_traffic_stops_when_it_has_taken_long_enough(world_fabric):
     assert len(samples["ring"]) == 1
 
 
-def test_links_refuses_a_single_rank():
+def test_links_rejects_single_rank():
     alone = MpiFabric(MPI.COMM_SELF)
     with pytest.raises(ConfigError, match="at least 2 ranks"):
         benchmark_links(alone, LinkOptions())

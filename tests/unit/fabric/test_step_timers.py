@@ -34,9 +34,7 @@ def rows(ledger: StepTimers) -> list[dict[str, float]]:
     return [dict(zip(COLUMN_NAMES, row, strict=True)) for row in ledger.rows]
 
 
-def test_a_step_lasts_from_the_end_of_the_one_before(
-    clock: Clock, ledger: StepTimers
-) -> None:
+def test_step_starts_at_end_of_previous_step(clock: Clock, ledger: StepTimers) -> None:
     ends = []
     for seconds in (1.0, 0.25, 2.0):
         clock.time += seconds
@@ -47,9 +45,7 @@ def test_a_step_lasts_from_the_end_of_the_one_before(
     assert ledger.steps == 3
 
 
-def test_spans_go_to_the_step_in_which_they_were_booked(
-    clock: Clock, ledger: StepTimers
-) -> None:
+def test_time_is_attributed_to_current_step(clock: Clock, ledger: StepTimers) -> None:
     for step in range(3):
         for number, name in enumerate(TIME_CATEGORIES):
             seconds = 0.125 * (number + 1) * (step + 1)
@@ -62,7 +58,7 @@ def test_spans_go_to_the_step_in_which_they_were_booked(
         assert sum(expected) == row["duration"]
 
 
-def test_what_was_booked_before_the_clock_started_is_in_no_step(
+def test_ignores_time_and_traffic_before_open(
     clock: Clock,
 ) -> None:
     ledger = StepTimers(clock)
@@ -78,7 +74,7 @@ def test_what_was_booked_before_the_clock_started_is_in_no_step(
     assert not ledger.counts
 
 
-def test_work_beside_is_hidden_and_not_part_of_the_step(ledger: StepTimers) -> None:
+def test_overlapped_time_is_not_part_of_step(ledger: StepTimers) -> None:
     ledger.overlapped.transfer += 1.0
     ledger.overlapped.waiting += 2.0
     ledger.overlapped.update += 4.0
@@ -90,7 +86,7 @@ def test_work_beside_is_hidden_and_not_part_of_the_step(ledger: StepTimers) -> N
     assert sum(row[name] for name in TIME_CATEGORIES) == 0.0
 
 
-def test_traffic_is_booked_to_its_step(ledger: StepTimers) -> None:
+def test_traffic_is_attributed_to_current_step(ledger: StepTimers) -> None:
     ledger.traffic.sent(100)
     ledger.traffic.received(30, messages=3)
     ledger.close_step(loss=0.0, samples=1)
@@ -102,7 +98,7 @@ def test_traffic_is_booked_to_its_step(ledger: StepTimers) -> None:
     assert [second[name] for name in names] == [7, 0, 2, 0]
 
 
-def test_a_meeting_is_noted_once_and_forgotten_with_its_step(
+def test_collective_interval_is_reset_after_step(
     clock: Clock, ledger: StepTimers
 ) -> None:
     ledger.met(101.0, 102.0)
@@ -118,7 +114,7 @@ def test_a_meeting_is_noted_once_and_forgotten_with_its_step(
     assert math.isnan(second["meeting_end"])
 
 
-def test_what_was_asked_is_forgotten_with_its_step(ledger: StepTimers) -> None:
+def test_step_values_are_reset_after_step(ledger: StepTimers) -> None:
     ledger.injected_asked += 0.5
     ledger.close_step(loss=1.5, samples=32)
     ledger.close_step(loss=1.25, samples=32)

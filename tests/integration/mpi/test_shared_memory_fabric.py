@@ -30,7 +30,7 @@ AVERAGINGS = int(os.environ.get("DSGD_BENCH_TEST_AVERAGINGS", "3000"))
 LENGTH = 5_000
 
 
-def test_no_read_finds_part_of_an_averaging(world: Ranks) -> None:
+def test_no_torn_reads_in_shared_memory(world: Ranks) -> None:
     """Averaging keeps constant models constant, so a non-constant read is torn."""
 
     def work(fabric: Fabric) -> tuple[int, float]:
@@ -51,7 +51,7 @@ def test_no_read_finds_part_of_an_averaging(world: Ranks) -> None:
     assert total == pytest.approx(len(result) * (len(result) + 1) / 2, rel=1e-12)
 
 
-def test_ranks_of_several_nodes_have_one_mean() -> None:
+def test_average_across_several_nodes() -> None:
     """Emulate two ranks per node; with an odd rank count, the last rank is alone."""
 
     def work(fabric: Any) -> tuple[Array, bool]:
@@ -78,14 +78,14 @@ def test_ranks_of_several_nodes_have_one_mean() -> None:
 
 
 @pytest.mark.parametrize("told", [0, 16, 4096])
-def test_only_a_vector_that_is_mapped_as_a_whole_is_in_reach(told: int) -> None:
+def test_shared_view_requires_fully_mapped_vector(told: int) -> None:
     """MPI libraries report 0 bytes for unmapped memory, or round up to whole pages."""
     win = SimpleNamespace(Shared_query=lambda _rank: (bytearray(told), 1))
     vector = query_shared_view(cast(Any, win), 1, 3, np.dtype(np.float64))
     assert (None if vector is None else vector.shape) == ((3,) if told > 16 else None)
 
 
-def test_too_little_room_is_a_sentence_or_the_library(
+def test_insufficient_shared_memory_raises_or_falls_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(shared_memory, "free_bytes", lambda *_: 2**20)
@@ -107,7 +107,7 @@ def test_too_little_room_is_a_sentence_or_the_library(
     fabric.close()
 
 
-def test_memory_that_is_not_the_same_is_noticed(
+def test_detects_memory_that_is_not_shared(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Containers may share a host name without sharing memory."""
@@ -128,7 +128,7 @@ def test_memory_that_is_not_the_same_is_noticed(
     fabric.close()
 
 
-def test_where_one_rank_cannot_share_memory_all_go_on_without(
+def test_all_ranks_fall_back_if_one_allocation_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def failing(node: MPI.Intracomm, nbytes: int, unit: int) -> MPI.Win:
@@ -147,7 +147,7 @@ def test_where_one_rank_cannot_share_memory_all_go_on_without(
     fabric.close()
 
 
-def test_ranks_that_share_no_node_say_so() -> None:
+def test_rejects_shared_transport_with_one_rank_per_node() -> None:
     alone = MpiFabric(MPI.COMM_SELF)
     with pytest.raises(ConfigError, match="no two ranks share a node"):
         create_host_fabric(alone, "shared", 0)

@@ -33,7 +33,9 @@ def small_mlp() -> MLP:
 
 
 @pytest.mark.parametrize("nbytes", [1, 400, 10**9])
-def test_the_steps_are_those_of_one_piece(world: Ranks, size: int, nbytes: int) -> None:
+def test_models_match_unbucketed_all_reduce(
+    world: Ranks, size: int, nbytes: int
+) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
         problem: Problem = small_mlp()
         one = run_rank(fabric, "allreduce", problem=problem)
@@ -92,7 +94,7 @@ def step_times(kind: str, transfer: float, **options: Any) -> np.ndarray:
     return np.array([walked.column("duration") for walked in walks])
 
 
-def test_what_is_ready_early_hides_behind_the_rest() -> None:
+def test_early_buckets_overlap_with_backward_pass() -> None:
     """Half of the gradient is ready after two thirds of the gradient time.
 
     In units of the gradient time, the all-reduce takes 1/2. With one bucket a step
@@ -105,20 +107,20 @@ def test_what_is_ready_early_hides_behind_the_rest() -> None:
     np.testing.assert_allclose(two, 1.25 * GRADIENT_SECONDS, rtol=1e-6)
 
 
-def test_buckets_share_the_network_one_after_the_other() -> None:
+def test_buckets_are_serialized_on_network() -> None:
     """Each bucket takes 1; the second waits for the first, which ends at 2/3 + 1."""
     two = step_times("allreduce-bucketed", 2 * GRADIENT_SECONDS)
     np.testing.assert_allclose(two, (2 / 3 + 2) * GRADIENT_SECONDS, rtol=1e-6)
 
 
-def test_a_slow_rank_is_late_with_every_bucket() -> None:
+def test_straggler_delays_every_bucket() -> None:
     """A 3x straggler has its buckets ready at times 2 and 3, and all ranks wait."""
     slow = SlowdownSpec(kind="constant", ranks=(1,), factor=3.0)
     two = step_times("allreduce-bucketed", GRADIENT_SECONDS / 2, slowdown=slow)
     np.testing.assert_allclose(two, 3.25 * GRADIENT_SECONDS, rtol=1e-6)
 
 
-def test_slow_links_carry_one_bucket_after_the_other() -> None:
+def test_buckets_are_serialized_on_slow_links() -> None:
     """A ring sends 2 (n - 1) / n vectors over the slow link: one vector for n = 2."""
     rate, seconds, elements = 8e6, 0.001, 1000
 
@@ -139,7 +141,7 @@ def test_slow_links_carry_one_bucket_after_the_other() -> None:
         assert elapsed == pytest.approx(expected, rel=1e-6)
 
 
-def test_parts_out_of_order_are_refused() -> None:
+def test_rejects_slices_out_of_order() -> None:
     def work(fabric: Fabric) -> None:
         with BucketedAllReduce(fabric, np.zeros(10), 8) as ready:
             ready(slice(5, 10))
@@ -149,7 +151,7 @@ def test_parts_out_of_order_are_refused() -> None:
         World(1, AdversarialNetwork()).run(work)
 
 
-def test_computing_is_booked_without_what_the_buckets_take() -> None:
+def test_compute_time_excludes_bucket_transfers() -> None:
     def work(fabric: Fabric) -> RankRecord:
         settings = {"bucket_bytes": 1}
         return run_rank(

@@ -38,7 +38,7 @@ class FakeClockCommunicator(Communicator):
         return self.time
 
 
-def test_a_rank_with_a_core_of_its_own_never_sleeps() -> None:
+def test_rank_with_dedicated_core_never_sleeps() -> None:
     """Sleeping would delay noticing another rank's store to shared memory."""
     waiting = FakeClockCommunicator()
     waiting.oversubscribed = False
@@ -48,7 +48,7 @@ def test_a_rank_with_a_core_of_its_own_never_sleeps() -> None:
 
 
 @pytest.mark.parametrize("seconds", np.geomspace(1e-4, 1e3, 15))
-def test_a_rank_notices_the_end_of_a_wait_within_a_small_share_of_it(
+def test_wake_up_delay_is_small_fraction_of_wait(
     seconds: float,
 ) -> None:
     late, _ = FakeClockCommunicator().wait_until(seconds)
@@ -57,7 +57,7 @@ def test_a_rank_notices_the_end_of_a_wait_within_a_small_share_of_it(
     assert late <= communicator.MAX_POLL_SECONDS + POLL_COST_SECONDS
 
 
-def test_a_rank_that_waits_long_polls_ever_more_rarely() -> None:
+def test_polling_backs_off_during_long_wait() -> None:
     """After one second of waiting, ten ranks use less than 2 % of one core."""
     (_, first), (_, both) = (
         FakeClockCommunicator().wait_until(1.0),
@@ -70,7 +70,7 @@ def test_a_rank_that_waits_long_polls_ever_more_rarely() -> None:
 @pytest.mark.parametrize(
     ("size", "delay"), [(5, 0.0), (2, communicator.PROGRESS_DELAY_SECONDS)]
 )
-def test_a_rank_that_waits_on_shared_memory_drives_mpi_progress(crowded, size, delay):
+def test_shared_memory_wait_drives_mpi_progress(crowded, size, delay):
     """The awaited rank may be blocked in a flush that needs this rank to enter MPI."""
     waiting = FakeClockCommunicator()
     waiting.oversubscribed, waiting.size = crowded, size

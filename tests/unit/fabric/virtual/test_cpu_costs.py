@@ -60,11 +60,11 @@ def gradient_times(transfer: float, share: float, per_node: int = 1) -> list[flo
         pytest.param(10.0, 3.0, 2.0, id="half of the core at most"),
     ],
 )
-def test_sender_and_receiver_lose_time_and_no_other_node(transfer, share, seconds):
+def test_transfer_slows_only_sender_and_receiver(transfer, share, seconds):
     assert gradient_times(transfer, share) == pytest.approx(
         [seconds, seconds, 1], rel=2e-3
     )
 
 
-def test_the_ranks_of_a_node_lose_equal_parts():
+def test_lost_time_is_split_equally_within_node():
     assert gradient_times(0.5, 0.2, per_node=2) == pytest.approx([1.05] * 4 + [1.0] * 2)

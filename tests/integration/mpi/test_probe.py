@@ -51,9 +51,7 @@ def options(output: Path) -> ProbeOptions:
     )
 
 
-def test_a_probe_measures_everything_and_its_profile_is_a_network(
-    fabric, folder, monkeypatch
-):
+def test_probe_writes_complete_profile(fabric, folder, monkeypatch):
     monkeypatch.setattr(compute, "TIMED_PROBLEMS", ("quadratic", "softmax"))
     stages: list[str] = []
 
@@ -118,7 +116,7 @@ def test_a_probe_measures_everything_and_its_profile_is_a_network(
     assert set(spec.near.operations) == {"get", "put", "accumulate", "fetch", "word"}
 
 
-def test_the_first_rank_of_every_node_times_patterns(fabric, folder, monkeypatch):
+def test_first_rank_of_each_node_times_patterns(fabric, folder, monkeypatch):
     nodes = ["a", "b", "a", "c", *range(fabric.size)][: fabric.size]
     monkeypatch.setattr("dsgd_bench.probe.runner._identify_nodes", lambda _: nodes)
     found = Probe(fabric, options(folder / "profile.json"))._measure_contention()
@@ -132,7 +130,7 @@ def test_the_first_rank_of_every_node_times_patterns(fabric, folder, monkeypatch
         )
 
 
-def test_on_one_node_windows_as_ours_need_no_progress(fabric, folder):
+def test_allocated_windows_progress_within_node(fabric, folder):
     probe = Probe(fabric, options(folder / "profile.json"))
     found = probe._test_rma_progress(lambda _: nullcontext())
     assert set(found) == ({"near"} if fabric.rank in (0, 1) else set())
@@ -145,7 +143,7 @@ def test_on_one_node_windows_as_ours_need_no_progress(fabric, folder):
         }
 
 
-def test_windows_of_memory_of_our_own_do_the_same(fabric):
+def test_user_memory_window_gives_same_results(fabric):
     """Otherwise their timings would not isolate the effect of window creation."""
     window = MpiVectorWindow(fabric, 4, np.dtype(np.float32), create_user_memory_window)
     target = (fabric.rank + 1) % fabric.size
@@ -159,18 +157,18 @@ def test_windows_of_memory_of_our_own_do_the_same(fabric):
 
 
 @pytest.mark.parametrize("output", ["none/profile.json", "."])
-def test_where_nothing_can_be_written_nothing_is_measured(fabric, folder, output):
+def test_rejects_unwritable_output_before_measuring(fabric, folder, output):
     with pytest.raises(ConfigError, match="cannot be written: choose another --output"):
         Probe(fabric, options(folder / output))
 
 
-def test_vectors_that_do_not_fit_are_refused_with_the_figure(fabric, folder):
+def test_rejects_vectors_that_exceed_memory(fabric, folder):
     too_large = ProbeOptions((8, 2**50), 5, 1, (), full=False, output=folder / "p")
     with pytest.raises(ConfigError, match=r"ranks on a node need [\d.e+]+ GiB"):
         Probe(fabric, too_large)
 
 
-def test_a_part_is_of_the_ranks_named(fabric):
+def test_split_contains_given_ranks(fabric):
     last = fabric.size - 1
     part = fabric.split([0, last])
     assert (part is not None) == (fabric.rank in (0, last))

@@ -13,8 +13,8 @@ from dsgd_bench.exchanges.shared_memory_sum import SharedMemorySum, all_share_me
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.testing.harness import initial_model, quadratic_gradient
+from tests.support.replicas import MinimalWorker
 from tests.support.worlds import Ranks
-from tests.unit.exchanges.test_replicas import MinimalWorker
 
 ADVERSARIAL_NETWORK = AdversarialNetwork(
     latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2
@@ -37,7 +37,7 @@ class GraphWorker(MinimalWorker):
 
 
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
-def test_the_mean_of_vectors_in_memory_is_that_of_any_others(
+def test_average_in_shared_memory_matches_all_reduce(
     world: Ranks, dtype: DTypeLike
 ) -> None:
     def work(fabric: Fabric) -> tuple[Array, Array]:
@@ -56,7 +56,7 @@ def test_the_mean_of_vectors_in_memory_is_that_of_any_others(
         np.testing.assert_array_equal(shared, results[0][0])  # bit for bit on all ranks
 
 
-def test_a_vector_that_is_lent_again_is_zeros(world: Ranks) -> None:
+def test_reclaimed_vector_is_zeroed(world: Ranks) -> None:
     def work(fabric: Fabric) -> bool:
         for _ in range(3):
             x = fabric.zeros_like(np.ones(MULTI_BLOCK_LENGTH))
@@ -71,7 +71,7 @@ def test_a_vector_that_is_lent_again_is_zeros(world: Ranks) -> None:
 
 @pytest.mark.parametrize("kind", SHARED_MEMORY_ALGORITHMS)
 @pytest.mark.slow
-def test_steps_in_memory_are_those_by_messages_under_hostile_schedules(
+def test_shared_memory_matches_messages_under_adversarial_schedules(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A vector that is read too early or too late would show in a later model."""
@@ -101,7 +101,7 @@ def test_steps_in_memory_are_those_by_messages_under_hostile_schedules(
         )
 
 
-def test_a_sum_waits_for_its_vectors_and_for_its_readers(world: Ranks) -> None:
+def test_sum_waits_for_inputs_and_readers(world: Ranks) -> None:
     """Ranks of very different speeds sum the vectors published for each step."""
 
     def work(fabric: Fabric) -> list[float]:
@@ -127,7 +127,7 @@ def test_a_sum_waits_for_its_vectors_and_for_its_readers(world: Ranks) -> None:
             assert totals == [100.0 * step + mean for step in range(20)]
 
 
-def test_peers_are_the_vectors_of_the_ranks_in_reach(world: Ranks) -> None:
+def test_peers_returns_vectors_of_reachable_ranks(world: Ranks) -> None:
     def work(fabric: Any) -> dict[int, float]:
         x = fabric.zeros_like(np.zeros(3))
         x[:] = fabric.rank

@@ -1,0 +1,32 @@
+"""Helpers shared by several test files."""
+
+from typing import Any
+
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.fabric.virtual.network import Interconnect
+from dsgd_bench.spec.network import LinkSpec, NetworkSpec
+from tests.support.worlds import RankFunction
+
+LATENCY, OVERHEAD, BANDWIDTH = 1e-3, 1e-4, 8e6  # a byte takes a microsecond
+
+INTER_NODE_LINK = LinkSpec(latency=LATENCY, overhead=OVERHEAD, rate=BANDWIDTH)
+
+INTRA_NODE_LINK = LinkSpec(latency=1e-5, overhead=1e-6, rate=8e8)
+
+DEFAULT_SPEC = NetworkSpec(far=INTER_NODE_LINK, near=INTRA_NODE_LINK)
+
+MESSAGE_BYTES = 10_000
+
+WIRE_SECONDS = MESSAGE_BYTES * 8 / BANDWIDTH
+
+ONE_WAY_SECONDS = OVERHEAD + LATENCY
+
+
+def make_interconnect(size: int, **options: Any) -> Interconnect:
+    return Interconnect(
+        NetworkSpec(far=INTER_NODE_LINK, near=INTRA_NODE_LINK, **options), size
+    )
+
+
+def run_ranks(size: int, work: RankFunction, **options: Any) -> list[Any]:
+    return World(size, make_interconnect(size, **options)).run(work)

@@ -1,0 +1,119 @@
+"""Helpers shared by several test files."""
+
+import inspect
+import random
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import numpy as np
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.accelerated_replicas import AcceleratedReplicas
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas
+from dsgd_bench.exchanges.replicas import Replicas
+from dsgd_bench.exchanges.wait_free_replicas import WaitFreeReplicas
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
+from dsgd_bench.testing.harness import GradientFunction
+
+ADVERSARIAL_NETWORK = AdversarialNetwork(
+    latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2
+)
+"""An exchange takes about as long as a `MinimalWorker` gradient or a lock's backoff."""
+
+RANK_COUNTS = (2, 3, 2, 3, 4, 2, 3, 2, 3, 5)
+
+
+def algorithms_using(*classes: type[Any]) -> list[str]:
+    """Return the algorithms whose module uses one of these replica classes."""
+    return [
+        name
+        for name, algorithm in ALGORITHMS.items()
+        if any(
+            inspect.isclass(member) and member in classes
+            for member in vars(inspect.getmodule(algorithm.steps)).values()
+        )
+    ]
+
+
+LOCKED = algorithms_using(
+    Replicas, WaitFreeReplicas, AcceleratedReplicas, QuantizedReplicas
+)
+
+FREQUENT_AVERAGING = {
+    "adpsgd-waitfree": {"interval": 1e-5},
+    "adpsgd-coded": {"theta": 1.0},
+}
+"""Settings with which an algorithm averages once per `MinimalWorker` gradient.
+
+They also make the quantized residues often move by their full range.
+"""
+
+
+class MinimalWorker:
+    """A minimal worker, so that many schedules run quickly."""
+
+    serves = False
+    epochs = 0.0
+    lr = 0.1
+
+    def __init__(self, fabric: Fabric, dimension: int, slope: GradientFunction) -> None:
+        self.fabric, self.rank, self.size = fabric, fabric.rank, fabric.size
+        self.workers = fabric.size
+        self.optimizer, self.updating = self, fabric.ledger.updating
+        self.state = CheckpointState()
+        self.spent = np.zeros(dimension)
+        self._slope = slope
+        # NumPy's generator takes longer to create than the run takes
+        self._random = random.Random(fabric.rank)
+        self._steps = 0
+
+    def gradient(self, x: Array, out: Array) -> float:
+        self.fabric.pause(4e-5 * self._random.random())
+        out[:] = self._slope(self.rank, self._steps, x)
+        self._steps += 1
+        self.spent += out
+        return 0.0
+
+    def update(self, x: Array, g: Array) -> None:
+        self.descend(x, g)
+
+    def descend(self, x: Array, g: Array, scale: float = 1.0) -> None:
+        x -= scale * self.lr * g
+
+    def neighbors(self, graph: str) -> "MinimalWorker":
+        return self
+
+    def draw(self) -> int:
+        return (self.rank + self._random.randrange(1, self.size)) % self.size
+
+    def walk(self, kind: str, x: Array, steps: int, **settings: Any) -> list[Array]:
+        """Return the yielded models; the final model is left in `x`."""
+        settings = {**FREQUENT_AVERAGING.get(kind, {}), **settings}
+        walking = ALGORITHMS[kind].steps(x, self, **settings)
+        models = [next(walking).copy() for _ in range(steps + 1)]
+        walking.close()
+        return models
+
+
+def no_update(x: Array, g: Array) -> None:
+    pass
+
+
+def run_on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
+    """Yield the results of all ranks for each schedule."""
+    for seed in seeds:
+        yield (
+            seed,
+            World(RANK_COUNTS[seed % len(RANK_COUNTS)], ADVERSARIAL_NETWORK, seed).run(
+                work
+            ),
+        )
+
+
+SLOW_NETWORK = AdversarialNetwork(latency=1.0)
+"""A control word takes one second on this network; a gradient takes 0.01 s."""
+
+GRADIENT_SECONDS = 0.01

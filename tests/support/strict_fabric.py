@@ -1,0 +1,19 @@
+"""Helpers shared by several test files."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from dsgd_bench.errors import FabricError
+from dsgd_bench.fabric.virtual.fabric import VirtualFabric, World
+
+Work = Callable[[VirtualFabric], Any]
+
+
+def assert_rejected(work: Work, words: str, size: int = 2) -> None:
+    with pytest.raises(FabricError, match=words):
+        World(size).run(work)
+
+
+NETWORK: dict[str, Any] = {"latency": 1e-3, "bandwidth": 1e6}

@@ -1,0 +1,178 @@
+"""The cost of simulated collectives, checked against the formulas of their algorithms."""
+
+import math
+from typing import Any
+
+import pytest
+
+from dsgd_bench.fabric.virtual import collective_cost
+from dsgd_bench.fabric.virtual.collective_cost import Collective
+from dsgd_bench.fabric.virtual.flow_network import create_interconnect
+from dsgd_bench.fabric.virtual.network import Interconnect
+from dsgd_bench.spec.network import AllReduceSpec, NetworkSpec, TopologySpec
+from dsgd_bench.spec.trial import SlowLinksSpec
+from tests.support.loggp_network import (
+    BANDWIDTH,
+    DEFAULT_SPEC,
+    INTER_NODE_LINK,
+    INTRA_NODE_LINK,
+    MESSAGE_BYTES,
+    ONE_WAY_SECONDS,
+    WIRE_SECONDS,
+    make_interconnect,
+)
+
+
+def allreduce_seconds(
+    size: int, algorithm: str, nbytes: float = MESSAGE_BYTES, **options: Any
+) -> float:
+    net = make_interconnect(size, allreduce=AllReduceSpec(algorithm), **options)  # type: ignore[arg-type]
+    return max(
+        sum(net.collective("all-reduce", int(nbytes), rank, 0.0))
+        for rank in range(size)
+    )
+
+
+def test_all_reduce_costs_match_formulas() -> None:
+    n, log = 8, 3
+    assert allreduce_seconds(n, "ring") == pytest.approx(
+        2 * (n - 1) * ONE_WAY_SECONDS + 2 * (n - 1) / n * WIRE_SECONDS
+    )
+    assert allreduce_seconds(n, "recursive-doubling") == pytest.approx(
+        log * (ONE_WAY_SECONDS + WIRE_SECONDS)
+    )
+    assert allreduce_seconds(n, "rabenseifner") == pytest.approx(
+        2 * log * ONE_WAY_SECONDS + 2 * (n - 1) / n * WIRE_SECONDS
+    )
+
+
+def test_non_power_of_two_adds_two_rounds() -> None:
+    four, five = (allreduce_seconds(size, "recursive-doubling") for size in (4, 5))
+    assert five == pytest.approx(four + 2 * (ONE_WAY_SECONDS + WIRE_SECONDS))
+    assert allreduce_seconds(5, "ring") < five
+
+
+@pytest.mark.parametrize("nbytes", [8, 10_000_000])
+def test_auto_selects_fastest_algorithm(nbytes: float) -> None:
+    each = [
+        allreduce_seconds(8, name, nbytes)
+        for name in collective_cost.COLLECTIVE_ALGORITHMS["all-reduce"]
+    ]
+    assert allreduce_seconds(8, "auto", nbytes) == pytest.approx(min(each))
+
+
+def test_ring_avoids_nic_contention_of_recursive_doubling() -> None:
+    size = 8
+    ring = allreduce_seconds(size, "ring", ranks_per_node=4)
+    assert ring < 2 * (size - 1) * (ONE_WAY_SECONDS + WIRE_SECONDS / size) * 1.01
+    far = ONE_WAY_SECONDS + 4 * WIRE_SECONDS  # four messages leave through one NIC
+    near = 1.1e-5 + MESSAGE_BYTES * 1e-8
+    doubling = allreduce_seconds(size, "recursive-doubling", ranks_per_node=4)
+    assert doubling == pytest.approx(far + 2 * near)
+
+
+@pytest.mark.parametrize("per_node", [1, 4])
+@pytest.mark.slow
+def test_large_ring_cost_is_extrapolated(per_node: int) -> None:
+    """Nearly all of its 200,000 rounds take as long as the previous round."""
+    size = 100_000
+    rounds = 2 * (size - 1)
+    assert allreduce_seconds(size, "ring", ranks_per_node=per_node) == pytest.approx(
+        rounds * (ONE_WAY_SECONDS + WIRE_SECONDS / size)
+    )
+
+
+def test_slow_link_delays_all_ranks_in_all_reduce() -> None:
+    ring = AllReduceSpec("ring")
+    slow = SlowLinksSpec(ranks=(2,), rate=BANDWIDTH / 10)
+    net = Interconnect(NetworkSpec(far=INTER_NODE_LINK, allreduce=ring), 4, slow=slow)
+    elapsed = [
+        sum(net.collective("all-reduce", MESSAGE_BYTES, rank, 0.0)) for rank in range(4)
+    ]
+    assert max(elapsed) > 2 * 3 / 4 * 9 * WIRE_SECONDS
+    # ranks ahead of it on the ring receive all their data a few rounds earlier
+    assert min(elapsed) > 3 / 4 * 9 * WIRE_SECONDS
+
+
+def test_library_bandwidth_limits_all_reduce() -> None:
+    net = make_interconnect(4, allreduce=AllReduceSpec("ring", rate=BANDWIDTH / 20))
+    assert sum(net.collective("all-reduce", MESSAGE_BYTES, 0, 0.0)) == pytest.approx(
+        20 * WIRE_SECONDS + 2 * 3 * ONE_WAY_SECONDS
+    )
+
+
+def test_measured_latency_is_lower_bound_of_all_reduce() -> None:
+    rounds, seconds = 2 * 3 * ONE_WAY_SECONDS, 0.5
+    for minimum in (0.0, rounds / 2, seconds):
+        net = make_interconnect(4, allreduce=AllReduceSpec("ring", seconds=minimum))
+        occupied, latency = net.collective("all-reduce", MESSAGE_BYTES, 0, 0.0)
+        assert latency == pytest.approx(max(rounds, minimum))
+        assert occupied == pytest.approx(
+            2 * 3 / 4 * WIRE_SECONDS
+        )  # link usage is unchanged
+
+
+def block_collective_seconds(
+    kind: Collective, size: int, nbytes: float = MESSAGE_BYTES, **options: Any
+) -> float:
+    """Return the time of a collective that leaves each rank `nbytes` in equal parts."""
+    net = create_interconnect(
+        NetworkSpec(far=INTER_NODE_LINK, near=INTRA_NODE_LINK, **options), size
+    )
+    return max(sum(net.collective(kind, nbytes, rank, 0.0)) for rank in range(size))
+
+
+@pytest.mark.parametrize("size", [2, 3, 5, 8])
+def test_all_to_all_and_all_gather_costs_match_formulas(size: int) -> None:
+    sent = (size - 1) / size * WIRE_SECONDS
+    assert block_collective_seconds("all-to-all", size) == pytest.approx(
+        ONE_WAY_SECONDS + sent
+    )
+    rounds = math.ceil(math.log2(size))
+    assert block_collective_seconds("all-gather", size) == pytest.approx(
+        rounds * ONE_WAY_SECONDS + sent
+    )
+
+
+def test_all_to_all_has_nic_contention_unlike_ring() -> None:
+    size, per_node = 8, 4
+    far = per_node * (size - per_node) / size * WIRE_SECONDS
+    result = block_collective_seconds("all-to-all", size, ranks_per_node=per_node)
+    assert result == pytest.approx(ONE_WAY_SECONDS + far)
+    ring = (size - 1) * (ONE_WAY_SECONDS + 100 * WIRE_SECONDS / size)
+    long = block_collective_seconds(
+        "all-gather", size, 100 * MESSAGE_BYTES, ranks_per_node=per_node
+    )
+    assert long == pytest.approx(ring)
+
+
+@pytest.mark.parametrize("kind", ["all-reduce", "all-gather", "all-to-all"])
+def test_slow_pair_delays_collective(kind: Collective) -> None:
+    slow = SlowLinksSpec(pairs=("0-1",), seconds=0.5, rate=BANDWIDTH / 100)
+    net = Interconnect(DEFAULT_SPEC, 4, slow=slow)
+    elapsed = max(
+        sum(net.collective(kind, MESSAGE_BYTES, rank, 0.0)) for rank in range(4)
+    )
+    assert elapsed > 0.5 + 100 * WIRE_SECONDS / 4
+
+
+def test_all_to_all_is_limited_by_links_between_groups() -> None:
+    """With 16 NICs in groups of 4, three quarters of all bytes leave their group."""
+    tree = TopologySpec("two-level", group=4, oversubscription=8.0)
+    result = block_collective_seconds("all-to-all", 16, topology=tree, model="flows")
+    assert result == pytest.approx(ONE_WAY_SECONDS + 8 * 3 / 4 * WIRE_SECONDS)
+
+
+def test_all_to_all_is_limited_by_custom_links() -> None:
+    """With two nodes on each of two switches, 2 of a node's 4 parts cross the link."""
+    cables = ("0-1,a", "2-3,b", "a,b")
+    tree = TopologySpec("cables", cables=cables)
+    result = block_collective_seconds("all-to-all", 4, topology=tree)
+    assert result == pytest.approx(ONE_WAY_SECONDS + 4 * WIRE_SECONDS / 4)
+
+
+def test_collective_on_one_rank_is_free() -> None:
+    assert make_interconnect(1).collective("all-reduce", MESSAGE_BYTES, 0, 0.0) == (
+        0.0,
+        0.0,
+    )
