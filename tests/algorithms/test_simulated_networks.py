@@ -1,4 +1,4 @@
-"""All algorithms on simulated networks: unchanged results, termination and determinism."""
+"""All algorithms on simulated networks: results, termination and determinism."""
 
 from typing import Any
 

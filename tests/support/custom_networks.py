@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Flow-level test networks with custom links, and message arrival times on them."""
 
 from typing import Any
 

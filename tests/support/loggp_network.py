@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""A LogGP test network with round numbers, on which a byte takes a microsecond."""
 
 from typing import Any
 

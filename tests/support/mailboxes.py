@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Stamped messages for the tests of inboxes and mailboxes."""
 
 import numpy as np
 

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""A minimal worker and adversarial schedules for the tests of model replicas."""
 
 import inspect
 import random

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Helpers for the tests of the strict simulated fabric."""
 
 from collections.abc import Callable
 from typing import Any
@@ -11,8 +11,8 @@ from dsgd_bench.fabric.virtual.fabric import VirtualFabric, World
 Work = Callable[[VirtualFabric], Any]
 
 
-def assert_rejected(work: Work, words: str, size: int = 2) -> None:
-    with pytest.raises(FabricError, match=words):
+def assert_rejected(work: Work, message: str, size: int = 2) -> None:
+    with pytest.raises(FabricError, match=message):
         World(size).run(work)
 
 

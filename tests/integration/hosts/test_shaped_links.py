@@ -138,6 +138,7 @@ def test_exchanges_over_links_are_whole_and_lose_nothing(hosts, tmp_path):
         hosts.script("shape", name, "none")
     log = tmp_path / "log.txt"
     tests = ["unit/exchanges/test_replicas.py", "unit/exchanges/test_inbox.py"]
+    tests += ["unit/exchanges/test_latest_mailbox.py"]
     tests += ["integration/mpi/test_fabric.py"]
     words = [str(ROOT / "tests/run.py"), "rank", "3", str(tmp_path)]
     words += [str(ROOT / "tests" / name) for name in tests]

@@ -1,4 +1,4 @@
-"""Lossless FIFO queues and latest-value mailboxes never deliver a torn message.
+"""Lossless FIFO queues deliver each message once, intact and in order.
 
 The adversarial schedules are seeds of a simulated network that stretches every delay by
 up to 4x and delivers every transfer in pieces.
@@ -32,9 +32,6 @@ def run_on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int])
                 work
             ),
         )
-
-
-# --- Inbox: first in, first out, lossless
 
 
 def exchange_messages(
@@ -165,6 +162,3 @@ def test_traffic_is_counted_at_sender_and_receiver(world: Ranks, size: int) -> N
     expected = 3 * (size - 1)
     for counters in world.together(size, work):
         assert counters == (expected,) * 2 + (expected * DIMENSION * 8,) * 2
-
-
-# --- Newest

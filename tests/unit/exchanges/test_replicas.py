@@ -159,7 +159,7 @@ def test_many_exchanges_terminate_on_every_graph(
     starts = sum(initial_model(rank) for rank in range(size))
     # Rounding error of a few thousand averagings, relative to the largest value
     # reached: overlapping half differences can double the distance between a star's hub
-    # and a leaf (see `..._drive_it_apart` above).
+    # and a leaf (see `test_lock_free_replicas`).
     rounding = 1e-11 * max(largest for _, _, largest in results)
     ends = sum(x for _, x, _ in results)
     np.testing.assert_allclose(ends, starts, rtol=0, atol=rounding)

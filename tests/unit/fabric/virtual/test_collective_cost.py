@@ -1,4 +1,4 @@
-"""The cost of simulated collectives, checked against the formulas of their algorithms."""
+"""The cost of simulated collectives, checked against analytical formulas."""
 
 import math
 from typing import Any

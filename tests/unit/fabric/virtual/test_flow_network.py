@@ -1,4 +1,4 @@
-"""Concurrent messages on shared links; tests/simgrid compares them with SimGrid.
+"""Concurrent messages on shared links; see also the comparison with SimGrid.
 
 The expected times are derived analytically from fair bandwidth sharing.
 """

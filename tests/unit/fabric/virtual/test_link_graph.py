@@ -1,4 +1,4 @@
-"""Custom topologies: routing, link bandwidths and rejection of invalid link lists."""
+"""Custom topologies: routing, link bandwidths and rejection of invalid links."""
 
 from pathlib import Path
 from typing import Any

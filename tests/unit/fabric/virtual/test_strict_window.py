@@ -60,7 +60,7 @@ def never_flush(fabric: VirtualFabric, window: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("use", "words"),
+    ("use", "message"),
     [
         (modify_put_buffer, "rank 1 modified the buffer of an RMA put on rank 0"),
         (
@@ -72,9 +72,9 @@ def never_flush(fabric: VirtualFabric, window: Any) -> None:
     ],
 )
 def test_rejects_buffer_misuse_before_flush(
-    use: Callable[[VirtualFabric, Any], None], words: str
+    use: Callable[[VirtualFabric, Any], None], message: str
 ) -> None:
-    assert_rejected(with_window(use), words)
+    assert_rejected(with_window(use), message)
 
 
 def test_get_buffer_holds_nan_until_flush() -> None:

@@ -1,4 +1,4 @@
-"""Simulated RMA progress: in hardware, by a progress thread, or only inside MPI calls."""
+"""Simulated RMA progress: in hardware, by a thread, or only inside MPI calls."""
 
 from typing import Any
 
