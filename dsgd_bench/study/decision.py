@@ -21,10 +21,8 @@ class TrialResult:
     reason: str = ""
 
 
-FINISHED, STOPPED = (
-    TrialResult(TrialOutcome.FINISHED),
-    TrialResult(TrialOutcome.STOPPED),
-)
+FINISHED = TrialResult(TrialOutcome.FINISHED)
+STOPPED = TrialResult(TrialOutcome.STOPPED)
 
 
 def failed(reason: str) -> TrialResult:
