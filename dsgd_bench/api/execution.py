@@ -5,7 +5,7 @@ from pathlib import Path
 from dsgd_bench.api.results import Results
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.runner import StudyOutcome
+from dsgd_bench.study.outcomes import StudyOutcome
 
 
 def simulate_with_progress(

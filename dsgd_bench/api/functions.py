@@ -27,7 +27,7 @@ from dsgd_bench.spec.strict import read_value, show
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import legacy_trials
 from dsgd_bench.study.loader import AnyStudy, read_study
-from dsgd_bench.study.runner import StudyOutcome
+from dsgd_bench.study.outcomes import StudyOutcome
 from dsgd_bench.trace.reader import open_trace
 
 __all__ = [

@@ -12,7 +12,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import printing
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study.runner import StudyOutcome
+from dsgd_bench.study.outcomes import StudyOutcome
 
 UNCAPPED_REPEATS = 10
 """Number of repeats up to which the estimated need is added in full. Beyond it, a round

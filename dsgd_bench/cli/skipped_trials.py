@@ -18,7 +18,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import JOB, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.runner import StudyOutcome
+from dsgd_bench.study.outcomes import StudyOutcome
 
 MAX_LISTED = 4
 """Maximum number of hosts or machine-file keys to list; the rest are only counted."""

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
 if TYPE_CHECKING:
-    from dsgd_bench.study.runner import StudyOutcome
+    from dsgd_bench.study.outcomes import StudyOutcome
 if TYPE_CHECKING:
     from dsgd_bench.report import StudyStatus
 
@@ -65,13 +65,13 @@ def report_outcome(
 def _print_unfinished(outcome: "StudyOutcome") -> None:
     """Print the trials that failed, were stopped, or are being run elsewhere."""
     from dsgd_bench.config import naming
-    from dsgd_bench.study import runner
+    from dsgd_bench.study import trial_launch
 
     for trial, reason in outcome.failed:
         printing.print_stderr(
             f"dsgd-bench: {naming.label(trial.algorithm)} failed: {reason}"
         )
-        for line in runner.log_tail(outcome.places.of(trial)).splitlines():
+        for line in trial_launch.log_tail(outcome.places.of(trial)).splitlines():
             printing.print_stderr(line)
     if outcome.locked:
         printing.print_line(

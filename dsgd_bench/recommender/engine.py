@@ -20,7 +20,7 @@ from dsgd_bench.report import verdict, warnings
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.runner import StudyOutcome
+from dsgd_bench.study.outcomes import StudyOutcome
 
 TIME_LIMIT_FACTOR = 1.2
 """Time limit in the sensitivity analysis, as a multiple of the winner's expected time

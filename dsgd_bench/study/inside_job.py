@@ -11,15 +11,9 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import lock, rank_process, runner
-from dsgd_bench.study.decision import (
-    FINISHED,
-    STOPPED,
-    Decision,
-    TrialResult,
-    decide,
-    failed,
-)
+from dsgd_bench.study import lock, outcomes, rank_process, runner, trial_launch
+from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed
+from dsgd_bench.study.runner import Decision, decide
 from dsgd_bench.study.watchdog import Watchdog
 
 if TYPE_CHECKING:
@@ -30,9 +24,9 @@ def run_study_in_mpi_job(
     study: Study,
     machine: Machine,
     results: Path,
-    display: runner.StudyDisplay,
+    display: outcomes.StudyDisplay,
     fabric: "MpiFabric",
-) -> runner.StudyOutcome:
+) -> outcomes.StudyOutcome:
     """Run the study on the ranks of the MPI job that this process belongs to.
 
     Raises
@@ -75,7 +69,7 @@ def _run_trial_on_ranks(
     job: Job,
     folder: TrialFolder,
     watchdog: Watchdog,
-    display: runner.StudyDisplay,
+    display: outcomes.StudyDisplay,
 ) -> TrialResult:
     """Run one trial on the lowest ranks of the job while the others wait.
 
@@ -131,7 +125,7 @@ def _prepare_trial(
         return failed(str(error))
     try:
         runner.check_folder_writable(folder.path)
-        runner.clear_previous_run(job, folder)
+        trial_launch.clear_previous_run(job, folder)
         job.write(folder.job)
     except TraceError as error:
         return failed(folder.first_failure_reason(str(error)))

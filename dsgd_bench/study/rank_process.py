@@ -13,7 +13,7 @@ import signal
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -21,22 +21,24 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
 
 import msgspec
 
-from dsgd_bench.errors import DsgdError, LaunchError
+from dsgd_bench.batch import job_env
+from dsgd_bench.errors import ConfigError, DsgdError, LaunchError
 from dsgd_bench.host import (
     cma,
     environment,
+    identity,
     milestones,
     processes,
     provenance,
     shared_memory,
 )
 from dsgd_bench.io import files, input_files, printing
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import TRACE, TrialFolder
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch, stopping
-from dsgd_bench.study.rank_checks import check_links
 from dsgd_bench.study.watchdog import (
     MIN_STARTUP_SECONDS,
     HeartbeatMonitor,
@@ -435,3 +437,35 @@ def prepare_process() -> None:
         libc = ctypes.CDLL(None)
         libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         libc.prctl(PR_SET_TIMERSLACK, 1)
+
+
+def check_links(machine: Machine, names: Sequence[str]) -> None:
+    """Reject host names in ``[links]`` that match no host of this trial or batch job.
+
+    Parameters
+    ----------
+    machine : Machine
+        The machine file.
+    names : sequence of str
+        The host of every rank.
+
+    Raises
+    ------
+    ConfigError
+        If there is such a name, since the reported bounds would use the wrong links.
+    """
+    job_hosts = [
+        *names,
+        *identity.expand_host_list(os.environ.get(job_env.job_variables().hosts, "")),
+    ]
+    if unmatched := identity.unmatched_names(machine.links.hosts, job_hosts):
+        raise ConfigError(
+            f"links.hosts in the machine file lists {_join_names(unmatched)}, but the "
+            f"ranks of this trial run on {_join_names(dict.fromkeys(names))}: use "
+            "these host names (case is ignored, and host1 matches host1.any.domain), "
+            "or remove the entry"
+        )
+
+
+def _join_names(names: Iterable[str]) -> str:
+    return ", ".join(map(printable, names))

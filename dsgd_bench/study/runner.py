@@ -5,122 +5,47 @@ a rank of an MPI job, all ranks run the trials together: see `inside_job`. The s
 a trial is stored in its folder: see `trials`.
 """
 
-import sys
+import enum
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
-from typing import Protocol
 
 from msgspec import structs
 
-from dsgd_bench import trace
-from dsgd_bench.config import inputs, naming
-from dsgd_bench.errors import ConfigError, DsgdError, HangError, TraceError
-from dsgd_bench.host import cma, processes, shared_memory
-from dsgd_bench.io import files, input_files, printing
-from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome, list_shards
+from dsgd_bench.config import inputs
+from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.host import shared_memory
+from dsgd_bench.io import input_files
+from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import (
-    capacity,
     job_snapshot,
-    launch,
     lock,
-    plan,
-    rank_process,
     stale_segments,
     stopping,
 )
-from dsgd_bench.study.decision import (
+from dsgd_bench.study.outcomes import (
     FINISHED,
     STOPPED,
-    Decision,
+    StudyDisplay,
+    StudyOutcome,
     TrialResult,
-    decide,
     failed,
-    modified_since,
 )
-from dsgd_bench.study.watchdog import HeartbeatMonitor
-from dsgd_bench.trace import trials
-from dsgd_bench.trace.trials import TrialLocator
+from dsgd_bench.study.trial_launch import launch_trial
 
 LOCKED_MESSAGE = "is being run by another dsgd-bench process"
 
-LOG_TAIL_LINES = 12
-"""Lines of a failed trial's log that are shown."""
 
 POLL_SECONDS = 0.1
 """Seconds between polls for trials that helper processes have finished."""
 
 TrialExecutor = Callable[[Job, TrialFolder], TrialResult]
 """A function that runs one trial in its folder and returns the outcome."""
-
-
-class StudyDisplay(Protocol):
-    """Progress display for a study."""
-
-    def starting(self, trial: Trial, number: int, of: int, /) -> None:
-        """Announce the next trial, which is trial `number` out of `of`."""
-
-    def evaluating(self, done: int, of: int, /) -> None:
-        """Show how many of its evaluation points the trial has evaluated."""
-
-    def ended(self, trial: Trial, outcome: str, /) -> None:
-        """Show the outcome: ``finished``, ``skipped``, ``stopped`` or an error."""
-
-
-@dataclass
-class StudyOutcome:
-    """Outcomes of the trials in one run of a study.
-
-    Attributes
-    ----------
-    folder : Path
-        The study's results folder.
-    since : float
-        Start time of this run, by the file system's clock.
-    machine : Machine
-        The machine on which the trials run.
-    finished : int
-        Number of trials that this run finished.
-    skipped : list of Trial
-        Trials that had already finished.
-    locked : int
-        Number of trials that another dsgd-bench process is running.
-    failed : list of (Trial, str)
-        Trials that failed, each with its reason.
-    stopped : list of Trial
-        Trials that were stopped or not started because the batch job is ending.
-    latest : dict of int to str
-        Number of ranks -> folder name of the last such trial that this run finished.
-    has_helpers : bool
-        Whether helper processes also run trials, which count as part of this run.
-    """
-
-    folder: Path
-    since: float
-    machine: Machine
-    finished: int = 0
-    skipped: list[Trial] = field(default_factory=list)
-    locked: int = 0
-    failed: list[tuple[Trial, str]] = field(default_factory=list)
-    stopped: list[Trial] = field(default_factory=list)
-    latest: dict[int, str] = field(default_factory=dict)
-    has_helpers: bool = False
-
-    def with_previous_trial(self, job: Job) -> Job:
-        """Return `job` with `earlier` set to this run's last trial of the same size."""
-        return structs.replace(job, earlier=self.latest.get(job.trial.ranks, ""))
-
-    @cached_property
-    def places(self) -> TrialLocator:
-        """Lookup of each trial's results folder."""
-        return TrialLocator(self.folder)
 
 
 def run_study(
@@ -306,113 +231,6 @@ def note(
         display.ended(trial, result.reason)
 
 
-def launch_trial(job: Job, folder: TrialFolder, display: StudyDisplay) -> TrialResult:
-    """Run one trial with the launcher and return the outcome."""
-    clear_previous_run(job, folder)
-    job.write(folder.job)
-    ranks, machine = job.trial.ranks, job.machine
-    command = launch.trial_command(folder.job, ranks, machine, sys.executable)
-    environment = launch.launcher_environment(ranks, machine, sys.executable)
-    errors: list[str] = []
-
-    def listen(line: str) -> None:
-        if progress := rank_process.parse_evaluation_progress(line):
-            display.evaluating(*progress)
-        elif not errors and (message := rank_process.parse_error_message(line)):
-            errors.append(message)
-
-    exit_problem = ""
-    try:
-        monitor = _heartbeat_monitor(folder, machine.watchdog)
-        status = processes.run(
-            command, environment, folder.log, listen, on_poll=monitor
-        )
-        exit_problem = _explain_exit_status(status, job.trial, folder) if status else ""
-    except HangError as error:
-        exit_problem = str(error)
-    except KeyboardInterrupt:
-        if not folder.ready.exists():  # otherwise the trial had already finished
-            _record_failure(folder, "interrupted: it will be run again")
-        raise
-    for result, marker in ((FINISHED, folder.ready), (STOPPED, folder.stopped)):
-        if marker.exists():
-            if exit_problem:
-                _warn_of_unclean_exit(job, folder, exit_problem)
-            return result
-    # If the disk is full, a rank's output is the only record of the reason.
-    errors.append(exit_problem or "the launcher exited with status 0")
-    return failed(_record_failure(folder, errors[0]))
-
-
-def _heartbeat_monitor(folder: TrialFolder, watchdog: float) -> HeartbeatMonitor:
-    """Return the heartbeat monitor of a trial, whose rank 0 touches the job file."""
-
-    def over() -> bool:
-        return folder.outcome != TrialOutcome.MISSING
-
-    return HeartbeatMonitor(watchdog, folder.job, folder.log, has_outcome=over)
-
-
-def _warn_of_unclean_exit(job: Job, folder: TrialFolder, exit_problem: str) -> None:
-    """Warn that a trial is done although its processes did not exit cleanly."""
-    printing.print_stderr(
-        f"dsgd-bench: {naming.description(job.trial)} completed and its results are "
-        f"kept, but {exit_problem}: see {folder.log}"
-    )
-
-
-def _explain_exit_status(status: int, trial: Trial, folder: TrialFolder) -> str:
-    """Describe the launcher's exit status, with the likely cause if one is known."""
-    reason = f"the launcher exited with status {status}"
-    lines = log_tail(folder).splitlines()
-    if cause := cma.explain_failure(lines):
-        return f"{reason}: {cause}"
-    if capacity.indicates_full_shared_memory(status, lines):
-        model_bytes = 0
-        with suppress(DsgdError):  # the ranks could not build the problem either
-            model_bytes = plan.model_bytes(trial)
-        if warning := capacity.shared_memory_warning(trial.ranks, model_bytes):
-            return f"{reason}: {warning}"
-    if _hung_in_native_code(folder):
-        reason += (
-            f": a rank hung in native code, see its stack trace in {folder.log}; if "
-            "the trial never started, the ranks could not connect to each other: run "
-            "dsgd-bench doctor"
-        )
-    return reason
-
-
-def _hung_in_native_code(folder: TrialFolder) -> bool:
-    """Return whether `faulthandler` killed a rank in which no Python thread ran."""
-    with suppress(OSError):
-        return "Timeout (" in files.read_tail(folder.log)  # `faulthandler`'s header
-    return False
-
-
-def clear_previous_run(job: Job, folder: TrialFolder) -> None:
-    """Remove the files of a trial's previous run, except checkpoints to resume from."""
-    trials.clear(folder, checkpoints=job.machine.when_stopped != "resume")
-
-
-def _record_failure(folder: TrialFolder, reason: str) -> str:
-    """Merge the partial trace of a failed trial; return the first recorded reason."""
-    trace.checkpoint.remove_incomplete(
-        folder.path
-    )  # frees disk space for the error file
-    reason = folder.first_failure_reason(reason)
-    if any(list_shards(folder.path)):
-        with suppress(TraceError):  # killed before the first flush: nothing to keep
-            trace.merge(folder.path, crashed=reason)
-    return reason
-
-
-def log_tail(folder: TrialFolder) -> str:
-    """Return the end of a trial's log."""
-    with suppress(OSError):  # the log is missing or unreadable
-        return "\n".join(files.read_tail(folder.log).splitlines()[-LOG_TAIL_LINES:])
-    return ""
-
-
 def check_folder_writable(folder: Path) -> None:
     """Check that a folder is writable, without leaving a file in it."""
     try:
@@ -427,3 +245,47 @@ def _unwritable(folder: Path, error: OSError) -> str:
         f"the results folder {folder} cannot be written ({error}): choose another "
         "with --results, or free some space"
     )
+
+
+class Decision(enum.Enum):
+    """Action to take for the next trial."""
+
+    RUN = enum.auto()
+    ALREADY_FINISHED = enum.auto()
+    """The trial has already finished."""
+
+    LOCKED = enum.auto()
+    """Another dsgd-bench process has locked the trial's folder."""
+
+    ALREADY_FAILED = enum.auto()
+    """The trial failed in another dsgd-bench process after this run started."""
+
+    JOB_ENDING = enum.auto()
+    """The enclosing batch job is about to end."""
+
+
+def decide(job: Job, folder: TrialFolder, since: float, *, acquired: bool) -> Decision:
+    """Decide whether to run a trial; `acquired` is true if this process holds its lock.
+
+    A trial that failed after the time `since` is not retried. Otherwise every element
+    of a job array would attempt the same failing trial in turn.
+    """
+    if folder.outcome == TrialOutcome.FINISHED:
+        return Decision.ALREADY_FINISHED
+    if not acquired:
+        return Decision.LOCKED
+    if modified_since(folder.error, since):
+        return Decision.ALREADY_FAILED
+    return (
+        Decision.JOB_ENDING
+        if stopping.is_stop_due(job.machine.stop_margin)
+        else Decision.RUN
+    )
+
+
+def modified_since(marker: Path, since: float) -> bool:
+    """Return whether a marker file was modified after `since` (file system time)."""
+    try:
+        return marker.stat().st_mtime > since
+    except OSError:
+        return False

@@ -25,10 +25,9 @@ from dsgd_bench.problems import Problem
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import runner
-from dsgd_bench.study.decision import FINISHED, TrialResult, failed
+from dsgd_bench.study import outcomes, runner
+from dsgd_bench.study.outcomes import FINISHED, StudyOutcome, TrialResult, failed
 from dsgd_bench.study.process_pool import helper_processes
-from dsgd_bench.study.runner import StudyOutcome
 from dsgd_bench.trace import trials
 from dsgd_bench.trial import final_all_reduce, gradient_batching
 from dsgd_bench.trial.budget import step_limits
@@ -76,7 +75,7 @@ class SimulationProgress:
         return self.steps / max(time.monotonic() - self._began, 1e-9)
 
 
-class SimulationDisplay(runner.StudyDisplay, Protocol):
+class SimulationDisplay(outcomes.StudyDisplay, Protocol):
     """Progress display for a simulated study."""
 
     def running(self, progress: SimulationProgress, /) -> None:

@@ -31,8 +31,8 @@ from dsgd_bench.errors import DsgdError, TraceError
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.io.trial_folder import JOB, READY, TRACE, TrialFolder
 from dsgd_bench.spec.job import Job
-from dsgd_bench.study import runner
-from dsgd_bench.study.decision import FINISHED, STOPPED, TrialResult, failed
+from dsgd_bench.study import outcomes, runner
+from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed
 from dsgd_bench.study.runner import run_study
 from dsgd_bench.trace import checkpoint, trials
 from dsgd_bench.trace.safe_read import SEAL_BYTES, SEAL_MARKER
@@ -112,10 +112,10 @@ def draw(wanted: bool) -> None:
     setattr(report.report, "find_spec", find_spec if wanted else lambda _: None)  # noqa: B010
 
 
-def starting(virtual: runner.TrialExecutor) -> Callable[..., runner.StudyOutcome]:
+def starting(virtual: runner.TrialExecutor) -> Callable[..., outcomes.StudyOutcome]:
     """Return a wrapper of `run_study` that uses `virtual` as the default launcher."""
 
-    def run(*words: Any) -> runner.StudyOutcome:
+    def run(*words: Any) -> outcomes.StudyOutcome:
         return run_study(*words[:4], *(words[4:] or [virtual]))
 
     return run

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from dsgd_bench.recommender.engine import Simulator
     from dsgd_bench.report import Report
     from dsgd_bench.spec.trial import Study
-    from dsgd_bench.study.runner import StudyOutcome
+    from dsgd_bench.study.outcomes import StudyOutcome
 
 Axes: TypeAlias = dict[str, tuple[float, ...]]
 """Axes of a winner map: each condition's name and values (empty for the defaults)."""

@@ -25,7 +25,7 @@ from dsgd_bench.spec.machine import Machine
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
-    from dsgd_bench.study.runner import StudyOutcome
+    from dsgd_bench.study.outcomes import StudyOutcome
 
 DESCRIPTION = """\
 Run the trials of a study on MPI ranks and print the report. Finished trials

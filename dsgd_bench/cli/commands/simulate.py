@@ -24,7 +24,7 @@ from dsgd_bench.spec.network import DEFAULT
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
-    from dsgd_bench.study.runner import StudyOutcome
+    from dsgd_bench.study.outcomes import StudyOutcome
 
 DESCRIPTION = """\
 Run a study in the discrete-event simulator and print the report. Gradients

@@ -35,7 +35,7 @@ from dsgd_bench.report.export import summary_files
 from dsgd_bench.report.tables.numbers import TIMES, format_estimate, format_speedup
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.runner import StudyOutcome
+from dsgd_bench.study.outcomes import StudyOutcome
 from tests.support import synthetic
 
 STUDIES = 2000

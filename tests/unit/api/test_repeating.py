@@ -15,7 +15,7 @@ from dsgd_bench.api.sequential_testing import (
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.runner import StudyOutcome
+from dsgd_bench.study.outcomes import StudyOutcome
 from tests.support import synthetic
 
 SEED = 5

@@ -32,7 +32,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import runner
-from dsgd_bench.study.decision import FINISHED, TrialResult
+from dsgd_bench.study.outcomes import FINISHED, TrialResult
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.reader import Trace
 from tests.support import synthetic

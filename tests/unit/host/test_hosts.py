@@ -12,7 +12,7 @@ from dsgd_bench.host.placement import LocalPlacement, combine_placements
 from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.machine import LinksSpec, Machine
 from dsgd_bench.study import lock
-from dsgd_bench.study.rank_checks import check_links
+from dsgd_bench.study.rank_process import check_links
 
 A, TWIN = (
     HostIdentity("node", "boot-1", "time:[1]"),

@@ -17,7 +17,7 @@ from dsgd_bench.report import read_report, write_report
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import runner, status
+from dsgd_bench.study import outcomes, status
 from tests.support import synthetic
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
@@ -192,7 +192,7 @@ def run_before(folder, machine, repeats=4):
 
 
 def outcome_of(folder, machine, skipped=range(4)):
-    found = runner.StudyOutcome(folder, 0.0, machine)
+    found = outcomes.StudyOutcome(folder, 0.0, machine)
     found.skipped = [trial_of(repeat) for repeat in skipped]
     return found
 
@@ -298,7 +298,7 @@ def test_the_counts_of_a_run_are_those_of_the_trials_asked_for(tmp_path, capsys)
 def test_a_run_in_which_all_failed_counts_them_too(tmp_path, capsys):
     folder = run_before(tmp_path / "toy", Machine(), repeats=1)
     shutil.rmtree(folder / trial_id(trial_of(0)))
-    outcome = runner.StudyOutcome(folder, 0.0, Machine())
+    outcome = outcomes.StudyOutcome(folder, 0.0, Machine())
     outcome.failed = [(trial_of(repeat), "no disk") for repeat in range(4)]
     code, out = conclude(capsys, folder, outcome)
     assert code == exit_codes.FAILED

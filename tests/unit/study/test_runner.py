@@ -17,10 +17,10 @@ from dsgd_bench.io.trial_folder import ERROR, READY, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
-from dsgd_bench.study import lock, rank_process, runner, stopping
+from dsgd_bench.study import lock, outcomes, rank_process, runner, stopping
 from dsgd_bench.study import progress as display
-from dsgd_bench.study.decision import Decision, decide
 from dsgd_bench.study.progress import BarProgress
+from dsgd_bench.study.runner import Decision, decide
 
 TRIAL = Trial(
     ranks=2,
@@ -39,7 +39,7 @@ class Silent:
     def ended(self, trial: Trial, outcome: str, /) -> None: ...
 
 
-def run(results: Path) -> runner.StudyOutcome:
+def run(results: Path) -> outcomes.StudyOutcome:
     return runner.run_study(STUDY, REFUSING, results, Silent())
 
 

@@ -36,7 +36,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
-from dsgd_bench.study import lock, runner, simulation
+from dsgd_bench.study import lock, outcomes, simulation
 from dsgd_bench.trace import checkpoint, trials
 
 NOTES = "nobody else has a copy of this"
@@ -65,7 +65,7 @@ class Silent:
     def running(self, *_: object) -> None: ...
 
 
-def simulate(results: Path, repeats: int = 1) -> runner.StudyOutcome:
+def simulate(results: Path, repeats: int = 1) -> outcomes.StudyOutcome:
     return simulation.simulate_study(study(repeats), results, Silent())
 
 

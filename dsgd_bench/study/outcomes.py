@@ -1,0 +1,94 @@
+"""Outcomes of a trial and of a run of a study, and the display that shows them."""
+
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+from typing import Protocol
+
+from msgspec import structs
+
+from dsgd_bench.io.trial_folder import TrialOutcome
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace.trials import TrialLocator
+
+
+class StudyDisplay(Protocol):
+    """Progress display for a study."""
+
+    def starting(self, trial: Trial, number: int, of: int, /) -> None:
+        """Announce the next trial, which is trial `number` out of `of`."""
+
+    def evaluating(self, done: int, of: int, /) -> None:
+        """Show how many of its evaluation points the trial has evaluated."""
+
+    def ended(self, trial: Trial, outcome: str, /) -> None:
+        """Show the outcome: ``finished``, ``skipped``, ``stopped`` or an error."""
+
+
+@dataclass
+class StudyOutcome:
+    """Outcomes of the trials in one run of a study.
+
+    Attributes
+    ----------
+    folder : Path
+        The study's results folder.
+    since : float
+        Start time of this run, by the file system's clock.
+    machine : Machine
+        The machine on which the trials run.
+    finished : int
+        Number of trials that this run finished.
+    skipped : list of Trial
+        Trials that had already finished.
+    locked : int
+        Number of trials that another dsgd-bench process is running.
+    failed : list of (Trial, str)
+        Trials that failed, each with its reason.
+    stopped : list of Trial
+        Trials that were stopped or not started because the batch job is ending.
+    latest : dict of int to str
+        Number of ranks -> folder name of the last such trial that this run finished.
+    has_helpers : bool
+        Whether helper processes also run trials, which count as part of this run.
+    """
+
+    folder: Path
+    since: float
+    machine: Machine
+    finished: int = 0
+    skipped: list[Trial] = field(default_factory=list)
+    locked: int = 0
+    failed: list[tuple[Trial, str]] = field(default_factory=list)
+    stopped: list[Trial] = field(default_factory=list)
+    latest: dict[int, str] = field(default_factory=dict)
+    has_helpers: bool = False
+
+    def with_previous_trial(self, job: Job) -> Job:
+        """Return `job` with `earlier` set to this run's last trial of the same size."""
+        return structs.replace(job, earlier=self.latest.get(job.trial.ranks, ""))
+
+    @cached_property
+    def places(self) -> TrialLocator:
+        """Lookup of each trial's results folder."""
+        return TrialLocator(self.folder)
+
+
+@dataclass(frozen=True)
+class TrialResult:
+    """Outcome of one run of a trial: finished, stopped, or failed with a reason."""
+
+    outcome: TrialOutcome
+    reason: str = ""
+
+
+FINISHED = TrialResult(TrialOutcome.FINISHED)
+
+STOPPED = TrialResult(TrialOutcome.STOPPED)
+
+
+def failed(reason: str) -> TrialResult:
+    """Return the outcome of a trial that failed for `reason`."""
+    return TrialResult(TrialOutcome.FAILED, reason)

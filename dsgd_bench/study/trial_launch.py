@@ -1,0 +1,133 @@
+"""Execution of one trial with the machine's launcher, and diagnosis of its failures."""
+
+import sys
+from contextlib import suppress
+
+from dsgd_bench import trace
+from dsgd_bench.config import naming
+from dsgd_bench.errors import DsgdError, HangError, TraceError
+from dsgd_bench.host import cma, processes
+from dsgd_bench.io import files, printing
+from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome, list_shards
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.study import capacity, launch, plan, rank_process
+from dsgd_bench.study.outcomes import (
+    FINISHED,
+    STOPPED,
+    StudyDisplay,
+    TrialResult,
+    failed,
+)
+from dsgd_bench.study.watchdog import HeartbeatMonitor
+from dsgd_bench.trace import trials
+
+LOG_TAIL_LINES = 12
+"""Lines of a failed trial's log that are shown."""
+
+
+def launch_trial(job: Job, folder: TrialFolder, display: StudyDisplay) -> TrialResult:
+    """Run one trial with the launcher and return the outcome."""
+    clear_previous_run(job, folder)
+    job.write(folder.job)
+    ranks, machine = job.trial.ranks, job.machine
+    command = launch.trial_command(folder.job, ranks, machine, sys.executable)
+    environment = launch.launcher_environment(ranks, machine, sys.executable)
+    errors: list[str] = []
+
+    def listen(line: str) -> None:
+        if progress := rank_process.parse_evaluation_progress(line):
+            display.evaluating(*progress)
+        elif not errors and (message := rank_process.parse_error_message(line)):
+            errors.append(message)
+
+    exit_problem = ""
+    try:
+        monitor = _heartbeat_monitor(folder, machine.watchdog)
+        status = processes.run(
+            command, environment, folder.log, listen, on_poll=monitor
+        )
+        exit_problem = _explain_exit_status(status, job.trial, folder) if status else ""
+    except HangError as error:
+        exit_problem = str(error)
+    except KeyboardInterrupt:
+        if not folder.ready.exists():  # otherwise the trial had already finished
+            _record_failure(folder, "interrupted: it will be run again")
+        raise
+    for result, marker in ((FINISHED, folder.ready), (STOPPED, folder.stopped)):
+        if marker.exists():
+            if exit_problem:
+                _warn_of_unclean_exit(job, folder, exit_problem)
+            return result
+    # If the disk is full, a rank's output is the only record of the reason.
+    errors.append(exit_problem or "the launcher exited with status 0")
+    return failed(_record_failure(folder, errors[0]))
+
+
+def _heartbeat_monitor(folder: TrialFolder, watchdog: float) -> HeartbeatMonitor:
+    """Return the heartbeat monitor of a trial, whose rank 0 touches the job file."""
+
+    def over() -> bool:
+        return folder.outcome != TrialOutcome.MISSING
+
+    return HeartbeatMonitor(watchdog, folder.job, folder.log, has_outcome=over)
+
+
+def _warn_of_unclean_exit(job: Job, folder: TrialFolder, exit_problem: str) -> None:
+    """Warn that a trial is done although its processes did not exit cleanly."""
+    printing.print_stderr(
+        f"dsgd-bench: {naming.description(job.trial)} completed and its results are "
+        f"kept, but {exit_problem}: see {folder.log}"
+    )
+
+
+def _explain_exit_status(status: int, trial: Trial, folder: TrialFolder) -> str:
+    """Describe the launcher's exit status, with the likely cause if one is known."""
+    reason = f"the launcher exited with status {status}"
+    lines = log_tail(folder).splitlines()
+    if cause := cma.explain_failure(lines):
+        return f"{reason}: {cause}"
+    if capacity.indicates_full_shared_memory(status, lines):
+        model_bytes = 0
+        with suppress(DsgdError):  # the ranks could not build the problem either
+            model_bytes = plan.model_bytes(trial)
+        if warning := capacity.shared_memory_warning(trial.ranks, model_bytes):
+            return f"{reason}: {warning}"
+    if _hung_in_native_code(folder):
+        reason += (
+            f": a rank hung in native code, see its stack trace in {folder.log}; if "
+            "the trial never started, the ranks could not connect to each other: run "
+            "dsgd-bench doctor"
+        )
+    return reason
+
+
+def _hung_in_native_code(folder: TrialFolder) -> bool:
+    """Return whether `faulthandler` killed a rank in which no Python thread ran."""
+    with suppress(OSError):
+        return "Timeout (" in files.read_tail(folder.log)  # `faulthandler`'s header
+    return False
+
+
+def clear_previous_run(job: Job, folder: TrialFolder) -> None:
+    """Remove the files of a trial's previous run, except checkpoints to resume from."""
+    trials.clear(folder, checkpoints=job.machine.when_stopped != "resume")
+
+
+def _record_failure(folder: TrialFolder, reason: str) -> str:
+    """Merge the partial trace of a failed trial; return the first recorded reason."""
+    trace.checkpoint.remove_incomplete(
+        folder.path
+    )  # frees disk space for the error file
+    reason = folder.first_failure_reason(reason)
+    if any(list_shards(folder.path)):
+        with suppress(TraceError):  # killed before the first flush: nothing to keep
+            trace.merge(folder.path, crashed=reason)
+    return reason
+
+
+def log_tail(folder: TrialFolder) -> str:
+    """Return the end of a trial's log."""
+    with suppress(OSError):  # the log is missing or unreadable
+        return "\n".join(files.read_tail(folder.log).splitlines()[-LOG_TAIL_LINES:])
+    return ""
