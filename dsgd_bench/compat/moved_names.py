@@ -1634,6 +1634,7 @@ NAMES: dict[str, dict[str, str]] = {
         "QUIET_LOOKS": "EMPTY_SCANS",
     },
     "host.provenance": {
+        "LOGIN": "io.redaction._URL_LOGIN",
         "Commit": "GitCommit",
         "Host": "HostInfo",
         "PREFIXES": "VARIABLE_PREFIXES",
@@ -2406,7 +2407,7 @@ NAMES: dict[str, dict[str, str]] = {
         "FINISHED": "study.outcomes.FINISHED",
         "STOPPED": "study.outcomes.STOPPED",
         "failed": "study.outcomes.failed",
-        "marked_since": "modified_since",
+        "marked_since": "_modified_since",
     },
     "study.doctor": {
         "ANSWER": "RESULT_PREFIX",
@@ -2449,7 +2450,7 @@ NAMES: dict[str, dict[str, str]] = {
         "TAKEN": "BUSY",
         "UNKNOWN": "UNSUPPORTED",
         "held": "lock_folder",
-        "now_there": "file_system_time",
+        "now_there": "study.results_folder.current_time",
     },
     "study.plan": {
         "Cost": "TrialCost",
@@ -2495,7 +2496,8 @@ NAMES: dict[str, dict[str, str]] = {
         "clear": "study.trial_launch.clear_previous_run",
         "jobs_of": "build_jobs",
         "log_tail": "study.trial_launch.log_tail",
-        "prepare": "check_folder_writable",
+        "pass_over": "record_not_run",
+        "prepare": "study.results_folder.check_writable",
     },
     "study.simulation": {
         "Display": "SimulationDisplay",

@@ -20,8 +20,9 @@ import msgspec
 import numpy as np
 
 from dsgd_bench.batch import job_env
-from dsgd_bench.host import cgroups, environment, identity
+from dsgd_bench.host import cgroups, environment, identity, placement
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.redaction import WITHHELD, redact_url_logins
 
 PACKAGES = (
     "dsgd-bench", "numpy", "mpi4py", "h5py", "greenlet", "msgspec", "scikit-learn",
@@ -40,9 +41,10 @@ VARIABLE_PREFIXES = (
 SECRET_NAME = re.compile(
     r"KEY|TOKEN|SECRET|PASS(WORD|WD|PHRASE)|CREDENTIAL|COOKIE|JWT|AUTH", re.IGNORECASE
 )
-LOGIN = re.compile(r"(?<=://)\S+(?=@)")
-WITHHELD, UNSET = "(withheld)", "unset"
-"""Placeholders for a value that may be secret, and for a missing setting."""
+"""Pattern of variable and setting names whose value may be a secret."""
+
+UNSET = "unset"
+"""Placeholder for a missing setting."""
 
 
 class HostInfo(msgspec.Struct, frozen=True):
@@ -150,7 +152,7 @@ def describe_host() -> HostInfo:
         name=platform.node(),
         kernel_id=identity.boot_id(),
         cpu=_cpu_model(),
-        cpus_allowed=sorted(_cpus()),
+        cpus_allowed=sorted(placement.allowed_cpus()),
         cores_allowed=physical_cores(),
         cpu_quota=cgroups.smallest_quota(cgroups.cpu_quotas()),
         smt_active=_read_value(f"{cpu}/smt/active"),
@@ -167,8 +169,9 @@ def physical_cores() -> int:
 
     The hardware threads of a core count as one, because ranks on them share the core.
     """
-    topology = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
-    return len({_read_value(topology.format(cpu)) or cpu for cpu in _cpus()})
+    siblings = placement.THREAD_SIBLINGS_PATH
+    cpus = placement.allowed_cpus()
+    return len({_read_value(siblings.format(cpu)) or cpu for cpu in cpus})
 
 
 def usable_cores() -> float:
@@ -225,7 +228,7 @@ def recorded_variables(variables: Mapping[str, str] | None = None) -> dict[str, 
     """
     variables = os.environ if variables is None else variables
     return {
-        name: WITHHELD if SECRET_NAME.search(name) else LOGIN.sub(WITHHELD, value)
+        name: WITHHELD if SECRET_NAME.search(name) else redact_url_logins(value)
         for name, value in sorted(variables.items())
         if name.startswith(VARIABLE_PREFIXES)
     }
@@ -263,13 +266,7 @@ def format_settings(machine: msgspec.Struct) -> dict[str, str]:
 def _without_logins(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [_without_logins(item) for item in value]
-    return LOGIN.sub(WITHHELD, value) if isinstance(value, str) else value
-
-
-def _cpus() -> set[int]:
-    if sys.platform == "linux":
-        return os.sched_getaffinity(0)
-    return set(range(os.cpu_count() or 1))
+    return redact_url_logins(value) if isinstance(value, str) else value
 
 
 def _cpu_model() -> str:

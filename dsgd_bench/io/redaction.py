@@ -46,11 +46,14 @@ def redact_path(path: str) -> str:
     return f"dir-{_short_hash(path)}"
 
 
+def redact_url_logins(text: str) -> str:
+    """Replace the ``user:password`` of every URL in a text by `WITHHELD`."""
+    return _URL_LOGIN.sub(WITHHELD, text)
+
+
 def redact_credentials(text: str) -> str:
     """Remove the login and the query string of every URL in a text."""
-    return _URL.sub(
-        lambda url: _URL_QUERY.sub("", _URL_LOGIN.sub(WITHHELD, url[0])), text
-    )
+    return _URL.sub(lambda url: _URL_QUERY.sub("", redact_url_logins(url[0])), text)
 
 
 def redact_text(text: str, *, keep_names: bool = False) -> str:

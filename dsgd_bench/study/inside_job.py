@@ -11,7 +11,14 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import lock, outcomes, rank_process, runner, trial_launch
+from dsgd_bench.study import (
+    lock,
+    outcomes,
+    rank_process,
+    results_folder,
+    runner,
+    trial_launch,
+)
 from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed
 from dsgd_bench.study.runner import Decision, decide
 from dsgd_bench.study.watchdog import Watchdog
@@ -55,12 +62,12 @@ def run_study_in_mpi_job(
                     result = _run_trial_on_ranks(
                         fabric, ready_job, folder, watchdog, display
                     )
-                    runner.note(outcome, trial, result, display)
+                    outcome.record(trial, result, display)
                 elif isinstance(action, TrialResult):
-                    runner.note(outcome, trial, action, display)
+                    outcome.record(trial, action, display)
                 else:
                     outcome.locked += action is Decision.LOCKED
-                    runner.pass_over(action, folder, outcome, trial, display)
+                    runner.record_not_run(action, folder, outcome, trial, display)
     return outcome
 
 
@@ -124,7 +131,7 @@ def _prepare_trial(
     except ConfigError as error:
         return failed(str(error))
     try:
-        runner.check_folder_writable(folder.path)
+        results_folder.check_writable(folder.path)
         trial_launch.clear_previous_run(job, folder)
         job.write(folder.job)
     except TraceError as error:

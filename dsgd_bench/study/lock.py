@@ -12,7 +12,6 @@ import fcntl
 import json
 import os
 import platform
-import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -22,10 +21,10 @@ from typing import Annotated
 import msgspec
 
 from dsgd_bench.batch import job_env
-from dsgd_bench.errors import TraceError
 from dsgd_bench.host import identity
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import LEASE, LOCK
+from dsgd_bench.study.results_folder import current_time, unwritable_error
 
 HEARTBEAT_SECONDS = 15.0
 """Seconds between refreshes of the lease file."""
@@ -119,7 +118,7 @@ def _host_lock(folder: Path) -> Iterator[str]:
     try:
         descriptor, state = _open_lock_file(folder)
     except OSError as error:
-        raise TraceError(_unwritable(folder, error)) from None
+        raise unwritable_error(folder, error) from None
     try:
         yield state
     finally:
@@ -169,13 +168,6 @@ def _release_lease(path: Path, lease: str) -> None:
             path.unlink()
 
 
-def _unwritable(folder: Path, error: OSError) -> str:
-    return (
-        f"the results folder {folder} cannot be written ({error}): choose another "
-        "with --results, or free some space"
-    )
-
-
 def _acquire_lease(folder: Path, lease: str, *, has_host_lock: bool) -> bool:
     """Acquire the lease unless its owner may be alive; return whether that succeeded.
 
@@ -193,7 +185,7 @@ def _acquire_lease(folder: Path, lease: str, *, has_host_lock: bool) -> bool:
     except OSError as error:
         with suppress(OSError):
             path.unlink()  # a full disk leaves an empty lease that would block others
-        raise TraceError(_unwritable(folder, error)) from None
+        raise unwritable_error(folder, error) from None
     return True
 
 
@@ -225,11 +217,11 @@ def _owner_may_be_alive(path: Path, *, has_host_lock: bool) -> bool:
     """Return whether the owner of a lease may be alive."""
     try:
         text = files.read_text(path)
-        age = file_system_time(path.parent) - path.stat().st_mtime
+        age = current_time(path.parent) - path.stat().st_mtime
     except FileNotFoundError:
         return True  # just released; the next attempt can acquire it
     except OSError as error:  # a FIFO or a device, which retrying would not fix
-        raise TraceError(_unwritable(path.parent, error)) from None
+        raise unwritable_error(path.parent, error) from None
     owner, current = LeaseOwner.from_json(text), _current_owner()
     if owner.kernel and owner.kernel == current.kernel:
         if has_host_lock:
@@ -253,15 +245,6 @@ def _is_other_process_running(pid: int) -> bool:
     except (PermissionError, OverflowError):
         return True
     return True
-
-
-def file_system_time(folder: Path) -> float:
-    """Return the current time of the file system, which may differ from this host's.
-
-    The time is read from an anonymous temporary file, so nothing appears in the folder.
-    """
-    with tempfile.TemporaryFile(dir=folder) as probe:
-        return os.fstat(probe.fileno()).st_mtime
 
 
 def _refresh_lease(folder: Path, released: threading.Event) -> None:

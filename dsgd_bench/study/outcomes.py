@@ -14,13 +14,31 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace.trials import TrialLocator
 
 
+@dataclass(frozen=True)
+class TrialResult:
+    """Outcome of one run of a trial: finished, stopped, or failed with a reason."""
+
+    outcome: TrialOutcome
+    reason: str = ""
+
+
+FINISHED = TrialResult(TrialOutcome.FINISHED)
+
+STOPPED = TrialResult(TrialOutcome.STOPPED)
+
+
+def failed(reason: str) -> TrialResult:
+    """Return the outcome of a trial that failed for `reason`."""
+    return TrialResult(TrialOutcome.FAILED, reason)
+
+
 class StudyDisplay(Protocol):
     """Progress display for a study."""
 
-    def starting(self, trial: Trial, number: int, of: int, /) -> None:
-        """Announce the next trial, which is trial `number` out of `of`."""
+    def starting(self, trial: Trial, number: int, total: int, /) -> None:
+        """Announce the next trial, which is trial `number` out of `total`."""
 
-    def evaluating(self, done: int, of: int, /) -> None:
+    def evaluating(self, done: int, total: int, /) -> None:
         """Show how many of its evaluation points the trial has evaluated."""
 
     def ended(self, trial: Trial, outcome: str, /) -> None:
@@ -70,25 +88,20 @@ class StudyOutcome:
         """Return `job` with `earlier` set to this run's last trial of the same size."""
         return structs.replace(job, earlier=self.latest.get(job.trial.ranks, ""))
 
+    def record(self, trial: Trial, result: TrialResult, display: StudyDisplay) -> None:
+        """Record and display the result of a trial."""
+        if result == STOPPED:
+            self.stopped.append(trial)
+            display.ended(trial, "stopped: the batch job is ending")
+        elif result == FINISHED:
+            self.finished += 1
+            self.latest[trial.ranks] = self.places.of(trial).name
+            display.ended(trial, "finished")
+        else:
+            self.failed.append((trial, result.reason))
+            display.ended(trial, result.reason)
+
     @cached_property
     def places(self) -> TrialLocator:
         """Lookup of each trial's results folder."""
         return TrialLocator(self.folder)
-
-
-@dataclass(frozen=True)
-class TrialResult:
-    """Outcome of one run of a trial: finished, stopped, or failed with a reason."""
-
-    outcome: TrialOutcome
-    reason: str = ""
-
-
-FINISHED = TrialResult(TrialOutcome.FINISHED)
-
-STOPPED = TrialResult(TrialOutcome.STOPPED)
-
-
-def failed(reason: str) -> TrialResult:
-    """Return the outcome of a trial that failed for `reason`."""
-    return TrialResult(TrialOutcome.FAILED, reason)

@@ -1,12 +1,17 @@
 """The study runner, which runs trials in sequence and skips finished ones.
 
-This process starts the ranks of each trial with the machine's launcher. If it is itself
-a rank of an MPI job, all ranks run the trials together: see `inside_job`. The state of
-a trial is stored in its folder: see `trials`.
+`run_study` takes each trial through the same steps:
+
+1. Lock the trial's folder, because other processes may share the results (`lock`).
+2. `decide` whether to run the trial, from the marker files in its folder.
+3. Execute it, with the machine's launcher (`trial_launch`) or in the simulator.
+4. Record its result in the `StudyOutcome`.
+
+If this process is itself a rank of an MPI job, `inside_job` takes the same steps on the
+ranks of that job.
 """
 
 import enum
-import tempfile
 import time
 from collections.abc import Callable
 from functools import partial
@@ -25,6 +30,7 @@ from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import (
     job_snapshot,
     lock,
+    results_folder,
     stale_segments,
     stopping,
 )
@@ -46,6 +52,21 @@ POLL_SECONDS = 0.1
 
 TrialExecutor = Callable[[Job, TrialFolder], TrialResult]
 """A function that runs one trial in its folder and returns the outcome."""
+
+
+class Decision(enum.Enum):
+    """Action to take for the next trial."""
+
+    RUN = enum.auto()
+    ALREADY_FINISHED = enum.auto()
+    LOCKED = enum.auto()
+    """Another dsgd-bench process has locked the trial's folder."""
+
+    ALREADY_FAILED = enum.auto()
+    """The trial failed in another dsgd-bench process after this run started."""
+
+    JOB_ENDING = enum.auto()
+    """The enclosing batch job is about to end."""
 
 
 def run_study(
@@ -111,6 +132,17 @@ def run_study(
     return outcome
 
 
+def begin_study(folder: Path, machine: Machine) -> StudyOutcome:
+    """Create the study's folder, check that it is writable, and start an outcome."""
+    stopping.check_job_not_ended()
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise results_folder.unwritable_error(folder, error) from None
+    results_folder.check_writable(folder)
+    return StudyOutcome(folder, results_folder.current_time(folder), machine)
+
+
 def build_jobs(study: Study, machine: Machine) -> list[Job]:
     """Return the `Job` that is passed to the ranks of each trial, in study order."""
     max_ranks = max((trial.ranks for trial in study.trials), default=0)
@@ -130,10 +162,10 @@ def _process_trial(
     """Run or skip one trial; return False if another process has locked it."""
     trial = job.trial
     folder = outcome.places.of(trial)
-    if folder.outcome == TrialOutcome.FINISHED:
-        if outcome.has_helpers and modified_since(folder.ready, outcome.since):
+    if folder.outcome == TrialOutcome.FINISHED:  # no lock is needed to skip it
+        if _finished_by_helper(folder, outcome):
             display.starting(trial, *position)
-        pass_over(Decision.ALREADY_FINISHED, folder, outcome, trial, display)
+        record_not_run(Decision.ALREADY_FINISHED, folder, outcome, trial, display)
         return True
     display.starting(trial, *position)
     try:
@@ -142,38 +174,31 @@ def _process_trial(
             if decision is Decision.LOCKED and outcome.has_helpers:
                 return False  # a helper will finish it before this run ends
             if decision is Decision.RUN:
-                result = _run_locked_trial(
-                    execute, outcome.with_previous_trial(job), folder
-                )
-                note(outcome, trial, result, display)
+                job = outcome.with_previous_trial(job)
+                outcome.record(trial, _run_locked_trial(execute, job, folder), display)
             else:
-                pass_over(decision, folder, outcome, trial, display)
+                record_not_run(decision, folder, outcome, trial, display)
             return decision is not Decision.LOCKED
     except TraceError as error:  # affects only this folder, so continue with the rest
-        note(outcome, trial, failed(str(error)), display)
+        outcome.record(trial, failed(str(error)), display)
     return True
 
 
-def pass_over(
-    decision: Decision,
-    folder: TrialFolder,
-    outcome: StudyOutcome,
-    trial: Trial,
-    display: StudyDisplay,
-) -> None:
-    """Record and display a trial that this process does not run."""
-    by_a_helper = outcome.has_helpers and modified_since(folder.ready, outcome.since)
-    if decision is Decision.ALREADY_FINISHED and by_a_helper:
-        note(outcome, trial, FINISHED, display)
-    elif decision is Decision.ALREADY_FINISHED:
-        outcome.skipped.append(trial)
-        display.ended(trial, "skipped")
-    elif decision is Decision.LOCKED:
-        display.ended(trial, LOCKED_MESSAGE)
-    elif decision is Decision.ALREADY_FAILED:
-        note(outcome, trial, failed(folder.reason), display)
-    else:
-        note(outcome, trial, STOPPED, display)
+def decide(job: Job, folder: TrialFolder, since: float, *, acquired: bool) -> Decision:
+    """Decide whether to run a trial; `acquired` is true if this process holds its lock.
+
+    A trial that failed after the time `since` is not retried. Otherwise every element
+    of a job array would attempt the same failing trial in turn.
+    """
+    if folder.outcome == TrialOutcome.FINISHED:
+        return Decision.ALREADY_FINISHED
+    if not acquired:
+        return Decision.LOCKED
+    if _modified_since(folder.error, since):
+        return Decision.ALREADY_FAILED
+    if stopping.is_stop_due(job.machine.stop_margin):
+        return Decision.JOB_ENDING
+    return Decision.RUN
 
 
 def _run_locked_trial(
@@ -185,7 +210,7 @@ def _run_locked_trial(
     except ConfigError as error:  # not recorded: the trial itself has not failed
         return failed(str(error))
     try:
-        check_folder_writable(folder.path)
+        results_folder.check_writable(folder.path)
         return execute(job, folder)
     except TraceError as error:
         return failed(folder.first_failure_reason(str(error)))
@@ -204,86 +229,33 @@ def with_verified_inputs(job: Job, folder: TrialFolder) -> Job:
     return structs.replace(job, input_copies=copies)
 
 
-def begin_study(folder: Path, machine: Machine) -> StudyOutcome:
-    """Create the study's folder, check that it is writable, and start an outcome."""
-    stopping.check_job_not_ended()
-    try:
-        folder.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise TraceError(_unwritable(folder, error)) from None
-    check_folder_writable(folder)
-    return StudyOutcome(folder, lock.file_system_time(folder), machine)
-
-
-def note(
-    outcome: StudyOutcome, trial: Trial, result: TrialResult, display: StudyDisplay
+def record_not_run(
+    decision: Decision,
+    folder: TrialFolder,
+    outcome: StudyOutcome,
+    trial: Trial,
+    display: StudyDisplay,
 ) -> None:
-    """Record and display the outcome of a trial."""
-    if result == STOPPED:
-        outcome.stopped.append(trial)
-        display.ended(trial, "stopped: the batch job is ending")
-    elif result == FINISHED:
-        outcome.finished += 1
-        outcome.latest[trial.ranks] = outcome.places.of(trial).name
-        display.ended(trial, "finished")
+    """Record and display a trial that this process does not run."""
+    if decision is Decision.ALREADY_FINISHED and _finished_by_helper(folder, outcome):
+        outcome.record(trial, FINISHED, display)
+    elif decision is Decision.ALREADY_FINISHED:
+        outcome.skipped.append(trial)
+        display.ended(trial, "skipped")
+    elif decision is Decision.LOCKED:
+        display.ended(trial, LOCKED_MESSAGE)
+    elif decision is Decision.ALREADY_FAILED:
+        outcome.record(trial, failed(folder.reason), display)
     else:
-        outcome.failed.append((trial, result.reason))
-        display.ended(trial, result.reason)
+        outcome.record(trial, STOPPED, display)
 
 
-def check_folder_writable(folder: Path) -> None:
-    """Check that a folder is writable, without leaving a file in it."""
-    try:
-        with tempfile.TemporaryFile(dir=folder, buffering=0) as probe:
-            probe.write(b"\0" * 4096)
-    except OSError as error:
-        raise TraceError(_unwritable(folder, error)) from None
+def _finished_by_helper(folder: TrialFolder, outcome: StudyOutcome) -> bool:
+    """Return whether a finished trial counts as part of this run."""
+    return outcome.has_helpers and _modified_since(folder.ready, outcome.since)
 
 
-def _unwritable(folder: Path, error: OSError) -> str:
-    return (
-        f"the results folder {folder} cannot be written ({error}): choose another "
-        "with --results, or free some space"
-    )
-
-
-class Decision(enum.Enum):
-    """Action to take for the next trial."""
-
-    RUN = enum.auto()
-    ALREADY_FINISHED = enum.auto()
-    """The trial has already finished."""
-
-    LOCKED = enum.auto()
-    """Another dsgd-bench process has locked the trial's folder."""
-
-    ALREADY_FAILED = enum.auto()
-    """The trial failed in another dsgd-bench process after this run started."""
-
-    JOB_ENDING = enum.auto()
-    """The enclosing batch job is about to end."""
-
-
-def decide(job: Job, folder: TrialFolder, since: float, *, acquired: bool) -> Decision:
-    """Decide whether to run a trial; `acquired` is true if this process holds its lock.
-
-    A trial that failed after the time `since` is not retried. Otherwise every element
-    of a job array would attempt the same failing trial in turn.
-    """
-    if folder.outcome == TrialOutcome.FINISHED:
-        return Decision.ALREADY_FINISHED
-    if not acquired:
-        return Decision.LOCKED
-    if modified_since(folder.error, since):
-        return Decision.ALREADY_FAILED
-    return (
-        Decision.JOB_ENDING
-        if stopping.is_stop_due(job.machine.stop_margin)
-        else Decision.RUN
-    )
-
-
-def modified_since(marker: Path, since: float) -> bool:
+def _modified_since(marker: Path, since: float) -> bool:
     """Return whether a marker file was modified after `since` (file system time)."""
     try:
         return marker.stat().st_mtime > since

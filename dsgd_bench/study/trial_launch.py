@@ -67,10 +67,10 @@ def launch_trial(job: Job, folder: TrialFolder, display: StudyDisplay) -> TrialR
 def _heartbeat_monitor(folder: TrialFolder, watchdog: float) -> HeartbeatMonitor:
     """Return the heartbeat monitor of a trial, whose rank 0 touches the job file."""
 
-    def over() -> bool:
+    def has_outcome() -> bool:
         return folder.outcome != TrialOutcome.MISSING
 
-    return HeartbeatMonitor(watchdog, folder.job, folder.log, has_outcome=over)
+    return HeartbeatMonitor(watchdog, folder.job, folder.log, has_outcome=has_outcome)
 
 
 def _warn_of_unclean_exit(job: Job, folder: TrialFolder, exit_problem: str) -> None:
@@ -116,9 +116,7 @@ def clear_previous_run(job: Job, folder: TrialFolder) -> None:
 
 def _record_failure(folder: TrialFolder, reason: str) -> str:
     """Merge the partial trace of a failed trial; return the first recorded reason."""
-    trace.checkpoint.remove_incomplete(
-        folder.path
-    )  # frees disk space for the error file
+    trace.checkpoint.remove_incomplete(folder.path)  # frees space for the error file
     reason = folder.first_failure_reason(reason)
     if any(list_shards(folder.path)):
         with suppress(TraceError):  # killed before the first flush: nothing to keep

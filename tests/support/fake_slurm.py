@@ -89,7 +89,7 @@ class FakeSlurm:
         lines = [line.split("|") for line in path.read_text().splitlines()]
         path.write_text("".join(f"{job}|{state}|{name}\n" for job, _, name in lines))
 
-    def records(self) -> dict[Path, records.Record]:
+    def records(self) -> dict[Path, records.JobRecord]:
         """Return the stored job records."""
         return records.read_records(self.results / "jobs")
 

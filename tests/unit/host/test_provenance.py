@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.host import environment, provenance
+from dsgd_bench.host import environment, placement, provenance
+from dsgd_bench.io.redaction import WITHHELD
 
 
 def test_provenance_is_json_and_complete():
@@ -38,16 +39,14 @@ def test_the_time_is_utc_to_the_second():
     ],
 )
 def test_variables_whose_name_says_secret_are_withheld(name):
-    assert provenance.recorded_variables({name: "hunter2"}) == {
-        name: provenance.WITHHELD
-    }
+    assert provenance.recorded_variables({name: "hunter2"}) == {name: WITHHELD}
 
 
 def test_a_login_within_an_address_is_withheld():
     recorded = provenance.recorded_variables(
         {"PMIX_SERVER": "tcp4://me:hunter2@host:80/x"}
     )
-    assert recorded == {"PMIX_SERVER": f"tcp4://{provenance.WITHHELD}@host:80/x"}
+    assert recorded == {"PMIX_SERVER": f"tcp4://{WITHHELD}@host:80/x"}
 
 
 def test_only_variables_that_change_a_measurement_are_recorded():
@@ -75,7 +74,7 @@ def test_the_cores_are_those_this_process_may_use():
 
 def test_hardware_threads_of_one_core_count_once(monkeypatch):
     siblings = {0: "0,2", 1: "1,3", 2: "0,2", 3: "1,3"}
-    monkeypatch.setattr(provenance, "_cpus", lambda: {0, 1, 2})
+    monkeypatch.setattr(placement, "allowed_cpus", lambda: {0, 1, 2})
     monkeypatch.setattr(
         provenance, "_read_value", lambda path: siblings[int(path.split("/cpu")[-1][0])]
     )

@@ -17,7 +17,14 @@ from dsgd_bench.io.trial_folder import ERROR, READY, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
-from dsgd_bench.study import lock, outcomes, rank_process, runner, stopping
+from dsgd_bench.study import (
+    lock,
+    outcomes,
+    rank_process,
+    results_folder,
+    runner,
+    stopping,
+)
 from dsgd_bench.study import progress as display
 from dsgd_bench.study.progress import BarProgress
 from dsgd_bench.study.runner import Decision, decide
@@ -72,7 +79,7 @@ def test_a_trial_that_fails_elsewhere_meanwhile_is_not_tried_once_more(
 ) -> None:
     """Otherwise every task of a job array would retry it in turn."""
     (folder_of(tmp_path) / ERROR).write_text("it broke\n")
-    monkeypatch.setattr(lock, "file_system_time", lambda _: 0.0)
+    monkeypatch.setattr(results_folder, "current_time", lambda _: 0.0)
     assert run(tmp_path).failed == [(TRIAL, "it broke")]
 
 

@@ -36,7 +36,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
-from dsgd_bench.study import lock, outcomes, simulation
+from dsgd_bench.study import lock, outcomes, results_folder, simulation
 from dsgd_bench.trace import checkpoint, trials
 
 NOTES = "nobody else has a copy of this"
@@ -322,7 +322,7 @@ def test_the_clock_of_the_file_system_is_read_without_a_name(
         return ask(descriptor)
 
     monkeypatch.setattr(lock.os, "fstat", interrupted)
-    assert lock.file_system_time(tmp_path) > 0
+    assert results_folder.current_time(tmp_path) > 0
     assert not list(tmp_path.iterdir())
 
 

@@ -1,0 +1,39 @@
+"""Write check and file system clock of a results folder."""
+
+import os
+import tempfile
+from pathlib import Path
+
+from dsgd_bench.errors import TraceError
+
+
+def check_writable(folder: Path) -> None:
+    """Check that a folder is writable, without leaving a file in it.
+
+    Raises
+    ------
+    TraceError
+        If it is not.
+    """
+    try:
+        with tempfile.TemporaryFile(dir=folder, buffering=0) as probe:
+            probe.write(b"\0" * 4096)
+    except OSError as error:
+        raise unwritable_error(folder, error) from None
+
+
+def unwritable_error(folder: Path, cause: OSError) -> TraceError:
+    """Return the error to raise for a results folder that cannot be written."""
+    return TraceError(
+        f"the results folder {folder} cannot be written ({cause}): choose another "
+        "with --results, or free some space"
+    )
+
+
+def current_time(folder: Path) -> float:
+    """Return the current time of the file system, which may differ from this host's.
+
+    The time is read from an anonymous temporary file, so nothing appears in the folder.
+    """
+    with tempfile.TemporaryFile(dir=folder) as probe:
+        return os.fstat(probe.fileno()).st_mtime
