@@ -241,7 +241,7 @@ def test_a_machine_file_has_one_batch_system(place: Path) -> None:
     path = place / "machine.toml"
     slurm = '[slurm]\ntemplate = "x"\ntime = "9"\nranks_per_node = 1\n'
     path.write_text(path.read_text() + slurm)
-    with pytest.raises(ConfigError, match="leave one of them out"):
+    with pytest.raises(ConfigError, match="remove one of them"):
         read_machine(path)
     path.write_text('[local]\ntime = "00:01:00"')
     with pytest.raises(

@@ -375,7 +375,7 @@ def test_a_study_whose_name_slurm_would_misread_is_refused(files, slurm, capsys)
 def test_a_missing_template_is_named_with_those_there_are(files):
     change(files / "machine.toml", ("mpich.sbatch", "mpich2.sbatch"))
     with pytest.raises(
-        ConfigError, match=r"mpich2.* no file .*intel\.sbatch\.j2, mpich"
+        ConfigError, match=r"mpich2.* no such file.*intel\.sbatch\.j2, mpich"
     ):
         read_machine(files / "machine.toml")
 
@@ -402,7 +402,7 @@ def test_a_time_limit_is_read_as_slurm_does(time_, seconds):
 @pytest.mark.parametrize("time_", ["90:00", "1:60:00", "1h", "0", "-1", "1-12"])
 def test_a_time_limit_that_can_be_misread_is_refused(files, time_):
     change(files / "machine.toml", ("01:00:00", time_))
-    with pytest.raises(ConfigError, match=r"slurm\.time is .* minutes"):
+    with pytest.raises(ConfigError, match=r"slurm\.time is .*minutes"):
         read_machine(files / "machine.toml")
 
 

@@ -138,8 +138,8 @@ def test_an_end_that_is_no_time_is_refused(ends, monkeypatch, capsys):
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ('[env]\n"A=B" = "1"', "variable name 'A=B'"),
-        ('[env]\n"" = "1"', "variable name ''"),
+        ('[env]\n"A=B" = "1"', "env has the invalid environment variable name 'A=B'"),
+        ('[env]\n"" = "1"', "env has the invalid environment variable name ''"),
         ('[env]\n"A\\u0000" = "1"', "env contains a NUL character"),
         ('[env]\nA = "x\\u0000y"', "env.A contains a NUL character"),
         (
@@ -165,7 +165,7 @@ READS = {"environ", "getenv", "variables", "inherited"}
 TURNS = {"int", "float", "isdigit", "isdecimal", "isnumeric"}
 """Functions that convert strings to numbers or test whether that is possible."""
 
-MAY = {"environment.py:number"}
+MAY = {"environment.py:read_integer"}
 
 
 def names(tree):

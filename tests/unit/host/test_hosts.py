@@ -110,7 +110,7 @@ def machine(*names):
 def test_links_of_a_host_that_no_rank_is_on_are_refused(monkeypatch):
     monkeypatch.delenv("SLURM_JOB_NODELIST", raising=False)
     check_links(machine("HOST1", "host2.site.org"), ["host1.site.org", "host2"])
-    with pytest.raises(ConfigError, match=r"names host3, and .* host1, host2:"):
+    with pytest.raises(ConfigError, match=r"lists host3, but .* host1, host2:"):
         check_links(machine("host1", "host3"), ["host1", "host1", "host2"])
     monkeypatch.setenv("SLURM_JOB_NODELIST", "host[1-4]")  # host3 is allocated but idle
     check_links(machine("host3"), ["host1", "host2"])
@@ -135,6 +135,6 @@ def test_a_process_number_of_another_container_says_nothing_of_its_life(
     with monkeypatch.context() as there:
         there.setattr(identity, "read_namespace", lambda _: "pid:[1]")
         there.setattr(os, "getpid", lambda: 2**22 + 1)
-        claim.write_text(lock._current_owner().text())
+        claim.write_text(lock._current_owner().to_json())
     assert lock._owner_may_be_alive(claim, has_host_lock=False)
     assert not lock._owner_may_be_alive(claim, has_host_lock=True)

@@ -93,7 +93,7 @@ def test_a_claim_without_a_process_counts_until_it_is_too_old(
 ) -> None:
     """PIDs 0 and -1 address groups of processes, some of which are always running."""
     monkeypatch.setattr(lock, "_try_flock", lambda _: lock.UNSUPPORTED)
-    ours = json.loads(lock._current_owner().text())
+    ours = json.loads(lock._current_owner().to_json())
     for age, expected in ((0.0, False), (lock.STALE_SECONDS + 1, True)):
         of_another_host(tmp_path, age=age, **{**ours, "process": process})
         with lock.lock_folder(tmp_path) as taken:

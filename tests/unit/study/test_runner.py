@@ -207,7 +207,7 @@ def test_a_log_shows_how_far_a_long_simulation_is_until_it_has_ended(monkeypatch
     monkeypatch.setattr(display, "LOG_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(display.printing, "print_stderr", written.put)
     progress: Any = SimpleNamespace(
-        trial=TRIAL, share=0.25, time=2.0, steps=5000, steps_per_second=80.0
+        trial=TRIAL, fraction_done=0.25, time=2.0, steps=5000, steps_per_second=80.0
     )
     before, lines = set(threading.enumerate()), display.LogProgress()
     lines.starting(TRIAL, 1, 2)
