@@ -53,7 +53,7 @@ INTERFACES = {
     ),
     "docs/api/kit.md": (
         "dsgd_bench.algorithms.kit",
-        kit.__all__,
+        [name for name in kit.__all__ if name in vars(kit)],  # without old names
         "All that the file of an algorithm needs; [Your own](../your-own.md) shows how "
         "it is used.",
     ),

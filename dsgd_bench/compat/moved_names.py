@@ -1488,6 +1488,9 @@ NAMES: dict[str, dict[str, str]] = {
         "Cables": "CustomTopology",
         "Switches": "BuiltInTopology",
     },
+    "graphs": {
+        "adopted": "graphs.plugin.adapt_plugin",
+    },
     "graphs.base": {
         "ITERATED": "MIN_ARNOLDI_RANKS",
         "Others": "AllOtherRanks",

@@ -1,5 +1,6 @@
 """The first promise: every name that a release offered keeps working."""
 
+import inspect
 from pathlib import Path
 
 import pytest
@@ -95,8 +96,13 @@ def test_shipped_files_are_at_their_paths(release):
 
 
 def test_imports_keep_their_members_and_parameters(release):
+    def lost_members(value, members):
+        if inspect.ismodule(value):  # dir() does not list the old names of a module
+            return [name for name in members if not hasattr(value, name)]
+        return missing(members, released_names.interface(value))
+
     lost = {
-        path: missing(members, released_names.interface(released_names.resolve(path)))
+        path: lost_members(released_names.resolve(path), members)
         for path, members in NAMES[release]["imports"].items()
     }
     assert {path: members for path, members in lost.items() if members} == {}
