@@ -135,7 +135,7 @@ def check_target(results: Results) -> None:
         If the initial model of any repeat already meets the target.
     """
     for study in results.report.studies:
-        rows = (row for summary in study.lines for row in summary.group.rows)
+        rows = (row for summary in study.configs for row in summary.group.rows)
         if early := [row for row in rows if run_seconds(row) == 0]:
             raise ConfigError(
                 f"the initial model already meets the target "
@@ -183,7 +183,7 @@ def _describe_stragglers(asked: Conditions) -> str:
 
 
 def _summaries(results: Results) -> tuple[ConfigSummary, ...]:
-    return results.report.studies[0].lines
+    return results.report.studies[0].configs
 
 
 def _analyze_sensitivity(

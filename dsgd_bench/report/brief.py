@@ -65,7 +65,7 @@ def format_verdicts(study: StudyReport, width: int) -> list[str]:
 
 def _format_table(study: StudyReport, width: int) -> list[str]:
     """Return the table, with a heading for each condition, and its notes."""
-    configs = [config for each in study.verdicts for config in each.lines]
+    configs = [config for each in study.verdicts for config in each.configs]
     labeled = any(each.condition for each in study.verdicts)
     table, overflow = _fit_table(configs, width - len(INDENT) * labeled)
     text_lines = renderers.render_text(
@@ -77,7 +77,7 @@ def _format_table(study: StudyReport, width: int) -> list[str]:
     for each in study.verdicts:
         if each.condition:
             parts.append(wrap_paragraph(f"{each.condition}:", width))
-        for config in each.lines:
+        for config in each.configs:
             if _label(config) in overflow:
                 parts.append(wrap_paragraph(_label(config), width, indent))
             parts.append(indent + next(rows))

@@ -31,7 +31,7 @@ class StudyReport:
     ----------
     name : str
         Name of the study.
-    lines : tuple of ConfigSummary
+    configs : tuple of ConfigSummary
         One summary per configuration, in the order of the table.
     results, work : ReportTable
         The main results table, and the secondary table of quality, work and traffic.
@@ -56,7 +56,7 @@ class StudyReport:
     """
 
     name: str
-    lines: tuple[ConfigSummary, ...]
+    configs: tuple[ConfigSummary, ...]
     results: ReportTable
     work: ReportTable
     warnings: tuple[ReportWarning, ...]
@@ -129,12 +129,12 @@ class StudyReport:
             for transport, reason in transports
             if transport in TRANSPORT_NOTES
         ]
-        return [*tables.notes(self.results, self.lines), *transport_notes]
+        return [*tables.notes(self.results, self.configs), *transport_notes]
 
     @property
     def groups(self) -> list[RunGroup]:
         """The runs of the study, as one group per configuration."""
-        return [config.group for config in self.lines]
+        return [config.group for config in self.configs]
 
     @property
     def rows(self) -> list[RunMetrics]:

@@ -48,7 +48,7 @@ class Verdict:
     condition : str
         Label of the case and slowdown; empty if the study has only one condition and
         no slowdown.
-    lines : tuple of ConfigSummary
+    configs : tuple of ConfigSummary
         All configurations of the condition, the control included, best first.
     sentence : str
         The result in one sentence of plain text.
@@ -62,7 +62,7 @@ class Verdict:
     """
 
     condition: str
-    lines: tuple[ConfigSummary, ...]
+    configs: tuple[ConfigSummary, ...]
     sentence: str
     winner: ConfigSummary | None = None
     certainty: Certainty = Certainty.NO_WINNER
@@ -71,7 +71,7 @@ class Verdict:
     @property
     def measure(self) -> str:
         """The ranked quantity: "time to target" or "time per epoch"."""
-        return TO_TARGET if _has_target(self.lines[0]) else PER_EPOCH
+        return TO_TARGET if _has_target(self.configs[0]) else PER_EPOCH
 
     @property
     def seconds(self) -> float | None:
@@ -86,8 +86,8 @@ class Verdict:
     @property
     def competitive_control(self) -> ConfigSummary | None:
         """The control, if its time to target is within `MAX_CONTROL_RATIO`."""
-        controls = [config for config in self.lines if config.is_control]
-        others = [config for config in self.lines if not config.is_control]
+        controls = [config for config in self.configs if config.is_control]
+        others = [config for config in self.configs if not config.is_control]
         if not controls or not any(map(_has_result, others)):
             return None
         if self.measure != TO_TARGET:
@@ -101,8 +101,8 @@ class Verdict:
     def record(self) -> dict[str, object]:
         """Return the verdict as JSON values."""
         return {
-            "case": self.lines[0].case,
-            "slowdown": self.lines[0].group.first.trial.slowdown,
+            "case": self.configs[0].case,
+            "slowdown": self.configs[0].group.first.trial.slowdown,
             "measure": self.measure,
             "winner": self.winner.algorithm if self.winner else None,
             "seconds": self.seconds,
@@ -171,13 +171,15 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
 def shared_caveats(verdicts: Sequence[Verdict]) -> str:
     """Return the caveats that apply to all rankings of a study, or ``""``."""
     decided = [v for v in verdicts if v.winner]
-    all_runs = [run for v in decided for config in v.lines for run in config.group.rows]
+    all_runs = [
+        run for v in decided for config in v.configs for run in config.group.rows
+    ]
     parts = []
     ranked = [
-        v for v in decided if v.measure == TO_TARGET and len(_contenders(v.lines)) > 1
+        v for v in decided if v.measure == TO_TARGET and len(_contenders(v.configs)) > 1
     ]
     if ranked:
-        shared = all(len(_learning_rates(v.lines)) == 1 for v in ranked)
+        shared = all(len(_learning_rates(v.configs)) == 1 for v in ranked)
         parts.append(
             "The ranking is untuned: all algorithms share one learning rate."
             if shared
@@ -191,7 +193,7 @@ def shared_caveats(verdicts: Sequence[Verdict]) -> str:
 
 
 def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Verdict:
-    """Return the verdict of one condition, whose lines are sorted by result."""
+    """Return the verdict of one condition, given its sorted configurations."""
     if no_winner := _no_winner_reason(configs):
         return Verdict(condition, configs, no_winner)
     winner, *others = _contenders(configs)
@@ -376,7 +378,7 @@ def _is_tied(winner: ConfigSummary, other: ConfigSummary) -> bool:
 
 def _flag_legacy(verdict: Verdict) -> Verdict:
     """Return the verdict with a caveat if it rests on the legacy time to target."""
-    all_runs = [run for config in verdict.lines for run in config.group.rows]
+    all_runs = [run for config in verdict.configs for run in config.group.rows]
     if verdict.winner is None or not has_legacy(all_runs):
         return verdict
     return _add_caveat(verdict, "the times use the legacy definition, which is biased")
@@ -386,7 +388,7 @@ def _flag_invalid(verdict: Verdict, invalid: Collection[str]) -> Verdict:
     """Return the verdict with a caveat if any of its runs fails verification."""
     names = [
         config.algorithm
-        for config in verdict.lines
+        for config in verdict.configs
         if any(run.trial.id in invalid for run in config.group.rows)
     ]
     if not names:

@@ -66,19 +66,19 @@ class WarningContext:
 
     Attributes
     ----------
-    lines : sequence of ConfigSummary
+    configs : sequence of ConfigSummary
         The configurations in the study's results table.
     collected : CollectedTrials
         The contents of the study folder, including unreadable and unfinished trials.
     """
 
-    lines: Sequence[ConfigSummary]
+    configs: Sequence[ConfigSummary]
     collected: CollectedTrials
 
     @property
     def rows(self) -> list[RunMetrics]:
         """Every run of the study."""
-        return [run for config in self.lines for run in config.group.rows]
+        return [run for config in self.configs for run in config.group.rows]
 
 
 def check_crashed(context: WarningContext) -> Iterator[str]:
@@ -162,9 +162,9 @@ def check_no_traffic(context: WarningContext) -> Iterator[str]:
     """Warn about algorithms that send nothing yet come close to the best time."""
     names = [
         config.algorithm
-        for result in verdict.decide(context.lines)
+        for result in verdict.decide(context.configs)
         if result.winner and result.measure == verdict.TO_TARGET
-        for config in result.lines
+        for config in result.configs
         if _sent_nothing(config)
         and median_seconds(config)
         <= verdict.MAX_CONTROL_RATIO * median_seconds(result.winner)
@@ -182,7 +182,7 @@ def check_no_traffic(context: WarningContext) -> Iterator[str]:
 def check_target_never_reached(context: WarningContext) -> Iterator[str]:
     """Warn, once per target, about configurations in which no run reached it."""
     missed_by: dict[str, list[str]] = {}
-    for config in context.lines:
+    for config in context.configs:
         target = config.group.first.trial.target
         if target and not config.group.reached and not config.is_control:
             missed_by.setdefault(target, []).append(_config_label(config))
@@ -199,7 +199,7 @@ def check_target_never_reached(context: WarningContext) -> Iterator[str]:
 
 def check_target_partly_missed(context: WarningContext) -> Iterator[str]:
     """Warn about configurations in which only some runs reached the target."""
-    for config in context.lines:
+    for config in context.configs:
         group = config.group
         misses = sum(map(missed_target, group.rows))
         if misses and group.reached and not config.is_control:
@@ -424,7 +424,7 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
 
 def check_target_within_sampling_error(context: WarningContext) -> Iterator[str]:
     """Warn if sampling error in the loss may decide whether the target was reached."""
-    groups = [config.group for config in context.lines if not config.is_control]
+    groups = [config.group for config in context.configs if not config.is_control]
     runs = [
         run for group in groups for run in group.rows if _is_within_sampling_error(run)
     ]
@@ -454,7 +454,7 @@ def check_mixed_evaluation(context: WarningContext) -> Iterator[str]:
 
 def check_few_repeats(context: WarningContext) -> Iterator[str]:
     """Warn if a configuration has too few runs for a confidence interval."""
-    counts = [len(config.group.rows) for config in context.lines]
+    counts = [len(config.group.rows) for config in context.configs]
     fewest = min(counts, default=MIN_RUNS)
     if fewest < MIN_RUNS:
         yield (
@@ -545,7 +545,7 @@ def _is_within_sampling_error(run: RunMetrics) -> bool:
 def _runs_with_status(
     context: WarningContext, status: str
 ) -> Iterator[tuple[ConfigSummary, list[RunMetrics]]]:
-    for config in context.lines:
+    for config in context.configs:
         runs = [run for run in config.group.rows if run.status == status]
         if runs:
             yield config, runs

@@ -50,7 +50,8 @@ def test_the_tuned_control_takes_three_times_as_long_as_allreduce(name, tmp_path
         tables, profile="infiniband-100", results=tmp_path, progress=False
     )
     reference, *controls = (
-        line.group.first.target.seconds or inf for line in found.report.studies[0].lines
+        line.group.first.target.seconds or inf
+        for line in found.report.studies[0].configs
     )
     assert 3 * reference <= min(controls) < inf
 

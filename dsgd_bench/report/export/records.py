@@ -81,14 +81,14 @@ def identity_fields(summary: ConfigSummary) -> Record:
 
 def config_records(studies: Sequence[StudyReport]) -> list[Record]:
     """Return one record per configuration, in the order of the results tables."""
-    rows = [summary.group.first for study in studies for summary in study.lines]
+    rows = [summary.group.first for study in studies for summary in study.configs]
     differing = _varying_settings(rows)
     return [
         _config_record(study, summary)
         | _setting_fields(summary.group.first, differing)
         | added_columns(summary)
         for study in studies
-        for summary in study.lines
+        for summary in study.configs
     ]
 
 

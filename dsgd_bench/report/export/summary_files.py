@@ -86,7 +86,7 @@ def to_markdown(
 
 def to_csv(studies: Sequence[StudyReport]) -> str:
     """Return CSV text with one row per configuration and units in the headers."""
-    summaries = [summary for study in studies for summary in study.lines]
+    summaries = [summary for study in studies for summary in study.configs]
     points = []
     for point, summary in zip(records.config_records(studies), summaries, strict=True):
         # New columns go last, so that released columns keep their positions.
@@ -114,7 +114,7 @@ def to_json(studies: Sequence[StudyReport], command: str) -> str:
                 "name": study.name,
                 "heading": study.heading,
                 "winners": [each.record() for each in study.verdicts],
-                "points": [_config_json(summary) for summary in study.lines],
+                "points": [_config_json(summary) for summary in study.configs],
                 "warnings": [asdict(warning) for warning in study.warnings],
                 "expectations": [_expectation_json(result) for result in study.answers],
                 "verification": [asdict(trial) for trial in study.verified],

@@ -42,7 +42,7 @@ def time_ratios(study: StudyReport) -> TimeRatios:
     the algorithms did not run under the same conditions.
     """
     conditions: dict[tuple[str, str], list[ConfigSummary]] = {}
-    for config in study.lines:
+    for config in study.configs:
         key = config.case, config.group.first.trial.slowdown
         conditions.setdefault(key, []).append(config)
     ratios: dict[str, list[float]] = {}

@@ -123,8 +123,8 @@ def plan_figures(studies: Sequence[StudyReport], folder: Path) -> Iterator[Figur
 
 
 def _split_by_case(study: StudyReport) -> Iterator[tuple[str, list[ConfigSummary]]]:
-    for case in dict.fromkeys(config.case for config in study.lines):
-        yield case, [config for config in study.lines if config.case == case]
+    for case in dict.fromkeys(config.case for config in study.configs):
+        yield case, [config for config in study.configs if config.case == case]
 
 
 def _file_stem(*parts: str) -> str:

@@ -18,7 +18,7 @@ class RankedRow:
     Attributes
     ----------
     config_index : int
-        Index of its configuration in `StudyReport.lines`.
+        Index of its configuration in `StudyReport.configs`.
     condition : str
         Label of its case and slowdown; may be empty.
     badge : str
@@ -77,16 +77,16 @@ def ranked_table(study: StudyReport) -> RankedTable:
         },
     )
     bars = [
-        results.time_fractions(study.lines[row.config_index].group) for row in ranking
+        results.time_fractions(study.configs[row.config_index].group) for row in ranking
     ]
     return RankedTable(shown, ranking, bars, [roles[i] for i in order])
 
 
 def _ranked_rows(study: StudyReport) -> Iterator[RankedRow]:
     """Yield the rows, condition by condition and best first."""
-    indices = {id(config): index for index, config in enumerate(study.lines)}
-    for verdict in study.verdicts or decide(study.lines):
-        for position, config in enumerate(verdict.lines):
+    indices = {id(config): index for index, config in enumerate(study.configs)}
+    for verdict in study.verdicts or decide(study.configs):
+        for position, config in enumerate(verdict.configs):
             badge = _badge(config, verdict)
             yield RankedRow(
                 indices[id(config)], verdict.condition, badge, position == 0
@@ -106,6 +106,6 @@ def _css_class(column: ReportColumn, study: StudyReport) -> str:
     """Return the CSS class of a label or ranked time; empty for any other column."""
     if column.left:
         return "algorithm" if column.name == "algorithm" else "condition"
-    any_target = any(config.group.first.trial.target for config in study.lines)
+    any_target = any(config.group.first.trial.target for config in study.configs)
     ranked = "time to target" if any_target else "epoch"
     return "result" if (column.name, column.unit) == (ranked, "s") else ""

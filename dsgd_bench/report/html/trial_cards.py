@@ -45,7 +45,7 @@ class TrialCard:
     Attributes
     ----------
     config_index : int
-        Zero-based index of the trial's configuration in `StudyReport.lines`.
+        Zero-based index of the trial's configuration in `StudyReport.configs`.
     id, name, outcome : str
         The trial id, a readable label, and a description of how the trial ended.
     settings : str
@@ -85,7 +85,7 @@ class TrialCard:
 def build_cards(study: StudyReport) -> Iterator[TrialCard]:
     """Yield a card for every trial, ordered by configuration."""
     verified = {trial.trial_id: trial for trial in study.verified}
-    for index, config in enumerate(study.lines):
+    for index, config in enumerate(study.configs):
         for run in config.group.rows:
             trial_id, blocked = run.trial.id, run.times.blocked_map
             trace, checked = study.traces.get(trial_id), verified.get(trial_id)

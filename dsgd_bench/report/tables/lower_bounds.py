@@ -34,7 +34,7 @@ NOTES = (
 def configs_with_bounds(studies: Sequence[StudyReport]) -> list[ConfigSummary]:
     """Return configurations with a lower bound, sorted by links and compute time."""
     configs = [
-        config for study in studies for config in study.lines if lower_bound(config)
+        config for study in studies for config in study.configs if lower_bound(config)
     ]
     return sorted(configs, key=_sort_key)
 

@@ -30,7 +30,9 @@ CONSTANT_TIME_NOTE = (
 def validation_pairs(studies: Sequence[StudyReport]) -> list[ValidationPair]:
     """Return the configurations that were both measured and simulated."""
     return simulator_validation.match_pairs(
-        (study.folder.resolve(), config) for study in studies for config in study.lines
+        (study.folder.resolve(), config)
+        for study in studies
+        for config in study.configs
     )
 
 

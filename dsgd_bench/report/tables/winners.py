@@ -72,7 +72,7 @@ def notes(grid: WinnerMap) -> list[str]:
 
 def study_winner_map(study: StudyReport) -> WinnerMap | None:
     """Return a study's winner map, or None if it does not sweep two settings."""
-    return winner_map(study.lines)
+    return winner_map(study.configs)
 
 
 def _describe_setting(key: str, setting_value: float) -> str:

@@ -148,11 +148,11 @@ def test_the_columns_of_the_release_keep_their_positions(old):
 def test_a_mixed_folder_pools_and_compares_nothing_across_definitions(mixed):
     (study,) = report.read_report(mixed).studies
     assert [len(group.rows) for group in study.groups] == [1, 4, 3, 3]
-    for line in study.lines:
+    for line in study.configs:
         assert not legacy_runs.is_mixed(line.group.rows + line.reference.rows)
         assert ("legacy" in line.case) == line.group.first.target.legacy
     for verdict in study.verdicts:
-        rows = [row for line in verdict.lines for row in line.group.rows]
+        rows = [row for line in verdict.configs for row in line.group.rows]
         assert not legacy_runs.is_mixed(rows)
     assert any("not comparable" in c.text and OPTION in c.text for c in study.warnings)
 

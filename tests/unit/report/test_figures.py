@@ -131,7 +131,7 @@ def test_the_panel_has_room_below_the_names_of_many_algorithms(tmp_path):
         toy = synthetic.run(synthetic.trial(name, settings=settings), moments=10)
         synthetic.save(toy, tmp_path / "toy")
     studies = report.read_report(tmp_path / "toy").studies
-    assert "outer_momentum 0.5" in str([line.algorithm for line in studies[0].lines])
+    assert "outer_momentum 0.5" in str([line.algorithm for line in studies[0].configs])
     _, remarks = registry.draw(studies, tmp_path, "loss")
     assert remarks == []  # matplotlib warns if the layout does not fit
 
@@ -140,7 +140,7 @@ def test_of_thousands_of_ranks_some_have_a_dot_the_slowest_among_them(tmp_path):
     toy = synthetic.run(synthetic.trial("adpsgd", factor=FACTOR, ranks=2000))
     synthetic.save(toy, tmp_path / "toy")
     (study,) = report.read_report(tmp_path / "toy").studies
-    drawn: Any = time_breakdown.plot_time_breakdown(study.lines)
+    drawn: Any = time_breakdown.plot_time_breakdown(study.configs)
     (dots,) = drawn.axes[1].lines
     ratio, done = dots.get_xdata(), toy["steps_done"]
     assert len(ratio) == time_breakdown.MAX_DOTS
@@ -148,9 +148,9 @@ def test_of_thousands_of_ranks_some_have_a_dot_the_slowest_among_them(tmp_path):
 
 
 def test_the_figure_has_a_stripe_for_every_algorithm_under_each_slowdown(studies):
-    drawn: Any = blocked_time.plot_blocked_time(studies[0].lines)
+    drawn: Any = blocked_time.plot_blocked_time(studies[0].configs)
     panels = [axes for axes in drawn.axes if axes.images]
     titles = [axes.get_title() for axes in panels]
     assert titles == ["no slowdown", "10x on rank 0"]
     assert [len(axes.images) for axes in panels] == [len(KINDS)] * 2
-    assert blocked_time.has_data(studies[0].lines)
+    assert blocked_time.has_data(studies[0].configs)

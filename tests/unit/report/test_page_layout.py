@@ -91,7 +91,7 @@ def test_checks_against_the_papers_are_collapsed_unless_one_fails(outcome):
 @pytest.mark.parametrize(("target", "time"), [(0.5, "time to target"), (None, "epoch")])
 def test_the_table_begins_with_the_winner_and_its_time(target, time):
     toy = study(rows(target=target))
-    assert toy.lines[0].algorithm == "allreduce"
+    assert toy.configs[0].algorithm == "allreduce"
     body = text(toy)
     assert re.search(r'<th class="number result">(.*)', body)[1] == time
     assert re.findall(r"<tr id=.*?</a>", body)[0].count(">adpsgd<") == 1

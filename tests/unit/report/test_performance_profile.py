@@ -27,7 +27,7 @@ def test_ratios_are_those_to_the_fastest_under_each_condition(tmp_path):
     assert ratios["adpsgd"] == [1.0] * len(FACTORS)
     times = {
         (line.algorithm, line.group.first.trial.slow_factor): line.group.time_per_epoch
-        for line in found.lines
+        for line in found.configs
     }
     expected = [
         times["allreduce", factor].value / times["adpsgd", factor].value

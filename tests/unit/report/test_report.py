@@ -89,7 +89,7 @@ def test_figures_are_pictures_with_something_on_them(written):
 
 def test_csv_and_json_give_back_the_medians(written):
     folder, found = written
-    lines = found.studies[0].lines
+    lines = found.studies[0].configs
     with (folder / "summary.csv").open() as file:
         records = list(csv.DictReader(file))
     content = json.loads((folder / "summary.json").read_text())
@@ -193,7 +193,7 @@ def test_a_trial_that_is_still_running_is_counted_aside(study):
     (one_of(study, kind="adpsgd", factor=10.0) / "READY").unlink()
     found = report.read_report(study)
     assert "1 trial is neither finished nor failed" in said(found)
-    assert len(found.studies[0].lines) == 3
+    assert len(found.studies[0].configs) == 3
 
 
 @pytest.mark.parametrize("make", [Path.mkdir, lambda path: None])
@@ -264,7 +264,7 @@ def test_more_ranks_on_more_hosts_are_not_called_a_mixture(tmp_path):
         synthetic.save(toy, tmp_path / "scaling")
     found = report.read_report(tmp_path / "scaling")
     assert "mixed-provenance" not in kinds_of(found)
-    assert [line.case for line in found.studies[0].lines] == ["2 ranks", "4 ranks"]
+    assert [line.case for line in found.studies[0].configs] == ["2 ranks", "4 ranks"]
     assert found.studies[0].provenance["hosts"] == "node0 | node0, node1"
 
 

@@ -129,8 +129,8 @@ def test_table_fits_with_long_labels_and_intervals(tmp_path, columns):
     (toy,) = report.studies
     (result,) = toy.verdicts
     label = "adpsgd, " + "a long setting, " * 8 + "end"
-    lines = (replace(result.lines[0], algorithm=label), result.lines[1])
-    toy = replace(toy, verdicts=(replace(result, lines=lines),))
+    lines = (replace(result.configs[0], algorithm=label), result.configs[1])
+    toy = replace(toy, verdicts=(replace(result, configs=lines),))
     text = replace(report, studies=(toy,)).brief(columns=columns)
     assert max(map(len, text.splitlines()[:-1])) <= min(columns, 100)
     assert label in " ".join(text.split())

@@ -193,7 +193,7 @@ def test_one_algorithm_is_unopposed():
 def test_without_the_reference_the_margin_is_over_the_runner_up():
     result = only(runs("sgp", 4.0), runs("dpsgd", 2.0), runs("adpsgd", 1.0))
     assert "2.00 \N{MULTIPLICATION SIGN} faster than dpsgd" in result.sentence
-    assert [line.algorithm for line in result.lines] == ["adpsgd", "dpsgd", "sgp"]
+    assert [line.algorithm for line in result.configs] == ["adpsgd", "dpsgd", "sgp"]
 
 
 def test_old_and_new_traces_are_not_ranked_together():

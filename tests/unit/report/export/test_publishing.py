@@ -197,7 +197,7 @@ def test_files_of_one_name_and_studies_of_one_path_stay_distinct(
     members = read_members(tmp_path / "b.tar.gz")
     assert private(*members.values()) == set()
     checked = bundle.check_bundle(tmp_path / "b.tar.gz")
-    assert [len(study.lines) for study in checked.report.studies] == [2, 2]
+    assert [len(study.configs) for study in checked.report.studies] == [2, 2]
 
 
 def test_a_real_trace_loses_only_private_metadata(tmp_path, command):
