@@ -55,8 +55,8 @@ class AverageOptions(BenchmarkOptions):
     ----------
     sizes : tuple of int
         Model sizes in bytes.
-    ranks, iterations, warm_up, percentiles, full, words
-        See `flags.BenchmarkOptions`.
+    ranks, iterations, warm_up, percentiles, full, argv
+        See `BenchmarkOptions`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)

@@ -1,8 +1,9 @@
 """``bench codecs``: encoding and decoding throughput of compressors, versus a copy.
 
-With several ranks, the compressed all-reduce is timed instead; see `coded_means`. This
-module measures thread CPU time. The work is single-threaded and never blocks, and on a
-loaded machine wall-clock time would include other processes, especially for long calls.
+With several ranks, the compressed all-reduce is timed instead; see
+`compressed_allreduce`. This module measures thread CPU time. The work is
+single-threaded and never blocks, and on a loaded machine wall-clock time would include
+other processes, especially for long calls.
 """
 
 from collections.abc import Callable, Sequence
@@ -57,8 +58,8 @@ class CodecOptions(BenchmarkOptions):
         Vector sizes in bytes.
     machine : Path or None
         Machine file, which defines how ranks are launched.
-    ranks, iterations, warm_up, percentiles, full, words
-        See `flags.BenchmarkOptions`.
+    ranks, iterations, warm_up, percentiles, full, argv
+        See `BenchmarkOptions`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)

@@ -1,4 +1,9 @@
-"""Command-line options of ``bench problems``."""
+"""``bench problems``: gradient times versus the roofline and versus PyTorch.
+
+Each implementation first computes the gradient of the same model on the same batch, and
+the table reports its relative error from the built-in gradient. The implementations are
+then timed in interleaved runs of about `RUN_SECONDS`, all on the same batches.
+"""
 
 import argparse
 import time
@@ -65,8 +70,8 @@ class ProblemOptions(BenchmarkOptions):
         Whether to compare with PyTorch, and also with `torch.compile`.
     json : Path or None
         Output file for all samples.
-    ranks, iterations, warm_up, percentiles, full, words
-        See `flags.BenchmarkOptions`.
+    ranks, iterations, warm_up, percentiles, full, argv
+        See `BenchmarkOptions`.
     """
 
     names: tuple[str, ...] = tuple(NETWORKS)

@@ -65,8 +65,8 @@ class KernelOptions(BenchmarkOptions):
         ``"float32"`` or ``"float64"``.
     json : Path or None
         Output file for all samples, with provenance.
-    ranks, iterations, warm_up, percentiles, full, words
-        See `flags.BenchmarkOptions`.
+    ranks, iterations, warm_up, percentiles, full, argv
+        See `BenchmarkOptions`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)

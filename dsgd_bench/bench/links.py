@@ -48,8 +48,8 @@ class LinkOptions(BenchmarkOptions):
         Model sizes in bytes.
     machine : Path or None
         Machine file, which defines how ranks are launched and the link bandwidths.
-    ranks, iterations, warm_up, percentiles, full, words
-        See `flags.BenchmarkOptions`.
+    ranks, iterations, warm_up, percentiles, full, argv
+        See `BenchmarkOptions`.
     """
 
     ranks: int = 4

@@ -1,4 +1,4 @@
-"""OSU-style command-line options and argument parsers; cheap to import."""
+"""OSU-style command-line options of the benchmarks and the probe; cheap to import."""
 
 import argparse
 from dataclasses import dataclass
@@ -7,6 +7,7 @@ from pathlib import Path
 from dsgd_bench.host import environment
 from dsgd_bench.spec.argument_types import (
     format_exact_size,
+    parse_float,
     parse_integer,
     parse_rank_count,
     parse_size,
@@ -174,12 +175,7 @@ def parse_warm_up(text: str) -> int:
 
 def parse_percentiles(text: str) -> tuple[float, ...]:
     """Parse "99,90" into (99.0, 90.0)."""
-    values = tuple(float(item) for item in text.split(","))
-    if not all(0 <= value <= 100 for value in values):
-        raise argparse.ArgumentTypeError(
-            f"{text}: percentiles must be between 0 and 100"
-        )
-    return values
+    return tuple(parse_float(item, minimum=0, maximum=100) for item in text.split(","))
 
 
 def parse_allocatable_size(text: str) -> int:

@@ -70,8 +70,8 @@ class RecordingOptions(BenchmarkOptions):
         Emulated compute time per step.
     folder : Path or None
         Folder in which shards are written; None selects the temporary folder.
-    ranks, iterations, warm_up, percentiles, full, words
-        See `flags.BenchmarkOptions`.
+    ranks, iterations, warm_up, percentiles, full, argv
+        See `BenchmarkOptions`.
     """
 
     ranks: int = 1
@@ -258,7 +258,7 @@ def _run(
     if folder is None:
         measurements.untraced.append(per_step)
     else:
-        measurements.recorded.append(per_step)
+        measurements.traced.append(per_step)
         _check_shard(
             trace.Shard.read(shard_path(folder, fabric.rank)), stamps, measurements
         )
@@ -362,7 +362,7 @@ def format_results(
         The benchmark's options.
     """
     untraced = [step for measurements in by_rank for step in measurements.untraced]
-    traced = [step for measurements in by_rank for step in measurements.recorded]
+    traced = [step for measurements in by_rank for step in measurements.traced]
     flushes = [seconds for measurements in by_rank for seconds in measurements.flushes]
     traced_seconds = sum(measurements.traced_seconds for measurements in by_rank)
     error = max(

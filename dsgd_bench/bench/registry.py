@@ -24,66 +24,29 @@ class Benchmark:
     Attributes
     ----------
     options : type
-        Class with a method ``from_argv(words)``, whose result gives the number of
+        Class with a method ``from_argv(argv)``, whose result gives the number of
         ``ranks`` and optionally the ``threads`` per rank. If ``ranks`` is 0, the
         benchmark launches its own ranks.
     run : callable
-        Collective function ``rank(fabric, options)``; rank 0 prints. If ``ranks`` is 0,
-        it is called as ``rank(None, options)`` in the command's own process.
-    summary : str
-        One-line description.
+        Collective function ``run(fabric, options)``; rank 0 prints. If ``ranks`` is 0,
+        it is called as ``run(None, options)`` in the command's own process.
     """
 
     options: type[Any]
     run: Callable[[Any, Any], None]
-    summary: str
 
 
 BENCHMARKS = {
-    "average": Benchmark(
-        AverageOptions, benchmark_averaging, "pairwise averaging against bare MPI calls"
-    ),
-    "codecs": Benchmark(
-        CodecOptions, benchmark_codecs, "compressing vectors against copying them"
-    ),
-    "exchange": Benchmark(
-        ExchangeOptions,
-        benchmark_exchanges,
-        "exchanges in shared memory against the MPI library",
-    ),
-    "kernels": Benchmark(
-        KernelOptions,
-        benchmark_kernels,
-        "operations on models and layers against the hardware",
-    ),
-    "links": Benchmark(
-        LinkOptions, benchmark_links, "bare traffic between ranks against the line"
-    ),
-    "recording": Benchmark(
-        RecordingOptions,
-        benchmark_recording,
-        "what the trace costs, and whether it adds up",
-    ),
-    "problems": Benchmark(
-        ProblemOptions, benchmark_gradients, "gradients against the floor and PyTorch"
-    ),
-    "simulator": Benchmark(
-        SimulatorOptions,
-        benchmark_simulator,
-        "worker-steps and events per second, and memory",
-    ),
-    "startup": Benchmark(
-        StartupOptions,
-        benchmark_startup,
-        "a trial of one step against importing libraries",
-    ),
-    "steps": Benchmark(
-        StepOptions, benchmark_steps, "steps against gradients and bare MPI calls"
-    ),
-    "transports": Benchmark(
-        TransportOptions,
-        benchmark_transports,
-        "models from GPU to GPU, every way that works",
-    ),
+    "average": Benchmark(AverageOptions, benchmark_averaging),
+    "codecs": Benchmark(CodecOptions, benchmark_codecs),
+    "exchange": Benchmark(ExchangeOptions, benchmark_exchanges),
+    "kernels": Benchmark(KernelOptions, benchmark_kernels),
+    "links": Benchmark(LinkOptions, benchmark_links),
+    "recording": Benchmark(RecordingOptions, benchmark_recording),
+    "problems": Benchmark(ProblemOptions, benchmark_gradients),
+    "simulator": Benchmark(SimulatorOptions, benchmark_simulator),
+    "startup": Benchmark(StartupOptions, benchmark_startup),
+    "steps": Benchmark(StepOptions, benchmark_steps),
+    "transports": Benchmark(TransportOptions, benchmark_transports),
 }
 """Benchmarks by name."""

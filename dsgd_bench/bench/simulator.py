@@ -91,8 +91,8 @@ class SimulatorOptions(BenchmarkOptions):
         Steps per worker.
     digits : int
         Number of ranks in an additional run of softmax regression on the digits data.
-    ranks, iterations, warm_up, percentiles, full, words
-        See `flags.BenchmarkOptions`.
+    ranks, iterations, warm_up, percentiles, full, argv
+        See `BenchmarkOptions`.
     """
 
     workers: tuple[int, ...] = (64, 1024, 10_000)
@@ -181,7 +181,7 @@ class SimulatorTimings:
     sleeps : list of float
         Seconds per event of the runs in which ranks only sleep.
     baseline : list of float
-        Seconds per worker-step of `bare_simulation`, interleaved with the other runs.
+        Seconds per worker-step of `simulator_baseline`, interleaved with the others.
     peak_bytes : int
         Peak resident memory of the process so far, in bytes.
     """

@@ -50,8 +50,8 @@ class StartupOptions(BenchmarkOptions):
     ----------
     sizes : tuple of int
         Numbers of ranks.
-    ranks, iterations, warm_up, percentiles, full, words
-        See `flags.BenchmarkOptions`. Only the very first trial tests asynchronous RMA
+    ranks, iterations, warm_up, percentiles, full, argv
+        See `BenchmarkOptions`. Only the very first trial tests asynchronous RMA
         progress; later trials reuse its result.
     """
 

@@ -52,7 +52,7 @@ a training loop that calls MPI directly."""
 
 @dataclass(frozen=True)
 class StepOptions(BenchmarkOptions):
-    """Options of ``dsgd-bench bench steps``; see `flags.BenchmarkOptions`."""
+    """Options of ``dsgd-bench bench steps``; see `BenchmarkOptions`."""
 
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:

@@ -13,8 +13,13 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 Variant = Callable[[], None]
+"""One implementation of the operation that is timed."""
+
+TimedCall = Callable[[], object]
+"""A variant whose return value is ignored."""
 
 VariantTimes = list[list[float]]
+"""Seconds per iteration, with one list per variant."""
 
 
 def time_on_rank_zero(
@@ -51,9 +56,6 @@ def time_on_both_ranks(
     gathered = fabric.gather([series[warm_up:] for series in times])
     slower: VariantTimes = np.max(gathered, axis=0).tolist()
     return slower
-
-
-TimedCall = Callable[[], object]
 
 
 def time_interleaved(

@@ -51,8 +51,8 @@ class TransportOptions(BenchmarkOptions):
         ``"cuda"``, or ``"cpu"`` to measure host memory only.
     json : Path or None
         Output file for all samples.
-    ranks, iterations, warm_up, percentiles, full, words
-        See `flags.BenchmarkOptions`.
+    ranks, iterations, warm_up, percentiles, full, argv
+        See `BenchmarkOptions`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)

@@ -1,4 +1,4 @@
-"""Shared parts of the commands: options, exit statuses, input and final reporting."""
+"""Arguments and help layout that several commands share."""
 
 import argparse
 from collections.abc import Mapping

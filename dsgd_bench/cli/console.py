@@ -1,11 +1,16 @@
-"""Rich console for tables, and formatting of sizes and durations."""
+"""Rich console and tables, and formatting of sizes and durations.
+
+Rich is imported on first use, so that ``--help`` does not load it.
+"""
+
+from __future__ import annotations
 
 import math
+from typing import TYPE_CHECKING, Any
 
-from rich.console import Console
-from rich.table import Table
-
-from dsgd_bench.io.console import PlainConsole
+if TYPE_CHECKING:
+    from rich.console import Console
+    from rich.table import Table
 
 PIPE_WIDTH = 140
 """Table width in columns when the output is not a terminal."""
@@ -35,12 +40,20 @@ def format_duration(seconds: float) -> str:
 
 def create_console() -> Console:
     """Return a console for tables, `PIPE_WIDTH` wide if it is not a terminal."""
-    candidate = PlainConsole(highlight=False)
-    return (
-        candidate
-        if candidate.is_terminal
-        else PlainConsole(highlight=False, width=PIPE_WIDTH)
-    )
+    from dsgd_bench.io.console import PlainConsole
+
+    console = PlainConsole(highlight=False)
+    if console.is_terminal:
+        return console
+    return PlainConsole(highlight=False, width=PIPE_WIDTH)
+
+
+def create_table(*headings: str, **options: Any) -> Table:
+    """Return an empty table in the commands' style; `options` are passed to Rich."""
+    from rich import box
+    from rich.table import Table
+
+    return Table(*headings, box=box.SIMPLE_HEAD, **options)
 
 
 def print_unwrapped(console: Console, table: Table) -> None:

@@ -5,9 +5,9 @@ import argparse
 from dsgd_bench.spec import argument_types
 
 
-def add_until_told(verb: argparse.ArgumentParser) -> None:
+def add_until_told(command: argparse.ArgumentParser) -> None:
     """Add the option to a command that runs a study."""
-    verb.add_argument(
+    command.add_argument(
         "--until-told",
         type=argument_types.parse_count,
         metavar="N",

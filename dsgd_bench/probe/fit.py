@@ -96,7 +96,7 @@ def _fit_huber(columns: Vector, t: Vector, offset: Vector | float = 0.0) -> Vect
 
 
 def _solve_nonnegative(columns: Vector, target: Vector, weights: Vector) -> Vector:
-    """Solve ``columns @ found = target`` by weighted non-negative least squares.
+    """Solve ``columns @ c = target`` by weighted non-negative least squares.
 
     There are one or two columns. If the unconstrained solution has a negative
     coefficient, the constrained solution has that coefficient at 0.

@@ -12,8 +12,7 @@ from dsgd_bench.bench.output import format_header
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.preflight import BUSY_SECONDS
 from dsgd_bench.host import mpi_bugs, provenance
-from dsgd_bench.probe import compute, contention, tables
-from dsgd_bench.probe import rma_progress as busy
+from dsgd_bench.probe import compute, contention, rma_progress, tables
 from dsgd_bench.probe.operations import (
     COLLECTIVE_OPERATIONS,
     PAIR_OPERATIONS,
@@ -171,10 +170,10 @@ class Probe:
             The profile, and its raw samples as participants -> operation -> series.
             Both are complete only on rank 0.
         """
-        rma_progress = self._test_rma_progress(stage)
+        progress_results = self._test_rma_progress(stage)
         waits = any(
             answer.verdict != PASSIVE
-            for flavors in rma_progress.values()
+            for flavors in progress_results.values()
             for answer in flavors[ALLOCATED].values()
         )
         self._progress_thread = self._fabric.gather(waits)[0]
@@ -196,7 +195,7 @@ class Probe:
         with stage("codecs"):
             codecs = compute.time_codecs(self._fabric, self._options)
         profile = structs.replace(
-            self._build_profile(rma_progress, series, times), codecs=codecs
+            self._build_profile(progress_results, series, times), codecs=codecs
         )
         if FAR in self._pairs:
             with stage("NIC contention"):
@@ -229,14 +228,16 @@ class Probe:
                     self._time_busy_target(ranks, thread=True),
                 )
             if self._fabric.rank in ranks:
-                results[name] = busy.classify_operations(without_thread, with_thread)
+                results[name] = rma_progress.classify_operations(
+                    without_thread, with_thread
+                )
         return results
 
     def _time_busy_target(
         self, ranks: Sequence[int], *, thread: bool = False
-    ) -> busy.FlavorTimes:
+    ) -> rma_progress.FlavorTimes:
         with self._subgroup(ranks, thread=thread) as pair:
-            return busy.time_operations(pair) if pair else {}
+            return rma_progress.time_operations(pair) if pair else {}
 
     @contextmanager
     def _subgroup(
@@ -276,7 +277,7 @@ class Probe:
 
     def _build_profile(
         self,
-        rma_progress: Busy,
+        progress_results: Busy,
         series: dict[str, dict[str, SampleSeries]],
         times: dict[str, GradientTime],
     ) -> Profile:
@@ -308,8 +309,8 @@ class Probe:
             allreduce=collectives["allreduce"],
             neighborhood=collectives["neighborhood"],
             busy_target=BUSY_SECONDS,
-            busy=rma_progress,
-            remedies=busy.suggest_remedies(rma_progress, family),
+            busy=progress_results,
+            remedies=rma_progress.suggest_remedies(progress_results, family),
             gradients=times,
             updates={
                 name: measured[f"{self._fabric.size} ranks"][name]

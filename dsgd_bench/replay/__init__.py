@@ -1,5 +1,5 @@
 """``dsgd-bench replay``: what-if analysis of a finished run by simulation.
 
-`record` reads the trace, `scenes` simulates one scenario, `whatif` chooses and compares
-the scenarios, and `tables` prints the results.
+`recorded_run` reads the trace, `engine` simulates one scenario, `whatif` chooses and
+compares the scenarios, and `tables` prints the results.
 """

@@ -9,6 +9,13 @@ from dsgd_bench.spec.ranges import FASTEST, LARGEST_SEED, MOST_RANKS, SLOWEST
 MAX_QUOTED_CHARS = 40
 """Number of characters of an invalid argument that an error message quotes."""
 
+KIB, MIB, GIB = 1024, 1024**2, 1024**3
+
+MAX_SIZE_BYTES = 2**40
+"""Upper limit for sizes, in bytes."""
+
+SECONDS_PER_DAY = 86_400.0
+
 BYTE_UNITS: dict[str, float] = {
     f"{prefix}{suffix}": 1024**power
     for power, prefix in enumerate(["", "k", "m", "g", "t"])
@@ -106,15 +113,6 @@ def parse_seconds(text: str) -> float:
     return number / TIME_UNITS.get(unit, math.nan)
 
 
-KIB, MIB, GIB = 1024, 1024**2, 1024**3
-
-MAX_SIZE_BYTES = 2**40
-"""Upper limit for sizes, in bytes."""
-
-SECONDS_PER_DAY = 86_400.0
-"""Seconds per day."""
-
-
 def parse_integer(text: str, minimum: int, maximum: int) -> int:
     """Parse an integer from `minimum` to `maximum`, inclusive.
 
@@ -128,9 +126,7 @@ def parse_integer(text: str, minimum: int, maximum: int) -> int:
     except ValueError:  # also raised for thousands of digits
         value = minimum - 1
     if not minimum <= value <= maximum:
-        raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} is not an integer from {minimum} to {maximum}"
-        )
+        raise _argument_error(text, f"is not an integer from {minimum} to {maximum}")
     return value
 
 
@@ -148,9 +144,10 @@ def parse_rank_counts(text: str) -> list[int]:
     """Parse rank counts such as "128,1024"; reject thousands separators ("1,024")."""
     items = text.split(",")
     if any(len(item) == 3 and item.startswith("0") for item in items[1:]):
-        raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} seems to have a thousands separator, but "
-            "commas separate numbers of ranks: write 1024 for 1,024"
+        raise _argument_error(
+            text,
+            "seems to have a thousands separator, but "
+            "commas separate numbers of ranks: write 1024 for 1,024",
         )
     return [parse_rank_count(item) for item in items]
 
@@ -169,9 +166,8 @@ def parse_duration(text: str) -> float:
     """Parse a positive time of at most a day; the unit may be s, ms, us or ns."""
     value = parse_seconds(text)
     if not 0 < value <= SECONDS_PER_DAY:
-        raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} is not a number of seconds above 0 and up to "
-            f"{SECONDS_PER_DAY:g}"
+        raise _argument_error(
+            text, f"is not a number of seconds above 0 and up to {SECONDS_PER_DAY:g}"
         )
     return value
 
@@ -204,9 +200,10 @@ def parse_bandwidth(text: str) -> float:
     """Parse a bandwidth in bit/s, with an optional suffix K, M or G."""
     rate = parse_bit_rate(text)
     if not SLOWEST <= rate <= FASTEST:
-        raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} is not a bit rate from {SLOWEST:g} to "
-            f"{FASTEST:g}: write 10G for 10 Gbit/s"
+        raise _argument_error(
+            text,
+            f"is not a bit rate from {SLOWEST:g} to "
+            f"{FASTEST:g}: write 10G for 10 Gbit/s",
         )
     return rate
 
@@ -218,8 +215,5 @@ def parse_float(text: str, *, minimum: float, maximum: float) -> float:
     except ValueError:
         value = minimum - 1
     if not minimum <= value <= maximum:
-        raise argparse.ArgumentTypeError(
-            f"{text[:MAX_QUOTED_CHARS]!r} is not a number from {minimum:g} to "
-            f"{maximum:g}"
-        )
+        raise _argument_error(text, f"is not a number from {minimum:g} to {maximum:g}")
     return value

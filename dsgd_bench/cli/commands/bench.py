@@ -46,7 +46,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="benchmark to run",
     )
     command.add_argument(
-        "words",
+        "argv",
         nargs=argparse.REMAINDER,
         metavar="...",
         help="options of the benchmark; see dsgd-bench bench NAME --help",
@@ -61,12 +61,12 @@ def execute(arguments: argparse.Namespace) -> int:
     from dsgd_bench.study import rank_process
 
     benchmark = BENCHMARKS[arguments.name]
-    options = benchmark.options.from_argv(arguments.words)
+    options = benchmark.options.from_argv(arguments.argv)
     check_output_file("--json", getattr(options, "json", None))
     if options.ranks == 0:
         benchmark.run(None, options)
         return 0
-    rank_argv = ["bench-rank", arguments.name, *arguments.words]
+    rank_argv = ["bench-rank", arguments.name, *arguments.argv]
     machine_file = getattr(options, "machine", None)
     machine = (
         config.read_machine(machine_file)

@@ -19,7 +19,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     command.add_argument("name", help="benchmark to run")
     command.add_argument(
-        "words", nargs=argparse.REMAINDER, help="options of the benchmark"
+        "argv", nargs=argparse.REMAINDER, help="options of the benchmark"
     )
     command.set_defaults(handler=execute)
 
@@ -31,7 +31,7 @@ def execute(arguments: argparse.Namespace) -> int:
 
     rank_process.prepare_process()
     benchmark = BENCHMARKS[arguments.name]
-    options = benchmark.options.from_argv(arguments.words)
+    options = benchmark.options.from_argv(arguments.argv)
     fabric = rank_process.connect_with_watchdog(options.ranks)
     try:
         with rank_process.heartbeat_only_watchdog(fabric):

@@ -1,17 +1,19 @@
 """The ``check`` command: contract tests for algorithms."""
 
+from __future__ import annotations
+
 import argparse
 import shlex
-
-from rich.text import Text
+from typing import TYPE_CHECKING
 
 from dsgd_bench.cli.arguments import Subparsers, add_command, add_machine_option
 from dsgd_bench.cli.console import create_console
 from dsgd_bench.cli.exit_codes import FAILED
 from dsgd_bench.io import printing
 from dsgd_bench.spec import argument_types
-from dsgd_bench.testing.check import ContractResult
-from dsgd_bench.testing.contracts import CONTRACTS
+
+if TYPE_CHECKING:
+    from dsgd_bench.testing.check import ContractResult
 
 DESCRIPTION = """\
 Run the contract tests on built-in or plug-in algorithms, first in the
@@ -76,24 +78,21 @@ def execute(arguments: argparse.Namespace) -> int:
         seed=arguments.seed,
         machine=None if arguments.no_mpi or arguments.seed is not None else machine,
     )
-    algorithms = [
-        resolve_algorithm(name) for name in arguments.names
-    ]  # reject unknown names early
+    # Resolve all names first, so that an unknown one is rejected before any test runs.
+    algorithms = [resolve_algorithm(name) for name in arguments.names]
     passed = True
     for name, algorithm in zip(arguments.names, algorithms, strict=True):
         if len(algorithms) > 1:
             printing.print_line(f"{name}:")
         display = CheckDisplay(f"dsgd-bench check {shlex.quote(name)}")
-        for finding in checking.check_algorithm(algorithm, request):
-            display.show(finding)
+        for result in checking.check_algorithm(algorithm, request):
+            display.show(result)
         display.print_summary()
-        passed = passed and not display.broken
+        passed = passed and not display.failures
     return 0 if passed else FAILED
 
 
 PASSED_LABEL, FAILED_LABEL = ("passed", "green"), ("failed", "bold red")
-
-WIDTH = max(map(len, CONTRACTS))
 
 
 class CheckDisplay:
@@ -107,57 +106,64 @@ class CheckDisplay:
 
     Attributes
     ----------
-    broken : list of ContractResult
+    failures : list of ContractResult
         Results of the violated contracts.
     """
 
     def __init__(self, command: str) -> None:
-        self.broken: list[ContractResult] = []
+        from dsgd_bench.testing.contracts import CONTRACTS
+
+        self.failures: list[ContractResult] = []
         self._command = command
+        self._name_width = max(map(len, CONTRACTS))
         self._console = create_console()
         self._passed_on_mpi = 0
         self._not_applicable: list[str] = []
 
-    def show(self, finding: ContractResult) -> None:
+    def show(self, result: ContractResult) -> None:
         """Print a result, except for an MPI pass that repeats a simulated pass."""
-        contract = finding.contract
-        if finding.violation:
-            self.broken.append(finding)
-            passed_in_simulator = finding.backend == "mpi" and contract.only != "mpi"
+        contract = result.contract
+        if result.violation:
+            self.failures.append(result)
+            passed_in_simulator = result.backend == "mpi" and contract.only != "mpi"
             prefix = "on MPI: " if passed_in_simulator else ""
             self._print_result(FAILED_LABEL, contract.name, prefix + contract.sentence)
-        elif not finding.backend:
+        elif not result.backend:
             self._not_applicable.append(contract.name)
-        elif finding.backend in {"virtual", contract.only}:
+        elif result.backend in {"virtual", contract.only}:
             self._print_result(PASSED_LABEL, contract.name, contract.sentence)
-        self._passed_on_mpi += finding.backend == "mpi" and not finding.violation
+        self._passed_on_mpi += result.backend == "mpi" and not result.violation
 
     def _print_result(self, verdict: tuple[str, str], name: str, text: str) -> None:
+        from rich.text import Text
+
         label, style = verdict
         self._console.print(
-            Text(f"{label:7}", style) + Text(f"{name:{WIDTH + 2}}{text}")
+            Text(f"{label:7}", style) + Text(f"{name:{self._name_width + 2}}{text}")
         )
 
     def print_summary(self) -> None:
         """Print each violation's smallest failing case and how to reproduce it."""
+        from rich.text import Text
+
         if self._not_applicable:
             names = ", ".join(self._not_applicable)
             self._console.print(Text(f"not applicable to its traits: {names}", "dim"))
         if self._passed_on_mpi:
             self._console.print(f"{self._passed_on_mpi} passed on MPI")
-        for finding in self.broken:
-            name, failure = finding.contract.name, finding.violation
+        for result in self.failures:
+            name, failure = result.contract.name, result.violation
             if failure is None:
                 continue
             case = failure.case
             ranks = f"{case.size} rank{'s' * (case.size > 1)}"
-            where = f"schedule {case.seed}" if finding.backend == "virtual" else "MPI"
+            where = f"schedule {case.seed}" if result.backend == "virtual" else "MPI"
             self._console.print()
             self._console.print(f"{name} failed on {ranks}, {where}:")
             self._console.print(Text(f"  {failure.error}", "bold"))
             reproduce = f"{self._command} --contract {name} --ranks {case.size}"
-            if finding.backend == "virtual":
+            if result.backend == "virtual":
                 reproduce += f" --seed {case.seed}"
             self._console.print(f"  {reproduce}")
-            if finding.contract.hint:
-                self._console.print(Text(f"  hint: {finding.contract.hint}"))
+            if result.contract.hint:
+                self._console.print(Text(f"  hint: {result.contract.hint}"))

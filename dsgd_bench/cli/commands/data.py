@@ -1,27 +1,22 @@
 """The ``data`` command: download and listing of public data sets."""
 
+from __future__ import annotations
+
 import argparse
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-
-from rich import box
-from rich.progress import (
-    BarColumn,
-    DownloadColumn,
-    Progress,
-    TextColumn,
-    TimeRemainingColumn,
-)
-from rich.table import Table
+from typing import TYPE_CHECKING
 
 from dsgd_bench.cli.arguments import Subparsers, add_command
-from dsgd_bench.cli.console import create_console, format_size
+from dsgd_bench.cli.console import create_console, create_table, format_size
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
-from dsgd_bench.io.console import PlainConsole
 from dsgd_bench.io.escape import printable
 from dsgd_bench.problems import catalog
+
+if TYPE_CHECKING:
+    from rich.progress import Progress
 
 DESCRIPTION = """\
 Download public data sets, or list them and verify the local copies."""
@@ -68,7 +63,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute_fetch(arguments: argparse.Namespace) -> int:
     """Download a data set. Ranks never download data themselves."""
-    from dsgd_bench.problems import catalog, fetch
+    from dsgd_bench.problems import fetch
 
     data_set = catalog.find(arguments.name)
     with show_download_progress() as create_progress:
@@ -125,6 +120,16 @@ def show_download_progress() -> Iterator[
     Callable[[catalog.PublishedFile], DownloadProgress]
 ]:
     """Show a progress bar per download on a terminal, or a plain line otherwise."""
+    from rich.progress import (
+        BarColumn,
+        DownloadColumn,
+        Progress,
+        TextColumn,
+        TimeRemainingColumn,
+    )
+
+    from dsgd_bench.io.console import PlainConsole
+
     terminal = PlainConsole(stderr=True)
     columns = (
         BarColumn(),
@@ -139,7 +144,7 @@ def show_download_progress() -> Iterator[
 
 def print_data_sets(folder: Path) -> None:
     """Print the downloadable data sets and their state in `folder`."""
-    table = Table("data set", "download size", box=box.SIMPLE_HEAD)
+    table = create_table("data set", "download size")
     for heading in ("folder", "state"):
         table.add_column(heading, overflow="fold")
     for name, data_set in catalog.DATA_SETS.items():

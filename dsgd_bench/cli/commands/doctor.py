@@ -1,17 +1,18 @@
 """The ``doctor`` command: diagnostics for MPI, the launcher, CPU cores and HDF5."""
 
-import argparse
+from __future__ import annotations
 
-from rich import box
-from rich.table import Table
-from rich.text import Text
+import argparse
+from typing import TYPE_CHECKING
 
 from dsgd_bench.cli.arguments import Subparsers, add_command, add_machine_option
-from dsgd_bench.cli.console import create_console
+from dsgd_bench.cli.console import create_console, create_table
 from dsgd_bench.cli.exit_codes import FAILED
 from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.doctor import Diagnostic
+
+if TYPE_CHECKING:
+    from dsgd_bench.study.doctor import Diagnostic
 
 DESCRIPTION = """\
 Diagnose the installation: the MPI library, launcher, cores and HDF5. A short
@@ -55,7 +56,9 @@ VERDICT_STYLES = {"ok": "green", "note": "yellow", "bad": "red"}
 
 def print_findings(findings: list[Diagnostic]) -> None:
     """Print the diagnostic results as a table."""
-    table = Table("", "check", "result", box=box.SIMPLE_HEAD)
+    from rich.text import Text
+
+    table = create_table("", "check", "result")
     for finding in findings:
         verdict = Text(finding.verdict, style=VERDICT_STYLES[finding.verdict])
         table.add_row(verdict, finding.item, finding.detail)

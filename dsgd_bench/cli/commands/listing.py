@@ -1,18 +1,17 @@
 """The ``list`` command: algorithms and the other components of a study."""
 
+from __future__ import annotations
+
 import argparse
 import re
 from itertools import takewhile
 from pathlib import Path
-
-from rich import box
-from rich.table import Table
-from rich.text import Text
+from typing import TYPE_CHECKING
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.cli.arguments import Subparsers, add_command
-from dsgd_bench.cli.console import create_console
+from dsgd_bench.cli.console import create_console, create_table
 from dsgd_bench.config import shipped
 from dsgd_bench.config.checks import EFFECTIVE
 from dsgd_bench.errors import ConfigError
@@ -23,6 +22,9 @@ from dsgd_bench.slowdowns import KINDS
 from dsgd_bench.spec.network import DEFAULT, PRESETS
 from dsgd_bench.spec.strict import keys_of
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
+
+if TYPE_CHECKING:
+    from rich.table import Table
 
 DESCRIPTION = """\
 List the algorithms by family, with their settings and papers, followed by the
@@ -56,20 +58,22 @@ OPTIMIZER_DESCRIPTIONS = {
 
 def print_components() -> None:
     """Print one table per kind of component, and then the installed plug-ins."""
-    out = create_console()
-    out.print(_algorithm_table())
-    out.print(_optimizer_table())
-    out.print(_codec_table())
-    out.print(_problem_table())
-    out.print(_graph_table())
+    from rich.text import Text
+
+    console = create_console()
+    console.print(_algorithm_table())
+    console.print(_optimizer_table())
+    console.print(_codec_table())
+    console.print(_problem_table())
+    console.print(_graph_table())
     random_graphs = " and ".join(name for name in EXAMPLES if ":" in name)
-    out.print(
+    console.print(
         f"Each message is one model. Random graphs are shown for {random_graphs}. "
         "A dash marks an unsupported rank count."
     )
-    out.print(_slowdown_table())
-    out.print(_network_preset_table())
-    out.print(_study_table())
+    console.print(_slowdown_table())
+    console.print(_network_preset_table())
+    console.print(_study_table())
     for kind, registry in (
         ("algorithm", ALGORITHMS),
         ("problem", PROBLEMS),
@@ -77,7 +81,7 @@ def print_components() -> None:
         ("slowdown", KINDS),
     ):
         for name, location in registry.installed().items():
-            out.print(Text(f"{kind} {name}: installed, {location}"))
+            console.print(Text(f"{kind} {name}: installed, {location}"))
 
 
 def classify_family(algorithm: Algorithm) -> str:
@@ -97,10 +101,12 @@ def classify_family(algorithm: Algorithm) -> str:
 
 def _algorithm_table() -> Table:
     """Return a table of the algorithms, with one section per family."""
+    from rich.text import Text
+
     families: dict[str, dict[str, Algorithm]] = {}
     for name, entry in ALGORITHMS.items():
         families.setdefault(classify_family(entry), {})[name] = entry
-    table = Table("algorithm", "description", "settings", "traits", box=box.SIMPLE_HEAD)
+    table = create_table("algorithm", "description", "settings", "traits")
     for heading, members in families.items():
         table.add_row(f"{heading}:", style="bold")
         for name, entry in members.items():
@@ -114,7 +120,7 @@ def _algorithm_table() -> Table:
 
 
 def _optimizer_table() -> Table:
-    table = Table("optimizer", "description", "settings", box=box.SIMPLE_HEAD)
+    table = create_table("optimizer", "description", "settings")
     defaults = keys_of(OptimizerSpec)
     _, keys_by_kind = EFFECTIVE["optimizer"]
     for name, keys in keys_by_kind.items():
@@ -127,7 +133,7 @@ def _optimizer_table() -> Table:
 
 
 def _codec_table() -> Table:
-    table = Table("codec", "description", box=box.SIMPLE_HEAD)
+    table = create_table("codec", "description")
     for name, codec in CODECS.items():
         table.add_row(name, (codec.__doc__ or "").partition("\n")[0])
     return table
@@ -136,7 +142,7 @@ def _codec_table() -> Table:
 def _network_preset_table() -> Table:
     """Return a table of the simulator's presets and their inter-node links."""
     headings = ("network preset", "bandwidth", "latency", "overhead per message")
-    table = Table(*headings, box=box.SIMPLE_HEAD)
+    table = create_table(*headings)
     for name, network in PRESETS.items():
         link = network.far
         table.add_row(
@@ -149,7 +155,7 @@ def _network_preset_table() -> Table:
 
 
 def _study_table() -> Table:
-    table = Table("shipped study", "description", box=box.SIMPLE_HEAD)
+    table = create_table("shipped study", "description")
     for name, path in shipped.studies().items():
         table.add_row(name, _study_summary(path))
     return table
@@ -164,7 +170,7 @@ def _study_summary(path: Path) -> str:
 
 
 def _problem_table() -> Table:
-    table = Table("problem", "description", "settings", box=box.SIMPLE_HEAD)
+    table = create_table("problem", "description", "settings")
     for name, kind in PROBLEMS.items():
         settings_text = ", ".join(f"{k}={v[1]}" for k, v in settings(name).items())
         table.add_row(name, (kind.__doc__ or "").partition(";")[0], settings_text)
@@ -172,6 +178,8 @@ def _problem_table() -> Table:
 
 
 def _graph_table() -> Table:
+    from rich.text import Text
+
     rank_counts = ", ".join(map(str, LISTED_RANKS))
     headings = (
         "graph",
@@ -179,7 +187,7 @@ def _graph_table() -> Table:
         f"spectral gap\nat {rank_counts}",
         f"messages per step\nat {rank_counts}",
     )
-    table = Table(box=box.SIMPLE_HEAD)
+    table = create_table()
     for heading in headings:
         table.add_column(Text(heading))
     for name, builder in GRAPHS.items():
@@ -190,7 +198,7 @@ def _graph_table() -> Table:
 
 def _slowdown_table() -> Table:
     """Return a table of the ``[slowdown]`` kinds and their settings."""
-    table = Table("slowdown", "description", "settings", box=box.SIMPLE_HEAD)
+    table = create_table("slowdown", "description", "settings")
     defaults = keys_of(SlowdownSpec)
     for name, kind in KINDS.items():
         settings_text = ", ".join(f"{key}={defaults[key][1]}" for key in kind.settings)

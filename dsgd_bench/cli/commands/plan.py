@@ -1,13 +1,12 @@
 """The ``plan`` command: cost estimates for a study."""
 
+from __future__ import annotations
+
 import argparse
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
-from rich import box
-from rich.table import Table
-from rich.text import Text
-
-from dsgd_bench.analysis import labels, recorded_series
+from dsgd_bench.analysis import labels
 from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
@@ -16,6 +15,7 @@ from dsgd_bench.cli.arguments import (
 )
 from dsgd_bench.cli.console import (
     create_console,
+    create_table,
     format_duration,
     format_size,
     print_unwrapped,
@@ -26,6 +26,9 @@ from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import plan
+
+if TYPE_CHECKING:
+    from rich.table import Table
 
 DESCRIPTION = """\
 Validate a study and list its trials with their estimated memory use, traffic
@@ -72,29 +75,31 @@ NUMERIC_COLUMNS = (
 def print_plan(study: Study) -> None:
     """Print the estimated cost of a study's trials, and the total."""
     costs = plan.estimate_costs(study)
-    out = create_console()
-    print_unwrapped(out, _plan_table(study, costs))
+    console = create_console()
+    print_unwrapped(console, _plan_table(study, costs))
     for trial, reason in study.excluded:
-        out.print(f"excluded: {naming.description(trial)}: {reason}", soft_wrap=True)
+        console.print(
+            f"excluded: {naming.description(trial)}: {reason}", soft_wrap=True
+        )
     warnings = [message for cost in costs for message in _recording_warnings(cost)]
     for message in dict.fromkeys([*map(_describe_evaluation, costs), *warnings]):
-        out.print(message, soft_wrap=True)
+        console.print(message, soft_wrap=True)
     largest = max((cost.memory or 0 for cost in costs), default=0)
     if largest:
         available = environment.available_memory()
         of_available = (
             "" if available is None else f" of {format_size(available)} available"
         )
-        out.print(
+        console.print(
             f"memory per simulation process: at most {format_size(largest)}"
             f"{of_available}"
         )
-        out.print(f"{_format_trial_count(costs)}; nothing was simulated")
+        console.print(f"{_format_trial_count(costs)}; nothing was simulated")
         return
     known = [cost.seconds for cost in costs if cost.seconds is not None]
     total = format_duration(sum(known)) if len(known) == len(costs) else "unknown"
     core_hours = sum((c.seconds or 0) * c.trial.ranks for c in costs) / 3600
-    out.print(
+    console.print(
         f"{_format_trial_count(costs)}, estimated duration {total}, "
         f"{core_hours:.2f} rank-hours; nothing was run"
     )
@@ -106,9 +111,9 @@ def _format_trial_count(costs: Sequence[plan.TrialCost]) -> str:
 
 def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
     """Return a table with one row per configuration and its number of repeats."""
-    table = Table(
-        box=box.SIMPLE_HEAD, title=f"study {study.name}", title_justify="left"
-    )
+    from rich.text import Text
+
+    table = create_table(title=f"study {study.name}", title_justify="left")
     for heading in TEXT_COLUMNS:
         table.add_column(heading)
     for heading in NUMERIC_COLUMNS:
@@ -170,6 +175,8 @@ def _describe_evaluation(cost: plan.TrialCost) -> str:
 
 def _recording_warnings(cost: plan.TrialCost) -> list[str]:
     """Return warnings on speed or bandwidth recordings that start late or end early."""
+    from dsgd_bench.analysis import recorded_series
+
     seconds = (cost.seconds or 0.0) - plan.TRIAL_OVERHEAD_SECONDS
     factors = labels.config_settings(cost.trial)
     late = [

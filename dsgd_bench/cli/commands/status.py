@@ -1,20 +1,21 @@
 """The ``status`` command: progress of a study and of its batch jobs."""
 
+from __future__ import annotations
+
 import argparse
+from typing import TYPE_CHECKING
 
-from rich import box
-from rich.table import Table
-from rich.text import Text
-
-from dsgd_bench.batch.records import JobRecord
 from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
     add_results_option,
     add_study_arguments,
 )
-from dsgd_bench.cli.console import create_console
-from dsgd_bench.study.status import STATE_EXPLANATIONS, StatusSummary
+from dsgd_bench.cli.console import create_console, create_table
+
+if TYPE_CHECKING:
+    from dsgd_bench.batch.records import JobRecord
+    from dsgd_bench.study.status import StatusSummary
 
 DESCRIPTION = """\
 Show the progress of a study's trials and the state of its batch jobs."""
@@ -47,14 +48,18 @@ def execute(arguments: argparse.Namespace) -> int:
 
 def print_status(status: StatusSummary) -> None:
     """Print the trial counts by state, the jobs, and the reasons for failures."""
-    out = create_console()
-    table = Table("trials", "", "", box=box.SIMPLE_HEAD)
+    from rich.text import Text
+
+    from dsgd_bench.study.status import STATE_EXPLANATIONS
+
+    console = create_console()
+    table = create_table("trials", "", "")
     table.columns[0].justify = "right"
     for state, count in status.counts.items():
         table.add_row(str(count), state, STATE_EXPLANATIONS[state])
-    out.print(table)
+    console.print(table)
     if status.jobs:
-        table = Table("job", "state", box=box.SIMPLE_HEAD)
+        table = create_table("job", "state")
         for heading in ("ranks", "nodes", "trials", "finished\ntrials"):
             table.add_column(Text(heading), justify="right")
         table.add_column("submitted")
@@ -69,12 +74,12 @@ def print_status(status: StatusSummary) -> None:
                 str(states.count("finished")),
                 record.submitted,
             )
-        out.print(table)
+        console.print(table)
     for note in status.notes:
-        out.print(note, soft_wrap=True)
+        console.print(note, soft_wrap=True)
     for name, reason in status.reasons.items():
         message = f"{status.trials[name][0]} ({name}) failed: {reason}"
-        out.print(message, soft_wrap=True)
+        console.print(message, soft_wrap=True)
 
 
 def _format_job_id(record: JobRecord) -> str:

@@ -1,15 +1,13 @@
 """The ``submit`` command: submission of a study's missing trials as batch jobs."""
 
+from __future__ import annotations
+
 import argparse
 from collections.abc import Sequence
 from pathlib import Path
-
-from rich import box
-from rich.table import Table
-from rich.text import Text
+from typing import TYPE_CHECKING
 
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
-from dsgd_bench.batch.registry import SYSTEMS
 from dsgd_bench.cli.arguments import (
     MACHINE_HELP,
     Subparsers,
@@ -17,12 +15,13 @@ from dsgd_bench.cli.arguments import (
     add_results_option,
     add_study_arguments,
 )
-from dsgd_bench.cli.console import create_console, format_duration
+from dsgd_bench.cli.console import create_console, create_table, format_duration
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option
 from dsgd_bench.cli.study_input import read_study_for_mpi, warn_about_mpi_bugs
 from dsgd_bench.io import printing
-from dsgd_bench.study import legacy_trials
-from dsgd_bench.study import submit as sending
+
+if TYPE_CHECKING:
+    from dsgd_bench.study import submit
 
 DESCRIPTION = """\
 Submit the unfinished trials of a study to Slurm or to a local queue, as
@@ -60,7 +59,6 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
-    from dsgd_bench.batch.groups import Submission
     from dsgd_bench.config import shipped
     from dsgd_bench.study import unhashed_results
 
@@ -68,14 +66,16 @@ def execute(arguments: argparse.Namespace) -> int:
     overrides, results = tuple(arguments.set), arguments.results.resolve()
     study = unhashed_results.adopt(study, results, record=not arguments.dry_run)
     machine_file = shipped.machine_file(arguments.machine)
-    order = Submission(study, overrides, machine, machine_file, results)
-    warn_about_mpi_bugs(study, machine, order.max_nodes)
+    submission = Submission(study, overrides, machine, machine_file, results)
+    warn_about_mpi_bugs(study, machine, submission.max_nodes)
     action = print_dry_run if arguments.dry_run else submit_jobs
-    action(order, failed=arguments.failed, rerun_legacy=arguments.rerun_legacy)
+    action(submission, failed=arguments.failed, rerun_legacy=arguments.rerun_legacy)
     return 0
 
 
-def submit_jobs(order: Submission, *, failed: bool, rerun_legacy: bool = False) -> None:
+def submit_jobs(
+    submission: Submission, *, failed: bool, rerun_legacy: bool = False
+) -> None:
     """Submit the missing trials of a study and print the submitted jobs.
 
     Raises
@@ -84,14 +84,18 @@ def submit_jobs(order: Submission, *, failed: bool, rerun_legacy: bool = False) 
         If another submission to the same folder is in progress, or the batch system
         rejects a job.
     """
-    with sending.lock_jobs_folder(order.folder / JOBS_FOLDER):
+    from dsgd_bench.study import submit
+
+    with submit.lock_jobs_folder(submission.folder / JOBS_FOLDER):
         rerun_ids = (
-            _set_aside_legacy_trials(order, dry_run=False) if rerun_legacy else set()
+            _set_aside_legacy_trials(submission, dry_run=False)
+            if rerun_legacy
+            else set()
         )
-        missing = sending.plan_submission(order, failed=failed, resubmit=rerun_ids)
-        _print_overview(order, missing)
-        _warn_about_withheld_variables(order, missing)
-        for record in sending.submit_groups(order, missing.groups):
+        plan = submit.plan_submission(submission, failed=failed, resubmit=rerun_ids)
+        _print_overview(submission, plan)
+        _warn_about_withheld_variables(submission, plan)
+        for record in submit.submit_groups(submission, plan.groups):
             array = f", an array of {record.jobs}" if record.jobs > 1 else ""
             message = (
                 f"job {record.job}{array}: {len(record.trials)} trials on "
@@ -101,64 +105,78 @@ def submit_jobs(order: Submission, *, failed: bool, rerun_legacy: bool = False) 
 
 
 def print_dry_run(
-    order: Submission, *, failed: bool, rerun_legacy: bool = False
+    submission: Submission, *, failed: bool, rerun_legacy: bool = False
 ) -> None:
     """Print the scripts that `submit_jobs` would submit, and their estimated cost."""
-    rerun_ids = _set_aside_legacy_trials(order, dry_run=True) if rerun_legacy else set()
-    missing = sending.plan_submission(order, failed=failed, resubmit=rerun_ids)
-    for script in _render_scripts(order, missing):
+    from dsgd_bench.study import submit
+
+    rerun_ids = (
+        _set_aside_legacy_trials(submission, dry_run=True) if rerun_legacy else set()
+    )
+    plan = submit.plan_submission(submission, failed=failed, resubmit=rerun_ids)
+    for script in _render_scripts(submission, plan):
         printing.print_lines(script.split("\n"))
-    _print_overview(order, missing)
-    _warn_about_withheld_variables(order, missing)
+    _print_overview(submission, plan)
+    _warn_about_withheld_variables(submission, plan)
     printing.print_line("nothing was submitted")
 
 
-def _set_aside_legacy_trials(order: Submission, *, dry_run: bool) -> set[str]:
+def _set_aside_legacy_trials(submission: Submission, *, dry_run: bool) -> set[str]:
     """Set the study's legacy trials aside, and return their ids."""
+    from dsgd_bench.study import legacy_trials
+
     return legacy_trials.move_to_superseded(
-        order.study, order.folder.parent, dry_run=dry_run
+        submission.study, submission.folder.parent, dry_run=dry_run
     )
 
 
-def _render_scripts(order: Submission, missing: sending.SubmissionPlan) -> list[str]:
+def _render_scripts(submission: Submission, plan: submit.SubmissionPlan) -> list[str]:
     """Return the job scripts, with a placeholder for each job folder's number."""
-    system = SYSTEMS[order.batch.system]
+    from dsgd_bench.batch.registry import SYSTEMS
+
+    system = SYSTEMS[submission.batch.system]
     return [
         system.render(
-            order, group, order.folder / JOBS_FOLDER / f"NNNN-{group.ranks}-ranks"
+            submission,
+            group,
+            submission.folder / JOBS_FOLDER / f"NNNN-{group.ranks}-ranks",
         )
-        for group in missing.groups
+        for group in plan.groups
     ]
 
 
 def _warn_about_withheld_variables(
-    order: Submission, missing: sending.SubmissionPlan
+    submission: Submission, plan: submit.SubmissionPlan
 ) -> None:
     """Report the environment variables that are withheld from ``sbatch``, and why."""
-    system = SYSTEMS[order.batch.system]
+    from dsgd_bench.batch.registry import SYSTEMS
+
+    system = SYSTEMS[submission.batch.system]
     withheld: dict[str, str] = {}
-    for script in _render_scripts(order, missing):
+    for script in _render_scripts(submission, plan):
         withheld |= system.hidden_variables(script)
     for name, reason in withheld.items():
         printing.print_stderr(f"dsgd-bench: {name} is not passed to sbatch: {reason}")
 
 
-def _print_overview(order: Submission, missing: sending.SubmissionPlan) -> None:
-    if missing.groups:
-        print_job_table(missing.groups, order.machine.stop_margin)
+def _print_overview(submission: Submission, plan: submit.SubmissionPlan) -> None:
+    if plan.groups:
+        print_job_table(plan.groups, submission.machine.stop_margin)
         printing.print_line(
-            f"not submitted: {missing.skipped_summary}"
-            if missing.skipped_summary
+            f"not submitted: {plan.skipped_summary}"
+            if plan.skipped_summary
             else "the jobs cover the whole study"
         )
     else:
-        printing.print_line(f"nothing to submit: {missing.skipped_summary}")
-    printing.print_lines(missing.notes)
+        printing.print_line(f"nothing to submit: {plan.skipped_summary}")
+    printing.print_lines(plan.notes)
 
 
 def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
     """Print the jobs, their cost, and warnings about their time limits."""
-    table = Table(box=box.SIMPLE_HEAD)
+    from rich.text import Text
+
+    table = create_table()
     headings = (
         "ranks,nodes,trials,jobs,time limit\nper job,estimated\ntotal time,"
         "estimated\ncore-hours,maximum\ncore-hours"
@@ -177,14 +195,14 @@ def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
             "unknown" if hours is None else f"{hours:.3g}",
             f"{group.max_core_hours:.3g}",
         )
-    out = create_console()
-    out.print(table)
+    console = create_console()
+    console.print(table)
     known = [group.core_hours for group in groups if group.core_hours is not None]
     total = f"{sum(known):.3g}" if len(known) == len(groups) else "unknown"
-    out.print(
+    console.print(
         f"{sum(len(group.trials) for group in groups)} trials, {total} core-hours "
         f"estimated, {sum(group.max_core_hours for group in groups):.3g} at most"
     )
     for group in groups:
         if warning := group.time_limit_warning(stop_margin):
-            out.print(f"warning: {warning}", soft_wrap=True)
+            console.print(f"warning: {warning}", soft_wrap=True)

@@ -3,6 +3,8 @@
 import argparse
 import re
 import shlex
+import subprocess
+import sys
 from collections.abc import Iterator
 from typing import get_args, get_type_hints
 
@@ -59,7 +61,7 @@ def test_every_command_has_a_description_and_an_example_that_parses(parsers):
             assert example in parser.format_help()
             arguments = dispatch.parser().parse_args(shlex.split(example)[1:])
             if arguments.handler is bench.execute:
-                BENCHMARKS[arguments.name].options.from_argv(arguments.words)
+                BENCHMARKS[arguments.name].options.from_argv(arguments.argv)
 
 
 def test_every_option_has_help_that_states_its_default(parsers):
@@ -84,6 +86,12 @@ def test_invalid_command_error_lists_only_public_commands(capsys):
     error = capsys.readouterr().err
     assert "argument COMMAND: invalid choice: 'nonsense' (choose from plan, " in error
     assert [name for name in INTERNAL if name in error] == []
+
+
+def test_help_imports_neither_rich_nor_the_benchmarks():
+    code = "import sys, dsgd_bench.cli as cli; cli.parser(); print(*sys.modules)"
+    imported = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert not {"rich", "matplotlib", "dsgd_bench.bench.registry"} & set(imported)
 
 
 def test_bench_help_lists_every_benchmark():

@@ -32,9 +32,6 @@ NASTY = (
 """Line breaks, escapes, bidirectional marks, and markup of all output formats."""
 
 
-# ---------------------------------------------------------------- each kind of output
-
-
 def hidden(text: str) -> list[str]:
     return [
         c
@@ -70,8 +67,6 @@ def test_a_cell_that_looks_like_a_formula_is_a_text(text):
     assert escape.csv_cell(-1.5) == -1.5
 
 
-# ------------------------------------------------------------- modules that may print
-
 PRINTERS = {"print", "input", "pprint"}
 STREAMS = {"stdout", "stderr", "__stdout__", "__stderr__"}
 ALLOWED = {
@@ -82,7 +77,7 @@ ALLOWED = {
     # writes JSON to the pipe of the parent process
     "trace/inspector.py": {"print"},
     # silences a broken stream and does not print to it
-    "cli/__init__.py": {"stdout"},
+    "cli/dispatch.py": {"stdout"},
     # flushes both streams before a forced exit
     "fabric/mpi/fabric.py": STREAMS,
     # faulthandler writes function names from C, when Python may be stuck
@@ -92,7 +87,7 @@ ALLOWED = {
 
 
 def printing(path: Path) -> set[str]:
-    """Return the names that a file uses to print, other than `show` and `display`."""
+    """Return the names that a file uses to print directly."""
     found = set()
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
@@ -114,7 +109,7 @@ def test_all_printing_goes_through_what_makes_it_safe():
     }
     assert {name: used[name] - ALLOWED.get(name, set()) for name in used} == {
         name: set() for name in used
-    }, "print with show.line, show.complain or the console of display"
+    }, "print through dsgd_bench.io.printing or a PlainConsole"
 
 
 def calls(path: Path, name: str) -> list[ast.Call]:
@@ -146,8 +141,9 @@ def test_tables_are_shown_by_the_console_that_takes_text_as_it_is(path):
 
 
 def test_rich_has_no_other_door():
-    rooms = {path.relative_to(PACKAGE).parts[0] for path in users_of_rich()}
-    assert rooms == {"cli"}
+    files = {path.relative_to(PACKAGE).as_posix() for path in users_of_rich()}
+    outside_cli = {name for name in files if not name.startswith("cli/")}
+    assert outside_cli == {"io/console.py", "study/progress.py"}
 
 
 def page_writers():
@@ -175,9 +171,6 @@ def test_a_console_shows_text_as_it_is(capsys):
     (line,) = capsys.readouterr().out.splitlines()
     assert "[/b] [old] :b:" in line
     assert not hidden(line)
-
-
-# -------------------------------------------------------------- hostile text everywhere
 
 
 def drawn_by(path: Path) -> str:
@@ -285,9 +278,6 @@ def test_an_error_is_one_line_whatever_the_user_wrote(capsys):
     assert dispatch.main(["report", "no\nsuch\x1b[31m folder"]) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert line.startswith(r"dsgd-bench: no\nsuch\x1b[31m folder does not exist")
-
-
-# ------------------------------------------------------------- unusual output streams
 
 
 @pytest.fixture(scope="module")
@@ -408,8 +398,6 @@ def test_a_figure_that_fails_is_named_and_all_else_is_there(
         name for name in (tmp_path / "o" / "figures").iterdir() if "part" in name.name
     ]
 
-
-# -------------------------------------------------------------- optional output files
 
 KERNELS, PROBLEMS = ("bench", "kernels", "--json"), ("bench", "problems", "--json")
 JSON, FIGURE = ("replay", "trace.h5", "--json"), ("replay", "trace.h5", "--figure")
