@@ -27,7 +27,7 @@ Fixed point  same as `allreduce`
 
 import numpy as np
 
-from dsgd_bench.algorithms.allreduce_coded import lower_bound
+from dsgd_bench.algorithms.allreduce_compressed import lower_bound
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array, copy

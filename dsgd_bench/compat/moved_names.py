@@ -4,9 +4,12 @@ All paths are relative to ``dsgd_bench``. `dsgd_bench.compat.imports` serves the
 """
 
 MODULES: dict[str, str] = {
+    "algorithms.adpsgd_coded": "algorithms.adpsgd_quantized",
+    "algorithms.allreduce_coded": "algorithms.allreduce_compressed",
     "algorithms.compensation": "exchanges.delay_compensation",
     "algorithms.gradient_table": "exchanges.gradient_table",
     "algorithms.minibatch": "exchanges.minibatch",
+    "algorithms.sgp_coded": "algorithms.sgp_compressed",
     "analysis.blocked": "analysis.metrics.blocked_time",
     "analysis.bounds": "trace.bounds",
     "analysis.changes": "analysis.regressions",
@@ -1637,9 +1640,9 @@ NAMES: dict[str, dict[str, str]] = {
         "QUIET_LOOKS": "EMPTY_SCANS",
     },
     "host.provenance": {
-        "LOGIN": "io.redaction._URL_LOGIN",
         "Commit": "GitCommit",
         "Host": "HostInfo",
+        "LOGIN": "io.redaction._URL_LOGIN",
         "PREFIXES": "VARIABLE_PREFIXES",
         "SECRET": "SECRET_NAME",
         "Software": "SoftwareInfo",

@@ -32,7 +32,7 @@ QUICK = AdversarialNetwork(latency=1e-12, bandwidth=1e18)
 """A network so fast that exchanges never overlap; gradient times set the order."""
 
 
-def copies_and_models(replicas: AcceleratedReplicas) -> Array:
+def read_window_vectors(replicas: AcceleratedReplicas) -> Array:
     """Return x and y of this rank as stored in its window."""
     return np.array(replicas._models.memory).reshape(2, -1)
 
@@ -40,7 +40,7 @@ def copies_and_models(replicas: AcceleratedReplicas) -> Array:
 # --- constants
 
 
-def test_constants_are_those_of_the_graph() -> None:
+def test_momentum_constants_match_graph_spectrum() -> None:
     """Compare with closed-form eigenvalues and resistances of rings and cliques."""
     for n in (2, 3, 4, 5, 8, 16):
         # every edge of the complete graph has rate 2/(n-1)
@@ -61,7 +61,7 @@ def test_constants_are_those_of_the_graph() -> None:
 
 @pytest.mark.parametrize("momentum", [0.0, 0.9])
 @pytest.mark.parametrize("size", [2, 3, 5, 8])
-def test_with_kappa_zero_it_is_adpsgd_bit_for_bit(
+def test_zero_kappa_matches_adpsgd_bit_for_bit(
     size: int, momentum: float, small_blocks: int
 ) -> None:
     spec = OptimizerSpec(lr=0.1, momentum=momentum)
@@ -86,7 +86,7 @@ def test_with_kappa_zero_it_is_adpsgd_bit_for_bit(
 
 @adversarial_seeds
 @pytest.mark.slow
-def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
+def test_conserves_model_and_momentum_sums_on_adversarial_schedules(
     small_blocks: int, seeds: range
 ) -> None:
     """Both sums move by -lr times the sum of all gradients, on 1000 schedules.
@@ -99,7 +99,7 @@ def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
         hasty, g = MinimalWorker(fabric, x.size, quadratic_gradient), np.zeros(x.size)
         more: dict[str, Any] = {"kappa": 0.3, "alpha": 1.9}  # as on a ring of 16
         sums = []
-        with noting_sums(fabric, x, hasty.update, sums, **more) as replicas:
+        with recording_replicas(fabric, x, hasty.update, sums, **more) as replicas:
             for _ in range(1 + (fabric.rank + 1) % 3):
                 hasty.gradient(x, out=g)
                 replicas.average_with(hasty.draw())
@@ -115,7 +115,7 @@ def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
         assert lost < 1e-13, f"schedule {seed}"
 
 
-def noting_sums(
+def recording_replicas(
     fabric: Fabric,
     x: Array,
     update: Callable[..., None],
@@ -127,12 +127,12 @@ def noting_sums(
     class Noting(AcceleratedReplicas):
         def _finalize(self) -> None:
             super()._finalize()
-            into.append(copies_and_models(self))
+            into.append(read_window_vectors(self))
 
     return Noting(fabric, x, update, **more)
 
 
-def test_ends_mixed_up_to_different_times_would_lose_the_sums(
+def test_mixing_to_different_times_breaks_conservation(
     monkeypatch: pytest.MonkeyPatch, small_blocks: int
 ) -> None:
     """Check that the test above detects this bug of a published implementation."""
@@ -143,12 +143,12 @@ def test_ends_mixed_up_to_different_times_would_lose_the_sums(
         lambda self, elapsed: share(self, elapsed) * (1.0 + 0.1 * self._rank),
     )
     with pytest.raises(AssertionError, match="schedule"):
-        test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
+        test_conserves_model_and_momentum_sums_on_adversarial_schedules(
             small_blocks, range(SCHEDULE_COUNT)
         )
 
 
-def test_exchanging_without_locks_would_lose_the_sums(
+def test_exchanging_without_locks_breaks_conservation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # with two blocks, the fabric would first report an overwritten put buffer
@@ -157,20 +157,22 @@ def test_exchanging_without_locks_would_lose_the_sums(
         StrictWordWindow, "compare_and_swap", lambda self, old, new, rank, index: old
     )
     with pytest.raises(Exception, match=r"schedule|held it|inf|nan"):
-        test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
+        test_conserves_model_and_momentum_sums_on_adversarial_schedules(
             one_block, range(SCHEDULE_COUNT)
         )
 
 
-def test_gradients_move_model_and_copy_alike(world: Ranks) -> None:
+def test_gradient_step_applies_to_model_and_momentum(world: Ranks) -> None:
     """A single worker mixes with no neighbor, so model and copy stay equal."""
 
     def work(fabric: Fabric) -> Array:
-        x, found = initial_model(0), []
-        with noting_sums(fabric, x, halve, found, kappa=0.7, alpha=1.5) as replicas:
+        x, result = initial_model(0), []
+        with recording_replicas(
+            fabric, x, halve, result, kappa=0.7, alpha=1.5
+        ) as replicas:
             for _ in range(5):
                 replicas.apply(x, out=x)
-        return found[0]
+        return result[0]
 
     def halve(x: Array, g: Array) -> None:
         x -= 0.5 * g
@@ -181,19 +183,19 @@ def test_gradients_move_model_and_copy_alike(world: Ranks) -> None:
     np.testing.assert_allclose(copy, model, rtol=0, atol=1e-15)
 
 
-def test_an_exchange_moves_models_by_half_and_copies_by_alpha(world: Ranks) -> None:
+def test_exchange_scales_difference_by_half_and_alpha(world: Ranks) -> None:
     """Compare with the closed form, starting from x = y."""
     alpha, size = 1.5, 40_000  # three blocks, with two sets of scratch buffers
 
     def work(fabric: Fabric) -> Array:
-        x, found = initial_model(fabric.rank, size), []
+        x, result = initial_model(fabric.rank, size), []
         more: dict[str, Any] = {"kappa": 0.7, "alpha": alpha}
-        with noting_sums(fabric, x, no_update, found, **more) as replicas:
+        with recording_replicas(fabric, x, no_update, result, **more) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)
             fabric.barrier()
-            found.append(copies_and_models(replicas))
-        return found[0]
+            result.append(read_window_vectors(replicas))
+        return result[0]
 
     left, right = initial_model(0, size), initial_model(1, size)
     (x0, y0), (x1, y1) = world.together(2, work)
@@ -204,7 +206,7 @@ def test_an_exchange_moves_models_by_half_and_copies_by_alpha(world: Ranks) -> N
     np.testing.assert_allclose(y1, right + alpha * (left - right), rtol=0, atol=1e-15)
 
 
-def test_both_ends_are_mixed_for_the_time_since_their_last_event() -> None:
+def test_both_peers_mix_for_time_since_last_event() -> None:
     """Rank 0 takes no steps; it adopts rank 1's time (3 steps) and mixes for it.
 
     An earlier exchange at time 1 has made the models differ from their copies.
@@ -212,18 +214,18 @@ def test_both_ends_are_mixed_for_the_time_since_their_last_event() -> None:
     kappa, alpha = 0.3, 1.25
 
     def work(fabric: VirtualFabric) -> Array:
-        x, found = np.array([float(fabric.rank)]), []
+        x, result = np.array([float(fabric.rank)]), []
         zero = np.zeros(1)
         more: dict[str, Any] = {"kappa": kappa, "alpha": alpha}
-        with noting_sums(fabric, x, no_update, found, **more) as replicas:
+        with recording_replicas(fabric, x, no_update, result, **more) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)  # at time 1
                 for _ in range(3):
                     replicas.apply(zero, out=x)  # at times 1, 2, 3
                 replicas.average_with(0)  # at time 4
             fabric.barrier()
-            found.append(copies_and_models(replicas))
-        return found[0][:, 0]
+            result.append(read_window_vectors(replicas))
+        return result[0][:, 0]
 
     x = np.array([0.5, 0.5])
     y = np.array([alpha, 1 - alpha])
@@ -235,7 +237,7 @@ def test_both_ends_are_mixed_for_the_time_since_their_last_event() -> None:
     np.testing.assert_allclose(World(2).run(work), np.transpose([x, y]), atol=1e-14)
 
 
-def test_time_is_the_mean_number_of_gradients_though_one_worker_is_slow() -> None:
+def test_clock_is_mean_gradient_count_despite_straggler() -> None:
     """Three workers compute 100 gradients and one computes 10: 77.5 per worker.
 
     The counters are averaged, which conserves their sum; the time is their maximum.
@@ -266,7 +268,9 @@ def test_time_is_the_mean_number_of_gradients_though_one_worker_is_slow() -> Non
 
 
 @pytest.mark.parametrize("graph", ["ring", "torus", "complete", "star"])
-def test_many_exchanges_end_and_conserve_the_sum(world: Ranks, graph: str) -> None:
+def test_concurrent_exchanges_terminate_and_conserve_sum(
+    world: Ranks, graph: str
+) -> None:
     size, steps = world.max_ranks, 60
     kappa, alpha = momentum_constants(graphs.make(graph, size))
 
@@ -290,7 +294,9 @@ def test_many_exchanges_end_and_conserve_the_sum(world: Ranks, graph: str) -> No
 # --- the paper's claim of faster consensus
 
 
-def distance(kind: str, size: int, seed: int, slope: Any, steps: int) -> float:
+def final_consensus_distance(
+    kind: str, size: int, seed: int, slope: Any, steps: int
+) -> float:
     """Return the final root mean square distance of the models from their mean."""
 
     def work(fabric: VirtualFabric) -> Array:
@@ -311,20 +317,30 @@ def distance(kind: str, size: int, seed: int, slope: Any, steps: int) -> float:
 
 @pytest.mark.parametrize(("size", "less"), [(8, 0.5), (16, 0.1)])
 @pytest.mark.slow
-def test_on_a_ring_workers_agree_sooner_than_with_adpsgd(
-    size: int, less: float
-) -> None:
+def test_reaches_consensus_faster_than_adpsgd_on_ring(size: int, less: float) -> None:
     """The paper claims this without gradients; the gain grows with the ring size."""
     seeds, steps = range(3), 2 * size
-    plain = [distance("adpsgd", size, seed, zero_gradient, steps) for seed in seeds]
-    ours = [distance("acid", size, seed, zero_gradient, steps) for seed in seeds]
+    plain = [
+        final_consensus_distance("adpsgd", size, seed, zero_gradient, steps)
+        for seed in seeds
+    ]
+    ours = [
+        final_consensus_distance("acid", size, seed, zero_gradient, steps)
+        for seed in seeds
+    ]
     assert np.median(ours) < less * np.median(plain)
 
 
 @pytest.mark.slow
-def test_on_a_ring_workers_with_different_data_stay_closer_than_with_adpsgd() -> None:
+def test_consensus_distance_is_below_adpsgd_on_non_iid_ring() -> None:
     """Each worker's quadratic has its own minimum, so gradients drive models apart."""
     seeds = range(3)
-    plain = [distance("adpsgd", 16, seed, quadratic_gradient, 30) for seed in seeds]
-    ours = [distance("acid", 16, seed, quadratic_gradient, 30) for seed in seeds]
+    plain = [
+        final_consensus_distance("adpsgd", 16, seed, quadratic_gradient, 30)
+        for seed in seeds
+    ]
+    ours = [
+        final_consensus_distance("acid", 16, seed, quadratic_gradient, 30)
+        for seed in seeds
+    ]
     assert np.median(ours) < 0.9 * np.median(plain)

@@ -36,7 +36,7 @@ def run(size: int, kind: str, **settings: Any) -> list[RankRecord]:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-def test_with_whole_words_it_is_adpsgd(size: int) -> None:
+def test_full_width_words_match_adpsgd(size: int) -> None:
     ours = run(size, "adpsgd-coded", word="whole", theta=16.0)
     for one, other in zip(ours, run(size, "adpsgd"), strict=True):
         # the quantization step is 2^-59
@@ -44,7 +44,7 @@ def test_with_whole_words_it_is_adpsgd(size: int) -> None:
 
 
 @short
-def test_a_word_is_what_is_sent(word: str) -> None:
+def test_traffic_is_one_word_per_element(word: str) -> None:
     for one, other in zip(
         run(3, "adpsgd-coded", word=word, theta=4.0), run(3, "adpsgd"), strict=True
     ):
@@ -53,7 +53,7 @@ def test_a_word_is_what_is_sent(word: str) -> None:
         )
 
 
-def averaged(
+def average_two_models(
     word: Any, apart: float, far: float, times: int = 1
 ) -> tuple[Array, float]:
     """Average two models; return them and the quantization step.
@@ -83,8 +83,10 @@ def averaged(
 
 @pytest.mark.parametrize("word", ["whole", "int16", "int8"])
 @pytest.mark.parametrize("far", [0.0, -1000.3])
-def test_models_meet_within_a_step_wherever_they_are(word: str, far: float) -> None:
-    models, step = averaged(word, 0.99, far)
+def test_averaged_models_agree_within_one_quantization_step(
+    word: str, far: float
+) -> None:
+    models, step = average_two_models(word, 0.99, far)
     mean = far + np.linspace(-0.99, 0.99, 1001) / 2
     # each model is rounded by up to half a step, and their difference is halved
     assert np.abs(models - mean).max() <= 1.01 * step + 1e-12
@@ -92,8 +94,8 @@ def test_models_meet_within_a_step_wherever_they_are(word: str, far: float) -> N
 
 
 @short
-def test_models_further_apart_than_theta_are_driven_further(word: str) -> None:
-    models, _ = averaged(word, 1.5, 0.0)
+def test_models_farther_apart_than_theta_diverge(word: str) -> None:
+    models, _ = average_two_models(word, 1.5, 0.0)
     assert np.abs(models[0] - models[1]).max() > 1.9
     # the mean is still conserved
     mean = np.linspace(-1.5, 1.5, 1001) / 2
@@ -101,14 +103,16 @@ def test_models_further_apart_than_theta_are_driven_further(word: str) -> None:
 
 
 @short
-def test_what_others_have_written_is_taken_in_once(word: str) -> None:
-    models, step = averaged(word, 0.9, 0.0, times=6)
+def test_remote_changes_are_applied_once(word: str) -> None:
+    models, step = average_two_models(word, 0.9, 0.0, times=6)
     assert np.abs(models[0] - models[1]).max() <= 2 * step
     mean = np.linspace(-0.9, 0.9, 1001) / 2
     np.testing.assert_allclose(models.mean(axis=0), mean, rtol=0, atol=1e-12)
 
 
-def pushed(world: Ranks, kind: Any, steps: int = 12) -> tuple[Array, float]:
+def average_with_idle_rank(
+    world: Ranks, kind: Any, steps: int = 12
+) -> tuple[Array, float]:
     """In each step, average with an idle rank's model and then move by 0.5.
 
     Returns the models and the bytes sent per step.
@@ -127,12 +131,14 @@ def pushed(world: Ranks, kind: Any, steps: int = 12) -> tuple[Array, float]:
 
 
 @short
-def test_a_model_moves_far_while_its_owner_computes(
+def test_pending_changes_do_not_overflow_while_owner_computes(
     world: Ranks, word: RemainderType
 ) -> None:
     """The model moves by 3 theta, but a residue only encodes +-theta."""
-    models, sent = pushed(world, partial(QuantizedReplicas, word=word, theta=1.0))
-    expected, whole = pushed(world, Replicas)
+    models, sent = average_with_idle_rank(
+        world, partial(QuantizedReplicas, word=word, theta=1.0)
+    )
+    expected, whole = average_with_idle_rank(world, Replicas)
     np.testing.assert_allclose(models, expected, rtol=0, atol=2.0**-6)
     np.testing.assert_allclose(models.sum(axis=0), 6.0, rtol=0, atol=1e-12)
     low, high = ALGORITHMS["adpsgd-coded"].models(
@@ -144,7 +150,7 @@ def test_a_model_moves_far_while_its_owner_computes(
 @short
 @pytest.mark.parametrize("theta", [0.5, 1.0])
 @pytest.mark.slow
-def test_models_meet_though_one_worker_is_fifty_times_slower(
+def test_reaches_consensus_with_50x_straggler(
     word: RemainderType, theta: float
 ) -> None:
     """All models start at 0, and the optimum is several theta away."""

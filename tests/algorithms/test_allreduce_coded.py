@@ -25,7 +25,7 @@ LONG = BLOCK_BYTES // 4 + 13  # elements: more than one block, and not a multipl
 every = pytest.mark.parametrize("name", CODECS)
 
 
-def there_and_back(name: CodecName, values: Array, turn: int = 0) -> Array:
+def round_trip(name: CodecName, values: Array, turn: int = 0) -> Array:
     codec = CODECS[name](values, SHARE)
     coded, out = allocate_encoded(codec, values), np.full_like(values, np.nan)
     codec.encode(values, coded, turn)
@@ -33,85 +33,85 @@ def there_and_back(name: CodecName, values: Array, turn: int = 0) -> Array:
     return out
 
 
-def drawn(size: int, dtype: Any = np.float32) -> Array:
+def random_vector(size: int, dtype: Any = np.float32) -> Array:
     return np.random.default_rng(size).standard_normal(size).astype(dtype)
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 @pytest.mark.parametrize("size", [0, 1, 2, 7, 1000, LONG])
 @every
-def test_a_codec_never_makes_a_vector_longer(
-    name: CodecName, size: int, dtype: Any
-) -> None:
+def test_codec_never_increases_norm(name: CodecName, size: int, dtype: Any) -> None:
     """Error feedback relies on ||C(x) - x||^2 <= (1 - delta) ||x||^2."""
-    x = drawn(size, dtype)
-    lost = x - there_and_back(name, x)
+    x = random_vector(size, dtype)
+    lost = x - round_trip(name, x)
     assert lost @ lost <= x @ x * (1 + 1e-6)
     zero = np.zeros_like(x)
-    np.testing.assert_array_equal(there_and_back(name, zero), zero)
+    np.testing.assert_array_equal(round_trip(name, zero), zero)
 
 
 @pytest.mark.parametrize(
     ("name", "digits"), [("whole", 0.0), ("half", 2**-11), ("bfloat16", 2**-8)]
 )
-def test_sixteen_bits_keep_so_many_digits(name: CodecName, digits: float) -> None:
-    x = drawn(LONG)
-    np.testing.assert_allclose(there_and_back(name, x), x, rtol=digits, atol=1e-7)
+def test_sixteen_bit_codecs_have_expected_precision(
+    name: CodecName, digits: float
+) -> None:
+    x = random_vector(LONG)
+    np.testing.assert_allclose(round_trip(name, x), x, rtol=digits, atol=1e-7)
 
 
-def test_the_sign_keeps_the_mean_absolute_value() -> None:
-    x = drawn(LONG)
+def test_sign_preserves_mean_absolute_value() -> None:
+    x = random_vector(LONG)
     np.testing.assert_allclose(
-        there_and_back("sign", x), np.sign(x) * np.abs(x).mean(), rtol=1e-5
+        round_trip("sign", x), np.sign(x) * np.abs(x).mean(), rtol=1e-5
     )
 
 
 def test_the_top_are_the_largest_where_they_were() -> None:
-    x = drawn(LONG)
-    kept = there_and_back("top", x)
+    x = random_vector(LONG)
+    kept = round_trip("top", x)
     largest = np.argsort(-np.abs(x))[: round(SHARE * LONG)]
     expected = np.zeros_like(x)
     expected[largest] = x[largest]
     np.testing.assert_array_equal(kept, expected)
-    same = there_and_back("top", np.ones(100, np.float32))
+    same = round_trip("top", np.ones(100, np.float32))
     assert same.sum() == 10, "no more than asked for, though all are as large"
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
-def test_the_top_are_there_though_many_are_as_large_as_the_least(dtype: Any) -> None:
+def test_topk_keeps_largest_elements_despite_ties(dtype: Any) -> None:
     """Zeros that tie at the top-k threshold must not displace later large entries."""
     x = np.zeros(LONG, dtype)
     x[[5, LONG // 2, -1]] = 1.0, -3.0, np.inf
-    np.testing.assert_array_equal(there_and_back("top", x), x)
+    np.testing.assert_array_equal(round_trip("top", x), x)
     x[-2] = np.nan
-    np.testing.assert_array_equal(there_and_back("top", x), x)
+    np.testing.assert_array_equal(round_trip("top", x), x)
 
 
 @pytest.mark.parametrize("zeros", [0.0, 0.5, 0.89, 0.95, 1.0])
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
-def test_of_equal_elements_the_top_has_the_first(dtype: Any, zeros: float) -> None:
-    x = np.round(4 * drawn(LONG)).astype(dtype)
+def test_topk_prefers_first_of_equal_elements(dtype: Any, zeros: float) -> None:
+    x = np.round(4 * random_vector(LONG)).astype(dtype)
     x[np.random.default_rng(1).random(LONG) < zeros] = 0.0
     largest = np.argsort(-np.abs(x), kind="stable")[: round(SHARE * LONG)]
     expected = np.zeros_like(x)
     expected[largest] = x[largest]
-    np.testing.assert_array_equal(there_and_back("top", x), expected)
+    np.testing.assert_array_equal(round_trip("top", x), expected)
 
 
-def test_top_rejects_vectors_whose_indices_exceed_int32() -> None:
+def test_topk_rejects_indices_beyond_int32() -> None:
     huge = np.broadcast_to(np.float32(0), 2**31)
     with pytest.raises(ConfigError, match=r"32-bit indices .* 2,147,483,648 elements"):
         CODECS["top"](huge, SHARE)
 
 
-def test_strides_come_to_every_element_in_turn() -> None:
-    x = drawn(1003)
-    turns = [there_and_back("stride", x, turn) for turn in range(10)]
+def test_stride_covers_every_element_in_turn() -> None:
+    x = random_vector(1003)
+    turns = [round_trip("stride", x, turn) for turn in range(10)]
     assert all(np.count_nonzero(turn) in (100, 101) for turn in turns)
     np.testing.assert_array_equal(np.sum(turns, axis=0), x)
 
 
-def test_the_bytes_are_as_few_as_stated() -> None:
+def test_encoded_size_matches_declared_fraction() -> None:
     shares = {name: compressed_fraction(name, SHARE) for name in CODECS}
     expected = {
         "whole": 1.0,
@@ -137,7 +137,7 @@ def run(
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 8])
-def test_sent_as_it_is_the_steps_are_those_of_allreduce_bit_by_bit(size: int) -> None:
+def test_uncompressed_matches_allreduce_bit_for_bit(size: int) -> None:
     ours = World(size).run(
         lambda fabric: run_rank(fabric, "allreduce-coded", settings={"codec": "whole"})
     )
@@ -147,25 +147,25 @@ def test_sent_as_it_is_the_steps_are_those_of_allreduce_bit_by_bit(size: int) ->
 
 
 @every
-def test_the_model_is_where_all_gradients_led_but_for_what_is_kept(
+def test_model_reflects_all_gradients_except_residuals(
     world: Ranks, size: int, name: CodecName
 ) -> None:
     """x_T = x_0 - lr (sum of mean gradients - mean e_i - e)."""
     settings = {"codec": name, "share": 0.3}
-    walks = run(world, size, "allreduce-coded", settings=settings)
-    spent = np.mean([w.gradient_sum for w in walks], axis=0)
-    kept = [w.state.arrays for w in walks if w.state.arrays.get("lost") is not None]
+    records = run(world, size, "allreduce-coded", settings=settings)
+    spent = np.mean([w.gradient_sum for w in records], axis=0)
+    kept = [w.state.arrays for w in records if w.state.arrays.get("lost") is not None]
     if size > 1:
         spent = spent - np.mean([arrays["lost"] for arrays in kept], axis=0)
         spent -= np.concatenate([arrays["lost of mean"] for arrays in kept])
-    for w in walks:
-        np.testing.assert_array_equal(w.models, walks[0].models)
+    for w in records:
+        np.testing.assert_array_equal(w.models, records[0].models)
         # rounding error of a few sums of gradients of order one
         expected = w.models[0] - 0.1 * spent
         np.testing.assert_allclose(w.models[-1], expected, rtol=0, atol=1e-13)
 
 
-def distance(feedback: bool) -> float:
+def distance_from_optimum(feedback: bool) -> float:
     """Return the distance from the optimum with top-k on heterogeneous quadratics."""
 
     def slope(rank: int, step: int, x: Array) -> Array:
@@ -190,6 +190,6 @@ def distance(feedback: bool) -> float:
 
 
 @pytest.mark.slow
-def test_feedback_brings_sparse_gradients_to_the_optimum() -> None:
-    assert distance(feedback=True) < 0.1
-    assert distance(feedback=False) > 0.5
+def test_error_feedback_makes_topk_converge() -> None:
+    assert distance_from_optimum(feedback=True) < 0.1
+    assert distance_from_optimum(feedback=False) > 0.5

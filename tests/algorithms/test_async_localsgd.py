@@ -25,9 +25,9 @@ def run(kind: str, ranks: int, **settings: Any) -> list[RankRecord]:
     return World(ranks, AdversarialNetwork(jitter=0.3)).run(work)
 
 
-def arrivals(walks: list[RankRecord], every: int) -> list[Array]:
+def received_pseudo_gradients(records: list[RankRecord], every: int) -> list[Array]:
     """Return the pseudo-gradient of each message, matched by the server's reply."""
-    *workers, server = walks
+    *workers, server = records
     ways: dict[int, Array] = {}
     for w in workers:
         for end in range(every, len(w.models), every):
@@ -38,17 +38,17 @@ def arrivals(walks: list[RankRecord], every: int) -> list[Array]:
 
 @pytest.mark.parametrize("workers", [1, 2, 3, 4, 5, 8])
 @pytest.mark.parametrize("delay", [None, 1, 3])
-def test_the_center_moves_by_each_way_and_by_momentum_after_every_nth(
+def test_server_applies_each_pseudo_gradient_and_momentum_every_nth(
     workers: int, delay: int | None
 ) -> None:
     every, a, mu, n = 3, 0.7, 0.9, delay or workers
     settings: dict[str, Any] = {"outer_lr": a, "outer_momentum": mu}
     if delay:
         settings["delay"] = delay
-    walks = run("async-localsgd", workers + 1, every=every, **settings)
-    x = walks[-1].models[0]
+    records = run("async-localsgd", workers + 1, every=every, **settings)
+    x = records[-1].models[0]
     m, added = np.zeros_like(x), np.zeros_like(x)
-    ways = arrivals(walks, every)
+    ways = received_pseudo_gradients(records, every)
     assert len(ways) == 4 * workers
     for message, way in enumerate(ways, start=1):
         x = x - a * way / n
@@ -57,12 +57,12 @@ def test_the_center_moves_by_each_way_and_by_momentum_after_every_nth(
             m, added = mu * m + added, np.zeros_like(x)
             x = x - a * mu * m
         # rounding error of about thirty messages on models of order one
-        np.testing.assert_allclose(walks[-1].models[message], x, rtol=0, atol=1e-13)
+        np.testing.assert_allclose(records[-1].models[message], x, rtol=0, atol=1e-13)
 
 
 @pytest.mark.parametrize("momentum", [0.0, 0.9])
 @pytest.mark.parametrize("ranks", [1, 2, 3])
-def test_one_worker_is_local_sgd_with_that_outer_optimizer(
+def test_single_worker_matches_local_sgd_with_outer_optimizer(
     ranks: int, momentum: float
 ) -> None:
     """Cover a worker that is its own server, one server, and two servers."""
@@ -73,7 +73,7 @@ def test_one_worker_is_local_sgd_with_that_outer_optimizer(
 
 
 @pytest.mark.parametrize("workers", [1, 2, 3, 4, 5, 8])
-def test_after_every_step_and_without_momentum_it_is_asgd(workers: int) -> None:
+def test_one_local_step_without_momentum_matches_asgd(workers: int) -> None:
     plain = {"every": 1, "outer_lr": 1.0, "outer_momentum": 0.0}
     ours = run("async-localsgd", workers + 1, **plain)
     theirs = run("asgd", workers + 1)
@@ -85,7 +85,7 @@ def test_after_every_step_and_without_momentum_it_is_asgd(workers: int) -> None:
         )
 
 
-def test_a_stop_loses_neither_steps_on_the_way_nor_momentum() -> None:
+def test_resume_keeps_local_steps_and_momentum() -> None:
     """After seven steps, one step is unsent and one momentum update is pending."""
 
     def work(fabric: Fabric) -> tuple[Array, Array]:

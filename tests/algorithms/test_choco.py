@@ -35,7 +35,7 @@ def run(
     return world.together(size, work)
 
 
-def read(codec: CodecName, rows: Array, turn: int) -> Array:
+def decoded_rows(codec: CodecName, rows: Array, turn: int) -> Array:
     """Return the rows as receivers decode them after compression."""
     out = np.empty_like(rows)
     for row, there in zip(rows, out, strict=True):
@@ -47,39 +47,41 @@ def read(codec: CodecName, rows: Array, turn: int) -> Array:
 
 
 @every
-def test_models_follow_the_recursion_of_the_paper(
+def test_models_follow_paper_recursion(
     world: Ranks, size: int, codec: CodecName
 ) -> None:
     """Q = C(X - Xh); Xh <- Xh + Q; X <- X + gamma (W - I) Xh."""
     gamma = 0.4
-    walks = run(world, size, codec=codec, share=SHARE, gamma=gamma, graph="star")
+    records = run(world, size, codec=codec, share=SHARE, gamma=gamma, graph="star")
     weights = graphs.make("star", size).weights()
-    x = np.array([w.models[0] for w in walks])
+    x = np.array([w.models[0] for w in records])
     known = np.zeros_like(x)
     for step in range(STEPS):
-        x = x - LR * np.array([w.gradients[step] for w in walks])
-        known += read(codec, x - known, step)
+        x = x - LR * np.array([w.gradients[step] for w in records])
+        known += decoded_rows(codec, x - known, step)
         x = x + gamma * (weights @ known - known)
         # rounding error of a dozen steps on models of order one
-        models = [w.models[step + 1] for w in walks]
+        models = [w.models[step + 1] for w in records]
         np.testing.assert_allclose(models, x, rtol=0, atol=1e-13)
 
 
 @every
-def test_both_ends_remember_the_same(world: Ranks, size: int, codec: CodecName) -> None:
+def test_sender_and_receiver_keep_same_estimate(
+    world: Ranks, size: int, codec: CodecName
+) -> None:
     """s_i = sum_j w_ij xh_j, so sum_i x_i moves by exactly -lr sum_i g_i."""
-    walks = run(world, size, codec=codec, share=SHARE)
-    known = np.array([w.state.arrays["sent"] for w in walks])
-    around = [w.state.arrays["sent around"] for w in walks]
+    records = run(world, size, codec=codec, share=SHARE)
+    known = np.array([w.state.arrays["sent"] for w in records])
+    around = [w.state.arrays["sent around"] for w in records]
     expected = graphs.make("ring", size).weights() @ known
     np.testing.assert_allclose(around, expected, rtol=0, atol=1e-14)
-    moved: Any = sum(w.models[-1] - w.models[0] for w in walks)
-    spent: Any = sum(w.gradient_sum for w in walks)
+    moved: Any = sum(w.models[-1] - w.models[0] for w in records)
+    spent: Any = sum(w.gradient_sum for w in records)
     np.testing.assert_allclose(moved, -LR * spent, rtol=0, atol=1e-13)
 
 
 @pytest.mark.parametrize("graph", ["ring", "star"])
-def test_sent_whole_it_is_adapt_then_combine(
+def test_uncompressed_matches_adapt_then_combine(
     world: Ranks, size: int, graph: str
 ) -> None:
     ours = run(world, size, codec="whole", gamma=1.0, graph=graph)
@@ -89,7 +91,7 @@ def test_sent_whole_it_is_adapt_then_combine(
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
 
-def disagreement(**settings: Any) -> float:
+def remaining_disagreement(**settings: Any) -> float:
     """Return the fraction of the initial disagreement that is left after 100 steps."""
 
     def work(fabric: Fabric) -> RankRecord:
@@ -97,13 +99,13 @@ def disagreement(**settings: Any) -> float:
         more: dict[str, Any] = {"slope": zero_gradient, "start": start, "compute": 0.0}
         return run_rank(fabric, "choco", steps=100, settings=settings, **more)
 
-    walks = World(5).run(work)
-    first, last = (np.array([w.models[k] for w in walks]) for k in (0, -1))
+    records = World(5).run(work)
+    first, last = (np.array([w.models[k] for w in records]) for k in (0, -1))
     apart = [np.linalg.norm(x - first.mean(axis=0)) for x in (first, last)]
     return float(apart[1] / apart[0])
 
 
-def test_models_meet_unless_gamma_is_too_large_for_what_is_sent() -> None:
-    assert disagreement(codec="top", share=0.1) < 0.1
-    assert disagreement(codec="stride", share=0.1) < 0.1
-    assert disagreement(codec="top", share=0.1, gamma=1.0) > 1
+def test_reaches_consensus_unless_gamma_is_too_large() -> None:
+    assert remaining_disagreement(codec="top", share=0.1) < 0.1
+    assert remaining_disagreement(codec="stride", share=0.1) < 0.1
+    assert remaining_disagreement(codec="top", share=0.1, gamma=1.0) > 1

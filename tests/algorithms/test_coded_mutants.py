@@ -21,7 +21,7 @@ from tests.algorithms import test_adpsgd_coded, test_choco, test_sgp_coded
 from tests.support.worlds import VirtualRanks
 
 
-def fails(promise: Callable[..., None], *arguments: Any) -> None:
+def assert_fails(promise: Callable[..., None], *arguments: Any) -> None:
     with pytest.raises((AssertionError, ContractError, FabricError)):
         promise(*arguments)
 
@@ -29,7 +29,7 @@ def fails(promise: Callable[..., None], *arguments: Any) -> None:
 # --- compressed differences
 
 
-def test_a_sender_that_remembers_more_than_it_sent_is_caught(
+def test_detects_estimate_updated_with_uncompressed_difference(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant adds the exact difference to its estimate, not the decoded one."""
@@ -41,11 +41,18 @@ def test_a_sender_that_remembers_more_than_it_sent_is_caught(
         known.estimate[:] = sent
 
     monkeypatch.setattr(DifferenceGossip, "_update_estimates", exact)
-    fails(test_choco.test_both_ends_remember_the_same, VirtualRanks(), 3, "top")
-    fails(test_sgp_coded.test_both_ends_remember_the_same, VirtualRanks(), 3, "top")
+    assert_fails(
+        test_choco.test_sender_and_receiver_keep_same_estimate, VirtualRanks(), 3, "top"
+    )
+    assert_fails(
+        test_sgp_coded.test_sender_and_receiver_keep_same_estimate,
+        VirtualRanks(),
+        3,
+        "top",
+    )
 
 
-def test_one_memory_for_all_that_ever_listen_is_caught(
+def test_detects_one_estimate_shared_by_all_phases(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """This is correct only on a static graph; otherwise receivers miss differences."""
@@ -60,12 +67,12 @@ def test_one_memory_for_all_that_ever_listen_is_caught(
         ]
 
     monkeypatch.setattr(DifferenceGossip, "__init__", forgetful)
-    whole = test_sgp_coded.test_sent_whole_it_is_sgp
+    whole = test_sgp_coded.test_uncompressed_matches_sgp
     whole(VirtualRanks(), 3, "star")
-    fails(whole, VirtualRanks(), 3, "one-peer-exponential")
+    assert_fails(whole, VirtualRanks(), 3, "one-peer-exponential")
 
 
-def test_a_weight_that_is_coded_like_its_numerator_is_caught(
+def test_detects_compressed_push_sum_weight(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def coded(packet: Array, codec: CodecName, share: float) -> Codec:
@@ -73,23 +80,23 @@ def test_a_weight_that_is_coded_like_its_numerator_is_caught(
 
     monkeypatch.setattr(compressed_push_sum, "PushSumCodec", coded)
     recursion = test_sgp_coded.test_models_follow_the_recursion
-    fails(recursion, VirtualRanks(), 3, "bfloat16", "star")
+    assert_fails(recursion, VirtualRanks(), 3, "bfloat16", "star")
 
 
 # --- modulo quantization
 
 
-def test_remainders_that_are_overwritten_unread_are_caught(
+def test_detects_residues_overwritten_before_being_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant re-encodes its model without applying its neighbors' writes first."""
-    once = test_adpsgd_coded.test_what_others_have_written_is_taken_in_once
+    once = test_adpsgd_coded.test_remote_changes_are_applied_once
     once("int16")
     monkeypatch.setattr(QuantizedReplicas, "_apply_pending", lambda *_: None)
-    fails(once, "int16")
+    assert_fails(once, "int16")
 
 
-def test_remainders_that_are_moved_by_more_than_they_tell_are_caught(
+def test_detects_residue_overflow(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant works at similar speeds, but a straggler loses received updates."""
@@ -99,14 +106,14 @@ def test_remainders_that_are_moved_by_more_than_they_tell_are_caught(
         return average(replicas, neighbor, False)
 
     monkeypatch.setattr(QuantizedReplicas, "_average_parts", careless)
-    test_adpsgd_coded.test_what_others_have_written_is_taken_in_once("int8")
-    slow = test_adpsgd_coded.test_models_meet_though_one_worker_is_fifty_times_slower
-    far = test_adpsgd_coded.test_a_model_moves_far_while_its_owner_computes
-    fails(slow, "int8", 1.0)
-    fails(far, VirtualRanks(), "int8")
+    test_adpsgd_coded.test_remote_changes_are_applied_once("int8")
+    slow = test_adpsgd_coded.test_reaches_consensus_with_50x_straggler
+    far = test_adpsgd_coded.test_pending_changes_do_not_overflow_while_owner_computes
+    assert_fails(slow, "int8", 1.0)
+    assert_fails(far, VirtualRanks(), "int8")
 
 
-def test_a_model_that_becomes_what_others_know_of_it_is_caught(
+def test_detects_model_replaced_by_its_quantized_value(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant drops the quantization error instead of carrying it forward."""
@@ -119,5 +126,5 @@ def test_a_model_that_becomes_what_others_know_of_it_is_caught(
         add(replicas, steps, grid, model)
 
     monkeypatch.setattr(QuantizedReplicas, "_add_grid_steps", rounded)
-    meet = test_adpsgd_coded.test_models_meet_within_a_step_wherever_they_are
-    fails(meet, "int8", 0.0)
+    meet = test_adpsgd_coded.test_averaged_models_agree_within_one_quantization_step
+    assert_fails(meet, "int8", 0.0)

@@ -38,36 +38,36 @@ every_k = pytest.mark.parametrize("every", [1, 3, 0], ids=["K=1", "K=3", "K=n"])
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=10.0)
 
 
-def drained(
+def run_and_drain(
     world: Ranks, size: int, every: int, **more: Any
 ) -> tuple[list[RankRecord], Array]:
     """Run all ranks; return their results and the expected final model."""
-    walks = world.together(
+    records = world.together(
         size,
         lambda fabric: run_rank(
             fabric, "dasgd", steps=STEPS, settings={"every": every}, **more
         ),
     )
-    total = sum(w.gradient_sum for w in walks)
-    return walks, initial_model(0) - 0.1 / size * total
+    total = sum(w.gradient_sum for w in records)
+    return records, initial_model(0) - 0.1 / size * total
 
 
 # --- after the drain
 
 
 @every_k
-def test_after_the_drain_every_model_is_the_start_minus_eta_times_all_gradients(
+def test_drained_models_contain_all_gradients(
     world: Ranks, size: int, every: int
 ) -> None:
-    walks, expected = drained(world, size, every, slowdown=SLOW)
-    for w in walks:
+    records, expected = run_and_drain(world, size, every, slowdown=SLOW)
+    for w in records:
         # rounding error of at most 8 * 7 gradient additions to models of order one
         np.testing.assert_allclose(w.final, expected, rtol=0, atol=1e-14)
         assert len(w.gradients) == STEPS
 
 
 @every_k
-def test_gradients_applied_at_every_worker_are_the_gradients_created(
+def test_every_worker_applies_every_gradient(
     world: Ranks, size: int, every: int
 ) -> None:
     """All vector clocks are equal and hold each worker's number of gradients."""
@@ -84,12 +84,12 @@ def test_gradients_applied_at_every_worker_are_the_gradients_created(
         return np.array([*replicas.applied, *x])
 
     created = [STEPS + rank for rank in range(size)]
-    for found in world.together(size, work):
-        np.testing.assert_array_equal(found[:size], created)
-        np.testing.assert_array_equal(found[size:], sum(created))
+    for result in world.together(size, work):
+        np.testing.assert_array_equal(result[:size], created)
+        np.testing.assert_array_equal(result[size:], sum(created))
 
 
-def test_one_worker_counts_its_own_gradients_as_delivered(world: Ranks) -> None:
+def test_single_worker_counts_own_gradients_as_delivered(world: Ranks) -> None:
     [w] = world.together(1, lambda fabric: run_rank(fabric, "dasgd", steps=STEPS))
     np.testing.assert_array_equal(w.column("included"), range(STEPS))
     assert not w.exchanges
@@ -98,9 +98,7 @@ def test_one_worker_counts_its_own_gradients_as_delivered(world: Ranks) -> None:
 
 @adversarial_seeds
 @pytest.mark.parametrize("every", [1, 2])
-def test_sums_are_conserved_under_a_thousand_hostile_schedules(
-    every: int, seeds: range
-) -> None:
+def test_conserves_sums_on_adversarial_schedules(every: int, seeds: range) -> None:
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
         x = initial_model(0)
         hasty = MinimalWorker(fabric, x.size, quadratic_gradient)
@@ -114,7 +112,7 @@ def test_sums_are_conserved_under_a_thousand_hostile_schedules(
         assert lost < 1e-14, f"schedule {seed}"
 
 
-def test_one_lost_message_separates_the_models_forever(
+def test_lost_message_separates_models_permanently(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Nothing repairs a lost message, so the tests above would detect one."""
@@ -128,15 +126,15 @@ def test_one_lost_message_separates_the_models_forever(
         accumulate(self, values, rank, part)
 
     monkeypatch.setattr(StrictWindow, "accumulate", lose_one)
-    walks = World(3).run(lambda fabric: run_rank(fabric, "dasgd", steps=STEPS))
-    assert np.abs(walks[2].final - walks[0].final).max() > 1e-3
-    np.testing.assert_allclose(walks[1].final, walks[0].final, rtol=0, atol=1e-14)
+    records = World(3).run(lambda fabric: run_rank(fabric, "dasgd", steps=STEPS))
+    assert np.abs(records[2].final - records[0].final).max() > 1e-3
+    np.testing.assert_allclose(records[1].final, records[0].final, rtol=0, atol=1e-14)
 
 
 # --- before computing
 
 
-def test_what_has_arrived_is_in_the_model_of_the_next_gradient() -> None:
+def test_arrived_sums_are_included_in_next_gradient() -> None:
     """Rank 1 is 10x slower, so rank 0 finishes during rank 1's first gradient."""
 
     def work(fabric: Fabric) -> RankRecord:
@@ -155,7 +153,7 @@ def test_what_has_arrived_is_in_the_model_of_the_next_gradient() -> None:
 
 
 @pytest.mark.slow
-def test_a_model_holds_at_least_the_gradients_that_its_counters_say() -> None:
+def test_model_contains_at_least_counted_gradients() -> None:
     """Each gradient of rank r moves element r by one, so the model counts them."""
 
     def work(fabric: VirtualFabric) -> list[bool]:
@@ -180,7 +178,7 @@ def test_a_model_holds_at_least_the_gradients_that_its_counters_say() -> None:
 
 @pytest.mark.parametrize("stagger", [0.0, 0.1])
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 8])
-def test_in_lock_step_a_gradient_lacks_none_to_n_minus_one_others(
+def test_lockstep_staleness_is_between_zero_and_n_minus_one(
     size: int, stagger: float
 ) -> None:
     """With K = 1 and no latency, gradients are ordered by their application time.
@@ -215,27 +213,27 @@ def test_in_lock_step_a_gradient_lacks_none_to_n_minus_one_others(
     assert later == expected * (rounds - 1)
 
 
-def test_only_the_gradients_of_a_slow_worker_lack_many() -> None:
+def test_only_straggler_gradients_are_very_stale() -> None:
     """S_max is about s (n - 1) and is due to the straggler; S_avg stays at n - 1.
 
     While the straggler computes one gradient, each of the other three computes ten.
     """
-    walks = World(4).run(
+    records = World(4).run(
         lambda fabric: run_rank(
             fabric, "dasgd", budget=BudgetSpec(seconds=1.0), slowdown=SLOW
         )
     )
-    longest = max(len(w.rows) for w in walks)
+    longest = max(len(w.rows) for w in records)
     columns = {
         name: np.array(
-            [[*w.column(name), *[np.nan] * (longest - len(w.rows))] for w in walks]
+            [[*w.column(name), *[np.nan] * (longest - len(w.rows))] for w in records]
         )
         for name in ("start", "snapshot", "compute", "injected", "samples", "included")
     }
     slow, *others = staleness("sets", columns)
     # the others finish before its last gradient does
-    found = slow[np.isfinite(slow)][:-1]
-    np.testing.assert_allclose(found, 10 * 3, rtol=0, atol=3)
+    result = slow[np.isfinite(slow)][:-1]
+    np.testing.assert_allclose(result, 10 * 3, rtol=0, atol=3)
     assert np.nanmax(others) <= 3  # simultaneous gradients, and the straggler's
     assert np.nanmean([slow, *others]) == pytest.approx(3, rel=0.05)
 
@@ -244,7 +242,7 @@ def test_only_the_gradients_of_a_slow_worker_lack_many() -> None:
 
 
 @every_k
-def test_a_slow_worker_does_not_slow_the_others(every: int) -> None:
+def test_straggler_does_not_slow_other_workers(every: int) -> None:
     slow, *others = World(4).run(
         lambda fabric: run_rank(
             fabric, "dasgd", steps=20, settings={"every": every}, slowdown=SLOW
@@ -256,14 +254,14 @@ def test_a_slow_worker_does_not_slow_the_others(every: int) -> None:
     np.testing.assert_allclose(slow.column("duration"), 10 * COMPUTE, rtol=1e-3)
 
 
-def test_on_a_slow_network_sums_grow_and_computing_goes_on() -> None:
+def test_slow_network_grows_sums_without_blocking_compute() -> None:
     """A message takes 100 gradient times, so few are sent, but no gradient is lost."""
     size, steps = 3, 1000
-    walks = World(size, AdversarialNetwork(latency=100 * COMPUTE)).run(
+    records = World(size, AdversarialNetwork(latency=100 * COMPUTE)).run(
         lambda fabric: run_rank(fabric, "dasgd", steps=steps)
     )
-    expected = initial_model(0) - 0.1 / size * sum(w.gradient_sum for w in walks)
-    for w in walks:
+    expected = initial_model(0) - 0.1 / size * sum(w.gradient_sum for w in records)
+    for w in records:
         assert w.column("waiting").sum() == w.column("transfer").sum() == 0.0
         np.testing.assert_allclose(w.column("duration"), COMPUTE, rtol=1e-3)
         assert w.column("overlapped").sum() > 0.0
@@ -275,7 +273,7 @@ def test_on_a_slow_network_sums_grow_and_computing_goes_on() -> None:
         np.testing.assert_allclose(w.final, expected, rtol=0, atol=1e-12)
 
 
-def test_delivered_are_the_gradients_that_have_reached_everybody() -> None:
+def test_delivered_counts_gradients_received_by_all() -> None:
     """The data takes 3 s to arrive, its count another 3 s; a gradient takes 2 s."""
 
     def work(fabric: VirtualFabric) -> list[float]:
@@ -300,21 +298,21 @@ def test_delivered_are_the_gradients_that_have_reached_everybody() -> None:
 
 
 @every_k
-def test_a_gradient_costs_n_minus_one_models_divided_by_k(
+def test_traffic_is_n_minus_one_over_k_models_per_gradient(
     world: Ranks, size: int, every: int
 ) -> None:
     """This holds exactly on a fast network, and is an upper bound on any network."""
-    walks, _ = drained(world, size, every)
-    nbytes = walks[0].final.nbytes
+    records, _ = run_and_drain(world, size, every)
+    nbytes = records[0].final.nbytes
     messages = -(-STEPS // (every or size))  # the last carries the remainder
-    for rank, w in enumerate(walks):
+    for rank, w in enumerate(records):
         assert rank not in w.exchanges
         others = set(range(size)) - {rank}
         assert w.exchanges.keys() == others
         assert max(w.exchanges.values(), default=0) <= messages
         if world.kind == "virtual":
             assert all(count == messages for count in w.exchanges.values())
-        came = sum(walks[other].exchanges[rank] for other in others)
+        came = sum(records[other].exchanges[rank] for other in others)
         went = sum(w.exchanges.values())
         # traffic after the last step is not attributed to any step
         for direction, all_of_them in (("out", went), ("in", came)):

@@ -20,15 +20,15 @@ LENGTH = 11
 """Vector length: several chunks of the emulated GPU, the last one partial."""
 
 
-def put(fabric: Fabric, values: Any) -> Any:
+def to_device(fabric: Fabric, values: Any) -> Any:
     return getattr(fabric, "gpu", HOST).put(np.array(values, float))
 
 
 def vector(fabric: Fabric, rank: int) -> Any:
-    return put(fabric, np.arange(LENGTH) + 100 * rank)
+    return to_device(fabric, np.arange(LENGTH) + 100 * rank)
 
 
-def test_a_mean_is_right_in_every_chunk(world: Ranks, size: int) -> None:
+def test_all_reduce_is_correct_in_every_chunk(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> Any:
         one, other = vector(fabric, fabric.rank), vector(fabric, 2 * fabric.rank)
         fabric.average(one)
@@ -44,39 +44,37 @@ def test_a_mean_is_right_in_every_chunk(world: Ranks, size: int) -> None:
         )
 
 
-def test_parts_go_from_all_to_all(world: Ranks, size: int) -> None:
+def test_all_to_all_delivers_every_part(world: Ranks, size: int) -> None:
     """Rank a sends 11 a + b to rank b, then sends what it received to all ranks."""
 
     def work(fabric: Fabric) -> Any:
         own = np.repeat(11.0 * fabric.rank + np.arange(size), LENGTH)
-        out, into = put(fabric, own), put(fabric, np.zeros(size * LENGTH))
+        out, into = to_device(fabric, own), to_device(fabric, np.zeros(size * LENGTH))
         traffic = fabric.ledger.traffic
         before = traffic.bytes_out, traffic.messages_in
         fabric.all_to_all(out, into)
         booked = traffic.bytes_out - before[0], traffic.messages_in - before[1]
-        found = arrays.to_host(into).copy()
-        together = put(fabric, np.zeros(size * LENGTH))
+        result = arrays.to_host(into).copy()
+        together = to_device(fabric, np.zeros(size * LENGTH))
         mine = slice(fabric.rank * LENGTH, (fabric.rank + 1) * LENGTH)
         together[mine] = into[mine]
         fabric.all_gather(together)
-        return found, arrays.to_host(together).copy(), booked
+        return result, arrays.to_host(together).copy(), booked
 
     ranks = np.arange(size)
-    for rank, (found, together, booked) in enumerate(world.together(size, work)):
-        np.testing.assert_array_equal(found, np.repeat(11.0 * ranks + rank, LENGTH))
+    for rank, (result, together, booked) in enumerate(world.together(size, work)):
+        np.testing.assert_array_equal(result, np.repeat(11.0 * ranks + rank, LENGTH))
         np.testing.assert_array_equal(together, np.repeat(12.0 * ranks, LENGTH))
         assert booked == (8 * LENGTH * (size - 1), size - 1)
 
 
-def test_one_vector_goes_to_several_ranks_while_others_come(
-    world: Ranks, size: int
-) -> None:
+def test_sends_to_several_ranks_while_receiving(world: Ranks, size: int) -> None:
     """Send twice, so that the staging buffers are reused with different values."""
 
     def work(fabric: Fabric) -> Any:
         others = [rank for rank in range(size) if rank != fabric.rank]
         out = vector(fabric, fabric.rank)
-        into = {rank: put(fabric, np.zeros(LENGTH)) for rank in others}
+        into = {rank: to_device(fabric, np.zeros(LENGTH)) for rank in others}
         messages = fabric.messages()
         seen = []
         for _ in range(2):
@@ -92,19 +90,17 @@ def test_one_vector_goes_to_several_ranks_while_others_come(
 
     for seen in world.together(size, work):
         for factor, vectors in enumerate(seen, 1):
-            for rank, found in vectors.items():
+            for rank, result in vectors.items():
                 expected = factor * (np.arange(LENGTH) + 100.0 * rank)
-                np.testing.assert_array_equal(found, expected)
+                np.testing.assert_array_equal(result, expected)
 
 
-def test_a_window_takes_and_gives_vectors_from_where_they_lie(
-    world: Ranks, size: int
-) -> None:
+def test_window_transfers_device_vectors(world: Ranks, size: int) -> None:
     """Every rank puts to, gets from and accumulates into its neighbor's window."""
 
     def work(fabric: Fabric) -> Any:
         right = (fabric.rank + 1) % size
-        out, into = vector(fabric, fabric.rank), put(fabric, np.zeros(LENGTH))
+        out, into = vector(fabric, fabric.rank), to_device(fabric, np.zeros(LENGTH))
         window = fabric.vectors(2 * LENGTH, out)
         first, second = slice(0, LENGTH), slice(LENGTH, 2 * LENGTH)
         window.put(out, right, first)
@@ -129,7 +125,7 @@ def test_a_window_takes_and_gives_vectors_from_where_they_lie(
         assert lies_there
 
 
-def test_slow_links_slow_down_whatever_carries_them(world: Ranks) -> None:
+def test_slow_links_delay_every_transport(world: Ranks) -> None:
     def work(fabric: Fabric) -> float:
         slow = with_slow_links(fabric, SlowLinksSpec(seconds=0.01))
         x = vector(fabric, fabric.rank)
@@ -142,21 +138,21 @@ def test_slow_links_slow_down_whatever_carries_them(world: Ranks) -> None:
         assert seconds >= 0.02 * (size > 1)
 
 
-def test_the_transport_is_what_was_asked_for_and_says_why(world: Ranks) -> None:
+def test_requested_transport_is_used_and_reported(world: Ranks) -> None:
     def work(fabric: Fabric) -> Any:
         transport = getattr(fabric, "transport", None)
         return transport and asdict(transport)
 
     size = min(3, world.max_ranks)
-    found, *others = world.together(size, work)
-    assert all(other == found for other in others)
+    result, *others = world.together(size, work)
+    assert all(other == result for other in others)
     device, _, asked = os.environ.get("DSGD_BENCH_TEST_DEVICE", "").partition(":")
     if world.kind == "virtual":
-        assert found is None
+        assert result is None
     elif device in ("", "mpi"):
-        assert found["vectors"] == ("mpi" if device or size == 1 else "shared")
-        assert found["why"]
+        assert result["vectors"] == ("mpi" if device or size == 1 else "shared")
+        assert result["why"]
     else:
-        assert found["windows"] == ("ipc" if asked == "ipc" else "staged")
-        assert found["messages"] == ("gpu-aware" if asked == "gpu-aware" else "staged")
-        assert found["why"]
+        assert result["windows"] == ("ipc" if asked == "ipc" else "staged")
+        assert result["messages"] == ("gpu-aware" if asked == "gpu-aware" else "staged")
+        assert result["why"]

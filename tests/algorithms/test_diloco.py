@@ -24,23 +24,21 @@ def run(
     return np.array([w.models for w in world.together(size, work)])
 
 
-def test_an_outer_step_of_one_is_local_sgd(world: RankBackend, size: int) -> None:
+def test_unit_outer_lr_matches_local_sgd(world: RankBackend, size: int) -> None:
     ours = run(world, size, "diloco", every=4, **PLAIN)
     theirs = run(world, size, "localsgd", every=4)
     # z - mean(z - x) instead of mean(x): rounding error
     np.testing.assert_allclose(ours, theirs, rtol=0, atol=1e-14)
 
 
-def test_an_outer_step_after_every_step_is_allreduce(
-    world: RankBackend, size: int
-) -> None:
+def test_outer_step_every_step_matches_allreduce(world: RankBackend, size: int) -> None:
     ours = run(world, size, "diloco", every=1, **PLAIN)
     theirs = run(world, size, "allreduce")
     np.testing.assert_allclose(ours, theirs, rtol=0, atol=1e-14)
 
 
 @pytest.mark.parametrize("nesterov", [False, True])
-def test_the_outer_optimizer_is_that_of_the_textbook(
+def test_outer_optimizer_matches_reference(
     world: RankBackend, size: int, nesterov: bool
 ) -> None:
     """Descend the mean pseudo-gradient; a published version had the wrong sign."""
@@ -69,9 +67,7 @@ def test_the_outer_optimizer_is_that_of_the_textbook(
         np.testing.assert_allclose(models[:, step], np.array([z] * size), atol=1e-13)
 
 
-def test_fragments_take_turns_and_all_workers_agree_on_each(
-    world: RankBackend, size: int
-) -> None:
+def test_fragments_are_synchronized_in_turn(world: RankBackend, size: int) -> None:
     """Seven elements form fragments of 2, 2 and 3; one is averaged every two steps."""
     models = run(world, size, "diloco", every=6, fragments=3, **PLAIN)
     parts = {2: slice(0, 2), 4: slice(2, 4), 6: slice(4, 7)}
@@ -83,7 +79,7 @@ def test_fragments_take_turns_and_all_workers_agree_on_each(
             assert (np.delete(apart, range(7)[due]) > 1e-4).all()
 
 
-def test_a_mean_that_is_awaited_late_is_of_what_was_there_when_it_began(
+def test_deferred_all_reduce_uses_values_from_its_start(
     world: RankBackend, size: int
 ) -> None:
     """Each worker adopts z from `tau` steps ago, minus the steps it has taken since."""
@@ -95,7 +91,7 @@ def test_a_mean_that_is_awaited_late_is_of_what_was_there_when_it_began(
         assert np.ptp(models[:, 5], axis=0).max() > 1e-3
 
 
-def test_workers_that_keep_their_own_model_never_agree() -> None:
+def test_workers_that_keep_local_model_never_agree() -> None:
     models = run(VirtualRanks(), 4, "diloco", every=2, alpha=1.0, **PLAIN)
     alone = run(VirtualRanks(), 4, "localsgd", every=10**6)
     np.testing.assert_allclose(models, alone, rtol=0, atol=1e-14)

@@ -24,11 +24,11 @@ FORMS = ("dpsgd", "dpsgd-atc")
 both = pytest.mark.parametrize("kind", FORMS)
 
 
-def centers(size: int) -> Array:
+def local_optima(size: int) -> Array:
     return np.array([np.cos(np.arange(7) + rank) for rank in range(size)])
 
 
-def bowls(rank: int, step: int, x: Array) -> Array:
+def quadratic_gradients(rank: int, step: int, x: Array) -> Array:
     """f_i(x) = a/2 ||x - c_i||^2."""
     return CURVATURE * (x - np.cos(np.arange(x.size) + rank))
 
@@ -37,7 +37,7 @@ def run(
     world: Any, size: int, kind: str, *, graph: str, **more: Any
 ) -> list[RankRecord]:
     def work(fabric: Fabric) -> RankRecord:
-        options: dict[str, Any] = {"slope": bowls, "steps": 12} | more
+        options: dict[str, Any] = {"slope": quadratic_gradients, "steps": 12} | more
         return run_rank(
             fabric,
             kind,
@@ -50,9 +50,9 @@ def run(
     return world.together(size, work)
 
 
-def stacked(walks: list[RankRecord]) -> Array:
+def stack_models(records: list[RankRecord]) -> Array:
     """Return all models, shape (steps + 1, ranks, dim)."""
-    return np.array([w.models for w in walks]).swapaxes(0, 1)
+    return np.array([w.models for w in records]).swapaxes(0, 1)
 
 
 @pytest.mark.parametrize(
@@ -65,25 +65,28 @@ def test_models_follow_the_matrix_recursion(
     world: Ranks, size: int, kind: str, graph: str
 ) -> None:
     """X <- X W - lr G(X), or X <- (X - lr G(X)) W; X has a model per row here."""
-    found = stacked(run(world, size, kind, graph=graph))
+    result = stack_models(run(world, size, kind, graph=graph))
     near = graphs.make(graph, size)
-    x = found[0]
-    for step in range(1, len(found)):
+    x = result[0]
+    for step in range(1, len(result)):
         w = near.weights(step - 1)
-        g = CURVATURE * (x - centers(size))
+        g = CURVATURE * (x - local_optima(size))
         x = w @ x - LR * g if kind == "dpsgd" else w @ (x - LR * g)
         # rounding error of a dozen steps on models of order one
-        np.testing.assert_allclose(found[step], x, rtol=0, atol=1e-13)
+        np.testing.assert_allclose(result[step], x, rtol=0, atol=1e-13)
 
 
-def test_adapt_then_combine_on_a_complete_graph_is_allreduce(
+def test_adapt_then_combine_on_complete_graph_matches_allreduce(
     world: Ranks, size: int
 ) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
         ours = run_rank(
-            fabric, "dpsgd-atc", slope=bowls, settings={"graph": "complete"}
+            fabric,
+            "dpsgd-atc",
+            slope=quadratic_gradients,
+            settings={"graph": "complete"},
         )
-        return ours, run_rank(fabric, "allreduce", slope=bowls)
+        return ours, run_rank(fabric, "allreduce", slope=quadratic_gradients)
 
     for ours, theirs in world.together(size, work):
         # rounding error from averaging models instead of gradients
@@ -91,11 +94,11 @@ def test_adapt_then_combine_on_a_complete_graph_is_allreduce(
 
 
 @both
-def test_without_gradients_the_disagreement_shrinks_by_the_spectral_gap(
+def test_consensus_distance_contracts_by_spectral_gap(
     world: Ranks, size: int, kind: str
 ) -> None:
-    found = stacked(run(world, size, kind, graph="ring", slope=zero_gradient))
-    apart = ((found - found.mean(axis=1, keepdims=True)) ** 2).sum(axis=(1, 2))
+    result = stack_models(run(world, size, kind, graph="ring", slope=zero_gradient))
+    apart = ((result - result.mean(axis=1, keepdims=True)) ** 2).sum(axis=(1, 2))
     second = 1 - graphs.make("ring", size).spectral_gap()
     # allow for rounding error, even where one averaging reaches consensus
     assert (apart[1:] <= second**2 * apart[:-1] * (1 + 1e-9) + 1e-28).all()
@@ -105,7 +108,7 @@ def test_without_gradients_the_disagreement_shrinks_by_the_spectral_gap(
 @pytest.mark.parametrize("size", [2, 3, 5, 8])
 @both
 @pytest.mark.slow
-def test_fixed_points_on_quadratics_are_the_closed_forms(
+def test_fixed_points_on_quadratics_match_closed_forms(
     kind: str, size: int, graph: str
 ) -> None:
     """The mean is exact; along every eigenvector of W the models differ by O(lr)."""
@@ -113,12 +116,14 @@ def test_fixed_points_on_quadratics_are_the_closed_forms(
     def work(fabric: Fabric) -> RankRecord:
         optimizer = OptimizerSpec(lr=LR)
         more: dict[str, Any] = {"optimizer": optimizer, "settings": {"graph": graph}}
-        return run_rank(fabric, kind, slope=bowls, steps=400, compute=0.0, **more)
+        return run_rank(
+            fabric, kind, slope=quadratic_gradients, steps=400, compute=0.0, **more
+        )
 
     final = np.array([w.final for w in World(size).run(work)])
     eigenvalues, vectors = np.linalg.eigh(graphs.make(graph, size).weights())
     step = LR * CURVATURE
-    projected = vectors.T @ centers(size)
+    projected = vectors.T @ local_optima(size)
     gain = {
         "dpsgd": step / (1 - eigenvalues + step),
         "dpsgd-atc": step * eigenvalues / (1 - (1 - step) * eigenvalues),
@@ -128,12 +133,12 @@ def test_fixed_points_on_quadratics_are_the_closed_forms(
         vectors.T @ final, gain[:, None] * projected, rtol=0, atol=1e-12
     )
     np.testing.assert_allclose(
-        final.mean(axis=0), centers(size).mean(axis=0), rtol=0, atol=1e-12
+        final.mean(axis=0), local_optima(size).mean(axis=0), rtol=0, atol=1e-12
     )
 
 
 @pytest.mark.slow
-def test_uneven_curvatures_bias_the_mean_by_about_the_learning_rate() -> None:
+def test_unequal_curvatures_bias_mean_by_order_of_lr() -> None:
     """With different curvatures a_i, halving lr halves the error of the mean."""
     size = 4
 
@@ -152,7 +157,7 @@ def test_uneven_curvatures_bias_the_mean_by_about_the_learning_rate() -> None:
 
         final = np.mean([w.final for w in World(size).run(work)], axis=0)
         a = 0.3 + 0.2 * np.arange(size)
-        optimum = (a[:, None] * centers(size)).sum(axis=0) / a.sum()
+        optimum = (a[:, None] * local_optima(size)).sum(axis=0) / a.sum()
         return float(np.abs(final - optimum).max())
 
     coarse, fine = error(0.08), error(0.04)
@@ -160,7 +165,7 @@ def test_uneven_curvatures_bias_the_mean_by_about_the_learning_rate() -> None:
     assert 0.4 < fine / coarse < 0.6
 
 
-def test_the_exchange_of_the_paper_form_hides_behind_the_gradient() -> None:
+def test_paper_form_overlaps_exchange_with_gradient() -> None:
     """A 5 ms transfer is free during a 20 ms gradient, but adds 5 ms after it."""
 
     def step_of(kind: str) -> float:
@@ -179,7 +184,7 @@ def test_the_exchange_of_the_paper_form_hides_behind_the_gradient() -> None:
 
 
 @both
-def test_waiting_is_booked_for_the_neighbor_that_was_late(kind: str) -> None:
+def test_waiting_is_attributed_to_late_neighbor(kind: str) -> None:
     def work(fabric: Fabric) -> RankRecord:
         from dsgd_bench.spec.trial import SlowdownSpec
 
@@ -191,10 +196,10 @@ def test_waiting_is_booked_for_the_neighbor_that_was_late(kind: str) -> None:
         }
         return run_rank(fabric, kind, steps=6, **more)
 
-    walks = World(4).run(work)
+    records = World(4).run(work)
     for rank in (0, 2):
-        assert (walks[rank].column("waited_for")[1:] == 1).all()
+        assert (records[rank].column("waited_for")[1:] == 1).all()
         # in the steady state a step lasts 40 ms, of which 10 are computing
-        waiting = walks[rank].column("waiting")[2:]
+        waiting = records[rank].column("waiting")[2:]
         np.testing.assert_allclose(waiting, 0.03, rtol=0.02)
-    assert walks[1].column("waiting").sum() < 1e-4
+    assert records[1].column("waiting").sum() < 1e-4

@@ -32,18 +32,18 @@ def run(size: int, kind: str, seed: int = 0, **more: Any) -> list[RankRecord]:
     return World(size, network, seed).run(work)
 
 
-def ends(walks: list[RankRecord]) -> tuple[Array, Array]:
+def final_models(records: list[RankRecord]) -> tuple[Array, Array]:
     """Return the final models of the workers, and the center."""
-    models = np.array([w.final for w in walks if not w.serves])
-    return models, np.sum([w.final for w in walks if w.serves], axis=0)
+    models = np.array([w.final for w in records if not w.serves])
+    return models, np.sum([w.final for w in records if w.serves], axis=0)
 
 
 @both
 @pytest.mark.slow
-def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
+def test_exchange_conserves_sum_of_models_and_center(kind: str) -> None:
     """On any schedule, only gradients change the sum, each by -lr g."""
     for seed in range(100):
-        walks = run(
+        records = run(
             3 + seed % 4,
             kind,
             seed,
@@ -53,8 +53,8 @@ def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
             compute=1e-5,
             settings={"servers": 1 + seed % 2, **({"mu": 0.0} if "m" in kind else {})},
         )
-        models, center = ends(walks)
-        spent = sum(w.gradient_sum for w in walks)
+        models, center = final_models(records)
+        spent = sum(w.gradient_sum for w in records)
         total = (len(models) + 1) * initial_model(0) - 0.1 * spent
         # rounding error of a few dozen exchanges
         np.testing.assert_allclose(
@@ -63,7 +63,7 @@ def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
 
 
 @both
-def test_without_gradients_all_come_to_the_common_mean(kind: str) -> None:
+def test_converges_to_common_mean_without_gradients(kind: str) -> None:
     """The limit is (sum x_i + c) / (n + 1), with c starting at the servers' model."""
 
     def work(fabric: Fabric) -> RankRecord:
@@ -72,7 +72,7 @@ def test_without_gradients_all_come_to_the_common_mean(kind: str) -> None:
             fabric, kind, slope=zero_gradient, steps=200, start=start, compute=0.01
         )
 
-    models, center = ends(World(5).run(work))
+    models, center = final_models(World(5).run(work))
     expected = np.mean([initial_model(rank) for rank in range(5)], axis=0)
     # with alpha = 0.225, the slowest mode shrinks to at most 0.775 per exchange
     np.testing.assert_allclose(models, np.tile(expected, (4, 1)), rtol=0, atol=1e-9)
@@ -80,19 +80,19 @@ def test_without_gradients_all_come_to_the_common_mean(kind: str) -> None:
 
 
 @both
-def test_without_a_force_everybody_is_alone(kind: str) -> None:
+def test_zero_beta_decouples_workers(kind: str) -> None:
     settings = {"beta": 0.0} | ({"mu": 0.5} if kind == "eamsgd" else {})
-    walks = run(4, kind, steps=6, settings=settings)
+    records = run(4, kind, steps=6, settings=settings)
     [alone] = World(1).run(
         lambda fabric: run_rank(fabric, kind, steps=6, settings=settings)
     )
-    np.testing.assert_array_equal(walks[0].models, alone.models)
-    np.testing.assert_array_equal(ends(walks)[1], initial_model(0))
+    np.testing.assert_array_equal(records[0].models, alone.models)
+    np.testing.assert_array_equal(final_models(records)[1], initial_model(0))
 
 
 @pytest.mark.parametrize("every", [1, 3])
 @pytest.mark.slow
-def test_the_fixed_point_on_quadratics(every: int) -> None:
+def test_fixed_point_on_quadratics(every: int) -> None:
     """x_i = (lr a c_i + alpha c) / (lr a + alpha) and c = mean c_i, for H = 1.
 
     At the fixed point the differences cancel, so in lockstep the order in which the
@@ -101,7 +101,7 @@ def test_the_fixed_point_on_quadratics(every: int) -> None:
     workers, lr, beta = 4, 0.2, 0.1
     alpha, step = beta / workers, lr * 0.5
 
-    walks = run(
+    records = run(
         workers + 1,
         "easgd",
         steps=600,
@@ -110,7 +110,7 @@ def test_the_fixed_point_on_quadratics(every: int) -> None:
         optimizer=OptimizerSpec(lr=lr),
         settings={"beta": beta, "every": every},
     )
-    models, center = ends(walks)
+    models, center = final_models(records)
     c = np.array([np.cos(np.arange(7) + rank) for rank in range(workers)])
     # sequential arrival: within a round the center moves by up to alpha per worker,
     # times the differences, which are below 1
@@ -123,7 +123,7 @@ def test_the_fixed_point_on_quadratics(every: int) -> None:
         assert slack < 0.1 * np.abs(models - center).max()
 
 
-def test_the_fixed_point_of_two_workers_that_take_turns_is_exact() -> None:
+def test_fixed_point_of_two_alternating_workers_is_exact() -> None:
     """Worker 1 sees the center that worker 0 just moved, giving four equations.
 
         lr a (x_i - c_i) + d_i = 0,   d_0 = alpha (x_0 - c),   d_1 = alpha (x_1 - c'),
@@ -134,7 +134,7 @@ def test_the_fixed_point_of_two_workers_that_take_turns_is_exact() -> None:
     lr, alpha = 0.2, 0.3
     step = 0.5 * lr  # 0.5 is the curvature of `quadratic_gradient`
 
-    walks = run(
+    records = run(
         3,
         "easgd",
         steps=800,
@@ -143,7 +143,7 @@ def test_the_fixed_point_of_two_workers_that_take_turns_is_exact() -> None:
         # the total lag is below one step, so the workers' order never changes
         slowdown=SlowdownSpec("constant", ranks=(1,), factor=1.0005),
     )
-    models, center = ends(walks)
+    models, center = final_models(records)
     matrix = [
         [step + alpha, 0.0, -alpha, 0.0],
         [0.0, step + alpha, 0.0, -alpha],
@@ -158,7 +158,7 @@ def test_the_fixed_point_of_two_workers_that_take_turns_is_exact() -> None:
     np.testing.assert_allclose(models.mean(0), c.mean(0), rtol=0, atol=1e-13)
 
 
-def test_the_elastic_force_uses_one_difference_for_both_ends() -> None:
+def test_worker_and_center_apply_same_difference() -> None:
     """Check one exchange of one worker: x = 3, c = 1, alpha = 0.5, no gradient."""
 
     def work(fabric: Fabric) -> RankRecord:
@@ -173,38 +173,38 @@ def test_the_elastic_force_uses_one_difference_for_both_ends() -> None:
             settings=settings,
         )
 
-    models, center = ends(World(2).run(work))
+    models, center = final_models(World(2).run(work))
     np.testing.assert_array_equal(models, [[2.0, 2.0]])
     np.testing.assert_array_equal(center, [2.0, 2.0])
 
 
-def test_the_model_that_is_sent_is_the_one_before_the_local_step() -> None:
+def test_sends_model_from_before_local_step() -> None:
     """x = c = 1 at the start: the first d is zero though a gradient is computed."""
-    walks = run(2, "easgd", steps=1, slope=lambda *_: 1.0)
-    models, center = ends(walks)
+    records = run(2, "easgd", steps=1, slope=lambda *_: 1.0)
+    models, center = final_models(records)
     np.testing.assert_allclose(models[0], initial_model(0) - 0.1, rtol=0, atol=1e-15)
     np.testing.assert_array_equal(center, initial_model(0))
 
 
-def test_momentum_is_nesterovs_at_the_model_ahead() -> None:
+def test_eamsgd_uses_nesterov_lookahead() -> None:
     """Check three steps of v <- mu v - lr g(x + mu v), x <- x + v; no elastic force."""
     settings = {"beta": 0.0, "mu": 0.5}
-    [found] = World(1).run(
+    [result] = World(1).run(
         lambda fabric: run_rank(
             fabric, "eamsgd", steps=3, slope=quadratic_gradient, settings=settings
         )
     )
     x, v = initial_model(0), np.zeros(7)
-    for model in found.models[1:]:
+    for model in result.models[1:]:
         v = 0.5 * v - 0.1 * quadratic_gradient(0, 0, x + 0.5 * v)
         x = x + v
         np.testing.assert_allclose(model, x, rtol=0, atol=1e-15)
 
 
 @both
-def test_a_model_is_sent_every_so_many_steps(kind: str) -> None:
-    walks = run(3, kind, steps=6, settings={"every": 3})
-    for w in walks:
+def test_sends_one_model_per_period(kind: str) -> None:
+    records = run(3, kind, steps=6, settings={"every": 3})
+    for w in records:
         per_worker = [56, 0, 0, 56, 0, 0]
         expected = 4 * 56 if w.serves else per_worker
         booked = w.column("bytes_out")

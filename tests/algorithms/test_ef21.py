@@ -12,14 +12,14 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.harness import RankRecord, run_rank
-from tests.algorithms.test_choco import read
+from tests.algorithms.test_choco import decoded_rows
 from tests.support.worlds import Ranks
 
 LR, SHARE, STEPS = 0.1, 0.3, 9
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_models_follow_the_recursion_of_the_paper(
+def test_models_follow_paper_recursion(
     world: Ranks, size: int, codec: CodecName
 ) -> None:
     """c_i = C(g_i - h_i); h_i <- h_i + c_i; h <- h + mean of c_i, for each rank's part.
@@ -31,27 +31,29 @@ def test_models_follow_the_recursion_of_the_paper(
         settings = {"codec": codec, "share": SHARE}
         return run_rank(fabric, "ef21", steps=STEPS, settings=settings)
 
-    walks = world.together(size, work)
-    x = walks[0].models[0]
+    records = world.together(size, work)
+    x = records[0].models[0]
     known, sent = np.zeros((size, x.size)), np.zeros(x.size)
     ends = [x.size * k // size for k in range(size + 1)]
     for step in range(STEPS):
-        gradients = np.array([w.gradients[step] for w in walks])
+        gradients = np.array([w.gradients[step] for w in records])
         for start, end in pairwise(ends):
             part = slice(start, end)
             if size == 1:  # nothing is sent
                 known[:], sent = gradients, gradients[0]
                 continue
-            known[:, part] += read(codec, gradients[:, part] - known[:, part], step)
+            known[:, part] += decoded_rows(
+                codec, gradients[:, part] - known[:, part], step
+            )
             news = known[:, part].mean(axis=0) - sent[part]
-            sent[part] += read(codec, news[np.newaxis], step)[0]
+            sent[part] += decoded_rows(codec, news[np.newaxis], step)[0]
         x = x - LR * sent
-        for w in walks:
+        for w in records:
             # the sign codec's scale is single precision and may round either way
             np.testing.assert_allclose(w.models[step + 1], x, rtol=0, atol=1e-8)
 
 
-def distance(kind: str) -> float:
+def distance_from_optimum(kind: str) -> float:
     """Return the distance from the optimum with top-k on heterogeneous quadratics."""
     centers = [3 * np.cos(np.arange(7) + 2 * rank) for rank in range(3)]
 
@@ -67,7 +69,7 @@ def distance(kind: str) -> float:
     return float(np.abs(final - np.mean(centers, axis=0)).max())
 
 
-def test_sparse_differences_lead_to_the_optimum_of_uneven_shards() -> None:
+def test_topk_converges_on_non_iid_data() -> None:
     """Classic error feedback oscillates, because the local gradients do not vanish."""
-    assert distance("ef21") < 1e-5
-    assert distance("allreduce-coded") > 1e-2
+    assert distance_from_optimum("ef21") < 1e-5
+    assert distance_from_optimum("allreduce-coded") > 1e-2

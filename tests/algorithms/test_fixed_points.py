@@ -38,11 +38,11 @@ Their models also stay close to each other, and a straggler blocks no other work
 IDENTICAL = [name for name, a in ALGORITHMS.items() if "identical" in a.traits]
 
 
-def centers() -> Array:
+def local_optima() -> Array:
     return np.array([np.cos(np.arange(7) + rank) for rank in range(WORKERS)])
 
 
-def settle(
+def run_to_fixed_point(
     kind: str, slope: GradientFunction, lr: float, **more: Any
 ) -> tuple[Array, list[int]]:
     """Return the final center (or mean model) and the workers' step counts."""
@@ -53,31 +53,31 @@ def settle(
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(fabric, kind, slope=slope, **more)
 
-    walks = World(ranks).run(work)
-    workers = [w for w in walks if not w.serves]
-    served = [w.final for w in walks if w.serves]
+    records = World(ranks).run(work)
+    workers = [w for w in records if not w.serves]
+    served = [w.final for w in records if w.serves]
     final = served[0] if served else np.mean([w.final for w in workers], axis=0)
     return final, [len(w.rows) for w in workers]
 
 
 @pytest.mark.parametrize("kind", IDENTICAL)
 @pytest.mark.slow
-def test_averaged_gradients_solve_uneven_curvatures_exactly(kind: str) -> None:
+def test_gradient_averaging_is_exact_for_unequal_curvatures(kind: str) -> None:
     """A shared x solves sum_i g_i(x) = 0, so there is no O(lr) bias."""
     curvatures = np.array([0.3, 0.5, 0.7, 0.9])
 
     def slope(rank: int, step: int, x: Array) -> Array:
-        return curvatures[rank] * (x - centers()[rank])
+        return curvatures[rank] * (x - local_optima()[rank])
 
-    final, _ = settle(kind, slope, 0.5, steps=200, compute=0.0)
-    optimum = curvatures @ centers() / curvatures.sum()
+    final, _ = run_to_fixed_point(kind, slope, 0.5, steps=200, compute=0.0)
+    optimum = curvatures @ local_optima() / curvatures.sum()
     # 0.7**200 of the initial error remains, plus rounding error
     np.testing.assert_allclose(final, optimum, rtol=0, atol=1e-14)
 
 
 @pytest.mark.parametrize("kind", AVERAGING)
 @pytest.mark.slow
-def test_a_slow_worker_counts_by_its_rate_where_nobody_waits(kind: str) -> None:
+def test_asynchronous_straggler_is_weighted_by_its_speed(kind: str) -> None:
     """The fixed point solves sum_i r_i g_i = 0, with r_i in gradients per second.
 
     Synchronous algorithms weight all workers equally, so the test must distinguish the
@@ -85,19 +85,23 @@ def test_a_slow_worker_counts_by_its_rate_where_nobody_waits(kind: str) -> None:
     """
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)
     budget = BudgetSpec(seconds=1.2)
-    final, steps = settle(kind, quadratic_gradient, 0.05, budget=budget, slowdown=slow)
+    final, steps = run_to_fixed_point(
+        kind, quadratic_gradient, 0.05, budget=budget, slowdown=slow
+    )
     rates = np.array(steps) / sum(steps)
     np.testing.assert_allclose(rates, np.array([1, 5, 5, 5]) / 16, rtol=0.05)
-    weighted, plain = rates @ centers(), centers().mean(axis=0)
+    weighted, plain = rates @ local_optima(), local_optima().mean(axis=0)
     apart = np.abs(weighted - plain).max()
     # lr a = 0.025: the models settle within that fraction of the distances (about one),
     # and each of the straggler's gradients causes a jump of that size
     assert np.abs(final - weighted).max() < 0.25 * apart
 
 
-def test_where_all_wait_a_slow_worker_counts_like_any_other() -> None:
+def test_synchronous_straggler_has_equal_weight() -> None:
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)
-    final, _ = settle("allreduce", quadratic_gradient, 0.05, steps=1200, slowdown=slow)
+    final, _ = run_to_fixed_point(
+        "allreduce", quadratic_gradient, 0.05, steps=1200, slowdown=slow
+    )
     # 0.975**1200 = 6e-14 of the initial error remains
-    np.testing.assert_allclose(final, centers().mean(axis=0), rtol=0, atol=1e-12)
+    np.testing.assert_allclose(final, local_optima().mean(axis=0), rtol=0, atol=1e-12)
     assert np.abs(final - initial_model(0)).max() > 0.1

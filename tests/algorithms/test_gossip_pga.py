@@ -8,16 +8,16 @@ from dsgd_bench.testing.harness import RankRecord, run_rank
 from tests.support.worlds import Ranks
 
 
-def test_models_follow_the_two_kinds_of_steps(world: Ranks, size: int) -> None:
+def test_alternates_gossip_and_global_averaging(world: Ranks, size: int) -> None:
     """X <- (X - lr G(X)) W, or the mean of X - lr G(X); a model per row here."""
     every, settings = 3, {"graph": "ring", "every": 3}
 
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(fabric, "gossip-pga", steps=8, settings=settings)
 
-    walks = world.together(size, work)
-    models = np.array([w.models for w in walks]).swapaxes(0, 1)
-    slopes = np.array([w.gradients for w in walks]).swapaxes(0, 1)
+    records = world.together(size, work)
+    models = np.array([w.models for w in records]).swapaxes(0, 1)
+    slopes = np.array([w.gradients for w in records]).swapaxes(0, 1)
     mixing = {False: graphs.make("ring", size).weights()}
     mixing[True] = np.full((size, size), 1 / size)
     for step in range(8):
@@ -27,7 +27,7 @@ def test_models_follow_the_two_kinds_of_steps(world: Ranks, size: int) -> None:
         np.testing.assert_allclose(models[step + 1], expected, rtol=0, atol=1e-14)
 
 
-def test_a_mean_in_every_step_is_allreduce(world: Ranks, size: int) -> None:
+def test_global_average_every_step_matches_allreduce(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
         ours = run_rank(fabric, "gossip-pga", steps=8, settings={"every": 1})
         return ours, run_rank(fabric, "allreduce", steps=8)

@@ -25,43 +25,41 @@ def run(kind: str, steps: int = 30, **settings: Any) -> list[RankRecord]:
     return World(5, AdversarialNetwork(jitter=0.3)).run(work)
 
 
-def models(walks: list[RankRecord]) -> Array:
-    return np.array(walks[-1].models)
+def models(records: list[RankRecord]) -> Array:
+    return np.array(records[-1].models)
 
 
 @pytest.mark.parametrize(
     ("kind", "settings"),
     [("ringmaster", {"limit": 10**9}), ("asgd-adaptive", {"allowed": 1e9})],
 )
-def test_where_every_delay_is_allowed_it_is_asgd(
-    kind: str, settings: dict[str, Any]
-) -> None:
+def test_unlimited_delay_matches_asgd(kind: str, settings: dict[str, Any]) -> None:
     np.testing.assert_array_equal(models(run(kind, **settings)), models(run("asgd")))
 
 
 @pytest.mark.parametrize("limit", [1, 2, 5, 9])
-def test_only_gradients_below_the_limit_move_the_model(limit: int) -> None:
-    walks = run("ringmaster", limit=limit)
-    dropped = walks[-1].column("dropped")
-    moved = np.abs(np.diff(models(walks), axis=0)).max(axis=1) > 0
+def test_ringmaster_applies_only_gradients_below_delay_limit(limit: int) -> None:
+    records = run("ringmaster", limit=limit)
+    dropped = records[-1].column("dropped")
+    moved = np.abs(np.diff(models(records), axis=0)).max(axis=1) > 0
     np.testing.assert_array_equal(moved, dropped == 0)
-    computed = sum(len(w.gradients) for w in walks[:-1])
+    computed = sum(len(w.gradients) for w in records[:-1])
     assert moved.sum() + dropped.sum() == len(dropped) == computed
     assert 0 < dropped.sum() < computed
-    delays = np.concatenate([w.column("staleness") for w in walks[:-1]])
+    delays = np.concatenate([w.column("staleness") for w in records[:-1]])
     assert (delays < limit).sum() == moved.sum()
 
 
-def test_a_limit_of_one_takes_gradients_of_the_newest_model_alone() -> None:
+def test_ringmaster_limit_one_applies_only_fresh_gradients() -> None:
     """The first gradient to arrive updates the model, making all others stale."""
-    walks = run("ringmaster", limit=1)
-    seen = models(walks)
+    records = run("ringmaster", limit=1)
+    seen = models(records)
     for before, after in pairwise(seen):
         if (after != before).any():
             step = (before - after) * 4 / 0.1  # lr is divided among four workers
             taken = [
                 np.abs(step - g).max()
-                for w in walks[:-1]
+                for w in records[:-1]
                 for x, g in zip(w.models, w.gradients, strict=False)
                 if (x == before).all()
             ]
@@ -69,16 +67,18 @@ def test_a_limit_of_one_takes_gradients_of_the_newest_model_alone() -> None:
 
 
 @pytest.mark.parametrize("batch", [1, 3, 4, 6])
-def test_rennala_moves_by_means_of_gradients_of_the_newest_model(batch: int) -> None:
+def test_rennala_applies_means_of_fresh_gradients(batch: int) -> None:
     """The server never waits for a straggler and drops its stale gradients."""
-    walks = run("rennala", batch=batch, restart=False)
-    seen, dropped = models(walks), walks[-1].column("dropped")
+    records = run("rennala", batch=batch, restart=False)
+    seen, dropped = models(records), records[-1].column("dropped")
     moved = np.abs(np.diff(seen, axis=0)).max(axis=1) > 0
     counted = np.cumsum(dropped == 0)
     np.testing.assert_array_equal(moved, (dropped == 0) & (counted % batch == 0))
     assert 0 < dropped.sum() < len(dropped)
     taken = [
-        (x, g) for w in walks[:-1] for x, g in zip(w.models, w.gradients, strict=False)
+        (x, g)
+        for w in records[:-1]
+        for x, g in zip(w.models, w.gradients, strict=False)
     ]
     first = int(np.flatnonzero(moved)[0])
     there = [g for x, g in taken if (x == seen[first]).all()]
@@ -87,11 +87,11 @@ def test_rennala_moves_by_means_of_gradients_of_the_newest_model(batch: int) -> 
     assert min(np.abs(mean - step).max() for mean in means) < 1e-12
 
 
-def test_late_gradients_count_less_where_the_rate_is_adaptive() -> None:
+def test_adaptive_asgd_scales_down_stale_gradients() -> None:
     """The scale is n / max(n, delay); a 7x straggler is about 20 updates late."""
-    walks = run("asgd-adaptive")
-    steps = np.diff(models(walks), axis=0)
-    slow, quick = walks[0], walks[1]
+    records = run("asgd-adaptive")
+    steps = np.diff(models(records), axis=0)
+    slow, quick = records[0], records[1]
     assert slow.column("staleness").max() > 12
     lengths = np.linalg.norm(steps, axis=1)
     assert quick.column("staleness").max() <= 6

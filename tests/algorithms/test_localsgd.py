@@ -13,7 +13,7 @@ from dsgd_bench.testing.harness import RankRecord, initial_model, run_rank
 from tests.support.worlds import Ranks
 
 
-def test_averaging_in_every_step_is_allreduce(world: Ranks, size: int) -> None:
+def test_averaging_every_step_matches_allreduce(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
         ours = run_rank(fabric, "localsgd", steps=8, settings={"every": 1})
         return ours, run_rank(fabric, "allreduce", steps=8)
@@ -23,9 +23,7 @@ def test_averaging_in_every_step_is_allreduce(world: Ranks, size: int) -> None:
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
 
 
-def test_sparse_averages_of_a_whole_model_are_those_of_every_step(
-    world: Ranks, size: int
-) -> None:
+def test_sparta_at_full_density_averages_every_step(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
         ours = run_rank(fabric, "sparta", steps=8, settings={"share": 1.0})
         return ours, run_rank(fabric, "localsgd", steps=8, settings={"every": 1})
@@ -34,12 +32,12 @@ def test_sparse_averages_of_a_whole_model_are_those_of_every_step(
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-15)
 
 
-def test_sparse_averages_come_to_every_element_in_turn(world: Ranks, size: int) -> None:
-    walks = world.together(
+def test_sparta_averages_every_element_in_turn(world: Ranks, size: int) -> None:
+    records = world.together(
         size,
         lambda fabric: run_rank(fabric, "sparta", steps=9, settings={"share": 0.3}),
     )
-    models = np.array([w.models for w in walks])
+    models = np.array([w.models for w in records])
     for step in range(1, 10):
         apart = np.abs(models[:, step] - models[0, step]).max(axis=0)
         equal = np.arange(7) % 3 == (step - 1) % 3
@@ -49,16 +47,16 @@ def test_sparse_averages_come_to_every_element_in_turn(world: Ranks, size: int) 
 
 
 @pytest.mark.parametrize("every", [2, 3, 5])
-def test_models_are_equal_after_every_averaging_and_alone_in_between(
+def test_models_agree_after_averaging_and_are_independent_between(
     world: Ranks, size: int, every: int
 ) -> None:
-    walks = world.together(
+    records = world.together(
         size,
         lambda fabric: run_rank(
             fabric, "localsgd", steps=11, settings={"every": every}
         ),
     )
-    models = np.array([w.models for w in walks])
+    models = np.array([w.models for w in records])
     for step in range(12):
         apart = np.abs(models[:, step] - models[0, step]).max()
         if step % every == 0:
@@ -66,7 +64,7 @@ def test_models_are_equal_after_every_averaging_and_alone_in_between(
             assert apart <= 1e-14
         elif size > 1:
             assert apart > 1e-3
-    for w in walks:
+    for w in records:
         # a step that is not averaged is plain SGD
         np.testing.assert_allclose(
             w.models[1], w.models[0] - 0.1 * w.gradients[0], rtol=0, atol=1e-15
@@ -94,12 +92,12 @@ def final_error(curvatures: Array, every: int, lr: float) -> float:
 
 @pytest.mark.parametrize("every", [1, 3, 10])
 @pytest.mark.slow
-def test_equal_curvatures_are_solved_exactly_for_any_interval(every: int) -> None:
+def test_exact_for_equal_curvatures_at_any_period(every: int) -> None:
     assert final_error(np.full(4, 0.5), every, 0.2) < 1e-13
 
 
 @pytest.mark.slow
-def test_uneven_curvatures_are_off_by_the_rate_and_the_interval() -> None:
+def test_bias_for_unequal_curvatures_grows_with_lr_and_period() -> None:
     """The bias is O(lr (H - 1)): zero for H = 1, and about halved by halving lr."""
     curvatures = np.array([0.3, 0.5, 0.7, 0.9])
     assert final_error(curvatures, 1, 0.1) < 1e-13
@@ -109,7 +107,7 @@ def test_uneven_curvatures_are_off_by_the_rate_and_the_interval() -> None:
     assert final_error(curvatures, 9, 0.05) > 1.5 * fine
 
 
-def test_post_local_sgd_is_allreduce_first_and_local_afterwards(
+def test_postlocal_switches_from_allreduce_to_local_sgd(
     world: Ranks, size: int
 ) -> None:
     """With 1024 samples and batch size 1, the switch comes after 4 steps."""
@@ -135,7 +133,7 @@ def test_post_local_sgd_is_allreduce_first_and_local_afterwards(
     assert (apart[[0, 1, 2, 3, 4, 7, 10]] <= 1e-14).all()
 
 
-def test_jitter_averages_out_between_two_meetings() -> None:
+def test_jitter_averages_out_over_local_steps() -> None:
     """Random slowdowns cost less time if ranks synchronize less often."""
 
     def seconds(every: int) -> float:
@@ -156,12 +154,12 @@ def test_jitter_averages_out_between_two_meetings() -> None:
     assert seconds(10) < 0.8 * seconds(1)
 
 
-def test_the_start_may_differ_and_is_averaged_away() -> None:
+def test_averaging_removes_initial_differences() -> None:
     def work(fabric: Fabric) -> RankRecord:
         start = initial_model(fabric.rank)
         return run_rank(fabric, "localsgd", start=start, steps=4, settings={"every": 4})
 
-    walks = World(3).run(work)
-    spent = np.mean([w.gradient_sum for w in walks], axis=0)
+    records = World(3).run(work)
+    spent = np.mean([w.gradient_sum for w in records], axis=0)
     expected = np.mean([initial_model(rank) for rank in range(3)], axis=0) - 0.1 * spent
-    np.testing.assert_allclose(walks[1].final, expected, rtol=0, atol=1e-14)
+    np.testing.assert_allclose(records[1].final, expected, rtol=0, atol=1e-14)

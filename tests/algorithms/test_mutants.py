@@ -32,13 +32,13 @@ from tests.unit.exchanges import test_replicas as replica_contracts
 
 FAILURES = (AssertionError, ContractError, FabricError)
 
-ONE_WORKER, KEEPS_MEAN, AGREES = "one-worker", "mean-preserving", "consensus"
-SAME_STEPS, SAME_SEED, WHOLE_BATCH = "synchronous", "reproducible", "one-batch"
-FINAL, TRAFFIC = "final-model", "traffic"
+ONE_WORKER, MEAN_PRESERVING, CONSENSUS = "one-worker", "mean-preserving", "consensus"
+SYNCHRONOUS, REPRODUCIBLE, ONE_BATCH = "synchronous", "reproducible", "one-batch"
+FINAL_MODEL, TRAFFIC = "final-model", "traffic"
 
 
 @pytest.fixture
-def breed(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
+def register_mutant(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
     """Register a generator function as an algorithm and return its name."""
 
     def enter(steps: Callable[..., Steps], *traits: str) -> str:
@@ -53,19 +53,21 @@ def breed(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
     return enter
 
 
-def passes(contract: str, kind: str, size: int) -> None:
+def assert_passes(contract: str, kind: str, size: int) -> None:
     CONTRACTS[contract].holds(Case(kind, size))
 
 
-def fails(contract: str, kind: str, size: int) -> None:
+def assert_fails(contract: str, kind: str, size: int) -> None:
     with pytest.raises(ContractError):
-        passes(contract, kind, size)
+        assert_passes(contract, kind, size)
 
 
 # --- synchronous mutants
 
 
-def gossip(weights: Callable[[int, int], dict[int, float]], what: str = "x") -> Any:
+def make_gossip(
+    weights: Callable[[int, int], dict[int, float]], what: str = "x"
+) -> Any:
     """Return D-PSGD with custom mixing weights, mixing `x` or, wrongly, `g`."""
 
     def steps(x: Array, worker: Any) -> Iterator[Array]:
@@ -89,12 +91,12 @@ def gossip(weights: Callable[[int, int], dict[int, float]], what: str = "x") -> 
     return steps
 
 
-def ring(rank: int, size: int) -> dict[int, float]:
+def ring_weights(rank: int, size: int) -> dict[int, float]:
     row = graphs.make("ring", size).weights()[rank]
     return {other: weight for other, weight in enumerate(row) if weight}
 
 
-def ring_that_lists_a_neighbor_twice(rank: int, size: int) -> dict[int, float]:
+def ring_weights_with_duplicate(rank: int, size: int) -> dict[int, float]:
     """With two ranks the only neighbor counts twice, so the weights sum to 4/3."""
     listed = [(rank - 1) % size, (rank + 1) % size]
     weights = {rank: 1 - len(set(listed)) / 3}
@@ -103,31 +105,31 @@ def ring_that_lists_a_neighbor_twice(rank: int, size: int) -> dict[int, float]:
     return weights
 
 
-def test_gossip_without_a_bug_passes(breed: Callable[..., str]) -> None:
-    kind = breed(gossip(ring), "synchronous")
-    passes(ONE_WORKER, kind, 1)
+def test_correct_gossip_passes(register_mutant: Callable[..., str]) -> None:
+    kind = register_mutant(make_gossip(ring_weights), "synchronous")
+    assert_passes(ONE_WORKER, kind, 1)
     for size in (1, 2, 3, 5):
-        passes(KEEPS_MEAN, kind, size)
-        passes(AGREES, kind, size)
+        assert_passes(MEAN_PRESERVING, kind, size)
+        assert_passes(CONSENSUS, kind, size)
 
 
-def test_a_neighbor_listed_twice_is_caught(breed: Callable[..., str]) -> None:
-    kind = breed(gossip(ring_that_lists_a_neighbor_twice), "synchronous")
-    fails(KEEPS_MEAN, kind, 2)
-    fails(ONE_WORKER, kind, 1)
-    passes(KEEPS_MEAN, kind, 3)  # testing three ranks is not enough
+def test_detects_neighbor_listed_twice(register_mutant: Callable[..., str]) -> None:
+    kind = register_mutant(make_gossip(ring_weights_with_duplicate), "synchronous")
+    assert_fails(MEAN_PRESERVING, kind, 2)
+    assert_fails(ONE_WORKER, kind, 1)
+    assert_passes(MEAN_PRESERVING, kind, 3)  # testing three ranks is not enough
 
 
-def test_mixing_gradients_instead_of_models_is_caught(
-    breed: Callable[..., str],
+def test_detects_mixing_gradients_instead_of_models(
+    register_mutant: Callable[..., str],
 ) -> None:
-    kind = breed(gossip(ring, "g"), "synchronous")
-    fails(AGREES, kind, 3)
-    passes(KEEPS_MEAN, kind, 3)  # this contract misses the bug
-    passes(ONE_WORKER, kind, 1)
+    kind = register_mutant(make_gossip(ring_weights, "g"), "synchronous")
+    assert_fails(CONSENSUS, kind, 3)
+    assert_passes(MEAN_PRESERVING, kind, 3)  # this contract misses the bug
+    assert_passes(ONE_WORKER, kind, 1)
 
 
-def test_a_wrong_sign_is_caught(breed: Callable[..., str]) -> None:
+def test_detects_wrong_sign(register_mutant: Callable[..., str]) -> None:
     def steps(x: Array, worker: Any) -> Iterator[Array]:
         g = np.zeros_like(x)
         while True:
@@ -136,12 +138,12 @@ def test_a_wrong_sign_is_caught(breed: Callable[..., str]) -> None:
             worker.fabric.average(g)
             worker.update(x, -g)
 
-    kind = breed(steps, "synchronous")
-    fails(ONE_WORKER, kind, 1)
-    fails(KEEPS_MEAN, kind, 3)
+    kind = register_mutant(steps, "synchronous")
+    assert_fails(ONE_WORKER, kind, 1)
+    assert_fails(MEAN_PRESERVING, kind, 3)
 
 
-def test_a_sum_instead_of_a_mean_is_caught(breed: Callable[..., str]) -> None:
+def test_detects_sum_instead_of_mean(register_mutant: Callable[..., str]) -> None:
     def steps(x: Array, worker: Any) -> Iterator[Array]:
         g = np.zeros_like(x)
         while True:
@@ -151,14 +153,14 @@ def test_a_sum_instead_of_a_mean_is_caught(breed: Callable[..., str]) -> None:
             g *= worker.size
             worker.update(x, g)
 
-    kind = breed(steps, "synchronous")
-    fails(KEEPS_MEAN, kind, 2)
-    fails(WHOLE_BATCH, kind, 3)
-    passes(ONE_WORKER, kind, 1)
+    kind = register_mutant(steps, "synchronous")
+    assert_fails(MEAN_PRESERVING, kind, 2)
+    assert_fails(ONE_BATCH, kind, 3)
+    assert_passes(ONE_WORKER, kind, 1)
 
 
-def test_a_gradient_touched_while_it_is_averaged_is_caught(
-    breed: Callable[..., str],
+def test_detects_gradient_modified_during_all_reduce(
+    register_mutant: Callable[..., str],
 ) -> None:
     def steps(x: Array, worker: Any) -> Iterator[Array]:
         g, sent = np.zeros_like(x), np.zeros_like(x)
@@ -169,11 +171,11 @@ def test_a_gradient_touched_while_it_is_averaged_is_caught(
                 sent[:] = g
             worker.update(x, sent)
 
-    fails(KEEPS_MEAN, breed(steps, "synchronous"), 1)
+    assert_fails(MEAN_PRESERVING, register_mutant(steps, "synchronous"), 1)
 
 
-def test_a_model_sent_and_received_in_one_array_is_caught(
-    breed: Callable[..., str],
+def test_detects_shared_send_and_receive_buffer(
+    register_mutant: Callable[..., str],
 ) -> None:
     def steps(x: Array, worker: Any) -> Iterator[Array]:
         g, whole = np.zeros_like(x), slice(0, x.size)
@@ -187,11 +189,11 @@ def test_a_model_sent_and_received_in_one_array_is_caught(
             window.flush(other)
             worker.update(x, g)
 
-    fails(KEEPS_MEAN, breed(steps, "synchronous"), 2)
+    assert_fails(MEAN_PRESERVING, register_mutant(steps, "synchronous"), 2)
 
 
-def test_ranks_that_take_unequally_many_steps_are_caught(
-    breed: Callable[..., str],
+def test_detects_unequal_step_counts(
+    register_mutant: Callable[..., str],
 ) -> None:
     def steps(x: Array, worker: Any) -> Iterator[Array]:
         g = np.zeros_like(x)
@@ -202,11 +204,11 @@ def test_ranks_that_take_unequally_many_steps_are_caught(
                 worker.fabric.average(g)
                 worker.update(x, g)
 
-    fails(SAME_STEPS, breed(steps, "synchronous"), 2)
+    assert_fails(SYNCHRONOUS, register_mutant(steps, "synchronous"), 2)
 
 
-def test_a_random_number_without_an_address_is_caught(
-    breed: Callable[..., str],
+def test_detects_unseeded_random_numbers(
+    register_mutant: Callable[..., str],
 ) -> None:
     def steps(x: Array, worker: Any) -> Iterator[Array]:
         g, unseeded = np.zeros_like(x), np.random.default_rng()
@@ -217,13 +219,13 @@ def test_a_random_number_without_an_address_is_caught(
             g += 1e-15 * unseeded.standard_normal(g.size)
             worker.update(x, g)
 
-    fails(SAME_SEED, breed(steps, "synchronous"), 3)
+    assert_fails(REPRODUCIBLE, register_mutant(steps, "synchronous"), 3)
 
 
 # --- asynchronous mutants
 
 
-def pairwise(change: Callable[[Replicas, Array, int], None]) -> Any:
+def make_pairwise(change: Callable[[Replicas, Array, int], None]) -> Any:
     """Return AD-PSGD whose step on the replicas is `change(replicas, g, neighbor)`."""
 
     def steps(
@@ -241,17 +243,19 @@ def pairwise(change: Callable[[Replicas, Array, int], None]) -> Any:
     return steps
 
 
-def test_pairwise_averaging_without_a_bug_passes(breed: Callable[..., str]) -> None:
+def test_correct_pairwise_averaging_passes(register_mutant: Callable[..., str]) -> None:
     def right(replicas: Replicas, g: Array, neighbor: int) -> None:
         replicas.average_with(neighbor)
         replicas.apply(g, out=np.empty_like(g))
 
-    kind = breed(pairwise(right), "asynchronous", "mean-preserving")
-    for promise in (KEEPS_MEAN, AGREES, FINAL, TRAFFIC):
-        passes(promise, kind, 3)
+    kind = register_mutant(make_pairwise(right), "asynchronous", "mean-preserving")
+    for promise in (MEAN_PRESERVING, CONSENSUS, FINAL_MODEL, TRAFFIC):
+        assert_passes(promise, kind, 3)
 
 
-def test_a_gradient_applied_at_both_ends_is_caught(breed: Callable[..., str]) -> None:
+def test_detects_gradient_applied_on_both_peers(
+    register_mutant: Callable[..., str],
+) -> None:
     def at_both(replicas: Replicas, g: Array, neighbor: int) -> None:
         replicas.average_with(neighbor)
         replicas.apply(g, out=np.empty_like(g))
@@ -259,27 +263,29 @@ def test_a_gradient_applied_at_both_ends_is_caught(breed: Callable[..., str]) ->
         window.accumulate(-0.1 * g, neighbor, whole)
         window.flush(neighbor)
 
-    kind = breed(pairwise(at_both), "asynchronous", "mean-preserving")
-    fails(KEEPS_MEAN, kind, 3)
-    fails(FINAL, kind, 3)
-    passes(AGREES, kind, 3)
+    kind = register_mutant(make_pairwise(at_both), "asynchronous", "mean-preserving")
+    assert_fails(MEAN_PRESERVING, kind, 3)
+    assert_fails(FINAL_MODEL, kind, 3)
+    assert_passes(CONSENSUS, kind, 3)
 
 
-def test_a_gradient_never_applied_is_caught(breed: Callable[..., str]) -> None:
+def test_detects_gradient_never_applied(register_mutant: Callable[..., str]) -> None:
     def forget(replicas: Replicas, g: Array, neighbor: int) -> None:
         replicas.average_with(neighbor)
 
-    fails(KEEPS_MEAN, breed(pairwise(forget), "asynchronous"), 3)
+    assert_fails(
+        MEAN_PRESERVING, register_mutant(make_pairwise(forget), "asynchronous"), 3
+    )
 
 
-def test_averaging_one_end_only_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_detects_one_sided_average(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mutant pulls a neighbor's model and does not write the average back."""
     monkeypatch.setattr(StrictWindow, "put", lambda *_: None)
     for kind in replicas.LOCKED:
-        fails(KEEPS_MEAN, kind, 3)
+        assert_fails(MEAN_PRESERVING, kind, 3)
 
 
-def test_averaging_without_locks_is_caught(
+def test_detects_averaging_without_locks(
     monkeypatch: pytest.MonkeyPatch, small_blocks: int
 ) -> None:
     """Every compare-and-swap appears to succeed, so no rank waits for a lock."""
@@ -297,7 +303,7 @@ def test_averaging_without_locks_is_caught(
                 promise(kind, small_blocks)
 
 
-def test_gradients_left_in_the_accumulator_are_caught(
+def test_detects_gradients_left_in_accumulator(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The communication thread exits without applying its last gradient."""
@@ -308,10 +314,10 @@ def test_gradients_left_in_the_accumulator_are_caught(
             take_over(self)
 
     monkeypatch.setattr(WaitFreeReplicas, "take_over", forget)
-    fails(KEEPS_MEAN, "adpsgd-waitfree", 2)
+    assert_fails(MEAN_PRESERVING, "adpsgd-waitfree", 2)
 
 
-def test_traffic_that_is_not_booked_is_caught(breed: Callable[..., str]) -> None:
+def test_detects_undeclared_traffic(register_mutant: Callable[..., str]) -> None:
     def steps(x: Array, worker: Any) -> Iterator[Array]:
         g, twice = np.zeros_like(x), np.zeros_like(x)
         fabric: Fabric = worker.fabric
@@ -322,6 +328,6 @@ def test_traffic_that_is_not_booked_is_caught(breed: Callable[..., str]) -> None
             fabric.average(g)
             worker.update(x, g)
 
-    kind = breed(steps, "synchronous")
-    fails(TRAFFIC, kind, 2)
-    passes(TRAFFIC, kind, 1)
+    kind = register_mutant(steps, "synchronous")
+    assert_fails(TRAFFIC, kind, 2)
+    assert_passes(TRAFFIC, kind, 1)

@@ -12,30 +12,26 @@ from dsgd_bench.testing.harness import RankRecord, run_rank
 from dsgd_bench.testing.ranks import RankBackend
 
 
-def walks(
-    world: RankBackend, size: int, kind: str, **settings: Any
-) -> list[RankRecord]:
+def run(world: RankBackend, size: int, kind: str, **settings: Any) -> list[RankRecord]:
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(fabric, kind, steps=13, settings=settings)
 
     return list(world.together(size, work))
 
 
-def models(found: list[RankRecord]) -> Array:
+def models(result: list[RankRecord]) -> Array:
     """Return the models of all ranks, shape (ranks, steps + 1, dim)."""
-    return np.array([w.models for w in found])
+    return np.array([w.models for w in result])
 
 
-def test_outer_steps_follow_the_rule_of_the_paper(
-    world: RankBackend, size: int
-) -> None:
+def test_outer_steps_follow_paper_rule(world: RankBackend, size: int) -> None:
     every, a, mu = 2, 0.7, 0.5
-    found = walks(world, size, "noloco", every=every, outer_lr=a, outer_momentum=mu)
+    result = run(world, size, "noloco", every=every, outer_lr=a, outer_momentum=mu)
     graph = make("one-peer-random", size)
-    x = models(found)[:, 0]
+    x = models(result)[:, 0]
     z, u = x.copy(), np.zeros_like(x)
     for step in range(1, 14):
-        x = x - 0.1 * np.array([w.gradients[step - 1] for w in found])
+        x = x - 0.1 * np.array([w.gradients[step - 1] for w in result])
         if step % every == 0:
             phase = step // every - 1
             rows = [graph.weights_of(rank, phase) for rank in range(size)]
@@ -44,17 +40,17 @@ def test_outer_steps_follow_the_rule_of_the_paper(
             z = z - a * u
             x = z.copy()
         # rounding error of a dozen steps on models of order one
-        np.testing.assert_allclose(models(found)[:, step], x, rtol=0, atol=1e-13)
+        np.testing.assert_allclose(models(result)[:, step], x, rtol=0, atol=1e-13)
 
 
-def test_on_a_complete_graph_it_is_diloco(world: RankBackend, size: int) -> None:
+def test_complete_graph_matches_diloco(world: RankBackend, size: int) -> None:
     same: dict[str, Any] = {"every": 3, "outer_lr": 0.7, "outer_momentum": 0.5}
-    ours = models(walks(world, size, "noloco", graph="complete", **same))
-    theirs = models(walks(world, size, "diloco", nesterov=False, **same))
+    ours = models(run(world, size, "noloco", graph="complete", **same))
+    theirs = models(run(world, size, "diloco", nesterov=False, **same))
     np.testing.assert_allclose(ours, theirs, rtol=0, atol=1e-13)
 
 
-def test_the_mean_moves_as_that_of_diloco_and_outer_models_stay_together() -> None:
+def test_mean_matches_diloco_and_outer_models_stay_close() -> None:
     """Workers' gradients differ, so outer models would diverge without the pull."""
 
     def slope(rank: int, _step: int, x: Array) -> Array:
@@ -76,7 +72,7 @@ def test_the_mean_moves_as_that_of_diloco_and_outer_models_stay_together() -> No
     assert np.ptp(many, axis=0).max() < 2 * np.ptp(few, axis=0).max()
 
 
-def test_a_run_that_was_stopped_goes_on_with_the_next_pairs() -> None:
+def test_resume_continues_with_next_pairing() -> None:
     def work(fabric: Fabric) -> tuple[Array, Array]:
         settings = {"every": 2}
         whole = run_rank(fabric, "noloco", steps=12, settings=settings)

@@ -27,14 +27,14 @@ def run(size: int, *, network: AdversarialNetwork | None = None, **more: Any) ->
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(fabric, "odsgd", **more)
 
-    walks = World(size, network).run(work)
-    workers = [w for w in walks if not w.serves]
-    servers = [w.models for w in walks if w.serves]
+    records = World(size, network).run(work)
+    workers = [w for w in records if not w.serves]
+    servers = [w.models for w in records if w.serves]
     center = [np.sum(parts, axis=0) for parts in zip(*servers, strict=True)]
     return workers, center[:: len(workers)]
 
 
-def test_one_worker_is_sequential_sgd_bit_for_bit() -> None:
+def test_single_worker_matches_sequential_sgd_bit_for_bit() -> None:
     """Test with and without a server, during and after the warm-up."""
     optimizer = OptimizerSpec(lr=LR)
     [expected] = World(1).run(
@@ -43,13 +43,13 @@ def test_one_worker_is_sequential_sgd_bit_for_bit() -> None:
     for size in (1, 2):
         for warmup in (0, 4, 20):
             settings = {**PLAIN, "warmup": warmup}
-            [found], _ = run(size, steps=9, settings=settings)
-            np.testing.assert_array_equal(found.models, expected.models)
-            np.testing.assert_array_equal(found.final, expected.final)
+            [result], _ = run(size, steps=9, settings=settings)
+            np.testing.assert_array_equal(result.models, expected.models)
+            np.testing.assert_array_equal(result.final, expected.final)
 
 
 @pytest.mark.parametrize("local", ["none", "constant", "adaptive"])
-def test_the_warm_up_is_ssgd(local: str) -> None:
+def test_warm_up_matches_ssgd(local: str) -> None:
     more: dict[str, Any] = {"steps": 6, "optimizer": OptimizerSpec(lr=LR, momentum=0.9)}
     ours, _ = run(4, settings={"warmup": 6, "local": local}, **more)
     theirs = World(4).run(lambda fabric: run_rank(fabric, "ssgd", **more))
@@ -57,14 +57,14 @@ def test_the_warm_up_is_ssgd(local: str) -> None:
         np.testing.assert_array_equal(left.models, right.models)
 
 
-def test_the_first_delayed_gradient_is_taken_at_the_true_model() -> None:
+def test_first_delayed_gradient_uses_global_model() -> None:
     workers, center = run(4, steps=5, settings={**PLAIN, "warmup": 3})
     for w in workers:
         np.testing.assert_array_equal(w.models[3], center[3])
         assert np.abs(w.models[4] - center[4]).max() > 1e-3
 
 
-def test_every_version_comes_from_gradients_at_the_models_before_it() -> None:
+def test_global_update_uses_gradients_at_previous_local_models() -> None:
     """x^k+1 = x^k - lr mean g(y_i^k), and y_i^k+1 = x^k - lr g_i^k: one step late."""
     workers, center = run(4, steps=8, settings=PLAIN)
     for k in range(7):
@@ -80,7 +80,7 @@ def test_every_version_comes_from_gradients_at_the_models_before_it() -> None:
             )
 
 
-def test_local_models_differ_from_the_next_version_by_the_noise_alone() -> None:
+def test_local_models_differ_from_next_global_model_only_by_noise() -> None:
     """y_i^k+1 - x^k+1 = lr (mean g - g_i): no step is missing."""
     workers, center = run(5, steps=6, settings=PLAIN)
     for k in range(5):
@@ -94,7 +94,7 @@ def test_local_models_differ_from_the_next_version_by_the_noise_alone() -> None:
             )
 
 
-def test_without_the_local_update_gradients_are_of_the_model_one_step_back() -> None:
+def test_gradients_lag_one_step_without_local_update() -> None:
     """The ablation local_lr = 0: SSGD on x^k-1."""
     workers, center = run(4, steps=6, settings={**PLAIN, "local_lr": 0.0})
     for k in range(1, 6):
@@ -103,7 +103,7 @@ def test_without_the_local_update_gradients_are_of_the_model_one_step_back() -> 
 
 
 @pytest.mark.parametrize("local", ["constant", "adaptive"])
-def test_local_updates_are_compensated_from_the_previous_global_model(
+def test_local_update_compensates_from_previous_global_model(
     local: str,
 ) -> None:
     """g + lambda g g (x^k - x^k-1), lambda constant or lambda_0 / sqrt(g g + 1e-7)."""
@@ -119,7 +119,7 @@ def test_local_updates_are_compensated_from_the_previous_global_model(
             )
 
 
-def test_gradients_are_exactly_one_version_old_after_the_warm_up() -> None:
+def test_staleness_is_one_after_warm_up() -> None:
     workers, _ = run(4, steps=9, settings={**PLAIN, "warmup": 3})
     for w in workers:
         staleness = w.column("staleness")
@@ -130,7 +130,7 @@ def test_gradients_are_exactly_one_version_old_after_the_warm_up() -> None:
         assert (staleness[5:] == 1).all()
 
 
-def test_nobody_is_more_than_one_step_ahead() -> None:
+def test_skew_is_at_most_one_step() -> None:
     slow = SlowdownSpec("transient", factor=8.0, probability=0.3)
     workers, _ = run(5, steps=30, slowdown=slow, settings=PLAIN)
     ends = np.array([w.column("start") + w.column("duration") for w in workers])
@@ -140,7 +140,7 @@ def test_nobody_is_more_than_one_step_ahead() -> None:
 
 
 @pytest.mark.parametrize("milliseconds", [49, 60, 72])
-def test_a_run_may_end_with_its_warm_up(milliseconds: int) -> None:
+def test_run_may_end_with_warm_up(milliseconds: int) -> None:
     """The first step after warm-up does not block, so some ranks are a step ahead.
 
     The last warm-up step starts at 48 ms and ends 24 ms later, because rank 0 is slow.
@@ -161,21 +161,21 @@ def test_a_run_may_end_with_its_warm_up(milliseconds: int) -> None:
         np.testing.assert_allclose(w.final, center[-1], rtol=0, atol=1e-14)
 
 
-def test_communication_hides_behind_the_gradient() -> None:
+def test_communication_overlaps_with_gradient() -> None:
     """Transfers of 5 ms each way overlap a 20 ms gradient; SSGD pays for both."""
 
     def step_of(kind: str, settings: dict[str, Any]) -> float:
         def work(fabric: Fabric) -> RankRecord:
             return run_rank(fabric, kind, steps=8, compute=0.02, settings=settings)
 
-        walks = World(4, AdversarialNetwork(latency=5e-3)).run(work)
-        return float(np.median(walks[0].column("duration")))
+        records = World(4, AdversarialNetwork(latency=5e-3)).run(work)
+        return float(np.median(records[0].column("duration")))
 
     assert step_of("odsgd", PLAIN) == pytest.approx(0.02, rel=0.02)
     assert step_of("ssgd", {}) >= 0.03
 
 
-def test_a_slow_worker_slows_everybody() -> None:
+def test_straggler_slows_all_workers() -> None:
     slow = SlowdownSpec("constant", ranks=(0,), factor=10.0)
     workers, _ = run(5, budget=BudgetSpec(seconds=1.0), slowdown=slow, settings=PLAIN)
     # two steps beyond the budget, plus the gradient in progress
@@ -183,13 +183,13 @@ def test_a_slow_worker_slows_everybody() -> None:
 
 
 @pytest.mark.slow
-def test_the_fixed_point_on_quadratics_is_the_optimum() -> None:
+def test_fixed_point_on_quadratics_is_optimum() -> None:
     _, center = run(5, steps=600, settings=PLAIN, compute=0.0)
     optimum = np.mean([np.cos(np.arange(7) + rank) for rank in range(4)], axis=0)
     np.testing.assert_allclose(center[-1], optimum, rtol=0, atol=1e-12)
 
 
-def test_the_last_gradient_is_not_lost() -> None:
+def test_last_gradient_is_applied() -> None:
     """After closing, every worker's final model includes all gradients."""
     workers, _ = run(4, steps=5, settings=PLAIN)
     spent = np.mean([w.gradient_sum for w in workers], axis=0)
@@ -199,7 +199,7 @@ def test_the_last_gradient_is_not_lost() -> None:
         )
 
 
-def test_the_server_has_the_momentum_and_the_local_update_none() -> None:
+def test_momentum_applies_only_at_server() -> None:
     optimizer = OptimizerSpec(lr=LR, momentum=0.5)
     workers, center = run(4, steps=4, settings=PLAIN, optimizer=optimizer)
     x: Array = initial_model(0)

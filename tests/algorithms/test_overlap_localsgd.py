@@ -15,32 +15,28 @@ from dsgd_bench.testing.ranks import RankBackend
 KIND = "overlap-localsgd"
 
 
-def test_models_follow_the_recursion_of_the_paper(
-    world: RankBackend, size: int
-) -> None:
+def test_models_follow_paper_recursion(world: RankBackend, size: int) -> None:
     every, alpha, beta = 3, 0.6, 0.7
     settings = {"every": every, "alpha": alpha, "beta": beta}
-    walks = world.together(
+    records = world.together(
         size, lambda fabric: run_rank(fabric, KIND, steps=13, settings=settings)
     )
-    x = np.array([w.models[0] for w in walks])
+    x = np.array([w.models[0] for w in records])
     z, v = x[0].copy(), np.zeros_like(x[0])
     sent = x.copy()  # averaged into the anchor one exchange later
     for step in range(1, 14):
-        x = x - 0.1 * np.array([w.gradients[step - 1] for w in walks])
+        x = x - 0.1 * np.array([w.gradients[step - 1] for w in records])
         if step % every == 0:
             v = beta * v + (sent.mean(axis=0) - z)
             z = z + v
             x = x - alpha * (x - z)
             sent = x.copy()
         # rounding error of a dozen steps on models of order one
-        np.testing.assert_allclose([w.models[step] for w in walks], x, atol=1e-13)
+        np.testing.assert_allclose([w.models[step] for w in records], x, atol=1e-13)
 
 
 @pytest.mark.parametrize(("alpha", "beta"), [(0.6, 0.0), (0.6, 0.7), (0.2, 0.7)])
-def test_steps_are_shorter_by_what_the_anchor_takes_back(
-    alpha: float, beta: float
-) -> None:
+def test_anchor_pullback_shortens_steps(alpha: float, beta: float) -> None:
     """With constant gradients the mean moves by lr (1 - alpha) / (1 - alpha beta)."""
     every, steps = 2, 200
 
@@ -59,7 +55,7 @@ def test_steps_are_shorter_by_what_the_anchor_takes_back(
     assert np.ptp(models[:, steps], axis=0).max() < 0.1 * 2 * every / alpha
 
 
-def test_a_mean_that_takes_as_long_as_the_steps_in_between_costs_no_time() -> None:
+def test_all_reduce_is_hidden_by_local_steps() -> None:
     def seconds(kind: str) -> float:
         def work(fabric: Fabric) -> float:
             more: dict[str, Any] = {"compute": 0.01, "settings": {"every": 4}}

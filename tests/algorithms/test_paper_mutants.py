@@ -42,11 +42,11 @@ from tests.support.worlds import VirtualRanks
 
 FAILURES = (AssertionError, ContractError, FabricError)
 
-Breed = Callable[[str, Callable[..., Steps]], None]
+InstallMutant = Callable[[str, Callable[..., Steps]], None]
 
 
 @pytest.fixture
-def breed(monkeypatch: pytest.MonkeyPatch) -> Breed:
+def install_mutant(monkeypatch: pytest.MonkeyPatch) -> InstallMutant:
     """Replace an algorithm's generator function, keeping its other properties."""
 
     def put(kind: str, steps: Callable[..., Steps]) -> None:
@@ -56,7 +56,7 @@ def breed(monkeypatch: pytest.MonkeyPatch) -> Breed:
     return put
 
 
-def fails(promise: Callable[..., None], *arguments: Any) -> None:
+def assert_fails(promise: Callable[..., None], *arguments: Any) -> None:
     with pytest.raises(FAILURES):
         promise(*arguments)
 
@@ -64,7 +64,9 @@ def fails(promise: Callable[..., None], *arguments: Any) -> None:
 # --- compressed gradients
 
 
-def test_one_estimate_for_the_gradients_of_all_is_caught(breed: Breed) -> None:
+def test_detects_one_gradient_estimate_for_all_workers(
+    install_mutant: InstallMutant,
+) -> None:
     """EF21 with C(g_i - h) instead of C(g_i - h_i) is correct only on IID data."""
 
     def steps(
@@ -83,14 +85,14 @@ def test_one_estimate_for_the_gradients_of_all_is_caught(breed: Breed) -> None:
             h += g
             worker.update(x, h)
 
-    breed("ef21", steps)
-    fails(test_ef21.test_sparse_differences_lead_to_the_optimum_of_uneven_shards)
+    install_mutant("ef21", steps)
+    assert_fails(test_ef21.test_topk_converges_on_non_iid_data)
 
 
 # --- D-PSGD
 
 
-def test_row_stochastic_weights_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_detects_row_stochastic_weights(monkeypatch: pytest.MonkeyPatch) -> None:
     """Weights of 1 / (deg + 1) are correct only on regular graphs."""
 
     def uniform(graph: Graph) -> Array:
@@ -99,13 +101,13 @@ def test_row_stochastic_weights_are_caught(monkeypatch: pytest.MonkeyPatch) -> N
             w[rank, list(near)] = 1
         return np.asarray(w / w.sum(axis=1, keepdims=True))
 
-    exact = test_dpsgd.test_fixed_points_on_quadratics_are_the_closed_forms
+    exact = test_dpsgd.test_fixed_points_on_quadratics_match_closed_forms
     monkeypatch.setattr(Graph, "weights", uniform)
     exact("dpsgd", 3, "ring")  # the mutant is correct on a regular graph
-    fails(exact, "dpsgd", 5, "star")
+    assert_fails(exact, "dpsgd", 5, "star")
 
 
-def test_a_model_updated_while_it_is_being_sent_is_caught(breed: Breed) -> None:
+def test_detects_model_updated_during_send(install_mutant: InstallMutant) -> None:
     def steps(x: Array, worker: Any, *, graph: GraphName = "ring") -> Steps:
         g = np.zeros_like(x)
         near = worker.graph(graph)
@@ -117,15 +119,15 @@ def test_a_model_updated_while_it_is_being_sent_is_caught(breed: Breed) -> None:
                     worker.gradient(x, out=g)
                     worker.update(x, g)
 
-    breed("dpsgd", steps)
+    install_mutant("dpsgd", steps)
     recursion = test_dpsgd.test_models_follow_the_matrix_recursion
-    fails(recursion, VirtualRanks(), 4, "dpsgd", "ring")
+    assert_fails(recursion, VirtualRanks(), 4, "dpsgd", "ring")
 
 
 # --- servers
 
 
-def server(
+def make_server(
     answer: Callable[..., Array], kind: type[ParameterServer] = ParameterServer
 ) -> Any:
     """Return a parameter server with a custom request handler."""
@@ -148,52 +150,54 @@ def server(
     return steps
 
 
-def test_a_server_without_a_bug_passes(breed: Breed) -> None:
+def test_correct_server_passes(install_mutant: InstallMutant) -> None:
     def right(worker: Any, center: Array, gradient: Array, sender: int) -> Array:
         worker.update(center, gradient)
         return center
 
-    breed("asgd", server(right))
-    breed("ssgd", server(right, SynchronousParameterServer))
-    test_servers.test_in_lock_step_the_center_follows_the_delayed_recursion(3)
-    test_servers.test_the_synchronous_server_walks_as_allreduce_does(2)
+    install_mutant("asgd", make_server(right))
+    install_mutant("ssgd", make_server(right, SynchronousParameterServer))
+    test_servers.test_lockstep_server_follows_delayed_recursion(3)
+    test_servers.test_ssgd_matches_allreduce(2)
 
 
-def test_every_gradient_at_the_full_rate_is_caught(breed: Breed) -> None:
+def test_detects_lr_not_divided_by_workers(install_mutant: InstallMutant) -> None:
     """At such a server, AllReduce-SGD's learning rate is effectively n times larger."""
 
     def eager(worker: Any, center: Array, gradient: Array, sender: int) -> Array:
         worker.descend(center, gradient, scale=worker.workers)
         return center
 
-    breed("asgd", server(eager))
+    install_mutant("asgd", make_server(eager))
     moves = CONTRACTS["mean-preserving"].holds
-    fails(moves, Case("asgd", 4))
+    assert_fails(moves, Case("asgd", 4))
     moves(Case("asgd", 2))  # the bug is invisible with one worker
 
 
-def test_a_gradient_applied_twice_is_caught(breed: Breed) -> None:
+def test_detects_gradient_applied_twice(install_mutant: InstallMutant) -> None:
     def twice(worker: Any, center: Array, gradient: Array, sender: int) -> Array:
         worker.update(center, gradient)
         if sender == 1:
             worker.update(center, gradient)
         return center
 
-    breed("asgd", server(twice))
-    once = test_servers.test_every_gradient_is_applied_once_under_hostile_schedules
-    fails(once, "asgd")
+    install_mutant("asgd", make_server(twice))
+    once = test_servers.test_every_gradient_is_applied_once_on_adversarial_schedules
+    assert_fails(once, "asgd")
 
 
-def test_a_server_that_does_not_wait_for_all_is_caught(breed: Breed) -> None:
+def test_detects_synchronous_server_that_does_not_wait(
+    install_mutant: InstallMutant,
+) -> None:
     def right(worker: Any, center: Array, gradient: Array, sender: int) -> Array:
         worker.update(center, gradient)
         return center
 
-    breed("ssgd", server(right))
-    fails(test_servers.test_the_synchronous_server_walks_as_allreduce_does, 1)
+    install_mutant("ssgd", make_server(right))
+    assert_fails(test_servers.test_ssgd_matches_allreduce, 1)
 
 
-def test_parts_that_overlap_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_detects_overlapping_shards(monkeypatch: pytest.MonkeyPatch) -> None:
     """The last part is one element too long, as in a published server."""
     from dsgd_bench.exchanges import parameter_server
 
@@ -205,14 +209,14 @@ def test_parts_that_overlap_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
         }
 
     monkeypatch.setattr(parameter_server, "_split_into_shards", overlapping)
-    same = test_servers.test_parts_on_several_servers_make_the_same_model
-    fails(same, "asgd", 2)
+    same = test_servers.test_sharded_servers_give_same_model
+    assert_fails(same, "asgd", 2)
 
 
 # --- EASGD
 
 
-def elastic(answer: Callable[[Array, Array, float], Array]) -> Any:
+def make_easgd(answer: Callable[[Array, Array, float], Array]) -> Any:
     """Return EASGD whose exchange is `answer(center, model, alpha)`."""
 
     def steps(
@@ -243,20 +247,22 @@ def elastic(answer: Callable[[Array, Array, float], Array]) -> Any:
     return steps
 
 
-def test_two_different_differences_are_caught(breed: Breed) -> None:
+def test_detects_asymmetric_elastic_difference(install_mutant: InstallMutant) -> None:
     """The center moves first, and the worker then uses the reduced difference."""
 
     def two(center: Array, model: Array, alpha: float) -> Array:
         center += alpha * (model - center)
         return np.asarray(alpha * (model - center))
 
-    breed("easgd", elastic(two))
-    conserves = test_easgd.test_an_exchange_conserves_the_sum_of_models_and_center
-    fails(conserves, "easgd")
-    fails(test_easgd.test_the_elastic_force_uses_one_difference_for_both_ends)
+    install_mutant("easgd", make_easgd(two))
+    conserves = test_easgd.test_exchange_conserves_sum_of_models_and_center
+    assert_fails(conserves, "easgd")
+    assert_fails(test_easgd.test_worker_and_center_apply_same_difference)
 
 
-def test_a_local_step_left_out_when_exchanging_is_caught(breed: Breed) -> None:
+def test_detects_local_step_skipped_during_exchange(
+    install_mutant: InstallMutant,
+) -> None:
     def steps(
         x: Array,
         worker: Any,
@@ -283,14 +289,14 @@ def test_a_local_step_left_out_when_exchanging_is_caught(breed: Breed) -> None:
                 center.exchange(x, into=d)
                 x -= d
 
-    breed("easgd", steps)
-    fails(test_easgd.test_the_model_that_is_sent_is_the_one_before_the_local_step)
+    install_mutant("easgd", steps)
+    assert_fails(test_easgd.test_sends_model_from_before_local_step)
 
 
 # --- OD-SGD
 
 
-def delayed(update: Callable[..., None], *, waits: bool = False) -> Any:
+def make_odsgd(update: Callable[..., None], *, waits: bool = False) -> Any:
     """Return OD-SGD without warm-up whose local update is `update`."""
 
     def steps(
@@ -322,37 +328,39 @@ def delayed(update: Callable[..., None], *, waits: bool = False) -> Any:
     return steps
 
 
-def from_the_global_model(worker: Any, x: Array, latest: Array, g: Array) -> None:
+def correct_local_update(worker: Any, x: Array, latest: Array, g: Array) -> None:
     x[:] = latest
     worker.descend(x, g)
 
 
-def test_od_sgd_without_a_bug_passes(breed: Breed) -> None:
-    breed("odsgd", delayed(from_the_global_model))
-    test_odsgd.test_every_version_comes_from_gradients_at_the_models_before_it()
-    test_odsgd.test_communication_hides_behind_the_gradient()
+def test_correct_odsgd_passes(install_mutant: InstallMutant) -> None:
+    install_mutant("odsgd", make_odsgd(correct_local_update))
+    test_odsgd.test_global_update_uses_gradients_at_previous_local_models()
+    test_odsgd.test_communication_overlaps_with_gradient()
 
 
-def test_local_updates_that_add_up_are_caught(breed: Breed) -> None:
+def test_detects_accumulating_local_updates(install_mutant: InstallMutant) -> None:
     """Local SGD by mistake: the update starts from the local model."""
 
     def piling_up(worker: Any, x: Array, latest: Array, g: Array) -> None:
         worker.descend(x, g)
 
-    breed("odsgd", delayed(piling_up))
-    fails(test_odsgd.test_every_version_comes_from_gradients_at_the_models_before_it)
+    install_mutant("odsgd", make_odsgd(piling_up))
+    assert_fails(test_odsgd.test_global_update_uses_gradients_at_previous_local_models)
 
 
-def test_an_exchange_that_does_not_hide_is_caught(breed: Breed) -> None:
-    breed("odsgd", delayed(from_the_global_model, waits=True))
-    test_odsgd.test_every_version_comes_from_gradients_at_the_models_before_it()
-    fails(test_odsgd.test_communication_hides_behind_the_gradient)
+def test_detects_exchange_without_overlap(install_mutant: InstallMutant) -> None:
+    install_mutant("odsgd", make_odsgd(correct_local_update, waits=True))
+    test_odsgd.test_global_update_uses_gradients_at_previous_local_models()
+    assert_fails(test_odsgd.test_communication_overlaps_with_gradient)
 
 
 # --- Local SGD
 
 
-def test_averaging_gradients_instead_of_models_is_caught(breed: Breed) -> None:
+def test_detects_averaging_gradients_instead_of_models(
+    install_mutant: InstallMutant,
+) -> None:
     def steps(x: Array, worker: Any, *, every: int = 8) -> Steps:
         g = np.zeros_like(x)
         step = 0
@@ -364,14 +372,12 @@ def test_averaging_gradients_instead_of_models_is_caught(breed: Breed) -> None:
                 worker.fabric.average(g)
             worker.update(x, g)
 
-    breed("localsgd", steps)
-    equal = (
-        test_localsgd.test_models_are_equal_after_every_averaging_and_alone_in_between
-    )
-    fails(equal, VirtualRanks(), 3, 2)
+    install_mutant("localsgd", steps)
+    equal = test_localsgd.test_models_agree_after_averaging_and_are_independent_between
+    assert_fails(equal, VirtualRanks(), 3, 2)
 
 
-def test_a_bound_on_running_ahead_that_is_too_small_is_caught(breed: Breed) -> None:
+def test_detects_too_small_max_skew(install_mutant: InstallMutant) -> None:
     """The mutant synchronizes every fifth step but claims to do so in every step."""
     right = ALGORITHMS["localsgd"].steps
 
@@ -388,14 +394,14 @@ def test_a_bound_on_running_ahead_that_is_too_small_is_caught(breed: Breed) -> N
         counts = set()
         for milliseconds in range(50, 70):
             budget = BudgetSpec(seconds=milliseconds / 1000)
-            walks = World(3).run(
+            records = World(3).run(
                 partial(run_rank, algorithm="localsgd", budget=budget, slowdown=slow)
             )
-            counts.add(len({len(w.models) for w in walks}))
+            counts.add(len({len(w.models) for w in records}))
         return counts
 
-    breed("localsgd", claiming(5))
+    install_mutant("localsgd", claiming(5))
     assert run() == {1}
-    breed("localsgd", claiming(1))
+    install_mutant("localsgd", claiming(1))
     with pytest.raises(FAILURES):
         assert run() == {1}

@@ -35,28 +35,26 @@ def run(world: Ranks, size: int, r: int, steps: int = 9) -> list[RankRecord]:
     return world.together(size, work)
 
 
-def test_at_full_rank_it_is_allreduce(world: Ranks, size: int) -> None:
+def test_full_rank_matches_allreduce(world: Ranks, size: int) -> None:
     theirs = world.together(size, lambda fabric: run_rank(fabric, "allreduce", steps=9))
     for ours, other in zip(run(world, size, 3), theirs, strict=True):
         # seven elements form a matrix with three rows; rounding error of products
         np.testing.assert_allclose(ours.models, other.models, rtol=0, atol=1e-13)
 
 
-def test_the_model_is_where_all_gradients_led_but_for_what_is_kept(
-    world: Ranks, size: int
-) -> None:
+def test_model_reflects_all_gradients_except_residuals(world: Ranks, size: int) -> None:
     """x_T = x_0 - lr (sum of mean gradients - mean e_i), whatever the rank."""
-    walks = run(world, size, 1)
-    spent = np.mean([w.gradient_sum for w in walks], axis=0)
-    lost = np.mean([w.state.arrays["lost"][: spent.size] for w in walks], axis=0)
+    records = run(world, size, 1)
+    spent = np.mean([w.gradient_sum for w in records], axis=0)
+    lost = np.mean([w.state.arrays["lost"][: spent.size] for w in records], axis=0)
     assert np.abs(lost).max() > 1e-3
-    for w in walks:
+    for w in records:
         expected = w.models[0] - 0.1 * (spent - lost)
         np.testing.assert_allclose(w.models[-1], expected, rtol=0, atol=1e-13)
 
 
 @pytest.mark.slow
-def test_what_is_lost_stays_small_on_uneven_shards() -> None:
+def test_residuals_stay_small_on_non_iid_data() -> None:
     """An error measured against the mean would grow on each rank with every step."""
 
     def slope(rank: int, step: int, x: Array) -> Array:
@@ -90,16 +88,16 @@ def by_layer(world: Ranks, size: int, r: int) -> list[RankRecord]:
     return world.together(size, work)
 
 
-def test_by_layer_each_weight_is_a_matrix_of_its_own(world: Ranks, size: int) -> None:
+def test_by_layer_compresses_each_weight_separately(world: Ranks, size: int) -> None:
     """Apply the paper's Algorithms 1 and 2 per matrix, and all-reduce the rest."""
-    walks = by_layer(world, size, 2)
-    x = walks[0].models[0].copy()
+    records = by_layer(world, size, 2)
+    x = records[0].models[0].copy()
     start = generator(0, "low rank").standard_normal(2 * (5 + 8))
     weights = [(slice(0, 30), 6, 5), (slice(35, 59), 3, 8)]
     factors = [start[:10].reshape(5, 2), start[10:].reshape(8, 2)]
     errors = [np.zeros((size, 6, 5)), np.zeros((size, 3, 8))]
     for step in range(5):
-        gradients = np.array([w.gradients[step] for w in walks])
+        gradients = np.array([w.gradients[step] for w in records])
         moved = gradients.mean(axis=0)
         for k, (part, rows, columns) in enumerate(weights):
             m = gradients[:, part].reshape(size, rows, columns) + errors[k]
@@ -109,29 +107,29 @@ def test_by_layer_each_weight_is_a_matrix_of_its_own(world: Ranks, size: int) ->
             errors[k] = m - p @ own.transpose(0, 2, 1)
             moved[part] = (p @ factors[k].T).reshape(-1)
         x -= 0.1 * moved
-        for w in walks:
+        for w in records:
             # rounding error of products of five steps
             np.testing.assert_allclose(w.models[step + 1], x, rtol=0, atol=1e-13)
 
 
-def test_by_layer_factors_and_what_is_no_larger_are_sent(world: Ranks) -> None:
+def test_by_layer_sends_factors_and_small_tensors(world: Ranks) -> None:
     """With r = 2: factors of 2 (6 + 5) and 2 (3 + 8), and 5 + 4 + 1 uncompressed."""
     for w in by_layer(world, world.max_ranks, 2):
         assert (w.column("bytes_out") == 8 * (22 + 22 + 10)).all()
         assert (w.column("messages_out") == 2).all()
 
 
-def test_by_layer_it_is_allreduce_where_factors_save_nothing(world: Ranks) -> None:
-    walks = by_layer(world, world.max_ranks, 3)
+def test_by_layer_matches_allreduce_if_factors_are_no_smaller(world: Ranks) -> None:
+    records = by_layer(world, world.max_ranks, 3)
     for step in range(5):
-        mean = np.mean([w.gradients[step] for w in walks], axis=0)
-        for w in walks:
+        mean = np.mean([w.gradients[step] for w in records], axis=0)
+        for w in records:
             expected = w.models[step] - 0.1 * mean
             np.testing.assert_allclose(w.models[step + 1], expected, rtol=0, atol=1e-14)
-        assert (walks[0].column("messages_out") == 1).all()
+        assert (records[0].column("messages_out") == 1).all()
 
 
-def test_factors_grow_with_the_root_of_the_model_they_stand_for() -> None:
+def test_factor_size_grows_with_square_root_of_model_size() -> None:
     """A 10 x 10 model that represents 100 x 100 sends the larger model's factors."""
 
     def work(fabric: Fabric, length: int) -> tuple[float, float]:
@@ -151,7 +149,7 @@ def test_factors_grow_with_the_root_of_the_model_they_stand_for() -> None:
     np.testing.assert_allclose(sent(10 * 10, 8 * 100 * 100), large, rtol=1e-12)
 
 
-def test_a_step_allocates_nothing_of_the_size_of_a_layer() -> None:
+def test_step_allocates_no_layer_sized_buffer() -> None:
     def work(fabric: Fabric) -> float:
         g = np.cos(np.arange(300 * 300 + 300.0))
         mean = LowRankAllReduce(fabric, g, 2, CheckpointState(), [(300, 300), (300,)])

@@ -45,7 +45,7 @@ as long as remote ones, so both must be negligible for the algorithms that use s
 """
 
 
-def gradients(
+def simulate_staleness(
     kind: str,
     network: AdversarialNetwork | Interconnect,
     size: int,
@@ -53,7 +53,7 @@ def gradients(
 ) -> tuple[NDArray[np.float64], float]:
     """Return all gradients' staleness, sorted, and the mean step time in seconds."""
     problem = problems.make(MODEL, 0)
-    walks = World(size, network).run(
+    records = World(size, network).run(
         lambda fabric: run_rank(
             fabric,
             kind,
@@ -65,13 +65,13 @@ def gradients(
             slowdown=slowdown,
         )
     )
-    rows = np.array([w.rows for w in walks])  # (ranks, steps, columns)
+    rows = np.array([w.rows for w in records])  # (ranks, steps, columns)
     arrays = {name: rows[..., k] for k, name in enumerate(COLUMN_NAMES)}
-    found = staleness(ALGORITHMS[kind].staleness, arrays)
-    return np.sort(found[np.isfinite(found)]), float(arrays["duration"].mean())
+    result = staleness(ALGORITHMS[kind].staleness, arrays)
+    return np.sort(result[np.isfinite(result)]), float(arrays["duration"].mean())
 
 
-def distance(one: NDArray[np.float64], other: NDArray[np.float64]) -> float:
+def ks_distance(one: NDArray[np.float64], other: NDArray[np.float64]) -> float:
     """Return the Kolmogorov-Smirnov distance of two sorted samples."""
     values = np.union1d(one, other)
     shares = (np.searchsorted(s, values, "right") / s.size for s in (one, other))
@@ -82,14 +82,14 @@ def distance(one: NDArray[np.float64], other: NDArray[np.float64]) -> float:
 @pytest.mark.parametrize("slowdown", [SlowdownSpec(), SLOW], ids=["equal", "one-slow"])
 @pytest.mark.parametrize("size", [8, 64])
 @pytest.mark.parametrize("kind", NETWORKS)
-def test_a_priced_exchange_is_as_stale_as_the_protocol(
+def test_cost_model_matches_protocol_staleness(
     kind: str, size: int, slowdown: SlowdownSpec
 ) -> None:
     latency, rate = NETWORKS[kind]
     far = LinkSpec(latency=latency / 2, rate=8 * rate)  # an operation is a round trip
     priced = Interconnect(NetworkSpec(far=far), size)
     protocol = AdversarialNetwork(latency=latency, bandwidth=rate)
-    found, seconds = gradients(kind, priced, size, slowdown)
-    expected, whole = gradients(kind, protocol, size, slowdown)
-    assert distance(found, expected) <= 0.02
+    result, seconds = simulate_staleness(kind, priced, size, slowdown)
+    expected, whole = simulate_staleness(kind, protocol, size, slowdown)
+    assert ks_distance(result, expected) <= 0.02
     assert seconds == pytest.approx(whole, rel=0.01)

@@ -45,7 +45,7 @@ EXCEPTIONS = {("probe", "allreduce")}
 
 
 @pytest.fixture
-def copied(monkeypatch: pytest.MonkeyPatch) -> Any:
+def register_copy(monkeypatch: pytest.MonkeyPatch) -> Any:
     """Return a function that also registers an algorithm under a second name."""
 
     def enter(kind: str) -> None:
@@ -55,7 +55,7 @@ def copied(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 @pytest.fixture(scope="module")
-def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Trace]:
+def simulate_cached(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Trace]:
     """Return a caching function that simulates a trial with rank 0 as a straggler."""
 
     @functools.cache
@@ -81,7 +81,9 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Trace]:
     return run
 
 
-def told(kind: str, recorded: Callable[..., Trace], *, copy: bool) -> dict[str, Any]:
+def analysis_results(
+    kind: str, recorded: Callable[..., Trace], *, copy: bool
+) -> dict[str, Any]:
     """Return all analysis results for the runs of an algorithm or of its copy."""
     warm_up = 3 if "warmup" in ALGORITHMS[kind].settings else None
     own = [recorded(COPY if copy else kind, factor, warm_up) for factor in FACTORS]
@@ -101,20 +103,23 @@ def told(kind: str, recorded: Callable[..., Trace], *, copy: bool) -> dict[str, 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
 @pytest.mark.slow
-def test_the_same_is_said_of_an_algorithm_and_of_its_copy_under_another_name(
-    kind: str, recorded: Callable[..., Trace], copied: Any
+def test_renamed_copy_gives_same_analysis(
+    kind: str, simulate_cached: Callable[..., Trace], register_copy: Any
 ) -> None:
-    copied(kind)
-    original, copy = told(kind, recorded, copy=False), told(kind, recorded, copy=True)
+    register_copy(kind)
+    original, copy = (
+        analysis_results(kind, simulate_cached, copy=False),
+        analysis_results(kind, simulate_cached, copy=True),
+    )
     assert all(check.passed for checks in copy["verification"] for check in checks)
     for name in original:
         assert repr(copy[name]).replace(COPY, kind) == repr(original[name]), name
 
 
-def test_a_copy_takes_the_same_steps_everywhere(
-    world: Ranks, size: int, copied: Any
+def test_renamed_copy_takes_same_steps(
+    world: Ranks, size: int, register_copy: Any
 ) -> None:
-    copied("dpsgd")
+    register_copy("dpsgd")
 
     def work(kind: str) -> Any:
         def both(fabric: Fabric) -> Any:
@@ -128,10 +133,10 @@ def test_a_copy_takes_the_same_steps_everywhere(
 
 
 @pytest.mark.slow
-def test_no_algorithm_is_named_outside_its_room() -> None:
+def test_algorithm_names_occur_only_in_their_package() -> None:
     """This applies to code only; messages and documentation may name any algorithm."""
     package = Path(dsgd_bench.__file__).parent
-    found = []
+    result = []
     for path in sorted(package.rglob("*.py")):
         room = path.relative_to(package).parts[0]
         for node in ast.walk(ast.parse(path.read_text())):
@@ -140,12 +145,12 @@ def test_no_algorithm_is_named_outside_its_room() -> None:
             named = room != "algorithms" and node.value in ALGORITHMS
             if named and (room, node.value) not in EXCEPTIONS:
                 place = f"{path.relative_to(package)}:{node.lineno}"
-                found.append(f"{place}: {node.value!s}")
-    assert found == []
+                result.append(f"{place}: {node.value!s}")
+    assert result == []
 
 
 @pytest.mark.slow
-def test_every_fact_is_one_that_somebody_asks_for() -> None:
+def test_every_facts_field_is_used() -> None:
     """An unused field could be wrong without anyone noticing."""
     package = Path(dsgd_bench.__file__).parent
     asked = {

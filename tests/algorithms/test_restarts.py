@@ -45,13 +45,13 @@ def test_gradient_times_per_update_with_equal_workers(kind, settings, expected):
 
 
 @pytest.mark.parametrize(("kind", "period"), [("rennala", 2.0), ("malenia", 3.5)])
-def test_with_a_straggler_updates_come_as_early_as_the_rule_allows(kind, period):
+def test_update_times_with_straggler_are_optimal(kind, period):
     more = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=20.0)}
     times = update_times(run(kind, **more)[-1])
     np.testing.assert_allclose(np.diff(times[:5]), period, rtol=1e-3)
 
 
-def test_an_abandoned_gradient_is_waiting_and_no_samples():
+def test_abandoned_gradient_counts_as_waiting_without_samples():
     """In each round of 3.5 s a fast worker completes three gradients."""
     more = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=13.9)}
     slow, *fast, server = run("malenia", **more)
@@ -67,7 +67,7 @@ def test_an_abandoned_gradient_is_waiting_and_no_samples():
     assert not server.column("dropped").any()
 
 
-def test_an_abandoned_mini_batch_is_used_again():
+def test_abandoned_mini_batch_is_reused():
     class Recording(ScriptedProblem):
         def gradient(self, x, indices, out, ready=None):
             batches.append(indices.tolist())
@@ -93,9 +93,9 @@ def test_an_abandoned_mini_batch_is_used_again():
 @pytest.mark.parametrize("servers", [1, 2])
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.slow
-def test_every_update_is_a_mean_of_gradients_of_the_newest_model(kind, servers, seed):
+def test_every_update_averages_fresh_gradients(kind, servers, seed):
     """All workers have the same gradient, so the models follow gradient descent."""
-    walks = run(
+    records = run(
         kind,
         4 + servers,
         AdversarialNetwork(latency=1e-3, jitter=3.0),
@@ -106,20 +106,20 @@ def test_every_update_is_a_mean_of_gradients_of_the_newest_model(kind, servers, 
         steps=12,
         settings={"servers": servers},
     )
-    assert sum(w.counts.get("abandoned", 0) for w in walks) > 0
-    for server in walks[4:]:
+    assert sum(w.counts.get("abandoned", 0) for w in records) > 0
+    for server in records[4:]:
         assert len(server.rows) == 4 * 12
         part = server.models[0] != 0
         updates = len(update_times(server))
         assert updates > 1
         expected = initial_model(0)[part] * (1 - LR) ** updates
         np.testing.assert_allclose(server.final[part], expected, rtol=1e-12)
-    assert sum(w.bytes_submitted for w in walks[4:]) == sum(
-        w.column("bytes_in").sum() for w in walks[:4]
+    assert sum(w.bytes_submitted for w in records[4:]) == sum(
+        w.column("bytes_in").sum() for w in records[:4]
     )
 
 
-def test_a_straggler_is_interrupted_on_every_fabric(world: Ranks):
+def test_straggler_is_interrupted_on_every_fabric(world: Ranks):
     """Its gradient takes 2 s, in which the other worker makes five updates."""
 
     def work(fabric):
@@ -133,7 +133,7 @@ def test_a_straggler_is_interrupted_on_every_fabric(world: Ranks):
     assert len(server.rows) == 6
 
 
-def test_rank_0_announces_a_stop_although_it_completes_no_gradient(monkeypatch):
+def test_rank_0_announces_stop_without_completing_gradient(monkeypatch):
     def stoppable(spec, board, worker, algorithm):
         def stop():
             return worker.fabric.now() > 10.0
@@ -149,7 +149,7 @@ def test_rank_0_announces_a_stop_although_it_completes_no_gradient(monkeypatch):
     assert max(w.column("duration").sum() for w in others) < 17.0
 
 
-def test_notifications_time_out_arrive_and_may_stay_unread(world: Ranks):
+def test_notifications_time_out_arrive_or_stay_unread(world: Ranks):
     def work(fabric):
         notifications, received = fabric.notifications(), []
         assert notifications.receive(0.001) is None

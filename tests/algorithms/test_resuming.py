@@ -84,13 +84,13 @@ STATEFUL = OptimizerSpec(
 every = pytest.mark.parametrize("kind", ALGORITHMS)
 
 
-def claiming(trait: str) -> pytest.MarkDecorator:
+def for_algorithms_with(trait: str) -> pytest.MarkDecorator:
     """Run a test for every algorithm that claims a trait."""
     names = [name for name, a in ALGORITHMS.items() if trait in a.traits]
     return pytest.mark.parametrize("kind", names)
 
 
-class At:
+class StopAt:
     """Request a stop on the `number`-th query."""
 
     def __init__(self, number: int) -> None:
@@ -101,7 +101,7 @@ class At:
         return self.left < 0
 
 
-def a_trial(kind: str, ranks: int, **more: Any) -> Trial:
+def make_trial(kind: str, ranks: int, **more: Any) -> Trial:
     plain = {"plain", "own-momentum"} & ALGORITHMS[kind].traits
     options: dict[str, Any] = {
         "budget": BudgetSpec(steps=STEPS),
@@ -134,16 +134,16 @@ def run(
     return bool(finished[0])
 
 
-def in_parts(trial: Trial, folder: Path, *stops: int) -> reader.Trace:
+def run_with_stops(trial: Trial, folder: Path, *stops: int) -> reader.Trace:
     """Run a trial to completion, stopping and resuming at each of `stops`."""
     for seed, stop in enumerate(stops):
-        assert not run(trial, folder, At(stop), seed=seed)
+        assert not run(trial, folder, StopAt(stop), seed=seed)
         assert not (folder / "trace.h5").exists()
-    assert run(trial, folder, At(10**6), seed=len(stops))
+    assert run(trial, folder, StopAt(10**6), seed=len(stops))
     return reader.open_trace(folder / "trace.h5")
 
 
-def at_once(trial: Trial, folder: Path) -> reader.Trace:
+def run_uninterrupted(trial: Trial, folder: Path) -> reader.Trace:
     assert run(trial, folder)
     return reader.open_trace(folder / "trace.h5")
 
@@ -152,15 +152,15 @@ def at_once(trial: Trial, folder: Path) -> reader.Trace:
 
 
 @pytest.mark.parametrize("ranks", [1, 2, 5])
-@claiming("synchronous")
+@for_algorithms_with("synchronous")
 @pytest.mark.slow
-def test_a_synchronous_trial_is_the_same_bit_by_bit(
+def test_resumed_synchronous_trial_is_bit_identical(
     kind: str, ranks: int, tmp_path: Path
 ) -> None:
     """Mini-batches, momentum, schedule, delayed gradients and weights all resume."""
-    trial = a_trial(kind, ranks)
-    whole = at_once(trial, tmp_path / "whole")
-    parts = in_parts(trial, tmp_path / "parts", 7, 13)
+    trial = make_trial(kind, ranks)
+    whole = run_uninterrupted(trial, tmp_path / "whole")
+    parts = run_with_stops(trial, tmp_path / "parts", 7, 13)
     for name in ("loss", "samples", "weight"):
         np.testing.assert_array_equal(parts[name], whole[name])
     # A stop shifts the steps in time, so only the final evaluation point is the same.
@@ -171,11 +171,11 @@ def test_a_synchronous_trial_is_the_same_bit_by_bit(
     assert whole.interruptions == []
 
 
-def test_what_a_slow_rank_draws_goes_on_too(tmp_path: Path) -> None:
+def test_random_slowdowns_continue_after_resume(tmp_path: Path) -> None:
     slow = SlowdownSpec("transient", factor=6.0, probability=0.3)
-    trial = a_trial("dpsgd", 3, slowdown=slow)
-    whole = at_once(trial, tmp_path / "whole")
-    parts = in_parts(trial, tmp_path / "parts", 5, 11)
+    trial = make_trial("dpsgd", 3, slowdown=slow)
+    whole = run_uninterrupted(trial, tmp_path / "whole")
+    parts = run_with_stops(trial, tmp_path / "parts", 5, 11)
     np.testing.assert_allclose(
         parts["injected_asked"], whole["injected_asked"], rtol=1e-12
     )
@@ -185,11 +185,11 @@ def test_what_a_slow_rank_draws_goes_on_too(tmp_path: Path) -> None:
 @pytest.mark.parametrize("stop", [-2, -1, 0, 1])
 @pytest.mark.parametrize("kind", ["allreduce", "dpsgd", "adpsgd"])
 @pytest.mark.slow
-def test_a_stop_near_the_crossing_moves_it_by_at_most_a_step(kind, stop, tmp_path):
-    trial = a_trial(kind, 3, optimizer=OptimizerSpec(lr=0.1))
+def test_stop_shifts_time_to_target_by_at_most_one_step(kind, stop, tmp_path):
+    trial = make_trial(kind, 3, optimizer=OptimizerSpec(lr=0.1))
     trial = msgspec.structs.replace(trial, measure=MeasureSpec(target_loss=0.45))
-    expected = at_once(trial, tmp_path / "whole").time_to_target.seconds
-    parts = in_parts(trial, tmp_path / "parts", round(expected / 0.01) + stop)
+    expected = run_uninterrupted(trial, tmp_path / "whole").time_to_target.seconds
+    parts = run_with_stops(trial, tmp_path / "parts", round(expected / 0.01) + stop)
     assert parts.time_to_target.seconds == pytest.approx(expected, abs=0.0105)
     assert verify_trace(parts).failed == ()
 
@@ -199,10 +199,10 @@ def test_a_stop_near_the_crossing_moves_it_by_at_most_a_step(kind, stop, tmp_pat
 
 @every
 @pytest.mark.slow
-def test_a_trial_in_parts_has_one_whole_trace(kind: str, tmp_path: Path) -> None:
+def test_resumed_trial_has_one_complete_trace(kind: str, tmp_path: Path) -> None:
     slow = SlowdownSpec("constant", ranks=(1,), factor=3.0)
-    trial = a_trial(kind, 4, slowdown=slow)
-    parts = in_parts(trial, tmp_path, 6, 9)
+    trial = make_trial(kind, 4, slowdown=slow)
+    parts = run_with_stops(trial, tmp_path, 6, 9)
     works = parts["serves"] == 0
     done = parts["steps_done"]
     assert parts.status == "exhausted"
@@ -229,12 +229,12 @@ def test_a_trial_in_parts_has_one_whole_trace(kind: str, tmp_path: Path) -> None
 @every
 @pytest.mark.parametrize("seconds", [0.12, 0.5])
 @pytest.mark.slow
-def test_a_resumed_trial_with_a_budget_in_seconds_is_valid(kind, seconds, tmp_path):
+def test_resumed_trial_with_time_budget_is_valid(kind, seconds, tmp_path):
     """Ranks stop at different times; the shorter budget may expire while they do."""
     slow = SlowdownSpec("constant", ranks=(1,), factor=13.0)
-    trial = a_trial(kind, 3, slowdown=slow, budget=BudgetSpec(seconds=seconds))
+    trial = make_trial(kind, 3, slowdown=slow, budget=BudgetSpec(seconds=seconds))
     for seed, stop in enumerate((2, 3, 10**6)):
-        if run(trial, tmp_path, At(stop), seed=seed):
+        if run(trial, tmp_path, StopAt(stop), seed=seed):
             break
     resumed = reader.open_trace(tmp_path / "trace.h5")
     assert resumed.interruptions or seconds < 0.5
@@ -245,15 +245,15 @@ def test_a_resumed_trial_with_a_budget_in_seconds_is_valid(kind, seconds, tmp_pa
     ("seconds", "check"),
     [(0.3, "no step after the time limit"), (0.7, "budget used up")],
 )
-def test_a_resumed_trial_that_misses_its_budget_is_invalid(seconds, check, tmp_path):
+def test_resumed_trial_that_misses_budget_is_invalid(seconds, check, tmp_path):
     slow = SlowdownSpec("constant", ranks=(1,), factor=13.0)
-    trial = a_trial("adpsgd", 3, slowdown=slow, budget=BudgetSpec(seconds=0.5))
-    resumed = in_parts(trial, tmp_path, 2, 3)
+    trial = make_trial("adpsgd", 3, slowdown=slow, budget=BudgetSpec(seconds=0.5))
+    resumed = run_with_stops(trial, tmp_path, 2, 3)
     resumed.trial = structs.replace(trial, budget=BudgetSpec(seconds=seconds))
     assert [failed.name for failed in verify_trace(resumed).failed] == [check]
 
 
-def stopped_and_resumed(
+def stop_and_resume(
     world: Ranks, size: int, kind: str, slope: Any, **more: Any
 ) -> tuple[list[RankRecord], list[RankRecord]]:
     """Run every rank to step 5, stop, and resume until step 9."""
@@ -270,14 +270,14 @@ def stopped_and_resumed(
     return earlier, world.together(size, second, seed=1)
 
 
-@claiming("mean-preserving")
+@for_algorithms_with("mean-preserving")
 @pytest.mark.slow
-def test_the_mean_moves_by_the_gradients_of_both_parts(
+def test_mean_reflects_gradients_of_both_segments(
     world: Ranks, size: int, kind: str
 ) -> None:
     """Every message in flight at the stop is applied exactly once."""
     lr, settings = 0.1, ALGORITHMS[kind].checked_with  # its contracts hold with these
-    earlier, later = stopped_and_resumed(
+    earlier, later = stop_and_resume(
         world, size, kind, quadratic_gradient, settings=settings
     )
     n = len(worker_records(later))
@@ -292,28 +292,24 @@ def test_the_mean_moves_by_the_gradients_of_both_parts(
 
 
 @pytest.mark.parametrize("kind", ["osgp", "sgp"])
-def test_push_sum_conserves_numerators_and_weights_over_a_stop(
-    world: Ranks, size: int, kind: str
-) -> None:
-    _, later = stopped_and_resumed(world, size, kind, zero_gradient)
+def test_resume_conserves_push_sum_mass(world: Ranks, size: int, kind: str) -> None:
+    _, later = stop_and_resume(world, size, kind, zero_gradient)
     mass: Any = sum(w.state.arrays["mass"] for w in later)
     starts = sum(initial_model(rank) for rank in range(size))
     np.testing.assert_allclose(mass[:-1], starts, rtol=0, atol=1e-14 * size)
     assert mass[-1] == pytest.approx(size, abs=1e-14 * size)
 
 
-def test_momentum_copies_of_acid_are_conserved_over_a_stop(
-    world: Ranks, size: int
-) -> None:
+def test_resume_conserves_acid_momentum(world: Ranks, size: int) -> None:
     """The sum of y starts as the sum of x, and nothing changes it."""
-    _, later = stopped_and_resumed(world, size, "acid", zero_gradient)
+    _, later = stop_and_resume(world, size, "acid", zero_gradient)
     copies = sum(w.state.arrays["copy"] for w in later)
     starts = sum(initial_model(rank) for rank in range(size))
     np.testing.assert_allclose(copies, starts, rtol=0, atol=1e-13)
 
 
-def test_dasgd_drains_at_a_stop_and_counts_on(world: Ranks, size: int) -> None:
-    earlier, later = stopped_and_resumed(world, size, "dasgd", quadratic_gradient)
+def test_dasgd_drains_at_stop_and_keeps_counters(world: Ranks, size: int) -> None:
+    earlier, later = stop_and_resume(world, size, "dasgd", quadratic_gradient)
     for w in earlier:
         np.testing.assert_allclose(w.final, earlier[0].final, rtol=0, atol=1e-14)
     for w in later:
@@ -322,12 +318,10 @@ def test_dasgd_drains_at_a_stop_and_counts_on(world: Ranks, size: int) -> None:
         assert w.column("included")[0] >= 5 * size
 
 
-@claiming("synchronous")
+@for_algorithms_with("synchronous")
 @pytest.mark.slow
-def test_the_first_model_after_a_stop_is_the_last_before(
-    world: Ranks, size: int, kind: str
-) -> None:
-    earlier, later = stopped_and_resumed(world, size, kind, quadratic_gradient)
+def test_resume_starts_from_last_model(world: Ranks, size: int, kind: str) -> None:
+    earlier, later = stop_and_resume(world, size, kind, quadratic_gradient)
     np.testing.assert_array_equal(
         global_model_after(later, 0), global_model_after(earlier, 5)
     )
@@ -336,23 +330,23 @@ def test_the_first_model_after_a_stop_is_the_last_before(
 # --- failures
 
 
-def test_killed_after_going_on_it_goes_on_from_the_same_checkpoint(
+def test_kill_after_resume_reuses_same_checkpoint(
     tmp_path: Path,
 ) -> None:
     def killed() -> bool:
         raise KeyboardInterrupt
 
-    trial = a_trial("dpsgd", 3)
-    whole = at_once(trial, tmp_path / "whole")
+    trial = make_trial("dpsgd", 3)
+    whole = run_uninterrupted(trial, tmp_path / "whole")
     folder = tmp_path / "killed"
-    assert not run(trial, folder, At(7))
+    assert not run(trial, folder, StopAt(7))
     with pytest.raises(KeyboardInterrupt):
         run(trial, folder, killed)
-    parts = in_parts(trial, folder)
+    parts = run_with_stops(trial, folder)
     np.testing.assert_array_equal(parts["loss"], whole["loss"])
 
 
-def test_a_checkpoint_that_only_some_ranks_wrote_does_not_count(tmp_path: Path) -> None:
+def test_incomplete_checkpoint_is_ignored(tmp_path: Path) -> None:
     checkpoint = trace.checkpoint.Checkpoint(3, 1.0, {}, {}, np.zeros((0, 1)))
     trace.checkpoint.write(tmp_path, 0, checkpoint, trial="x")
     assert trace.checkpoint.find(tmp_path) is None
@@ -360,9 +354,9 @@ def test_a_checkpoint_that_only_some_ranks_wrote_does_not_count(tmp_path: Path) 
     assert trace.checkpoint.find(tmp_path) is not None
 
 
-def test_a_broken_checkpoint_is_named_with_the_way_out(tmp_path: Path) -> None:
-    trial = a_trial("allreduce", 2)
-    assert not run(trial, tmp_path, At(7))
+def test_damaged_checkpoint_error_gives_remedy(tmp_path: Path) -> None:
+    trial = make_trial("allreduce", 2)
+    assert not run(trial, tmp_path, StopAt(7))
     place = trace.checkpoint.find(tmp_path)
     assert place is not None
     (place / "rank-0001.h5").write_bytes(b"nothing of the kind")
@@ -370,11 +364,11 @@ def test_a_broken_checkpoint_is_named_with_the_way_out(tmp_path: Path) -> None:
         run(trial, tmp_path)
 
 
-def test_parts_of_a_checkpoint_that_were_exchanged_are_refused(tmp_path: Path) -> None:
+def test_rejects_swapped_checkpoint_files(tmp_path: Path) -> None:
     """Each file is intact, but has the name of another rank's or trial's file."""
-    trials = a_trial("dpsgd", 2), a_trial("allreduce", 2)
+    trials = make_trial("dpsgd", 2), make_trial("allreduce", 2)
     for trial in trials:
-        assert not run(trial, tmp_path / trial_id(trial), At(7))
+        assert not run(trial, tmp_path / trial_id(trial), StopAt(7))
     mine, theirs = (
         tmp_path / trial_id(each) / trial_folder.CHECKPOINT for each in trials
     )
@@ -392,14 +386,14 @@ def test_parts_of_a_checkpoint_that_were_exchanged_are_refused(tmp_path: Path) -
         run(trials[0], tmp_path / trial_id(trials[0]))
 
 
-def test_where_nothing_is_to_be_resumed_the_trial_starts_again(tmp_path: Path) -> None:
-    trial = a_trial("allreduce", 2)
-    assert not run(trial, tmp_path, At(7), resumes=False)
+def test_trial_restarts_if_resuming_is_disabled(tmp_path: Path) -> None:
+    trial = make_trial("allreduce", 2)
+    assert not run(trial, tmp_path, StopAt(7), resumes=False)
     assert trace.checkpoint.find(tmp_path) is None
     assert run(trial, tmp_path, resumes=False)
     assert reader.open_trace(tmp_path / "trace.h5").interruptions == []
 
 
-def test_a_stop_that_comes_with_the_last_step_is_none(tmp_path: Path) -> None:
+def test_stop_at_last_step_finishes_trial(tmp_path: Path) -> None:
     """The announced stop step is beyond the budget, so the trial finishes first."""
-    assert run(a_trial("allreduce", 3), tmp_path, At(STEPS - 1))
+    assert run(make_trial("allreduce", 3), tmp_path, StopAt(STEPS - 1))

@@ -24,7 +24,7 @@ def run(kind: str, workers: int, **more: Any) -> list[RankRecord]:
     return World(workers + 1, AdversarialNetwork(jitter=0.3)).run(work)
 
 
-def shares(n: int, mark: Callable[[int, Array], float]) -> Array:
+def worker_contributions(n: int, mark: Callable[[int, Array], float]) -> Array:
     """Return the mean marker value of every worker's gradients in each update.
 
     Each worker writes ``mark(step, x)`` to its own element of the gradient. Element 0
@@ -44,8 +44,8 @@ def shares(n: int, mark: Callable[[int, Array], float]) -> Array:
 
 
 @pytest.mark.parametrize("n", [1, 2, 3, 4, 5, 8])
-def test_nothing_in_an_update_is_older_than_two_rounds(n: int) -> None:
-    read = shares(n, lambda step, x: x[0])
+def test_updates_use_no_gradient_older_than_two_rounds(n: int) -> None:
+    read = worker_contributions(n, lambda step, x: x[0])
     ages = np.arange(len(read))[:, None] - read
     assert len(ages) >= 5 * n
     assert ages.min() > -1e-9
@@ -53,9 +53,9 @@ def test_nothing_in_an_update_is_older_than_two_rounds(n: int) -> None:
 
 
 @pytest.mark.parametrize("n", [2, 3, 4, 5, 8])
-def test_every_worker_has_one_turn_in_a_round(n: int) -> None:
+def test_each_worker_triggers_one_update_per_round(n: int) -> None:
     """A round's first update uses the whole table; each later one adds one gradient."""
-    numbers = shares(n, lambda step, x: step)
+    numbers = worker_contributions(n, lambda step, x: step)
     rounds = numbers[: len(numbers) // n * n].reshape(-1, n, n)
     renewed = np.abs(np.diff(rounds, axis=1)) > 1e-9
     assert len(rounds) >= 5
@@ -63,7 +63,7 @@ def test_every_worker_has_one_turn_in_a_round(n: int) -> None:
     assert (renewed.sum(axis=1) <= 1).all()  # each worker at most once per round
 
 
-def test_it_finds_the_optimum_on_uneven_shards_and_speeds() -> None:
+def test_converges_with_non_iid_data_and_unequal_speeds() -> None:
     """Solve sum_i g_i(x) = 0 with different curvatures and centers, and a straggler."""
     curvatures = np.array([0.9, 0.3, 0.5, 0.7])
     centers = np.array([np.cos(np.arange(7) + rank) for rank in range(4)])

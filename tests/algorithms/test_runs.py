@@ -44,7 +44,7 @@ EQUAL = [
 ]
 
 
-def a_trial(kind: str, slowdown: SlowdownSpec | None = None) -> Trial:
+def make_trial(kind: str, slowdown: SlowdownSpec | None = None) -> Trial:
     """Return a softmax regression trial with a budget in virtual time."""
     return Trial(
         ranks=4,
@@ -64,13 +64,13 @@ def a_trial(kind: str, slowdown: SlowdownSpec | None = None) -> Trial:
 
 
 @pytest.fixture(scope="module")
-def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Trace]:
+def run_cached(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Trace]:
     """Return a function that runs an algorithm once; every rank writes a shard."""
 
     @functools.cache
     def once(kind: str) -> Trace:
         folder = tmp_path_factory.mktemp(kind)
-        World(4, NETWORK).run(TrialRun(a_trial(kind), folder, "runs", "none", {}))
+        World(4, NETWORK).run(TrialRun(make_trial(kind), folder, "runs", "none", {}))
         return open_trace(folder / "trace.h5")
 
     return once
@@ -78,10 +78,10 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Trace]
 
 @every
 @pytest.mark.slow
-def test_a_trial_ends_as_its_budget_says_and_learns(
-    kind: str, recorded: Callable[[str], Trace]
+def test_trial_respects_budget_and_reduces_loss(
+    kind: str, run_cached: Callable[[str], Trace]
 ) -> None:
-    trace = recorded(kind)
+    trace = run_cached(kind)
     losses = trace["loss_of_mean"]
     assert np.isfinite(losses).all()
     algorithm = ALGORITHMS[kind]
@@ -98,11 +98,11 @@ def test_a_trial_ends_as_its_budget_says_and_learns(
 
 @every
 @pytest.mark.slow
-def test_moments_are_spread_over_the_run_and_ranks_copy_them_together(
-    kind: str, recorded: Callable[[str], Trace]
+def test_evaluation_points_span_run_with_aligned_snapshots(
+    kind: str, run_cached: Callable[[str], Trace]
 ) -> None:
     """This includes servers, for which each message is a step."""
-    trace = recorded(kind)
+    trace = run_cached(kind)
     times = trace["moment_time"]
     gaps = np.diff(times)
     assert 6 <= len(times) <= 13
@@ -115,11 +115,9 @@ def test_moments_are_spread_over_the_run_and_ranks_copy_them_together(
 
 @every
 @pytest.mark.slow
-def test_the_trace_tells_the_staleness_that_its_family_defines(
-    kind: str, tmp_path: Path
-) -> None:
+def test_trace_staleness_follows_family_definition(kind: str, tmp_path: Path) -> None:
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)
-    trace = simulated(a_trial(kind, slow), tmp_path, World(4, NETWORK))
+    trace = simulated(make_trial(kind, slow), tmp_path, World(4, NETWORK))
     algorithm = ALGORITHMS[kind]
     _, limit = algorithm.stale(algorithm.setup({}, trace.trial.ranks))
     works = trace["serves"] == 0
@@ -143,30 +141,30 @@ def test_the_trace_tells_the_staleness_that_its_family_defines(
 
 @pytest.mark.parametrize("kind", EQUAL)
 @pytest.mark.slow
-def test_equal_replicas_are_equal_at_every_moment_that_is_judged(
-    kind: str, recorded: Callable[[str], Trace]
+def test_identical_replicas_agree_at_every_evaluation_point(
+    kind: str, run_cached: Callable[[str], Trace]
 ) -> None:
-    trace = recorded(kind)
+    trace = run_cached(kind)
     distances = trace["consensus_distance"]
     if "eventually-identical" in ALGORITHMS[kind].traits:
         distances = distances[-1:]  # after all messages have arrived
     assert (distances < 1e-12).all()
 
 
-def test_what_is_judged_of_an_asynchronous_server_is_the_center(
-    recorded: Callable[[str], Trace],
+def test_asynchronous_server_model_is_evaluated(
+    run_cached: Callable[[str], Trace],
 ) -> None:
     """The workers hold stale copies that differ from it; the center's loss improves."""
-    trace = recorded("asgd")
+    trace = run_cached("asgd")
     assert (trace["consensus_distance"][1:-1] > 0).any()
     assert trace["serves"].tolist() == [0, 0, 0, 1]
     assert np.isnan(trace["local_loss"][3]).all()
     assert np.isfinite(trace["local_loss"][:3]).all()
 
 
-def test_push_sum_weights_are_in_the_trace(recorded: Callable[[str], Trace]) -> None:
-    weights = recorded("osgp")["weight"]
+def test_trace_records_push_sum_weights(run_cached: Callable[[str], Trace]) -> None:
+    weights = run_cached("osgp")["weight"]
     known = weights[np.isfinite(weights)]
     assert known.size
     np.testing.assert_allclose(known, 1.0, rtol=1e-6)  # a regular graph, and tau = 1
-    assert np.isnan(recorded("dpsgd")["weight"]).all()
+    assert np.isnan(run_cached("dpsgd")["weight"]).all()

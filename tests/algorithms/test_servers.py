@@ -33,18 +33,18 @@ def run(
         options: dict[str, Any] = {"compute": 0.01, **more}
         return run_rank(fabric, kind, **options)
 
-    walks = World(size, network).run(work)
-    servers = [w for w in walks if w.serves]
+    records = World(size, network).run(work)
+    servers = [w for w in records if w.serves]
     parts = zip(*(w.models for w in servers), strict=True)
     center = [np.sum(each, axis=0) for each in parts]
-    return [w for w in walks if not w.serves], center
+    return [w for w in records if not w.serves], center
 
 
 # --- SSGD
 
 
 @pytest.mark.parametrize("servers", [1, 2, 3])
-def test_the_synchronous_server_walks_as_allreduce_does(servers: int) -> None:
+def test_ssgd_matches_allreduce(servers: int) -> None:
     workers, _ = run(3 + servers, "ssgd", steps=9, settings={"servers": servers})
     expected = World(3).run(lambda fabric: run_rank(fabric, "allreduce", steps=9))
     for ours, theirs in zip(workers, expected, strict=True):
@@ -52,7 +52,7 @@ def test_the_synchronous_server_walks_as_allreduce_does(servers: int) -> None:
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
 
 
-def test_who_is_answered_first_sends_while_the_others_are_answered() -> None:
+def test_first_answered_worker_sends_during_other_replies() -> None:
     """A model takes 10 ms; a step is three serial replies plus the last gradient."""
     network = AdversarialNetwork(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
     more: dict[str, Any] = {
@@ -70,7 +70,7 @@ def test_who_is_answered_first_sends_while_the_others_are_answered() -> None:
         np.testing.assert_allclose(later, 0.01 * number, rtol=0, atol=1e-3)
 
 
-def test_momentum_lives_at_the_server(world: Ranks, size: int) -> None:
+def test_momentum_is_kept_at_server(world: Ranks, size: int) -> None:
     optimizer = OptimizerSpec(lr=0.1, momentum=0.9)
 
     def work(fabric: Fabric) -> list[Array]:
@@ -90,19 +90,19 @@ def test_momentum_lives_at_the_server(world: Ranks, size: int) -> None:
 
 
 @pytest.mark.parametrize("workers", [1, 2, 3, 7])
-def test_in_lock_step_every_gradient_is_as_many_versions_old_as_there_are_others(
+def test_lockstep_staleness_is_n_minus_one(
     workers: int,
 ) -> None:
     """The exception is the first round, where the k-th arrival is k versions old."""
-    walks, _ = run(workers + 1, "asgd", steps=6)
-    for w in walks:
+    records, _ = run(workers + 1, "asgd", steps=6)
+    for w in records:
         assert (w.column("staleness")[1:] == workers - 1).all()
-    first = sorted(w.column("staleness")[0] for w in walks)
+    first = sorted(w.column("staleness")[0] for w in records)
     assert first == list(range(workers))
 
 
 @pytest.mark.parametrize("workers", [1, 2, 4])
-def test_in_lock_step_the_center_follows_the_delayed_recursion(workers: int) -> None:
+def test_lockstep_server_follows_delayed_recursion(workers: int) -> None:
     """x_t+1 = x_t - eta a (x_t-n+1 - c): round robin, all gradients one round old."""
     rate = 0.8
     optimizer = OptimizerSpec(lr=rate)
@@ -120,7 +120,7 @@ def test_in_lock_step_the_center_follows_the_delayed_recursion(workers: int) -> 
     np.testing.assert_allclose(center, x, rtol=0, atol=1e-14)
 
 
-def test_delays_cost_accuracy() -> None:
+def test_staleness_reduces_accuracy() -> None:
     """At a fixed lr per gradient, more workers end further from the optimum."""
 
     def left(workers: int) -> float:
@@ -138,7 +138,7 @@ def test_delays_cost_accuracy() -> None:
 @pytest.mark.parametrize("kind", SERVED)
 @pytest.mark.parametrize("servers", [2, 3, DIMENSION + 2])
 @pytest.mark.slow
-def test_parts_on_several_servers_make_the_same_model(kind: str, servers: int) -> None:
+def test_sharded_servers_give_same_model(kind: str, servers: int) -> None:
     """This includes having more servers than elements.
 
     All gradient times differ, so every server sees the same arrival order.
@@ -157,7 +157,7 @@ def test_parts_on_several_servers_make_the_same_model(kind: str, servers: int) -
 
 @pytest.mark.parametrize("kind", ["asgd", "ssgd", "odsgd"])
 @pytest.mark.slow
-def test_every_gradient_is_applied_once_under_hostile_schedules(kind: str) -> None:
+def test_every_gradient_is_applied_once_on_adversarial_schedules(kind: str) -> None:
     for seed in range(300):
         size, servers = 3 + seed % 4, 1 + seed % 2
 
@@ -174,9 +174,9 @@ def test_every_gradient_is_applied_once_under_hostile_schedules(kind: str) -> No
             return run_rank(fabric, kind, steps=4, **more)
 
         network = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0)
-        walks = World(size, network, seed).run(work)
-        spent = np.mean([w.gradient_sum for w in walks if not w.serves], axis=0)
-        center = np.sum([w.final for w in walks if w.serves], axis=0)
+        records = World(size, network, seed).run(work)
+        spent = np.mean([w.gradient_sum for w in records if not w.serves], axis=0)
+        center = np.sum([w.final for w in records if w.serves], axis=0)
         # rounding error of about twenty gradients
         np.testing.assert_allclose(
             center,
@@ -187,26 +187,26 @@ def test_every_gradient_is_applied_once_under_hostile_schedules(kind: str) -> No
         )
 
 
-def test_a_slow_worker_holds_up_only_the_synchronous_server() -> None:
+def test_straggler_blocks_only_synchronous_server() -> None:
     """The straggler's own gradients are the stale ones."""
     slow = SlowdownSpec("constant", ranks=(0,), factor=10.0)
 
     def steps_done(kind: str) -> list[int]:
         from dsgd_bench.spec.trial import BudgetSpec
 
-        walks, _ = run(5, kind, budget=BudgetSpec(seconds=1.0), slowdown=slow)
-        late = walks[0].column("staleness")
+        records, _ = run(5, kind, budget=BudgetSpec(seconds=1.0), slowdown=slow)
+        late = records[0].column("staleness")
         if kind == "asgd":
             # the other three complete ten rounds during one of its gradients
             assert late[1:].min() >= 25
-            assert np.median(walks[1].column("staleness")) <= 3
-        return [len(w.gradients) for w in walks]
+            assert np.median(records[1].column("staleness")) <= 3
+        return [len(w.gradients) for w in records]
 
     assert steps_done("asgd") == pytest.approx([10, 100, 100, 100], abs=2)
     assert steps_done("ssgd") == pytest.approx([10] * 4, abs=2)
 
 
-def test_waiting_at_a_busy_server_is_booked_as_waiting() -> None:
+def test_queueing_at_server_is_attributed_to_waiting() -> None:
     """Messages of 10 ms arrive simultaneously, so each queues behind earlier ones."""
     network = AdversarialNetwork(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
     workers, _ = run(5, "asgd", steps=4, network=network, slope=zero_gradient)
@@ -217,7 +217,7 @@ def test_waiting_at_a_busy_server_is_booked_as_waiting() -> None:
 # --- DC-ASGD
 
 
-def test_without_compensation_it_is_asgd() -> None:
+def test_dcasgd_without_compensation_matches_asgd() -> None:
     plain, center = run(4, "asgd", steps=6)
     ours, same = run(4, "dcasgd", steps=6, settings={"strength": 0.0})
     np.testing.assert_array_equal(center, same)
@@ -226,15 +226,15 @@ def test_without_compensation_it_is_asgd() -> None:
 
 
 @pytest.mark.parametrize("variant", ["constant", "adaptive"])
-def test_one_worker_has_nothing_to_compensate(variant: str) -> None:
+def test_dcasgd_compensates_nothing_for_single_worker(variant: str) -> None:
     """The server's x equals the worker's, with or without a separate server rank."""
     [expected] = World(1).run(lambda fabric: run_rank(fabric, "allreduce", steps=6))
     for size in (1, 2):
-        [found], _ = run(size, "dcasgd", steps=6, settings={"variant": variant})
-        np.testing.assert_allclose(found.models, expected.models, rtol=0, atol=1e-14)
+        [result], _ = run(size, "dcasgd", steps=6, settings={"variant": variant})
+        np.testing.assert_allclose(result.models, expected.models, rtol=0, atol=1e-14)
 
 
-def test_a_sequence_of_two_workers_computed_by_hand() -> None:
+def test_dcasgd_matches_worked_example_with_two_workers() -> None:
     """lr = 0.2, so eta = 0.1; lambda = 0.5; gradients 2 and 3; both start at x = 1.
 
     The first arrival moves x by -0.2 to 0.8, with nothing to compensate. The second
@@ -256,7 +256,7 @@ def test_a_sequence_of_two_workers_computed_by_hand() -> None:
     )
 
 
-def test_the_adaptive_strength_is_scaled_by_the_mean_square(small_blocks: int) -> None:
+def test_dcasgd_scales_adaptive_strength_by_mean_square(small_blocks: int) -> None:
     """Check two calls: M = 0.1 g^2 + 1e-7, then 0.9 M + 0.1 g'^2."""
     like = np.zeros(6)
     compensate = DelayCompensation(like, "adaptive", 2.0, memory=0.9)
@@ -270,7 +270,7 @@ def test_the_adaptive_strength_is_scaled_by_the_mean_square(small_blocks: int) -
         np.testing.assert_allclose(g, expected, rtol=1e-14)
 
 
-def test_a_bowl_is_left_less_late_with_compensation() -> None:
+def test_dcasgd_reduces_delay_error_on_quadratic() -> None:
     """On f = x^4 / 4, stale gradients overshoot; compensation reduces this."""
 
     def overshoot(kind: str, **settings: Any) -> float:
@@ -293,7 +293,7 @@ def test_a_bowl_is_left_less_late_with_compensation() -> None:
 # --- time and traffic accounting
 
 
-def test_a_server_carries_a_model_each_way_per_gradient(world: Ranks) -> None:
+def test_server_traffic_is_one_model_each_way_per_gradient(world: Ranks) -> None:
     def work(fabric: Fabric) -> tuple[bool, float, float, int]:
         w = run_rank(fabric, "asgd", steps=5, slope=quadratic_gradient)
         out, into = w.column("bytes_out").sum(), w.column("bytes_in").sum()

@@ -37,8 +37,10 @@ from tests.support.worlds import Ranks
 
 LR = 0.1
 
-HOSTILE = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
-"""A message takes about as long as a gradient of `Hasty`, and arrives in pieces."""
+ADVERSARIAL_NETWORK = AdversarialNetwork(
+    latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2
+)
+"""A message takes about as long as a gradient of `MinimalWorker`, and arrives in pieces."""
 
 
 SIZES = (2, 3, 2, 3, 4)
@@ -53,7 +55,7 @@ def folder() -> Iterator[Path]:
         yield Path(name)
 
 
-def irregular(folder: Path, size: int) -> str:
+def irregular_graph(folder: Path, size: int) -> str:
     """Return a star with an extra directed edge; two ranks get unequal weights."""
     lines = [f"0 {rank}\n{rank} 0" for rank in range(1, size)] + ["1 2"]
     if size == 2:
@@ -63,7 +65,7 @@ def irregular(folder: Path, size: int) -> str:
     return f"file:{path}"
 
 
-def changing(size: int) -> Graph:
+def time_varying_graph(size: int) -> Graph:
     """Return a graph of three irregular phases: outward star, inward star, chain."""
     ring = tuple(((rank + 1) % size,) for rank in range(size))
     outward = (tuple(range(1, size)), *[()] * (size - 1))
@@ -71,7 +73,7 @@ def changing(size: int) -> Graph:
     return Graph("changing", (outward, inward, (*ring[:-1], ())))
 
 
-def walks(
+def run(
     world: Ranks,
     size: int,
     kind: str,
@@ -88,11 +90,11 @@ def walks(
     return world.together(size, work)
 
 
-def starts(size: int) -> Array:
+def initial_models(size: int) -> Array:
     return np.array([initial_model(rank) for rank in range(size)])
 
 
-def finals(ranks: list[RankRecord]) -> Array:
+def final_models(ranks: list[RankRecord]) -> Array:
     return np.array([w.final for w in ranks])
 
 
@@ -105,18 +107,20 @@ def all_settings(kind: str, size: int) -> Iterator[dict[str, Any]]:
         yield {"graph": name}
 
 
-def odd(folder: Path, size: int) -> dict[str, Any]:
-    return {"graph": irregular(folder, size)}
+def irregular_settings(folder: Path, size: int) -> dict[str, Any]:
+    return {"graph": irregular_graph(folder, size)}
 
 
 # --- SGP: weights
 
 
-def test_the_weights_add_up_to_the_workers_after_every_step(
+def test_weights_sum_to_worker_count_after_every_step(
     world: Ranks, size: int, folder: Path
 ) -> None:
-    for settings in world.select_cases([*all_settings("sgp", size), odd(folder, size)]):
-        ranks = walks(
+    for settings in world.select_cases(
+        [*all_settings("sgp", size), irregular_settings(folder, size)]
+    ):
+        ranks = run(
             world, size, "sgp", slope=quadratic_gradient, steps=8, settings=settings
         )
         weights = np.array([w.column("weight") for w in ranks])
@@ -127,23 +131,25 @@ def test_the_weights_add_up_to_the_workers_after_every_step(
 
 @both
 @pytest.mark.slow
-def test_ones_stay_equal_to_the_weight_bit_for_bit(
+def test_all_ones_numerator_equals_weight_bit_for_bit(
     world: Ranks, size: int, kind: str, folder: Path
 ) -> None:
     """So z = x / w is exactly 1 wherever x and w undergo the same operations."""
-    for settings in world.select_cases([*all_settings(kind, size), odd(folder, size)]):
-        ranks = walks(world, size, kind, start=np.ones(7), steps=9, settings=settings)
+    for settings in world.select_cases(
+        [*all_settings(kind, size), irregular_settings(folder, size)]
+    ):
+        ranks = run(world, size, kind, start=np.ones(7), steps=9, settings=settings)
         assert all((np.array(w.models) == 1.0).all() for w in ranks), settings
         assert all((w.final == 1.0).all() for w in ranks), settings
 
 
-def test_a_regular_graph_keeps_all_weights_at_one(world: Ranks, size: int) -> None:
-    for w in walks(world, size, "sgp", steps=6, settings={"graph": "ring"}):
+def test_regular_graph_keeps_weights_at_one(world: Ranks, size: int) -> None:
+    for w in run(world, size, "sgp", steps=6, settings={"graph": "ring"}):
         # thirds do not add up to one in binary
         np.testing.assert_allclose(w.column("weight"), 1.0, rtol=0, atol=1e-15)
 
 
-def test_with_overlap_the_weight_is_below_one_although_the_graph_is_regular() -> None:
+def test_overlap_lowers_weight_on_regular_graph() -> None:
     """Mass is in flight between a send and the next arrival, so OSGP needs weights."""
 
     def work(fabric: VirtualFabric) -> RankRecord:
@@ -159,19 +165,21 @@ def test_with_overlap_the_weight_is_below_one_although_the_graph_is_regular() ->
 
 
 @both
-def test_on_an_irregular_digraph_z_meets_the_true_mean_and_x_does_not(
+def test_only_debiased_model_reaches_mean_on_irregular_digraph(
     world: Ranks, kind: str, folder: Path
 ) -> None:
     size = min(4, world.max_ranks)
     if size == 1:
         pytest.skip("one rank has no irregular graph")
     ablation = {"weights": False}
-    graph = {"graph": irregular(folder, size)}
-    with_weights = walks(world, size, kind, steps=80, settings=graph)
-    without = walks(world, size, kind, steps=80, settings=graph | ablation)
-    mean = starts(size).mean(0)
+    graph = {"graph": irregular_graph(folder, size)}
+    with_weights = run(world, size, kind, steps=80, settings=graph)
+    without = run(world, size, kind, steps=80, settings=graph | ablation)
+    mean = initial_models(size).mean(0)
     # 80 steps leave less than 0.7^80 of the distance, plus rounding error
-    np.testing.assert_allclose(finals(with_weights), [mean] * size, rtol=0, atol=1e-11)
+    np.testing.assert_allclose(
+        final_models(with_weights), [mean] * size, rtol=0, atol=1e-11
+    )
     # The mean's elements are of order 0.1, and x_i is w_i times the mean. Check many
     # steps, because two weights can be equal while a message is in flight.
     late = np.array([w.models[40:] for w in without])
@@ -180,19 +188,19 @@ def test_on_an_irregular_digraph_z_meets_the_true_mean_and_x_does_not(
     assert np.abs(weights - 1).max() > 0.1
 
 
-def test_weights_repair_a_graph_that_is_irregular_and_changes(
+def test_weights_debias_irregular_time_varying_graph(
     monkeypatch: pytest.MonkeyPatch, world: Ranks
 ) -> None:
-    monkeypatch.setattr(graphs, "make", lambda name, size: changing(size))
+    monkeypatch.setattr(graphs, "make", lambda name, size: time_varying_graph(size))
     size = min(4, world.max_ranks)
-    right = walks(world, size, "sgp", steps=90)
-    wrong = walks(world, size, "sgp", steps=90, settings={"weights": False})
-    mean = starts(size).mean(0)
+    right = run(world, size, "sgp", steps=90)
+    wrong = run(world, size, "sgp", steps=90, settings={"weights": False})
+    mean = initial_models(size).mean(0)
     # each of thirty cycles at least halves the distance; plus rounding error
-    np.testing.assert_allclose(finals(right), [mean] * size, rtol=0, atol=1e-8)
+    np.testing.assert_allclose(final_models(right), [mean] * size, rtol=0, atol=1e-8)
     if size > 1:
         # the mean's elements are of order 0.1, and x_i is w_i times the mean
-        assert np.abs(finals(wrong) - mean).max() > 0.02
+        assert np.abs(final_models(wrong) - mean).max() > 0.02
 
 
 @pytest.mark.parametrize(
@@ -205,7 +213,7 @@ def test_weights_repair_a_graph_that_is_irregular_and_changes(
         ("one-peer-exponential:2", 9, 2),
     ],
 )
-def test_a_cycle_of_a_power_of_peers_averages_exactly(
+def test_exponential_graph_averages_exactly_in_one_cycle(
     graph: str, size: int, steps: int
 ) -> None:
     def work(fabric: Fabric) -> RankRecord:
@@ -213,12 +221,14 @@ def test_a_cycle_of_a_power_of_peers_averages_exactly(
         more: dict[str, Any] = {"start": start, "steps": steps, "settings": settings}
         return run_rank(fabric, "sgp", slope=zero_gradient, **more)
 
-    final = finals(World(size).run(work))
+    final = final_models(World(size).run(work))
     # rounding error of three halvings or two thirds
-    np.testing.assert_allclose(final, [starts(size).mean(0)] * size, rtol=0, atol=1e-15)
+    np.testing.assert_allclose(
+        final, [initial_models(size).mean(0)] * size, rtol=0, atol=1e-15
+    )
 
 
-def test_p_peers_get_equal_shares_and_p_messages_leave_in_every_step() -> None:
+def test_p_peer_graph_sends_p_equal_shares_per_step() -> None:
     def work(fabric: Fabric) -> RankRecord:
         settings = {"graph": "one-peer-exponential:2"}
         return run_rank(fabric, "sgp", steps=4, settings=settings)
@@ -238,7 +248,7 @@ def adapt_then_combine(
     slope: GradientFunction = quadratic_gradient,
 ) -> Array:
     """Return Z after every step of X <- P (X - lr G(Z)); weights mix the same way."""
-    x, w = starts(size), np.ones(size)
+    x, w = initial_models(size), np.ones(size)
     models = [x]
     for k in range(steps):
         g = np.array([slope(rank, k, models[-1][rank]) for rank in range(size)])
@@ -248,15 +258,15 @@ def adapt_then_combine(
 
 
 @pytest.mark.parametrize("graph", ["ring", "one-peer-exact"])
-def test_on_a_symmetric_matrix_sgp_is_adapt_then_combine(
+def test_symmetric_matrix_matches_adapt_then_combine(
     world: Ranks, size: int, graph: str
 ) -> None:
     settings = {"graph": graph}
-    ranks = walks(
+    ranks = run(
         world, size, "sgp", slope=quadratic_gradient, steps=7, settings=settings
     )
     expected = adapt_then_combine(size, 7, graphs.make(graph, size).weights)
-    atc = walks(
+    atc = run(
         world, size, "dpsgd-atc", slope=quadratic_gradient, steps=7, settings=settings
     )
     for rank, walked in enumerate(ranks):
@@ -265,12 +275,12 @@ def test_on_a_symmetric_matrix_sgp_is_adapt_then_combine(
             np.testing.assert_allclose(walked.models, models, rtol=0, atol=1e-13)
 
 
-def test_sgp_is_its_matrix_recursion_on_an_irregular_digraph(
+def test_sgp_follows_matrix_recursion_on_irregular_digraph(
     world: Ranks, size: int, folder: Path
 ) -> None:
-    name = irregular(folder, size)
+    name = irregular_graph(folder, size)
     settings = {"graph": name}
-    ranks = walks(
+    ranks = run(
         world, size, "sgp", slope=quadratic_gradient, steps=7, settings=settings
     )
     expected = adapt_then_combine(size, 7, graphs.make(name, size).shares)
@@ -280,7 +290,7 @@ def test_sgp_is_its_matrix_recursion_on_an_irregular_digraph(
 
 @both
 @pytest.mark.slow
-def test_on_quadratics_and_an_irregular_digraph_the_mean_of_z_is_the_optimum(
+def test_converges_on_quadratics_over_irregular_digraph(
     world: Ranks, kind: str, folder: Path
 ) -> None:
     """f_i = 1/4 ||x - c_i||^2: the optimum is the mean of the c_i, for any lr."""
@@ -289,7 +299,7 @@ def test_on_quadratics_and_an_irregular_digraph_the_mean_of_z_is_the_optimum(
         pytest.skip("one rank has no irregular graph")
     steps = 800 if kind == "sgp" or world.kind == "virtual" else 200
     ablation = {"weights": False}
-    graph = {"graph": irregular(folder, size)}
+    graph = {"graph": irregular_graph(folder, size)}
     optimum = np.mean([np.cos(np.arange(7) + rank) for rank in range(size)], axis=0)
 
     def missed(settings: dict[str, Any]) -> Array:
@@ -298,7 +308,7 @@ def test_on_quadratics_and_an_irregular_digraph_the_mean_of_z_is_the_optimum(
             "steps": steps,
             "settings": settings,
         }
-        ranks = walks(world, size, kind, optimizer=OptimizerSpec(lr=0.05), **more)
+        ranks = run(world, size, kind, optimizer=OptimizerSpec(lr=0.05), **more)
         return np.array([w.models[-1] for w in ranks]) - optimum
 
     # 0.975^800 = 2e-9 of the initial distance remains; if ranks are a few steps apart,
@@ -320,7 +330,7 @@ def epochs_after(step: int, size: int) -> float:
     return step * size / 1024
 
 
-def test_a_hybrid_switches_from_all_reduce_on_the_same_step_everywhere(
+def test_hybrid_leaves_all_reduce_at_same_step_on_all_ranks(
     world: Ranks, size: int
 ) -> None:
     switch, steps = 3, 8
@@ -330,7 +340,7 @@ def test_a_hybrid_switches_from_all_reduce_on_the_same_step_everywhere(
         "graph": "ring",
     }
     budget = BudgetSpec(steps=steps)
-    ranks = walks(
+    ranks = run(
         world,
         size,
         "sgp",
@@ -351,7 +361,7 @@ def test_a_hybrid_switches_from_all_reduce_on_the_same_step_everywhere(
             )
 
 
-def test_a_hybrid_switches_from_two_peers_to_one_on_the_same_step(
+def test_hybrid_changes_graph_at_same_step_on_all_ranks(
     world: Ranks, size: int
 ) -> None:
     switch, steps = 3, 8
@@ -363,7 +373,7 @@ def test_a_hybrid_switches_from_two_peers_to_one_on_the_same_step(
         "early_epochs": epochs_after(switch, size),
     }
     budget = BudgetSpec(steps=steps)
-    ranks = walks(
+    ranks = run(
         world, size, "sgp", slope=quadratic_gradient, budget=budget, settings=settings
     )
     expected = adapt_then_combine(
@@ -373,7 +383,7 @@ def test_a_hybrid_switches_from_two_peers_to_one_on_the_same_step(
         np.testing.assert_allclose(walked.models, expected[:, rank], rtol=0, atol=1e-13)
 
 
-def test_early_all_reduce_with_momentum_is_all_reduce_sgd(
+def test_early_all_reduce_with_momentum_matches_allreduce(
     world: Ranks, size: int
 ) -> None:
     settings = {"early_all_reduce": True, "early_epochs": 1.0}
@@ -383,8 +393,8 @@ def test_early_all_reduce_with_momentum_is_all_reduce_sgd(
         "budget": BudgetSpec(steps=6),
         "optimizer": OptimizerSpec(lr=LR, momentum=0.9),
     }
-    early = walks(world, size, "sgp", settings=settings, **more)
-    reference = walks(world, size, "allreduce", **more)
+    early = run(world, size, "sgp", settings=settings, **more)
+    reference = run(world, size, "allreduce", **more)
     for w, expected in zip(early, reference, strict=True):
         np.testing.assert_array_equal(w.models, expected.models)
 
@@ -397,14 +407,16 @@ def test_early_all_reduce_with_momentum_is_all_reduce_sgd(
 def test_osgp_with_tau_0_is_sgp_bit_for_bit(
     world: Ranks, size: int, optimizer: OptimizerSpec, folder: Path
 ) -> None:
-    for settings in world.select_cases([*all_settings("sgp", size), odd(folder, size)]):
+    for settings in world.select_cases(
+        [*all_settings("sgp", size), irregular_settings(folder, size)]
+    ):
         more: dict[str, Any] = {
             "slope": quadratic_gradient,
             "steps": 7,
             "optimizer": optimizer,
         }
-        sgp = walks(world, size, "sgp", settings=settings, **more)
-        osgp = walks(world, size, "osgp", settings=settings | {"tau": 0}, **more)
+        sgp = run(world, size, "sgp", settings=settings, **more)
+        osgp = run(world, size, "osgp", settings=settings | {"tau": 0}, **more)
         for one, other in zip(sgp, osgp, strict=True):
             np.testing.assert_array_equal(one.models, other.models)
             np.testing.assert_array_equal(one.final, other.final)
@@ -412,7 +424,7 @@ def test_osgp_with_tau_0_is_sgp_bit_for_bit(
 
 @pytest.mark.parametrize("tau", [0, 1, 2, 5])
 def test_osgp_with_one_worker_is_sgd_with_weight_one(world: Ranks, tau: int) -> None:
-    [w] = walks(
+    [w] = run(
         world, 1, "osgp", slope=quadratic_gradient, steps=6, settings={"tau": tau}
     )
     x = initial_model(0)
@@ -435,9 +447,9 @@ def test_osgp_adds_the_previous_messages_and_then_splits(
         "slowdown": slow,
         "settings": {"graph": graph},
     }
-    walked = walks(world, size, "osgp", **more)
+    walked = run(world, size, "osgp", **more)
     topology = graphs.make(graph, size)
-    z = starts(size)
+    z = initial_models(size)
     kept = np.column_stack([z, np.ones(size)])  # numerators, then weights
     in_flight = np.zeros_like(kept)
     for k in range(8):
@@ -463,7 +475,7 @@ def test_osgp_with_split_first_splits_and_then_adds() -> None:
         assert w.column("weight").tolist() == [0.5, 0.75, 0.625, 0.6875]
 
 
-class Hasty:
+class MinimalWorker:
     """A minimal worker, so that many schedules run quickly."""
 
     def __init__(self, fabric: Fabric, slope: GradientFunction) -> None:
@@ -492,11 +504,11 @@ class Hasty:
 GRAPHS = ("one-peer-exponential", "star", "exponential")
 
 
-def hurry(
+def run_minimal_rank(
     fabric: VirtualFabric, seed: int, slope: GradientFunction, start: Array
 ) -> tuple[list[Array], Array, Any, list[float]]:
     """Run one rank of OSGP; tau, graph and step count depend on the schedule's seed."""
-    hasty, z = Hasty(fabric, slope), start.copy()
+    hasty, z = MinimalWorker(fabric, slope), start.copy()
     tau = 1 + seed // 5 % 3
     steps = 4 + (seed // 15 + fabric.rank) % 3  # step counts differ by rank
     settings = {"graph": GRAPHS[seed // 7 % 3], "tau": tau}
@@ -512,26 +524,26 @@ def hurry(
     return models, z, hasty.spent, [*stale, fabric.ledger.weight]
 
 
-def on_schedules(work: Callable[..., Any], seeds: Iterable[int]) -> Any:
+def run_on_schedules(work: Callable[..., Any], seeds: Iterable[int]) -> Any:
     for seed in seeds:
-        world = World(SIZES[seed % len(SIZES)], HOSTILE, seed)
+        world = World(SIZES[seed % len(SIZES)], ADVERSARIAL_NETWORK, seed)
         yield seed, world.run(partial(work, seed=seed))
 
 
 @adversarial_seeds
 @pytest.mark.slow
-def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
+def test_osgp_conserves_mass_on_adversarial_schedules(
     seeds: range,
 ) -> None:
     """Check after the last message; workers exit after different numbers of steps."""
 
     def work(fabric: VirtualFabric, seed: int) -> Any:
         start = initial_model(fabric.rank)
-        _, z, spent, notes = hurry(fabric, seed, quadratic_gradient, start)
+        _, z, spent, notes = run_minimal_rank(fabric, seed, quadratic_gradient, start)
         return start, z, spent, notes
 
     late = -9.0
-    for seed, ranks in on_schedules(work, seeds):
+    for seed, ranks in run_on_schedules(work, seeds):
         weights = [notes[-1] for _, _, _, notes in ranks]
         mass = sum(z * w for (_, z, _, _), w in zip(ranks, weights, strict=True))
         given = sum(start - LR * spent for start, _, spent, _ in ranks)
@@ -545,21 +557,21 @@ def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
 
 @adversarial_seeds
 @pytest.mark.slow
-def test_osgp_keeps_ones_bit_for_bit_under_a_thousand_hostile_schedules(
+def test_osgp_keeps_all_ones_model_on_adversarial_schedules(
     seeds: range,
 ) -> None:
     """A torn, lost or duplicated message would make the ratio differ from 1."""
 
     def work(fabric: VirtualFabric, seed: int) -> Any:
-        models, z, _, _ = hurry(fabric, seed, zero_gradient, np.ones(5))
+        models, z, _, _ = run_minimal_rank(fabric, seed, zero_gradient, np.ones(5))
         return np.array([*models, z])
 
-    for seed, ranks in on_schedules(work, seeds):
+    for seed, ranks in run_on_schedules(work, seeds):
         assert all((models == 1.0).all() for models in ranks), f"schedule {seed}"
 
 
 @pytest.mark.parametrize("tau", [1, 2, 3])
-def test_weights_held_and_in_flight_add_up_at_every_moment(
+def test_held_and_in_flight_weights_always_sum_to_worker_count(
     monkeypatch: pytest.MonkeyPatch, tau: int
 ) -> None:
     size = 4
@@ -584,7 +596,7 @@ def test_weights_held_and_in_flight_add_up_at_every_moment(
     sums = []
 
     def work(fabric: VirtualFabric) -> None:
-        hasty, z = Hasty(fabric, zero_gradient), initial_model(fabric.rank)
+        hasty, z = MinimalWorker(fabric, zero_gradient), initial_model(fabric.rank)
         walking: Any = ALGORITHMS["osgp"].steps(z, hasty, graph="exponential", tau=tau)
         for _ in range(12):
             next(walking)
@@ -595,17 +607,19 @@ def test_weights_held_and_in_flight_add_up_at_every_moment(
                 sums.append([total[-1] + flight["w"], total[:-1] + flight["x"]])
         walking.close()
 
-    World(size, HOSTILE, seed=tau).run(work)
+    World(size, ADVERSARIAL_NETWORK, seed=tau).run(work)
     assert len(sums) > 20
     for weight, mass in sums:
         # rounding error of a few hundred sums of numbers of order one
         assert abs(weight - size) < 1e-13
-        np.testing.assert_allclose(mass, starts(size).sum(0), rtol=0, atol=1e-12)
+        np.testing.assert_allclose(
+            mass, initial_models(size).sum(0), rtol=0, atol=1e-12
+        )
 
 
 @pytest.mark.parametrize("tau", [1, 2, 4])
 @pytest.mark.slow
-def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
+def test_osgp_reaches_initial_mean_under_delays_unless_biased(
     world: Ranks, tau: int
 ) -> None:
     size = min(4, world.max_ranks)
@@ -628,10 +642,10 @@ def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
 
         return world.together(size, work, **network)
 
-    mean = starts(size).mean(0)
+    mean = initial_models(size).mean(0)
     walked = run()
     # each of fifty exchanges leaves at most about 4/5 of the distance
-    np.testing.assert_allclose(finals(walked), [mean] * size, rtol=0, atol=1e-4)
+    np.testing.assert_allclose(final_models(walked), [mean] * size, rtol=0, atol=1e-4)
     for w in walked:
         assert not (w.column("staleness") > tau).any()
     if size > 1 and world.kind == "virtual":
@@ -643,7 +657,7 @@ def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
 
 
 @pytest.mark.parametrize("tau", [1, 2, 3])
-def test_staleness_of_osgp_is_never_above_tau_and_reaches_it(tau: int) -> None:
+def test_osgp_maximum_staleness_is_tau(tau: int) -> None:
     """A message takes 2.5 gradient times; workers block on overdue messages."""
     network = AdversarialNetwork(latency=2.5e-3)
 
@@ -657,7 +671,7 @@ def test_staleness_of_osgp_is_never_above_tau_and_reaches_it(tau: int) -> None:
         np.testing.assert_array_equal(w.column("age")[stale > 0], stale[stale > 0])
 
 
-def test_a_message_hides_behind_a_gradient_with_tau_1_and_not_with_tau_0() -> None:
+def test_osgp_overlaps_message_only_if_tau_is_positive() -> None:
     """A put, its stamp and its version word take 1 ms each, a gradient 10 ms."""
     network = AdversarialNetwork(latency=1e-3)
 
@@ -677,7 +691,7 @@ def test_a_message_hides_behind_a_gradient_with_tau_1_and_not_with_tau_0() -> No
     assert (durations(1) <= 0.0112).all()
 
 
-def test_messages_leave_when_those_of_tau_steps_before_have_arrived(
+def test_osgp_sends_after_messages_from_tau_steps_ago_arrive(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise two steps' messages share one rank's link while another link idles."""
@@ -692,10 +706,10 @@ def test_messages_leave_when_those_of_tau_steps_before_have_arrived(
         transfer(push, parcels, step, *more)
 
     def taking(push: OverlappedPushSum, *source: Any) -> bool:
-        found = take(push, *source)
+        result = take(push, *source)
         for stamp in push._newest_stamp.values():
             taken.setdefault((push._fabric.rank, stamp), push._fabric.now())
-        return found
+        return result
 
     monkeypatch.setattr(OverlappedPushSum, "_transfer", transferring)
     monkeypatch.setattr(OverlappedPushSum, "_take", taking)
@@ -710,7 +724,7 @@ def test_messages_leave_when_those_of_tau_steps_before_have_arrived(
         assert not step or taken[rank, step - 1] <= when
 
 
-def test_a_slow_worker_holds_everybody_up_but_not_for_jitter_below_tau() -> None:
+def test_osgp_absorbs_jitter_but_not_permanent_straggler() -> None:
     """Workers wait for the messages that were sent tau steps earlier."""
 
     def work(fabric: VirtualFabric) -> RankRecord:
@@ -727,7 +741,7 @@ def test_a_slow_worker_holds_everybody_up_but_not_for_jitter_below_tau() -> None
 
 
 @pytest.mark.parametrize("tau", [0, 1, 2])
-def test_whoever_ends_first_keeps_nobody_waiting_and_loses_no_mass(
+def test_osgp_early_finisher_blocks_no_rank_and_loses_no_mass(
     world: Ranks, size: int, tau: int
 ) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, float]:
@@ -749,4 +763,4 @@ def test_whoever_ends_first_keeps_nobody_waiting_and_loses_no_mass(
     # rounding error of a few dozen sums
     assert abs(sum(weight for _, weight in results) - size) < 1e-12
     mass = sum(w.final * weight for w, weight in results)
-    np.testing.assert_allclose(mass, starts(size).sum(0), rtol=0, atol=1e-12)
+    np.testing.assert_allclose(mass, initial_models(size).sum(0), rtol=0, atol=1e-12)

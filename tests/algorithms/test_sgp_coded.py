@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench import graphs
-from dsgd_bench.algorithms.sgp_coded import Codec
+from dsgd_bench.algorithms.sgp_compressed import Codec
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
@@ -23,7 +23,7 @@ from dsgd_bench.testing.harness import (
     run_rank,
     zero_gradient,
 )
-from tests.algorithms.test_choco import SHARE, read
+from tests.algorithms.test_choco import SHARE, decoded_rows
 from tests.support.worlds import Ranks
 
 LR, STEPS = 0.1, 9
@@ -58,38 +58,40 @@ def test_models_follow_the_recursion(
 ) -> None:
     """Q = C(X - Xh); Xh <- Xh + Q; X <- X + gamma (P - I) Xh; w alike; Z = X / w."""
     gamma = 0.4
-    walks = run(world, size, codec=codec, share=SHARE, gamma=gamma, graph=graph)
+    records = run(world, size, codec=codec, share=SHARE, gamma=gamma, graph=graph)
     edges = graphs.make(graph, size)
-    x, w = np.array([each.models[0] for each in walks]), np.ones(size)
+    x, w = np.array([each.models[0] for each in records]), np.ones(size)
     known = np.zeros((edges.period, *x.shape))
     for step in range(STEPS):
-        x = x - LR * np.array([each.gradients[step] for each in walks])
+        x = x - LR * np.array([each.gradients[step] for each in records])
         turn, phase = divmod(step, edges.period)
         lazy = gamma * (edges.shares(phase) - np.eye(size))
-        known[phase] += read(codec, x - known[phase], turn)
+        known[phase] += decoded_rows(codec, x - known[phase], turn)
         x, w = x + lazy @ known[phase], w + lazy @ w
         # rounding error of a dozen steps on models of order one
-        models = [each.models[step + 1] for each in walks]
+        models = [each.models[step + 1] for each in records]
         np.testing.assert_allclose(models, x / w[:, None], rtol=0, atol=1e-13)
 
 
 @every
-def test_both_ends_remember_the_same(world: Ranks, size: int, codec: Codec) -> None:
+def test_sender_and_receiver_keep_same_estimate(
+    world: Ranks, size: int, codec: Codec
+) -> None:
     """So only gradients change the sum of the numerators, and weights sum to n."""
-    walks = run(world, size, codec=codec, share=SHARE, graph="star")
-    known = np.array([each.state.arrays["sent"] for each in walks])
-    around = [each.state.arrays["sent around"] for each in walks]
+    records = run(world, size, codec=codec, share=SHARE, graph="star")
+    known = np.array([each.state.arrays["sent"] for each in records])
+    around = [each.state.arrays["sent around"] for each in records]
     expected = graphs.make("star", size).shares() @ known
     np.testing.assert_allclose(around, expected, rtol=0, atol=1e-14)
-    mass: Any = sum(each.state.arrays["mass"] for each in walks)
-    moved = mass[:-1] - sum(each.models[0] for each in walks)
-    spent: Any = sum(each.gradient_sum for each in walks)
+    mass: Any = sum(each.state.arrays["mass"] for each in records)
+    moved = mass[:-1] - sum(each.models[0] for each in records)
+    spent: Any = sum(each.gradient_sum for each in records)
     np.testing.assert_allclose(moved, -LR * spent, rtol=0, atol=1e-13)
     np.testing.assert_allclose(mass[-1], size, rtol=0, atol=1e-13)
 
 
 @on_graphs
-def test_sent_whole_it_is_sgp(world: Ranks, size: int, graph: str) -> None:
+def test_uncompressed_matches_sgp(world: Ranks, size: int, graph: str) -> None:
     ours = run(world, size, codec="whole", graph=graph)
     theirs = run(world, size, "sgp", graph=graph)
     for one, other in zip(ours, theirs, strict=True):
@@ -97,7 +99,7 @@ def test_sent_whole_it_is_sgp(world: Ranks, size: int, graph: str) -> None:
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
 
-def ends(codec: str, graph: str, slope: GradientFunction, steps: int) -> Array:
+def final_models(codec: str, graph: str, slope: GradientFunction, steps: int) -> Array:
     """Return five workers' models after `steps` steps from different initial models."""
     settings = {"codec": codec, "share": SHARE, "graph": graph}
     more: dict[str, Any] = {"compute": 0.0, "optimizer": OptimizerSpec(lr=0.05)}
@@ -120,9 +122,9 @@ def ends(codec: str, graph: str, slope: GradientFunction, steps: int) -> Array:
 @on_graphs
 @every
 @pytest.mark.slow
-def test_models_meet_at_the_true_mean(codec: str, graph: str) -> None:
+def test_models_converge_to_true_mean(codec: str, graph: str) -> None:
     mean = np.mean([initial_model(rank) for rank in range(5)], axis=0)
-    away = ends(codec, graph, zero_gradient, 800) - mean
+    away = final_models(codec, graph, zero_gradient, 800) - mean
     # slowest case: an edge is used every 16th step, and carries an element every third
     # use
     assert np.abs(away).max() < 1e-3
@@ -130,8 +132,8 @@ def test_models_meet_at_the_true_mean(codec: str, graph: str) -> None:
 
 @every
 @pytest.mark.slow
-def test_on_uneven_shards_the_mean_model_is_the_optimum(codec: str) -> None:
+def test_mean_model_is_optimal_on_non_iid_data(codec: str) -> None:
     """f_i = 1/4 ||x - c_i||^2: the optimum is the mean of the c_i, for any lr."""
     optimum = np.mean([np.cos(np.arange(7) + rank) for rank in range(5)], axis=0)
-    missed = ends(codec, "star", quadratic_gradient, 800).mean(axis=0) - optimum
+    missed = final_models(codec, "star", quadratic_gradient, 800).mean(axis=0) - optimum
     assert np.abs(missed).max() < 1e-6

@@ -27,7 +27,7 @@ def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Rank
     return World(workers + servers, AdversarialNetwork(jitter=0.3)).run(work)
 
 
-def moves(server: RankRecord) -> NDArray[np.bool_]:
+def model_changed(server: RankRecord) -> NDArray[np.bool_]:
     """Return, for each message that a server received, whether the model changed."""
     moved: NDArray[np.bool_] = np.abs(np.diff(server.models, axis=0)).max(axis=1) > 0
     return moved
@@ -35,9 +35,7 @@ def moves(server: RankRecord) -> NDArray[np.bool_]:
 
 @pytest.mark.parametrize("workers", [1, 2, 3, 4, 5, 8])
 @pytest.mark.parametrize("servers", [1, 2])
-def test_without_backup_workers_the_steps_are_those_of_ssgd(
-    workers: int, servers: int
-) -> None:
+def test_zero_backups_match_ssgd(workers: int, servers: int) -> None:
     optimizer = OptimizerSpec(lr=0.2, momentum=0.9)
     more: dict[str, Any] = {"steps": 9, "optimizer": optimizer}
     ours = run("ssgd-backup", workers, servers, settings={"backups": 0}, **more)
@@ -49,11 +47,11 @@ def test_without_backup_workers_the_steps_are_those_of_ssgd(
 
 
 @pytest.mark.parametrize("backups", [1, 2, 3])
-def test_a_step_is_the_mean_of_the_first_gradients_each_of_another_worker(
+def test_backup_step_averages_first_gradients_of_distinct_workers(
     backups: int,
 ) -> None:
     *workers, server = run("ssgd-backup", settings={"backups": backups})
-    steps = np.flatnonzero(moves(server))[:10]  # no worker has finished yet
+    steps = np.flatnonzero(model_changed(server))[:10]  # no worker has finished yet
     assert len(steps) == 10
     for step in steps:
         before, after = server.models[step], server.models[step + 1]
@@ -72,18 +70,18 @@ def test_a_step_is_the_mean_of_the_first_gradients_each_of_another_worker(
         assert away < 1e-12
 
 
-def test_workers_wait_for_all_but_the_slowest() -> None:
+def test_backup_workers_wait_for_all_but_slowest() -> None:
     def taken(backups: int) -> list[int]:
         settings, budget = {"backups": backups}, BudgetSpec(seconds=1.0)
-        walks = run("ssgd-backup", settings=settings, budget=budget)
-        return [len(w.gradients) for w in walks[:-1]]
+        records = run("ssgd-backup", settings=settings, budget=budget)
+        return [len(w.gradients) for w in records[:-1]]
 
     assert taken(1) == pytest.approx([25, 100, 100, 100], abs=2)
     assert taken(0) == pytest.approx([25] * 4, abs=2)
 
 
 @pytest.mark.parametrize("kind", ["rennala", "malenia", "ssgd-backup"])
-def test_no_gradient_that_counts_is_stale(kind: str) -> None:
+def test_applied_gradients_are_never_stale(kind: str) -> None:
     settings = {} if kind == "ssgd-backup" else {"restart": False}
     *workers, server = run(kind, settings=settings)
     dropped = server.column("dropped")
@@ -91,10 +89,10 @@ def test_no_gradient_that_counts_is_stale(kind: str) -> None:
     computed = sum(len(w.gradients) for w in workers)
     assert len(dropped) == computed
     assert 0 < dropped.sum() == (stale > 0).sum() < computed
-    assert not dropped[moves(server)].any()
+    assert not dropped[model_changed(server)].any()
 
 
-def test_malenia_alone_finds_the_optimum_on_uneven_shards_and_speeds() -> None:
+def test_only_malenia_converges_with_non_iid_data_and_unequal_speeds() -> None:
     """Solve sum_i g_i(x) = 0 with different curvatures and centers, and a straggler."""
     curvatures = np.array([0.9, 0.3, 0.5, 0.7])
     centers = np.array([np.cos(np.arange(7) + rank) for rank in range(4)])

@@ -35,7 +35,7 @@ from tests.unit.study.test_simulation import simulate, trial
 
 C = 1 / 8
 GRADIENTS = (1024, 4096)
-BOWL = ProblemSpec(
+QUADRATIC = ProblemSpec(
     "quadratic",
     batch=1,
     dtype="float64",
@@ -48,7 +48,7 @@ BOWL = ProblemSpec(
 )
 
 
-def scaled(
+def make_trial(
     kind: str, workers: int, gradients: int, lr: float | None = None, **settings: str
 ) -> Trial:
     """Return a trial whose learning rate defaults to C sqrt(n / K)."""
@@ -57,14 +57,14 @@ def scaled(
         kind,
         algorithm=AlgorithmSpec(kind, settings),
         ranks=workers,
-        problem=BOWL,
+        problem=QUADRATIC,
         budget=BudgetSpec(steps=steps),
         optimizer=OptimizerSpec(lr=lr or C * (workers / steps) ** 0.5),
         measure=MeasureSpec(copies=260),
     )
 
 
-def expected(trace: Trace) -> float:
+def expected_excess(trace: Trace) -> float:
     """Return the theoretical excess loss of the average model over the run."""
     n, lr = trace.trial.ranks, trace.trial.optimizer.lr
     steps = trace.trial.budget.steps or 0
@@ -80,7 +80,7 @@ def expected(trace: Trace) -> float:
 def allreduce(tmp_path_factory: pytest.TempPathFactory) -> dict[Any, Trace]:
     """Return AllReduce-SGD traces, keyed by the numbers of workers and gradients."""
     keys = [(n, gradients) for n in (1, 4, 16) for gradients in GRADIENTS]
-    trials = [scaled("allreduce", *key) for key in keys]
+    trials = [make_trial("allreduce", *key) for key in keys]
     folder = tmp_path_factory.mktemp("allreduce")
     return dict(zip(keys, simulate(folder, *trials), strict=True))
 
@@ -92,15 +92,15 @@ def exponents(rows: list[RunMetrics]) -> list[float]:
 
 
 @pytest.mark.slow
-def test_the_excess_is_that_of_the_formula(allreduce: dict[Any, Trace]) -> None:
+def test_excess_loss_matches_closed_form(allreduce: dict[Any, Trace]) -> None:
     for trace in allreduce.values():
         assert summarize(trace).quality.excess == pytest.approx(
-            expected(trace), rel=0.1
+            expected_excess(trace), rel=0.1
         )
 
 
 @pytest.mark.slow
-def test_the_excess_falls_as_one_over_the_root_of_all_gradients(
+def test_excess_loss_falls_with_square_root_of_gradient_count(
     allreduce: dict[Any, Trace],
 ) -> None:
     for n in (1, 4, 16):
@@ -109,16 +109,18 @@ def test_the_excess_falls_as_one_over_the_root_of_all_gradients(
 
 
 @pytest.mark.slow
-def test_it_does_not_with_a_rate_that_knows_nothing_of_the_steps(
+def test_square_root_law_needs_lr_scaled_by_steps(
     tmp_path: Path,
 ) -> None:
-    fixed = (scaled("allreduce", 4, gradients, lr=1 / 32) for gradients in GRADIENTS)
+    fixed = (
+        make_trial("allreduce", 4, gradients, lr=1 / 32) for gradients in GRADIENTS
+    )
     (exponent,) = exponents(list(map(summarize, simulate(tmp_path, *fixed))))
     assert exponent > -0.3
 
 
 @pytest.mark.slow
-def test_who_took_the_gradients_makes_no_difference(
+def test_excess_loss_is_independent_of_worker_count(
     allreduce: dict[Any, Trace],
 ) -> None:
     for gradients in GRADIENTS:
@@ -129,11 +131,11 @@ def test_who_took_the_gradients_makes_no_difference(
 
 
 @pytest.mark.slow
-def test_it_does_make_one_with_a_rate_that_knows_nothing_of_the_workers(
+def test_linear_speedup_needs_lr_scaled_by_workers(
     allreduce: dict[Any, Trace], tmp_path: Path
 ) -> None:
     alone = C * (16 / 4096) ** 0.5
-    (trace,) = simulate(tmp_path, scaled("allreduce", 16, 4096, lr=alone))
+    (trace,) = simulate(tmp_path, make_trial("allreduce", 16, 4096, lr=alone))
     one = summarize(allreduce[1, 4096]).quality.excess
     assert (summarize(trace).quality.excess or 0.0) > 1.5 * (one or 0.0)
 
@@ -147,12 +149,12 @@ def test_it_does_make_one_with_a_rate_that_knows_nothing_of_the_workers(
     ],
 )
 @pytest.mark.slow
-def test_the_average_model_of_a_quadratic_does_not_feel_the_graph(
+def test_average_model_on_quadratic_is_independent_of_graph(
     kind: str, graph: str, allreduce: dict[Any, Trace], tmp_path: Path
 ) -> None:
     # With equal gradient times all workers are at the same step at most grid times.
     equal = ComputeSpec("emulated", 0.3)
-    asked = replace(scaled(kind, 16, 1024, graph=graph), compute=equal)
+    asked = replace(make_trial(kind, 16, 1024, graph=graph), compute=equal)
     (trace,) = simulate(tmp_path, asked)
     steps, other = trace["copy_steps"].astype(int), allreduce[16, 1024]
     in_step = np.ptp(steps, axis=0) == 0
@@ -162,11 +164,11 @@ def test_the_average_model_of_a_quadratic_does_not_feel_the_graph(
     np.testing.assert_allclose(trace["loss_of_mean"][in_step], expected, rtol=1e-10)
 
 
-def test_own_models_of_dpsgd_are_off_by_what_the_graph_lets_through(
+def test_dpsgd_local_model_error_depends_on_graph(
     tmp_path: Path,
 ) -> None:
     """Along an eigenvector of W with eigenvalue v, the error decays by v - lr."""
-    (trace,) = simulate(tmp_path, scaled("dpsgd", 16, 1024, graph="ring"))
+    (trace,) = simulate(tmp_path, make_trial("dpsgd", 16, 1024, graph="ring"))
     row, lr, n = summarize(trace), trace.trial.optimizer.lr, 16
     weights = graphs.make("ring", n).weights()
     factors = (np.sort(np.linalg.eigvalsh(weights))[:-1] - lr) ** 2
@@ -180,8 +182,8 @@ def test_own_models_of_dpsgd_are_off_by_what_the_graph_lets_through(
 
 @pytest.mark.parametrize("gradients", GRADIENTS)
 @pytest.mark.slow
-def test_asynchronous_averaging_speeds_up_as_much(
-    gradients: int, tmp_path: Path
-) -> None:
-    (trace,) = simulate(tmp_path, scaled("adpsgd", 16, gradients))
-    assert summarize(trace).quality.excess == pytest.approx(expected(trace), rel=0.15)
+def test_adpsgd_has_same_speedup(gradients: int, tmp_path: Path) -> None:
+    (trace,) = simulate(tmp_path, make_trial("adpsgd", 16, gradients))
+    assert summarize(trace).quality.excess == pytest.approx(
+        expected_excess(trace), rel=0.15
+    )

@@ -26,7 +26,7 @@ def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Rank
 
 @pytest.mark.parametrize("workers", [1, 2, 3, 4, 5, 8])
 @pytest.mark.parametrize("servers", [1, 2])
-def test_without_slack_the_steps_are_those_of_ssgd(workers: int, servers: int) -> None:
+def test_zero_slack_matches_ssgd(workers: int, servers: int) -> None:
     more: dict[str, Any] = {"steps": 9, "slowdown": SLOW}
     ours = run("ssp", workers, servers, settings={"slack": 0}, **more)
     theirs = run("ssgd", workers, servers, **more)
@@ -36,7 +36,7 @@ def test_without_slack_the_steps_are_those_of_ssgd(workers: int, servers: int) -
 
 
 @pytest.mark.parametrize("slack", [0, 1, 2, 5])
-def test_no_worker_is_further_ahead_than_its_slack(slack: int) -> None:
+def test_lead_never_exceeds_slack(slack: int) -> None:
     """Before a worker starts step k, every other one has computed k - s gradients."""
     budget = BudgetSpec(seconds=1.0)
     workers = run("ssp", settings={"slack": slack}, slowdown=SLOW, budget=budget)
@@ -50,7 +50,7 @@ def test_no_worker_is_further_ahead_than_its_slack(slack: int) -> None:
     assert ahead == slack
 
 
-def test_without_a_limit_it_is_asgd() -> None:
+def test_unlimited_slack_matches_asgd() -> None:
     more: dict[str, Any] = {"steps": 20, "slowdown": SLOW}
     for one, other in zip(
         run("ssp", settings={"slack": 10**9}, **more), run("asgd", **more), strict=True
@@ -58,18 +58,18 @@ def test_without_a_limit_it_is_asgd() -> None:
         np.testing.assert_array_equal(one.models, other.models)
 
 
-def test_short_delays_are_absorbed_and_lasting_ones_are_not() -> None:
+def test_absorbs_transient_but_not_permanent_delays() -> None:
     def steps(slack: int, slowdown: SlowdownSpec) -> int:
         settings, budget = {"slack": slack}, BudgetSpec(seconds=2.0)
-        walks = run("ssp", settings=settings, slowdown=slowdown, budget=budget)
-        return sum(len(w.gradients) for w in walks)
+        records = run("ssp", settings=settings, slowdown=slowdown, budget=budget)
+        return sum(len(w.gradients) for w in records)
 
     at_times = SlowdownSpec("transient", factor=5.0, probability=0.1)
     assert steps(5, at_times) > 1.3 * steps(0, at_times)
     assert steps(5, SLOW) == pytest.approx(steps(0, SLOW), abs=4 * 6)
 
 
-def test_a_slow_worker_counts_like_any_other_in_the_long_run() -> None:
+def test_straggler_has_equal_weight_in_long_run() -> None:
     """On f_i(x) = 1/4 ||x - c_i||^2, `asgd` is biased toward the fast workers' c_i."""
     mean = np.mean([np.cos(np.arange(DIMENSION) + rank) for rank in range(4)], axis=0)
 

@@ -23,7 +23,7 @@ from tests.support.worlds import Ranks
 LR = 0.1
 
 
-def in_lock_step(size: int, steps: int, **settings: Any) -> list[RankRecord]:
+def run_in_lockstep(size: int, steps: int, **settings: Any) -> list[RankRecord]:
     """Run with 3 ms gradients and microsecond messages, which arrive within a step."""
 
     def work(fabric: Fabric) -> RankRecord:
@@ -35,38 +35,38 @@ def in_lock_step(size: int, steps: int, **settings: Any) -> list[RankRecord]:
 
 @pytest.mark.parametrize("graph", ["ring", "complete", "star"])
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 8])
-def test_in_lock_step_it_is_the_paper_form_of_dpsgd(size: int, graph: str) -> None:
+def test_lockstep_follows_dpsgd_recursion(size: int, graph: str) -> None:
     """X <- W X - lr G(X), with Metropolis-Hastings weights."""
     w = graphs.make(graph, size).weights()
     x = np.array([initial_model(rank) for rank in range(size)])
-    walks = in_lock_step(size, 6, graph=graph)
+    records = run_in_lockstep(size, 6, graph=graph)
     for k in range(6):
         x = w @ x - LR * np.array(
             [quadratic_gradient(rank, k, x[rank]) for rank in range(size)]
         )
-        for rank, walked in enumerate(walks):
+        for rank, walked in enumerate(records):
             # sums in a different order: rounding error of six steps
             np.testing.assert_allclose(
                 walked.models[k + 1], x[rank], rtol=0, atol=1e-14
             )
-    for walked in walks:
+    for walked in records:
         np.testing.assert_array_equal(walked.final, walked.models[-1])
 
 
-def test_by_default_the_model_is_sent_between_the_gradient_and_the_averaging():
+def test_sends_model_after_gradient_by_default():
     """In lock step a message just misses the averaging of its own step."""
 
     def work(fabric):
         return run_rank(fabric, "swift", start=initial_model(fabric.rank), steps=6)
 
-    walks = World(5, AdversarialNetwork(latency=1e-5)).run(work)
+    records = World(5, AdversarialNetwork(latency=1e-5)).run(work)
     w = graphs.make("ring", 5).weights()
     own = np.diag(np.diag(w))
     x = arrived = np.array([initial_model(rank) for rank in range(5)])
     for k in range(6):
         g = np.array([quadratic_gradient(rank, k, x[rank]) for rank in range(5)])
         x, arrived = own @ x + (w - own) @ arrived - LR * g, x
-        models = [walked.models[k + 1] for walked in walks]
+        models = [walked.models[k + 1] for walked in records]
         np.testing.assert_allclose(models, x, rtol=0, atol=1e-14)
 
 
@@ -79,9 +79,7 @@ def test_by_default_the_model_is_sent_between_the_gradient_and_the_averaging():
         ({"send_first": True}, 0.0, 1.0),
     ],
 )
-def test_the_effective_learning_rate_depends_on_when_the_model_is_sent(
-    settings, variation, expected
-):
+def test_effective_lr_depends_on_send_order(settings, variation, expected):
     def work(fabric):
         return run_rank(
             fabric,
@@ -101,33 +99,33 @@ def test_the_effective_learning_rate_depends_on_when_the_model_is_sent(
     assert moved == pytest.approx(expected, rel=0.07)
 
 
-def test_in_lock_step_it_equals_the_algorithm_dpsgd() -> None:
+def test_lockstep_matches_dpsgd() -> None:
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(fabric, "dpsgd", start=initial_model(fabric.rank), steps=6)
 
-    for one, other in zip(in_lock_step(5, 6), World(5).run(work), strict=True):
+    for one, other in zip(run_in_lockstep(5, 6), World(5).run(work), strict=True):
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
 
-def test_every_c_s_th_step_mixes_and_the_others_are_plain() -> None:
+def test_averages_only_once_per_period() -> None:
     w = graphs.make("ring", 4).weights()
     x = np.array([initial_model(rank) for rank in range(4)])
-    walks = in_lock_step(4, 7, every=3)
+    records = run_in_lockstep(4, 7, every=3)
     for k in range(7):
         g = np.array([quadratic_gradient(rank, k, x[rank]) for rank in range(4)])
         x = (w @ x if k in (2, 5) else x) - LR * g
-        for rank, walked in enumerate(walks):
+        for rank, walked in enumerate(records):
             np.testing.assert_allclose(
                 walked.models[k + 1], x[rank], rtol=0, atol=1e-14
             )
-    for walked in walks:
+    for walked in records:
         # a model is sent in every step; ages are recorded only in steps that average
         np.testing.assert_array_equal(walked.column("messages_out"), 2.0)
         noted = np.isfinite(walked.column("staleness"))
         assert noted.tolist() == [k in (2, 5) for k in range(7)]
 
 
-def test_a_worker_without_neighbors_runs_sgd(world: Ranks) -> None:
+def test_worker_without_neighbors_runs_sgd(world: Ranks) -> None:
     [walked] = world.together(1, lambda fabric: run_rank(fabric, "swift", steps=6))
     x = initial_model(0)
     for k in range(6):
@@ -140,7 +138,7 @@ def test_a_worker_without_neighbors_runs_sgd(world: Ranks) -> None:
 # --- ages
 
 
-def test_stamps_give_the_age_of_the_models_averaged() -> None:
+def test_staleness_is_age_of_averaged_models() -> None:
     """A gradient takes 2 ms, and a message 9 ms: 3 ms each for data, stamp, version.
 
     So the model of step k arrives in step k + 4, and most models are skipped because
@@ -163,7 +161,7 @@ def test_stamps_give_the_age_of_the_models_averaged() -> None:
         assert walked.counts["unpublished"] > 0
 
 
-def test_a_slow_worker_slows_nobody_and_its_models_are_old(world: Ranks) -> None:
+def test_straggler_blocks_no_worker_and_its_models_are_stale(world: Ranks) -> None:
     size = min(4, world.max_ranks)
 
     def work(fabric: Fabric) -> RankRecord:
@@ -184,7 +182,7 @@ def test_a_slow_worker_slows_nobody_and_its_models_are_old(world: Ranks) -> None
         assert (slow.column("staleness") == 0).all()
 
 
-def test_models_of_later_steps_are_whole(world: Ranks, size: int) -> None:
+def test_received_models_are_never_torn(world: Ranks, size: int) -> None:
     """All models are constant vectors, so any average of intact models is constant."""
 
     def work(fabric: Fabric) -> RankRecord:
@@ -196,14 +194,14 @@ def test_models_of_later_steps_are_whole(world: Ranks, size: int) -> None:
         }
         return run_rank(fabric, "swift", slope=lambda r, k, x: 1.0 + r + k, **more)
 
-    walks = world.together(size, work, jitter=3.0, pieces=2, bandwidth=1e5)
-    for walked in walks:
+    records = world.together(size, work, jitter=3.0, pieces=2, bandwidth=1e5)
+    for walked in records:
         models = np.array(walked.models)
         assert (models == models[:, :1]).all()
 
 
 @pytest.mark.parametrize("graph", ["exponential", "one-peer-exponential"])
-def test_a_directed_graph_is_refused_by_name(graph: str) -> None:
+def test_rejects_directed_graph(graph: str) -> None:
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(fabric, "swift", settings={"graph": graph})
 
@@ -211,9 +209,7 @@ def test_a_directed_graph_is_refused_by_name(graph: str) -> None:
         World(5).run(work)
 
 
-def test_the_mean_model_is_not_conserved_and_workers_still_agree(
-    world: Ranks, size: int
-) -> None:
+def test_reaches_consensus_without_conserving_mean(world: Ranks, size: int) -> None:
     """Without gradients, the models converge to a point between the initial models."""
 
     def work(fabric: Fabric) -> Array:

@@ -25,7 +25,9 @@ STEPS = 24
 every = pytest.mark.parametrize("kind", ALGORITHMS)
 
 
-def slowed(arithmetic: Callable[..., None], fabric: Fabric, calls: Counter[int]) -> Any:
+def with_delay(
+    arithmetic: Callable[..., None], fabric: Fabric, calls: Counter[int]
+) -> Any:
     """Wrap arithmetic so that it takes `ARITHMETIC` seconds; count calls per rank."""
 
     def slow(*arguments: Any) -> None:
@@ -48,12 +50,12 @@ def slow_workers(calls: Counter[int]) -> type[TrialWorker]:
             super().__init__(*arguments)
             for name in ("update", "descend"):
                 quick = getattr(self.optimizer, name)
-                setattr(self.optimizer, name, slowed(quick, self.fabric, calls))
+                setattr(self.optimizer, name, with_delay(quick, self.fabric, calls))
 
     return SlowWorker
 
 
-def booked(
+def run_and_attribute(
     fabric: Fabric, kind: str, calls: Counter[int]
 ) -> tuple[int, float, float, float]:
     """Run one rank; return its update count, its update time and two residuals.
@@ -72,14 +74,14 @@ def booked(
 
 @every
 @pytest.mark.slow
-def test_every_algorithm_books_its_updates_once(
+def test_update_time_is_attributed_once(
     world: Ranks, size: int, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     calls = Counter[int]()
     monkeypatch.setattr(harness, "TrialWorker", slow_workers(calls))
-    found = world.together(size, lambda fabric: booked(fabric, kind, calls))
-    assert any(count for count, *_ in found)
-    for count, seconds, overbooked, other in found:
+    result = world.together(size, lambda fabric: run_and_attribute(fabric, kind, calls))
+    assert any(count for count, *_ in result)
+    for count, seconds, overbooked, other in result:
         assert seconds >= count * ARITHMETIC * (1 - 1e-9)
         assert overbooked <= 1e-9
         if world.kind == "virtual":  # nothing else takes virtual time
@@ -88,7 +90,7 @@ def test_every_algorithm_books_its_updates_once(
 
 @every
 @pytest.mark.slow
-def test_the_share_that_all_reduces_sum_is_what_the_algorithm_says(
+def test_all_reduced_fraction_matches_declaration(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Links carry 2(n - 1)/n of those bytes, which the report's byte check uses."""

@@ -26,7 +26,7 @@ KINDS = [
 ]
 
 
-def trial_of(kind, *, factor=1, target=0.6, ranks=5, steps=150, rate=1e9, **tables):
+def make_trial(kind, *, factor=1, target=0.6, ranks=5, steps=150, rate=1e9, **tables):
     study = {
         "study": {"ranks": ranks, "budget": {"steps": steps}},
         "problem": {"kind": "softmax", "data": "digits", "batch": 16},
@@ -41,7 +41,7 @@ def trial_of(kind, *, factor=1, target=0.6, ranks=5, steps=150, rate=1e9, **tabl
     return trial
 
 
-class Witness(LiveEvaluation):
+class RecordingEvaluation(LiveEvaluation):
     """Also keeps every yielded model, as (time, rank, model)."""
 
     def __init__(self, *arguments):
@@ -57,7 +57,7 @@ def simulate(trial, folder, *, live=True):
     """Return the trace and all yields; without `live`, ranks take snapshots."""
     problem = problems.make(trial.problem, trial.seed)
     seconds = simulation.all_reduce_seconds(trial, problem)
-    witness = Witness(trial, problem, seconds)
+    witness = RecordingEvaluation(trial, problem, seconds)
     together = SharedState(problem, live=witness if live else None)
     run = TrialRun(trial, folder, "target", "none", {}, resumes=False, shared=together)
     simulation.build_world(trial, problem).run(run)
@@ -104,14 +104,14 @@ def test_time_to_target_matches_brute_force(kind, factor, tmp_path):
     target = (
         1.2 if kind in ("easgd", "eamsgd", "malenia", "ringleader", "swift") else 0.6
     )
-    trial = trial_of(kind, factor=factor, target=target)
+    trial = make_trial(kind, factor=factor, target=target)
     assert_matches_brute_force(*simulate(trial, tmp_path))
 
 
 @pytest.mark.parametrize("factor", [1, 4])
 @pytest.mark.parametrize("kind", KINDS)
-def test_snapshots_give_the_time_of_live_evaluation(kind, factor, tmp_path):
-    trial = trial_of(
+def test_snapshots_match_live_evaluation(kind, factor, tmp_path):
+    trial = make_trial(
         kind,
         factor=factor,
         target=1.2,
@@ -125,9 +125,9 @@ def test_snapshots_give_the_time_of_live_evaluation(kind, factor, tmp_path):
 
 @pytest.mark.parametrize("live", [True, False])
 @pytest.mark.slow
-def test_no_gradient_comes_from_the_future_on_a_long_ring(live, tmp_path):
+def test_evaluation_is_causal_on_long_ring(live, tmp_path):
     """Workers far from the straggler are many steps ahead of it."""
-    trial = trial_of("dpsgd", ranks=16, factor=4, target=1.2, steps=40)
+    trial = make_trial("dpsgd", ranks=16, factor=4, target=1.2, steps=40)
     traced, _ = simulate(trial, tmp_path, live=live)
     assert (traced["copy_time"] <= traced["moment_time"]).all()
     assert np.ptp(traced["copy_steps"], axis=0).max() >= 5
@@ -137,8 +137,8 @@ def test_no_gradient_comes_from_the_future_on_a_long_ring(live, tmp_path):
 
 @pytest.mark.parametrize("live", [True, False])
 @pytest.mark.slow
-def test_a_large_problem_is_bisected_to_the_same_time(live, tmp_path):
-    trial = trial_of("adpsgd", factor=4)
+def test_bisection_gives_same_time_on_large_problem(live, tmp_path):
+    trial = make_trial("adpsgd", factor=4)
     exact = simulate(trial, tmp_path)[0]
     sampled = replace(trial, measure=replace(trial.measure, sample=1436))
     traced = simulate(sampled, tmp_path, live=live)[0]
@@ -162,8 +162,8 @@ NEVER_AVERAGING = {"kind": "localsgd", "every": 10**6}
     ],
 )
 @pytest.mark.slow
-def test_the_rule_names_who_holds_the_model(kind, rate, rule, live, tmp_path):
-    traced, _ = simulate(trial_of(kind, rate=rate), tmp_path, live=live)
+def test_rule_identifies_model_holder(kind, rate, rule, live, tmp_path):
+    traced, _ = simulate(make_trial(kind, rate=rate), tmp_path, live=live)
     read = traced.time_to_target
     assert read.rule == rule
     if rule == "all-reduce":
@@ -176,8 +176,8 @@ def test_the_rule_names_who_holds_the_model(kind, rate, rule, live, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("slow", [[0, 2, 4, 6], list(range(1, 16, 2))], ids=str)
-def test_the_sample_of_workers_represents_the_stragglers(slow, tmp_path):
-    trial = trial_of(
+def test_worker_sample_represents_stragglers(slow, tmp_path):
+    trial = make_trial(
         "independent",
         ranks=16,
         rate=1e4,
@@ -191,17 +191,17 @@ def test_the_sample_of_workers_represents_the_stragglers(slow, tmp_path):
     assert sampled.seconds == pytest.approx(everyone.seconds, rel=0.1)
 
 
-def test_the_final_all_reduce_costs_as_much_as_one_of_allreduce_sgd(tmp_path):
+def test_final_all_reduce_costs_same_as_in_allreduce_sgd(tmp_path):
     links = {"kind": "none", "links": {"rate": 1e6}}
-    gossip = simulate(trial_of("dpsgd", steps=3, slowdown=links), tmp_path)[0]
-    baseline = simulate(trial_of("allreduce", steps=3, slowdown=links), tmp_path)[0]
+    gossip = simulate(make_trial("dpsgd", steps=3, slowdown=links), tmp_path)[0]
+    baseline = simulate(make_trial("allreduce", steps=3, slowdown=links), tmp_path)[0]
     expected = baseline["transfer"][0, 1]
     assert gossip.time_to_target.all_reduce == pytest.approx(expected, rel=0.01)
 
 
-def test_the_papers_convention_charges_nothing(tmp_path):
+def test_free_final_average_adds_no_time(tmp_path):
     measure = {"target": {"loss": 0.6}, "final_average": "free"}
-    trial = trial_of(NEVER_AVERAGING, rate=1e4, measure=measure)
+    trial = make_trial(NEVER_AVERAGING, rate=1e4, measure=measure)
     read = simulate(trial, tmp_path)[0].time_to_target
     assert (read.rule, read.seconds) == ("free-average", read.free_average)
     assert read.all_reduce > read.seconds
@@ -211,8 +211,8 @@ def test_the_papers_convention_charges_nothing(tmp_path):
     "kind", ["dpsgd", "adpsgd", {"kind": "diloco", "every": 10}], ids=str
 )
 @pytest.mark.slow
-def test_a_run_stopped_at_the_reported_time_meets_the_target(kind, tmp_path):
-    trial = trial_of(kind, factor=4)
+def test_run_stopped_at_reported_time_meets_target(kind, tmp_path):
+    trial = make_trial(kind, factor=4)
     read = simulate(trial, tmp_path)[0].time_to_target
     stop = read.seconds - (read.all_reduce if read.rule == "all-reduce" else 0.0)
     budget = BudgetSpec(seconds=stop + read.resolution)
@@ -226,11 +226,11 @@ def test_a_run_stopped_at_the_reported_time_meets_the_target(kind, tmp_path):
 
 @pytest.mark.parametrize("live", [True, False])
 @pytest.mark.parametrize("ranks", [1, 2])
-def test_a_target_met_at_the_start_or_never(ranks, live, tmp_path):
-    trial = trial_of("adpsgd", ranks=ranks, target=9.0, steps=5)
+def test_target_met_at_start_or_never(ranks, live, tmp_path):
+    trial = make_trial("adpsgd", ranks=ranks, target=9.0, steps=5)
     start = simulate(trial, tmp_path, live=live)[0]
     assert (start.time_to_target.seconds, start.time_to_target.resolution) == (0, 0)
-    trial = trial_of("adpsgd", ranks=ranks, target=0.0, steps=5)
+    trial = make_trial("adpsgd", ranks=ranks, target=0.0, steps=5)
     never = simulate(trial, tmp_path, live=live)[0]
     assert (never.status, never.time_to_target.seconds) == ("exhausted", None)
 
@@ -245,10 +245,8 @@ def test_a_target_met_at_the_start_or_never(ranks, live, tmp_path):
     ],
 )
 @pytest.mark.slow
-def test_verification_finds_a_trace_that_breaks_the_rules(
-    variable, change, check, tmp_path
-):
-    path = simulate(trial_of("dpsgd"), tmp_path)[0].path
+def test_verification_detects_inconsistent_trace(variable, change, check, tmp_path):
+    path = simulate(make_trial("dpsgd"), tmp_path)[0].path
     with h5py.File(path, "r+") as file:
         file[variable][...] = file[variable][()] * change
     checks = verify_trace(reader.open_trace(path)).checks

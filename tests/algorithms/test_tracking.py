@@ -25,15 +25,13 @@ def run(world: Ranks, size: int, kind: str, **settings: Any) -> tuple[Array, Arr
         start = initial_model(fabric.rank)
         return run_rank(fabric, kind, steps=12, start=start, settings=settings)
 
-    walks = world.together(size, work)
-    models = np.array([w.models for w in walks]).swapaxes(0, 1)
-    return models, np.array([w.gradients for w in walks]).swapaxes(0, 1)
+    records = world.together(size, work)
+    models = np.array([w.models for w in records]).swapaxes(0, 1)
+    return models, np.array([w.gradients for w in records]).swapaxes(0, 1)
 
 
 @pytest.mark.parametrize("graph", [RING, PAIRS])
-def test_trackers_follow_the_matrix_recursion(
-    world: Ranks, size: int, graph: str
-) -> None:
+def test_dsgt_follows_matrix_recursion(world: Ranks, size: int, graph: str) -> None:
     """Y <- W Y + G - G_previous, X <- W (X - lr Y); Y and G have the same sum."""
     models, gradients = run(world, size, "dsgt", graph=graph)
     near = graphs.make(graph, size)
@@ -77,25 +75,27 @@ def test_quasi_global_nesterov_momentum_follows_its_recursion(
             settings={"mu": mu, "nesterov": True},
         )
 
-    walks = world.together(size, work)
+    records = world.together(size, work)
     weights = graphs.make(RING, size).weights()
-    x = np.array([w.models[0] for w in walks])
+    x = np.array([w.models[0] for w in records])
     m = np.zeros_like(x)
     for step in range(12):
-        g = np.array([w.gradients[step] for w in walks]) + decay * x
+        g = np.array([w.gradients[step] for w in records]) + decay * x
         after = weights @ (x - LR * (g + mu * (g + mu * m)))
         x, m = after, mu * m + (1 - mu) * (x - after) / LR
-        models = [w.models[step + 1] for w in walks]
+        models = [w.models[step + 1] for w in records]
         np.testing.assert_allclose(models, x, rtol=0, atol=1e-12)
 
 
-def test_without_momentum_it_is_adapt_then_combine(world: Ranks, size: int) -> None:
+def test_qgm_without_momentum_matches_adapt_then_combine(
+    world: Ranks, size: int
+) -> None:
     ours, _ = run(world, size, "qgm", mu=0.0)
     theirs, _ = run(world, size, "dpsgd-atc")
     np.testing.assert_array_equal(ours, theirs)
 
 
-def final(kind: str, size: int = 5) -> tuple[Array, Array]:
+def final_models(kind: str, size: int = 5) -> tuple[Array, Array]:
     """Return the final models and the optimum, on quadratics of unequal curvature."""
     curvatures = np.linspace(0.3, 0.9, size)
     centers = np.array([np.cos(np.arange(7) + rank) for rank in range(size)])
@@ -114,10 +114,10 @@ def final(kind: str, size: int = 5) -> tuple[Array, Array]:
 
 
 @pytest.mark.slow
-def test_tracking_reaches_the_optimum_where_dpsgd_stays_away_by_the_rate() -> None:
+def test_dsgt_converges_where_dpsgd_is_biased() -> None:
     """D-PSGD settles at sum_i g_i(x_i) = 0, with each x_i biased toward its shard."""
-    tracked, optimum = final("dsgt")
+    tracked, optimum = final_models("dsgt")
     assert np.abs(tracked - optimum).max() < 1e-12
-    followed, _ = final("dpsgd-atc")
+    followed, _ = final_models("dpsgd-atc")
     assert np.abs(followed - optimum).max() > 0.01
     assert np.abs(followed.mean(axis=0) - optimum).max() > 0.001

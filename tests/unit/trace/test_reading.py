@@ -28,12 +28,12 @@ def run(kind, folder):
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory):
+def trial_with_shards(tmp_path_factory):
     """Return the folder of a trial, with shards and a trace."""
     return run("adpsgd", tmp_path_factory.mktemp("trials") / "adpsgd")
 
 
-def flipped(content, number):
+def flip_bits(content, number):
     chance = random.Random(number)
     changed = bytearray(content)
     for _ in range(chance.choice((1, 5, 30))):
@@ -48,43 +48,43 @@ READERS = {
 
 
 @pytest.mark.parametrize("name", READERS)
-def test_what_is_complete_has_a_seal_and_no_flipped_bit_gets_past_it(
-    made, tmp_path, name
-):
-    content = (made / name).read_bytes()
+def test_seal_detects_every_flipped_bit(trial_with_shards, tmp_path, name):
+    content = (trial_with_shards / name).read_bytes()
     assert content[-safe_read.SEAL_BYTES :].startswith(safe_read.SEAL_MARKER)
     path = tmp_path / name
     for number in range(TRIES):
-        path.write_bytes(flipped(content, number))
+        path.write_bytes(flip_bits(content, number))
         with pytest.raises(TraceError, match="checksum does not match"):
             READERS[name](path)
 
 
 @pytest.mark.parametrize("name", READERS)
 @pytest.mark.slow
-def test_flipped_bits_of_a_file_without_a_seal_end_in_a_sentence(made, tmp_path, name):
-    content = (made / name).read_bytes()[: -safe_read.SEAL_BYTES]
-    path, refused = tmp_path / name, 0
+def test_flipped_bits_in_unsealed_file_raise_trace_error(
+    trial_with_shards, tmp_path, name
+):
+    content = (trial_with_shards / name).read_bytes()[: -safe_read.SEAL_BYTES]
+    path, error = tmp_path / name, 0
     for number in range(TRIES):
-        path.write_bytes(flipped(content, number))
+        path.write_bytes(flip_bits(content, number))
         try:
             READERS[name](path)
         except TraceError:
-            refused += 1
-    assert refused > TRIES // 4
+            error += 1
+    assert error > TRIES // 4
 
 
-def test_the_library_may_change_a_file_that_has_a_seal(made, tmp_path):
+def test_sealed_file_can_be_modified_with_hdf5(trial_with_shards, tmp_path):
     path = tmp_path / "trace.h5"
-    path.write_bytes((made / "trace.h5").read_bytes())
+    path.write_bytes((trial_with_shards / "trace.h5").read_bytes())
     with h5py.File(path, "r+") as file:
         file["loss"][0, 0] = 7.0
     assert reader.open_trace(path)["loss"][0, 0] == 7.0
 
 
-def test_a_dataset_that_pretends_to_be_huge_is_refused(made, tmp_path):
+def test_rejects_dataset_with_implausible_size(trial_with_shards, tmp_path):
     path = tmp_path / "trace.h5"
-    path.write_bytes((made / "trace.h5").read_bytes())
+    path.write_bytes((trial_with_shards / "trace.h5").read_bytes())
     with h5py.File(path, "r+") as file:
         del file["loss"]
         file.create_dataset("loss", (10**6, 10**6), np.float64, chunks=(100, 100))
@@ -93,7 +93,7 @@ def test_a_dataset_that_pretends_to_be_huge_is_refused(made, tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["FIFO", "folder", "device", "loop"])
-def test_what_is_no_file_is_not_opened(tmp_path, kind):
+def test_does_not_open_special_files(tmp_path, kind):
     path = tmp_path / "trace.h5"
     if kind == "FIFO":
         os.mkfifo(path)
@@ -106,7 +106,7 @@ def test_what_is_no_file_is_not_opened(tmp_path, kind):
     assert reader.read_fabric(path) == ""
 
 
-def test_a_process_that_crashes_while_it_reads_is_not_ours(monkeypatch, tmp_path):
+def test_hdf5_crash_is_isolated_in_subprocess(monkeypatch, tmp_path):
     path = tmp_path / "trace.h5"
     path.write_bytes(b"anything")
     program = tmp_path / "inspector.py"
@@ -122,10 +122,10 @@ def test_a_process_that_crashes_while_it_reads_is_not_ours(monkeypatch, tmp_path
     inspector._inspectors[0].close()
 
 
-def test_shards_of_two_trials_are_not_merged(made, tmp_path):
+def test_rejects_shards_of_different_trials(trial_with_shards, tmp_path):
     other = tmp_path / "other"
     run("allreduce", other)
-    for rank, source in enumerate((made, other)):
+    for rank, source in enumerate((trial_with_shards, other)):
         name = f"rank-{rank:04d}.h5"
         (tmp_path / name).write_bytes((source / name).read_bytes())
     with pytest.raises(TraceError, match="belong to different trials"):

@@ -28,17 +28,17 @@ from dsgd_bench.trace import reader
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
 
-STEP = 0.01
+STEP_SECONDS = 0.01
 
 
 @pytest.fixture
-def folder(tmp_path):
+def finished_trial(tmp_path):
     """Return the folder of a finished trial: rank 1 was three times slower."""
     trial = Trial(
         ranks=2,
         algorithm=AlgorithmSpec("allreduce"),
         problem=ProblemSpec("quadratic"),
-        compute=ComputeSpec("emulated", STEP),
+        compute=ComputeSpec("emulated", STEP_SECONDS),
         slowdown=SlowdownSpec("constant", (1,), 3.0),
         budget=BudgetSpec(steps=5),
     )
@@ -46,25 +46,25 @@ def folder(tmp_path):
     return tmp_path
 
 
-def test_time_in_a_collective_is_split_at_the_last_arrival(folder):
-    found = reader.open_trace(folder / "trace.h5")
-    assert found.status == "exhausted"
-    assert found.provenance == {"host": "here", "held_out_samples": 0}
+def test_collective_time_is_split_at_last_arrival(finished_trial):
+    result = reader.open_trace(finished_trial / "trace.h5")
+    assert result.status == "exhausted"
+    assert result.provenance == {"host": "here", "held_out_samples": 0}
     # rank 0 finishes after one step time and waits for two more
-    np.testing.assert_allclose(found["waiting"][0], 2 * STEP, rtol=1e-3)
-    np.testing.assert_allclose(found["waiting"][1], 0.0, atol=1e-9)
-    assert (found["waited_for"][0] == 1).all()
-    assert np.isnan(found["waited_for"][1]).all()
-    np.testing.assert_allclose(found["injected"][1], 2 * STEP)
-    np.testing.assert_allclose(found["injected_asked"][1], 2 * STEP)
+    np.testing.assert_allclose(result["waiting"][0], 2 * STEP_SECONDS, rtol=1e-3)
+    np.testing.assert_allclose(result["waiting"][1], 0.0, atol=1e-9)
+    assert (result["waited_for"][0] == 1).all()
+    assert np.isnan(result["waited_for"][1]).all()
+    np.testing.assert_allclose(result["injected"][1], 2 * STEP_SECONDS)
+    np.testing.assert_allclose(result["injected_asked"][1], 2 * STEP_SECONDS)
 
 
-HALF = {"environment": {"LD_LIBRARY_PATH": "/caf\udce9"}}
+NON_UTF8_PROVENANCE = {"environment": {"LD_LIBRARY_PATH": "/caf\udce9"}}
 """A variable with a non-UTF-8 byte, as Python decodes it."""
 
 
 @pytest.mark.parametrize("in_memory", [False, True])
-def test_a_trace_can_be_read_whatever_bytes_the_variables_have(tmp_path, in_memory):
+def test_non_utf8_provenance_is_replaced(tmp_path, in_memory):
     trial = Trial(
         ranks=2,
         algorithm=AlgorithmSpec("allreduce"),
@@ -72,22 +72,26 @@ def test_a_trace_can_be_read_whatever_bytes_the_variables_have(tmp_path, in_memo
         budget=BudgetSpec(steps=2),
     )
     together = SharedState(make(trial.problem, trial.seed)) if in_memory else None
-    World(2).run(TrialRun(trial, tmp_path, "toy", "auto", HALF, shared=together))
+    World(2).run(
+        TrialRun(trial, tmp_path, "toy", "auto", NON_UTF8_PROVENANCE, shared=together)
+    )
     if together is not None:
         trace.write_trace(tmp_path, together.shards)
-    found = reader.open_trace(tmp_path / "trace.h5")
-    assert found.provenance["environment"] == {"LD_LIBRARY_PATH": "/caf?"}
+    result = reader.open_trace(tmp_path / "trace.h5")
+    assert result.provenance["environment"] == {"LD_LIBRARY_PATH": "/caf?"}
 
 
-def test_a_trace_of_an_earlier_version_that_has_such_bytes_is_read(folder):
-    with h5py.File(folder / "trace.h5", "r+") as file:
-        file.attrs["dsgd_provenance"] = json.dumps(HALF)
-    assert reader.open_trace(folder / "trace.h5").provenance == HALF
+def test_reads_old_trace_with_non_utf8_provenance(finished_trial):
+    with h5py.File(finished_trial / "trace.h5", "r+") as file:
+        file.attrs["dsgd_provenance"] = json.dumps(NON_UTF8_PROVENANCE)
+    assert (
+        reader.open_trace(finished_trial / "trace.h5").provenance == NON_UTF8_PROVENANCE
+    )
 
 
 @pytest.mark.parametrize("steps", [5, 500])  # a small trace and a compressed one
 @pytest.mark.slow
-def test_every_variable_has_its_dimensions_unit_and_meaning(tmp_path, steps):
+def test_every_variable_has_dimensions_unit_and_description(tmp_path, steps):
     trial = Trial(
         ranks=2,
         algorithm=AlgorithmSpec("allreduce"),
@@ -95,60 +99,58 @@ def test_every_variable_has_its_dimensions_unit_and_meaning(tmp_path, steps):
         budget=BudgetSpec(steps=steps),
     )
     World(2).run(TrialRun(trial, tmp_path, "toy", "none", {}))
-    found = reader.open_trace(tmp_path / "trace.h5")
+    result = reader.open_trace(tmp_path / "trace.h5")
     with xarray.open_dataset(tmp_path / "trace.h5", engine="h5netcdf") as data:
         assert set(data.dims) == {"rank", "pair", "step", "moment"}
         assert data["step"].to_numpy().tolist() == list(range(steps))
         for name, (dims, units, meaning) in trace.VARIABLES.items():
             assert data[name].dims == dims
             assert data[name].attrs == {"units": units, "long_name": meaning}
-            np.testing.assert_array_equal(data[name], found[name])
+            np.testing.assert_array_equal(data[name], result[name])
 
 
-def test_spans_add_up_to_the_step(folder):
-    found = reader.open_trace(folder / "trace.h5")
-    total = sum(found[name] for name in (*TIME_CATEGORIES, "other"))
-    np.testing.assert_allclose(total, found["duration"], rtol=1e-12)
-    assert (found["other"] >= -1e-12).all()
+def test_time_categories_sum_to_step_duration(finished_trial):
+    result = reader.open_trace(finished_trial / "trace.h5")
+    total = sum(result[name] for name in (*TIME_CATEGORIES, "other"))
+    np.testing.assert_allclose(total, result["duration"], rtol=1e-12)
+    assert (result["other"] >= -1e-12).all()
 
 
-def test_a_missing_shard_is_named_and_the_trial_is_not_finished(folder):
-    trial_folder.shard_path(folder, 1).unlink()
+def test_missing_shard_error_names_rank(finished_trial):
+    trial_folder.shard_path(finished_trial, 1).unlink()
     with pytest.raises(TraceError, match="no readable shard of rank 1"):
-        trace.merge(folder)
+        trace.merge(finished_trial)
 
 
-def test_a_crashed_run_keeps_what_was_flushed(folder):
-    trial_folder.shard_path(folder, 1).write_bytes(b"cut off")
-    trace.merge(folder, crashed="rank 1 was killed")
-    found = reader.open_trace(folder / "trace.h5")
-    assert (found.status, found.reason) == ("crashed", "rank 1 was killed")
-    assert found["steps_done"][0] == 5
-    assert np.isnan(found["duration"][1]).all()
-    assert len(found["moment_time"]) == 0
+def test_crashed_run_keeps_flushed_rows(finished_trial):
+    trial_folder.shard_path(finished_trial, 1).write_bytes(b"cut off")
+    trace.merge(finished_trial, crashed="rank 1 was killed")
+    result = reader.open_trace(finished_trial / "trace.h5")
+    assert (result.status, result.reason) == ("crashed", "rank 1 was killed")
+    assert result["steps_done"][0] == 5
+    assert np.isnan(result["duration"][1]).all()
+    assert len(result["moment_time"]) == 0
 
 
-def test_shards_that_were_exchanged_count_for_no_rank(folder):
-    first, second = (trial_folder.shard_path(folder, rank) for rank in (0, 1))
+def test_rejects_swapped_shards(finished_trial):
+    first, second = (trial_folder.shard_path(finished_trial, rank) for rank in (0, 1))
     mine, theirs = first.read_bytes(), second.read_bytes()
     first.write_bytes(theirs)
     second.write_bytes(mine)
     with pytest.raises(TraceError, match="it belongs to rank 1"):
         trace.Shard.read(first)
     with pytest.raises(TraceError, match="no readable shard"):
-        trace.merge(folder)
+        trace.merge(finished_trial)
 
 
-def test_a_truncated_trace_is_refused_in_a_sentence(folder):
-    whole = (folder / "trace.h5").read_bytes()
-    (folder / "trace.h5").write_bytes(whole[: len(whole) // 2])
+def test_rejects_truncated_trace(finished_trial):
+    whole = (finished_trial / "trace.h5").read_bytes()
+    (finished_trial / "trace.h5").write_bytes(whole[: len(whole) // 2])
     with pytest.raises(TraceError, match="cannot be read"):
-        reader.open_trace(folder / "trace.h5")
+        reader.open_trace(finished_trial / "trace.h5")
 
 
-def test_rows_of_the_warm_up_are_not_recorded_however_long_windows_take(
-    tmp_path, monkeypatch
-):
+def test_warm_up_rows_are_not_recorded_after_slow_setup(tmp_path, monkeypatch):
     """On a loaded machine, the first flush can occur before the clock starts."""
     monkeypatch.setattr("dsgd_bench.trace.shard.FLUSH_PERIOD_SECONDS", 0.001)
     trial = Trial(

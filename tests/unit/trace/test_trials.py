@@ -40,10 +40,10 @@ from dsgd_bench.study import lock, outcomes, results_folder, simulation
 from dsgd_bench.trace import checkpoint, trials
 
 NOTES = "nobody else has a copy of this"
-WRITTEN = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
 
-def trial(repeat: int = 0) -> Trial:
+def tiny_trial(repeat: int = 0) -> Trial:
     return Trial(
         ranks=2,
         repeat=repeat,
@@ -54,22 +54,22 @@ def trial(repeat: int = 0) -> Trial:
     )
 
 
-def study(repeats: int = 1) -> Study:
-    return Study("tiny", Path("tiny.toml"), tuple(map(trial, range(repeats))))
+def tiny_study(repeats: int = 1) -> Study:
+    return Study("tiny", Path("tiny.toml"), tuple(map(tiny_trial, range(repeats))))
 
 
-class Silent:
+class SilentDisplay:
     def starting(self, *_: object) -> None: ...
     def evaluating(self, *_: object) -> None: ...
     def ended(self, *_: object) -> None: ...
     def running(self, *_: object) -> None: ...
 
 
-def simulate(results: Path, repeats: int = 1) -> outcomes.StudyOutcome:
-    return simulation.simulate_study(study(repeats), results, Silent())
+def simulate_tiny_study(results: Path, repeats: int = 1) -> outcomes.StudyOutcome:
+    return simulation.simulate_study(tiny_study(repeats), results, SilentDisplay())
 
 
-def made(folder: Path, *names: str) -> Path:
+def make_folder(folder: Path, *names: str) -> Path:
     folder.mkdir(parents=True, exist_ok=True)
     for name in names:
         (folder / name).touch()
@@ -79,22 +79,24 @@ def made(folder: Path, *names: str) -> Path:
 # -------------------------------------------------------------------- trial discovery
 
 
-def test_trials_behind_links_are_found_and_each_is_found_once(tmp_path: Path) -> None:
+def test_finds_each_linked_trial_once(tmp_path: Path) -> None:
     results, far = tmp_path / "results", tmp_path / "far"
-    one = made(results / "smoke" / "one", READY)
-    made(far / "two", ERROR)
-    made(far / "study" / "three", JOB)
-    made(far / "campaign" / "deep" / "four", TRACE)
+    one = make_folder(results / "smoke" / "one", READY)
+    make_folder(far / "two", ERROR)
+    make_folder(far / "study" / "three", JOB)
+    make_folder(far / "campaign" / "deep" / "four", TRACE)
     (results / "smoke" / "two").symlink_to(far / "two")
     (results / "a-link-to-one").symlink_to(one)
     (results / "study").symlink_to(far / "study")
     (results / "campaign").symlink_to(far / "campaign")
-    found = [each.path.relative_to(results).as_posix() for each in trials.find(results)]
-    assert found == ["campaign/deep/four", "smoke/one", "smoke/two", "study/three"]
+    result = [
+        each.path.relative_to(results).as_posix() for each in trials.find(results)
+    ]
+    assert result == ["campaign/deep/four", "smoke/one", "smoke/two", "study/three"]
 
 
-def test_links_in_circles_and_links_to_nowhere_end(tmp_path: Path) -> None:
-    one = made(tmp_path / "smoke" / "one", READY)
+def test_find_handles_cyclic_and_dangling_links(tmp_path: Path) -> None:
+    one = make_folder(tmp_path / "smoke" / "one", READY)
     (tmp_path / "smoke" / "up").symlink_to(tmp_path)
     (one / "again").symlink_to(tmp_path / "smoke")
     (tmp_path / "itself").symlink_to("itself")
@@ -102,10 +104,10 @@ def test_links_in_circles_and_links_to_nowhere_end(tmp_path: Path) -> None:
     assert trials.find(tmp_path) == [TrialFolder(one)]
 
 
-def test_what_lies_deep_behind_a_link_is_not_looked_at(tmp_path: Path) -> None:
+def test_find_limits_depth_below_link(tmp_path: Path) -> None:
     """A link may lead to a whole disk."""
-    made(tmp_path / "disk" / "a" / "b" / "c", READY)
-    made(tmp_path / "results")
+    make_folder(tmp_path / "disk" / "a" / "b" / "c", READY)
+    make_folder(tmp_path / "results")
     (tmp_path / "results" / "disk").symlink_to(tmp_path / "disk")
     assert trials.find(tmp_path / "results") == []
     assert len(trials.find(tmp_path)) == 1
@@ -120,52 +122,52 @@ def test_what_lies_deep_behind_a_link_is_not_looked_at(tmp_path: Path) -> None:
         ([JOB], TrialOutcome.MISSING),
     ],
 )
-def test_the_gravest_mark_does_not_hide_that_a_trial_has_finished(
+def test_ready_marker_overrides_other_markers(
     tmp_path: Path, marks: list[str], state: str
 ) -> None:
-    assert TrialFolder(made(tmp_path, *marks)).outcome == state
+    assert TrialFolder(make_folder(tmp_path, *marks)).outcome == state
 
 
 # ------------------------------------------------- only the suite's files are removed
 
 
-def with_foreign_files(folder: Path) -> dict[str, str]:
+def add_foreign_files(folder: Path) -> dict[str, str]:
     """Put unrelated files into a folder; return their contents."""
-    found = {"notes.txt": NOTES, "data/rank-0000.h5": NOTES, "trace.h5.bak": NOTES}
-    for name, text in found.items():
+    result = {"notes.txt": NOTES, "data/rank-0000.h5": NOTES, "trace.h5.bak": NOTES}
+    for name, text in result.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text)
-    return found
+    return result
 
 
-def holds(folder: Path, found: dict[str, str]) -> bool:
-    return {name: (folder / name).read_text() for name in found} == found
+def folder_contents(folder: Path, result: dict[str, str]) -> bool:
+    return {name: (folder / name).read_text() for name in result} == result
 
 
-def test_a_run_leaves_foreign_files_in_a_linked_trial_folder(tmp_path: Path) -> None:
+def test_run_keeps_foreign_files_in_linked_folder(tmp_path: Path) -> None:
     """The trial folder is a link to a folder of unrelated files."""
     far = tmp_path / "far"
-    found = with_foreign_files(far)
-    made(tmp_path / "tiny")
-    (tmp_path / "tiny" / trial_id(trial())).symlink_to(far)
-    assert simulate(tmp_path).finished == 1
-    assert holds(far, found)
+    result = add_foreign_files(far)
+    make_folder(tmp_path / "tiny")
+    (tmp_path / "tiny" / trial_id(tiny_trial())).symlink_to(far)
+    assert simulate_tiny_study(tmp_path).finished == 1
+    assert folder_contents(far, result)
     assert (far / TRACE).exists()
 
 
-def test_a_linked_folder_with_names_like_ours_that_no_run_made_is_refused(
+def test_rejects_linked_folder_with_reserved_names_but_no_job(
     tmp_path: Path,
 ) -> None:
-    far = made(tmp_path / "far")
+    far = make_folder(tmp_path / "far")
     (far / LOG).write_text(NOTES)
-    made(tmp_path / "tiny")
-    (tmp_path / "tiny" / trial_id(trial())).symlink_to(far)
-    ((_, reason),) = simulate(tmp_path).failed
+    make_folder(tmp_path / "tiny")
+    (tmp_path / "tiny" / trial_id(tiny_trial())).symlink_to(far)
+    ((_, reason),) = simulate_tiny_study(tmp_path).failed
     assert f"is a link to {far}, which contains log.txt but no job.json" in reason
     assert (far / LOG).read_text() == NOTES
 
 
-def test_clearing_removes_what_runs_leave_and_nothing_else(tmp_path: Path) -> None:
+def test_clear_removes_only_run_files(tmp_path: Path) -> None:
     ours = (
         ERROR,
         STOPPED,
@@ -187,13 +189,13 @@ def test_clearing_removes_what_runs_leave_and_nothing_else(tmp_path: Path) -> No
         "log.txt.old",
         "ready",
     )
-    made(tmp_path, *ours, *kept)
+    make_folder(tmp_path, *ours, *kept)
     for name in (
         CHECKPOINT,
         CHECKPOINT_OLD,
         CHECKPOINT_PART,
     ):
-        made(tmp_path / name, "rank-0000.h5")
+        make_folder(tmp_path / name, "rank-0000.h5")
     trials.clear(TrialFolder(tmp_path), checkpoints=False)
     left = {path.name for path in tmp_path.iterdir()}
     assert left == {*kept, CHECKPOINT, CHECKPOINT_OLD}
@@ -201,31 +203,31 @@ def test_clearing_removes_what_runs_leave_and_nothing_else(tmp_path: Path) -> No
     assert {path.name for path in tmp_path.iterdir()} == set(kept)
 
 
-def test_clearing_removes_links_and_not_what_they_lead_to(tmp_path: Path) -> None:
-    far, folder = tmp_path / "far", made(tmp_path / "trial", JOB)
-    found = with_foreign_files(far)
+def test_clear_removes_links_but_not_targets(tmp_path: Path) -> None:
+    far, folder = tmp_path / "far", make_folder(tmp_path / "trial", JOB)
+    result = add_foreign_files(far)
     (folder / TRACE).symlink_to(far / "notes.txt")
     (folder / "rank-0000.h5").symlink_to(tmp_path / "nowhere")
     (folder / CHECKPOINT).symlink_to(far / "data")
     trials.clear(TrialFolder(folder), checkpoints=True)
     assert [path.name for path in folder.iterdir()] == [JOB]
-    assert holds(far, found)
+    assert folder_contents(far, result)
 
 
 @pytest.mark.parametrize("name", [LOG, ERROR, JOB, "rank-0000.h5"])
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir])
-def test_what_no_run_can_have_made_is_in_the_way_and_stays(
+def test_clear_rejects_and_keeps_special_files(
     tmp_path: Path, name: str, make: Any
 ) -> None:
     make(tmp_path / name)
-    made(tmp_path, TRACE)
+    make_folder(tmp_path, TRACE)
     with pytest.raises(TraceError, match=f"{name} is in the way"):
         trials.clear(TrialFolder(tmp_path), checkpoints=True)
     assert {path.name for path in tmp_path.iterdir()} == {name, TRACE}
 
 
-def test_a_foreign_file_in_a_checkpoint_survives_it(tmp_path: Path) -> None:
-    made(tmp_path / CHECKPOINT, "rank-0000.h5", "notes.txt")
+def test_foreign_file_in_checkpoint_is_kept(tmp_path: Path) -> None:
+    make_folder(tmp_path / CHECKPOINT, "rank-0000.h5", "notes.txt")
     checkpoint.discard(tmp_path)
     assert [path.name for path in tmp_path.rglob("*.*") if path.is_file()] == [
         "notes.txt"
@@ -233,15 +235,17 @@ def test_a_foreign_file_in_a_checkpoint_survives_it(tmp_path: Path) -> None:
     assert checkpoint.find(tmp_path) is None, "what is left is no checkpoint"
 
 
-def test_one_odd_trial_does_not_keep_the_others_from_running(tmp_path: Path) -> None:
-    made(tmp_path / "tiny")
-    (tmp_path / "tiny" / trial_id(trial(1))).symlink_to(tmp_path / "nowhere" / "else")
-    (tmp_path / "tiny" / trial_id(trial(2))).write_text(NOTES)
-    outcome = simulate(tmp_path, repeats=4)
+def test_one_unusable_folder_does_not_block_other_trials(tmp_path: Path) -> None:
+    make_folder(tmp_path / "tiny")
+    (tmp_path / "tiny" / trial_id(tiny_trial(1))).symlink_to(
+        tmp_path / "nowhere" / "else"
+    )
+    (tmp_path / "tiny" / trial_id(tiny_trial(2))).write_text(NOTES)
+    outcome = simulate_tiny_study(tmp_path, repeats=4)
     assert outcome.finished == 2
     assert {each.repeat for each, _ in outcome.failed} == {1, 2}
     assert all("cannot be written" in reason for _, reason in outcome.failed)
-    assert (tmp_path / "tiny" / trial_id(trial(2))).read_text() == NOTES
+    assert (tmp_path / "tiny" / trial_id(tiny_trial(2))).read_text() == NOTES
 
 
 # ----------------------------------------------------------- writes require the lease
@@ -253,7 +257,7 @@ WATCH: list[Any] = []
 def _audited(event: str, arguments: tuple[Any, ...]) -> None:
     changes = event in {"os.mkdir", "os.remove", "os.rename", "os.rmdir", "os.truncate"}
     if event == "open" and isinstance(arguments[2], int):
-        changes = bool(arguments[2] & WRITTEN)
+        changes = bool(arguments[2] & WRITE_FLAGS)
     if changes and WATCH:
         WATCH[0](arguments[0])
 
@@ -262,7 +266,7 @@ sys.addaudithook(_audited)
 
 
 @contextmanager
-def watched(folder: Path) -> Iterator[list[str]]:
+def watch_unleased_writes(folder: Path) -> Iterator[list[str]]:
     """Yield the names that are changed in a folder while nobody holds its lease."""
     early: list[str] = []
     busy: list[bool] = []
@@ -284,24 +288,24 @@ def watched(folder: Path) -> Iterator[list[str]]:
         WATCH.clear()
 
 
-def test_whatever_is_written_into_a_trials_folder_is_written_under_its_claim(
+def test_trial_folder_is_written_only_under_lease(
     tmp_path: Path,
 ) -> None:
     """Another process could otherwise delete probe and clock files that are in use."""
-    folder = tmp_path / "tiny" / trial_id(trial())
-    with watched(folder) as early:
-        made(folder, "probe")
+    folder = tmp_path / "tiny" / trial_id(tiny_trial())
+    with watch_unleased_writes(folder) as early:
+        make_folder(folder, "probe")
         assert set(early) == {".", "probe"}, "the watch sees what is written"
         early.clear()
-        simulate(tmp_path)
+        simulate_tiny_study(tmp_path)
     assert set(early) <= {".", LOCK, LEASE}
-    with watched(folder) as early:
-        simulate(tmp_path)
+    with watch_unleased_writes(folder) as early:
+        simulate_tiny_study(tmp_path)
     assert early == [], "finished trials are only looked at"
 
 
-def test_a_claim_that_is_refused_writes_nothing_but_the_lock(tmp_path: Path) -> None:
-    folder = made(tmp_path / "trial")
+def test_rejected_lease_writes_only_lock_file(tmp_path: Path) -> None:
+    folder = make_folder(tmp_path / "trial")
     claim = {"host": "far", "kernel": "another", "process": 1}
     (folder / LEASE).write_text(json.dumps(claim))
     before = {LOCK, LEASE}
@@ -310,7 +314,7 @@ def test_a_claim_that_is_refused_writes_nothing_but_the_lock(tmp_path: Path) -> 
         assert {path.name for path in folder.iterdir()} == before
 
 
-def test_the_clock_of_the_file_system_is_read_without_a_name(
+def test_file_system_clock_is_read_through_unnamed_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another process clears the folder while this one reads the clock."""
@@ -326,7 +330,7 @@ def test_the_clock_of_the_file_system_is_read_without_a_name(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_folder_that_goes_between_making_and_claiming_it_is_made_again(
+def test_folder_removed_before_locking_is_recreated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder, left, opens = tmp_path / "study" / "trial", [3], os.open
@@ -343,17 +347,21 @@ def test_a_folder_that_goes_between_making_and_claiming_it_is_made_again(
         assert (folder / LEASE).exists()
 
 
-def test_a_lock_on_a_file_that_is_no_longer_there_is_none(
+def test_lock_on_removed_file_is_not_valid(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The folder is removed and recreated while the lock is being acquired."""
-    folder, original, seen = made(tmp_path / "trial"), lock._try_flock, list[int]()
+    folder, original, seen = (
+        make_folder(tmp_path / "trial"),
+        lock._try_flock,
+        list[int](),
+    )
 
     def late(descriptor: int) -> str:
         seen.append(descriptor)
         if len(seen) == 1:
             shutil.rmtree(folder)
-            made(folder, LOCK)
+            make_folder(folder, LOCK)
         return original(descriptor)
 
     monkeypatch.setattr(lock, "_try_flock", late)
@@ -363,14 +371,14 @@ def test_a_lock_on_a_file_that_is_no_longer_there_is_none(
     assert len(seen) == 3
 
 
-def test_nobody_gives_back_the_claim_of_another(tmp_path: Path) -> None:
+def test_lease_of_another_owner_is_not_released(tmp_path: Path) -> None:
     with lock.lock_folder(tmp_path) as ours:
         assert ours
         (tmp_path / LEASE).write_text("of one who took us for dead")
     assert (tmp_path / LEASE).exists()
 
 
-def test_no_lock_empties_a_foreign_file(tmp_path: Path) -> None:
+def test_lock_does_not_truncate_foreign_file(tmp_path: Path) -> None:
     (tmp_path / "notes").write_text(NOTES)
     (tmp_path / LOCK).symlink_to("notes")
     with lock.lock_folder(tmp_path):
@@ -378,7 +386,7 @@ def test_no_lock_empties_a_foreign_file(tmp_path: Path) -> None:
     assert (tmp_path / "notes").read_text() == NOTES
 
 
-def test_a_process_of_another_container_with_our_number_is_another(
+def test_same_pid_in_another_container_is_different_owner(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Containers share the host name and kernel, and both number PIDs from 1."""
@@ -392,19 +400,19 @@ def test_a_process_of_another_container_with_our_number_is_another(
             assert not second
 
 
-def share(results: Path, repeats: int) -> tuple[int, int, list[str]]:
-    outcome = simulate(results, repeats)
+def run_shared_study(results: Path, repeats: int) -> tuple[int, int, list[str]]:
+    outcome = simulate_tiny_study(results, repeats)
     return outcome.finished, outcome.locked, [why for _, why in outcome.failed]
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(120)
-def test_race_one_folder_four_runs_share_a_study_and_each_trial_is_run_once(
+def test_four_concurrent_runs_execute_each_trial_once(
     tmp_path: Path,
 ) -> None:
     repeats = 24
     with multiprocessing.get_context("spawn").Pool(4) as pool:
-        ended = pool.starmap(share, [(tmp_path, repeats)] * 4)
+        ended = pool.starmap(run_shared_study, [(tmp_path, repeats)] * 4)
     assert [failed for *_, failed in ended] == [[]] * 4
     assert sum(finished for finished, *_ in ended) == repeats
     folders = list((tmp_path / "tiny").iterdir())
@@ -418,15 +426,15 @@ def test_race_one_folder_four_runs_share_a_study_and_each_trial_is_run_once(
 # ---------------------------------------------------------------------- written files
 
 
-def test_a_job_is_written_whole_and_not_over_what_is_no_file(tmp_path: Path) -> None:
+def test_job_is_written_atomically_and_not_over_special_file(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "fifo")
     with pytest.raises(TraceError, match="it is a FIFO"):
-        Job("tiny", trial(), Machine()).write(tmp_path / "fifo")
-    Job("tiny", trial(), Machine()).write(tmp_path / "job")
-    assert Job.read(tmp_path / "job").trial == trial()
+        Job("tiny", tiny_trial(), Machine()).write(tmp_path / "fifo")
+    Job("tiny", tiny_trial(), Machine()).write(tmp_path / "job")
+    assert Job.read(tmp_path / "job").trial == tiny_trial()
 
 
-def test_a_file_keeps_who_may_read_it(tmp_path: Path) -> None:
+def test_rewritten_file_keeps_permissions(tmp_path: Path) -> None:
     (tmp_path / "private").touch(0o600)
     files.write_text(tmp_path / "private", "new")
     assert (tmp_path / "private").stat().st_mode & 0o777 == 0o600

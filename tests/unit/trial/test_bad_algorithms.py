@@ -13,22 +13,22 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.testing.harness import run_rank
 
 
-def ends(x: Any, worker: Any) -> Iterator[Any]:
+def returns_early(x: Any, worker: Any) -> Iterator[Any]:
     yield x
     yield x
 
 
-def forgets(x: Any, worker: Any) -> Iterator[Any]:
+def yields_none(x: Any, worker: Any) -> Iterator[Any]:
     while True:
         yield
 
 
-def idles(x: Any, worker: Any) -> Iterator[Any]:
+def computes_nothing(x: Any, worker: Any) -> Iterator[Any]:
     while True:
         yield x
 
 
-def parts(x: Any, worker: Any) -> Iterator[Any]:
+def skips_collective(x: Any, worker: Any) -> Iterator[Any]:
     g = worker.fabric.zeros_like(x)
     while True:
         yield x
@@ -40,18 +40,18 @@ def parts(x: Any, worker: Any) -> Iterator[Any]:
 @pytest.mark.parametrize(
     ("steps", "kind", "said"),
     [
-        (ends, AlgorithmError, "no model on rank . after 1 steps: yield x"),
-        (forgets, AlgorithmError, "no model on rank . after 0 steps: yield x"),
-        (idles, AlgorithmError, "took no time"),
-        (parts, FabricError, "rank 1 waits in all-reduce of 7 x float64"),
+        (returns_early, AlgorithmError, "no model on rank . after 1 steps: yield x"),
+        (yields_none, AlgorithmError, "no model on rank . after 0 steps: yield x"),
+        (computes_nothing, AlgorithmError, "took no time"),
+        (skips_collective, FabricError, "rank 1 waits in all-reduce of 7 x float64"),
     ],
 )
 @pytest.mark.slow
-def test_it_is_one_sentence(
+def test_faulty_algorithm_raises_one_line_error(
     monkeypatch: pytest.MonkeyPatch, steps: Any, kind: type[Exception], said: str
 ) -> None:
     bad = algorithm("bad", Facts())(steps)
     monkeypatch.setitem(ALGORITHMS, "bad", bad)
-    with pytest.raises(kind, match=said) as refused:
+    with pytest.raises(kind, match=said) as error:
         World(2).run(lambda fabric: run_rank(fabric, "bad", steps=10**9))
-    assert "\n" not in str(refused.value)
+    assert "\n" not in str(error.value)

@@ -39,7 +39,7 @@ def run_until(
         return steps, budget.epochs
 
 
-IN_STEP = [
+SYNCHRONOUS = [
     # budget, expected steps per rank with n ranks
     (BudgetSpec(steps=7), lambda n: 7),
     (BudgetSpec(samples=100), lambda n: math.ceil(math.ceil(100 / BATCH) / n)),
@@ -49,8 +49,8 @@ IN_STEP = [
 ]
 
 
-@pytest.mark.parametrize(("spec", "expected"), IN_STEP)
-def test_synchronous_runs_end_after_the_steps_asked_for(
+@pytest.mark.parametrize(("spec", "expected"), SYNCHRONOUS)
+def test_synchronous_run_ends_after_step_limit(
     world: Ranks, size: int, spec: BudgetSpec, expected: Any
 ) -> None:
     results = world.together(
@@ -60,9 +60,7 @@ def test_synchronous_runs_end_after_the_steps_asked_for(
     assert results == [(steps, steps * size * BATCH / EPOCH)] * size
 
 
-def test_synchronous_runs_end_together_though_one_clock_decides(
-    world: Ranks, size: int
-) -> None:
+def test_synchronous_ranks_stop_together_on_time_limit(world: Ranks, size: int) -> None:
     spec = BudgetSpec(seconds=0.03)
 
     def work(fabric: Fabric) -> int:
@@ -75,7 +73,7 @@ def test_synchronous_runs_end_together_though_one_clock_decides(
     assert 2 <= results[0] <= 0.03 / (0.002 * size) + 2
 
 
-def test_whatever_is_used_up_first_ends_a_synchronous_run() -> None:
+def test_first_limit_reached_ends_synchronous_run() -> None:
     spec = BudgetSpec(seconds=1.05, steps=5)
     for seconds, steps in ((0.1, 5), (0.5, 4)):
         ended = World(3).run(
@@ -86,7 +84,7 @@ def test_whatever_is_used_up_first_ends_a_synchronous_run() -> None:
         assert results == [steps] * 3
 
 
-def test_asynchronous_runs_end_by_each_ranks_own_clock() -> None:
+def test_asynchronous_ranks_stop_by_own_clock() -> None:
     spec = BudgetSpec(seconds=1.0)
 
     def work(fabric: VirtualFabric) -> int:
@@ -107,7 +105,7 @@ OVERSHOOT = [
 
 
 @pytest.mark.parametrize(("spec", "per_rank", "seconds"), OVERSHOOT)
-def test_asynchronous_runs_overshoot_by_two_reports_of_every_rank_at_most(
+def test_asynchronous_overshoot_is_at_most_two_reports_per_rank(
     spec: BudgetSpec, per_rank: float, seconds: float
 ) -> None:
     """A rank reports its count at least once per 1 % of its share of the budget.
@@ -126,7 +124,7 @@ def test_asynchronous_runs_overshoot_by_two_reports_of_every_rank_at_most(
     assert steps[0] > 1.5 * steps[1] > 1.5 * steps[2]
 
 
-def test_an_asynchronous_run_ends_on_mpi_too(world: Ranks, size: int) -> None:
+def test_asynchronous_run_ends_on_mpi(world: Ranks, size: int) -> None:
     spec = BudgetSpec(steps=20)
     results = world.together(
         size, lambda fabric: run_until(fabric, spec, synchronous=False, seconds=1e-3)
@@ -138,7 +136,7 @@ def test_an_asynchronous_run_ends_on_mpi_too(world: Ranks, size: int) -> None:
     assert last >= size * 20 * BATCH / EPOCH
 
 
-def test_a_board_counts_for_all_and_announces_to_all(world: Ranks, size: int) -> None:
+def test_counts_and_announcements_reach_all_ranks(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[list[int], bool, int]:
         with TerminationCounters(fabric) as board:
             counts = [board.count(2) for _ in range(5)]
@@ -160,22 +158,22 @@ def test_a_board_counts_for_all_and_announces_to_all(world: Ranks, size: int) ->
     assert [last for _, _, last in results] == [12] * size
 
 
-def test_a_rank_adds_to_a_word_and_takes_the_sum_later(world: Ranks, size: int) -> None:
+def test_nonblocking_add_returns_sum_later(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[bool, int, int]:
         words = fabric.words(2)
         known = words.adding(fabric.rank + 1, size - 1, 1)
         at_once = known()
-        while (found := at_once or known()) is None:
+        while (result := at_once or known()) is None:
             fabric.pause(1e-4)
         fabric.barrier()
         total = words.read(size - 1, 1)
         words.free()
-        return at_once is None, found, total
+        return at_once is None, result, total
 
     results = world.together(size, work)
     total = size * (size + 1) // 2
-    assert [found for *_, found in results] == [total] * size
-    assert max(found for _, found, _ in results) == total
+    assert [result for *_, result in results] == [total] * size
+    assert max(result for _, result, _ in results) == total
     if world.kind == "virtual":  # simulated ranks always have a network between them
         assert all(late for late, *_ in results[:-1])
 
@@ -187,7 +185,7 @@ SLOW_ANSWERS = {
 
 
 @pytest.mark.parametrize("name", SLOW_ANSWERS)
-def test_a_run_ends_in_time_though_answers_take_longer_than_gradients(
+def test_run_ends_on_time_despite_slow_counter_replies(
     name: str,
 ) -> None:
     """A gradient takes 0.02 s; rank 0 calls MPI once per step, or never responds."""
@@ -201,7 +199,7 @@ def test_a_run_ends_in_time_though_answers_take_longer_than_gradients(
     assert size * per_rank <= sum(steps) <= size * (per_rank + 2)
 
 
-def test_nobody_asks_rank_0_for_a_count_that_nothing_needs() -> None:
+def test_counter_is_unused_if_no_limit_needs_it() -> None:
     """Otherwise the budget's bookkeeping would make all wait for a slow rank 0."""
 
     class Refusing:

@@ -25,7 +25,7 @@ from tests.support.worlds import Ranks
 ROUNDING: dict[str, Any] = {"rtol": 1e-12, "atol": 1e-12}
 
 
-def evaluated(fabric, problem, models, times, scope):
+def run_evaluation(fabric, problem, models, times, scope):
     """Evaluate a run that yields the given models at the given times; last is final."""
     snapshots = Snapshots(models[0], 1024)
     for steps, (x, time) in enumerate(zip(models, times, strict=True)):
@@ -36,7 +36,7 @@ def evaluated(fabric, problem, models, times, scope):
 
 def by_squared_norm(fabric, models, times, scope):
     models = np.array(models, float)
-    return evaluated(
+    return run_evaluation(
         fabric,
         ScriptedProblem(fabric.rank, models[0], zero_gradient),
         models,
@@ -45,9 +45,7 @@ def by_squared_norm(fabric, models, times, scope):
     )
 
 
-def test_the_mean_is_evaluated_once_and_the_distance_is_to_the_mean(
-    world: Ranks, size: int
-) -> None:
+def test_evaluates_mean_once_and_distance_to_it(world: Ranks, size: int) -> None:
     times = np.arange(11) * 1e-3
 
     def work(fabric: Fabric):
@@ -66,7 +64,7 @@ def test_the_mean_is_evaluated_once_and_the_distance_is_to_the_mean(
         )
 
 
-def test_every_rank_contributes_its_latest_model_to_a_limited_number_of_points(
+def test_uses_latest_snapshots_at_limited_number_of_points(
     world: Ranks, size: int
 ) -> None:
     def work(fabric: Fabric):
@@ -82,7 +80,7 @@ def test_every_rank_contributes_its_latest_model_to_a_limited_number_of_points(
         assert result.copy_steps.tolist() == expected.tolist()
 
 
-def test_identical_workers_are_evaluated_at_a_step_that_all_have_reached() -> None:
+def test_identical_workers_are_evaluated_at_common_step() -> None:
     """A grid time falls between the times at which the two ranks finish step 2."""
     between = grid.time_after(2.0)
 
@@ -97,7 +95,7 @@ def test_identical_workers_are_evaluated_at_a_step_that_all_have_reached() -> No
         assert not result.distance_squared.any()
 
 
-def test_snapshot_times_rise_although_the_clocks_of_identical_workers_differ() -> None:
+def test_snapshot_times_increase_despite_clock_differences() -> None:
     """Rank 0 started its clock later, by more than a step."""
 
     def work(fabric: Fabric):
@@ -111,7 +109,7 @@ def test_snapshot_times_rise_although_the_clocks_of_identical_workers_differ() -
         assert result.loss_of_mean.tolist() == (result.copy_steps**2).tolist()
 
 
-def test_with_servers_their_model_is_evaluated() -> None:
+def test_evaluates_server_model_if_there_are_servers() -> None:
     """Two servers each hold half of (3, 4); the three workers have other models."""
     parts = {3: [3.0, 0.0], 4: [0.0, 4.0]}
 
@@ -134,7 +132,7 @@ def test_with_servers_their_model_is_evaluated() -> None:
 # --- sampling error and the number of evaluations
 
 
-def test_the_standard_error_is_that_of_samples_without_repetition() -> None:
+def test_standard_error_assumes_sampling_without_replacement() -> None:
     """The scatter over many samples matches the reported standard error."""
     random = np.random.default_rng(1)
     losses = random.exponential(size=400)
@@ -148,7 +146,7 @@ def test_the_standard_error_is_that_of_samples_without_repetition() -> None:
     assert np.mean(far) == pytest.approx(0.0, abs=0.15)
 
 
-def test_a_sample_is_drawn_once_for_all_and_the_whole_set_has_no_error() -> None:
+def test_sample_is_fixed_and_full_set_has_no_error() -> None:
     np.testing.assert_array_equal(
         draw_subsample(100, 10, 3), draw_subsample(100, 10, 3)
     )
@@ -161,7 +159,7 @@ def test_a_sample_is_drawn_once_for_all_and_the_whole_set_has_no_error() -> None
     assert exact == Evaluation(loss=2.0, accuracy=0.25, error=0.0)
 
 
-class Course:
+class LossCurveProblem:
     """A problem whose model is a time, used to look up a prescribed loss curve."""
 
     held, samples, labels, optimum = 10, 100, None, None
@@ -180,12 +178,12 @@ class Course:
 
 def first_step_at_target(losses, extent, target):
     """Return the first step at the target, and the problem with its evaluation log."""
-    problem, steps = Course(losses), np.arange(len(losses), dtype=float)
+    problem, steps = LossCurveProblem(losses), np.arange(len(losses), dtype=float)
     scope = EvaluationSettings(
         MeasureSpec(target_loss=target, copies=10), extent, identical=True
     )
     (result,) = World(1).run(
-        lambda fabric: evaluated(fabric, problem, steps[:, None], steps, scope)
+        lambda fabric: run_evaluation(fabric, problem, steps[:, None], steps, scope)
     )
     assert (np.diff(result.time) > 0).all()
     assert len(problem.evaluated) == len(result.time)
@@ -193,7 +191,7 @@ def first_step_at_target(losses, extent, target):
 
 
 @pytest.mark.parametrize("target", [3.0, 2.0, 1.99, 1.0, 0.62, 0.5, 0.0])
-def test_bisection_finds_the_first_step_at_the_target(target: float) -> None:
+def test_bisection_finds_first_step_at_target(target: float) -> None:
     losses = 0.5 + 1.5 * np.exp(-np.arange(81) / 16)
     step, problem = first_step_at_target(
         losses, EvaluationLimits(50, points=11, local_points=2), target
@@ -203,15 +201,15 @@ def test_bisection_finds_the_first_step_at_the_target(target: float) -> None:
 
 
 @pytest.mark.parametrize("dip", range(50, 56))
-def test_a_single_dip_below_the_target_counts(dip: int) -> None:
+def test_single_dip_below_target_counts(dip: int) -> None:
     losses = 1 + 8 / (8 + np.arange(81))
     losses[dip] = 1.1
     assert first_step_at_target(losses, EvaluationLimits(), 1.11)[0] == [dip]
 
 
 @pytest.mark.parametrize("epochs", [1, 10, 100])
-def test_a_fifth_of_a_trials_passes_is_left_to_evaluation(epochs: int) -> None:
-    problem: Any = Course(np.zeros(0))
+def test_evaluation_gets_a_fifth_of_the_passes(epochs: int) -> None:
+    problem: Any = LossCurveProblem(np.zeros(0))
     problem.samples, problem.held = 60_000, 10_000
     measure = MeasureSpec(sample=5000)
     found = choose_limits(measure, problem, epochs * 60_000)
@@ -221,8 +219,8 @@ def test_a_fifth_of_a_trials_passes_is_left_to_evaluation(epochs: int) -> None:
     assert fifth or found.points == MIN_CURVE_POINTS
 
 
-def test_what_is_small_or_known_by_a_formula_or_asked_for_is_exact() -> None:
-    problem: Any = Course(np.zeros(0))
+def test_small_closed_form_or_requested_evaluation_is_exact() -> None:
+    problem: Any = LossCurveProblem(np.zeros(0))
     assert choose_limits(MeasureSpec(sample=100), problem, 1e9) == EvaluationLimits()
     assert choose_limits(MeasureSpec(sample=99), problem, 1e9) != EvaluationLimits()
     assert choose_limits(MeasureSpec(sample=0), problem, 1e9) == EvaluationLimits()

@@ -34,7 +34,9 @@ def stackable(name: str, dtype: str = "float32") -> Stackable:
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
 @pytest.mark.parametrize(("count", "batch"), [(1, 1), (5, 1), (1, 7), (6, 33)])
 @pytest.mark.parametrize("name", STACKED)
-def test_every_row_has_the_bits_of_its_gradient_alone(name, count, batch, dtype):
+def test_batched_gradients_match_single_gradients_bit_for_bit(
+    name, count, batch, dtype
+):
     problem, random = stackable(name, dtype), np.random.default_rng(1)
     models = random.standard_normal((count, problem.dimension)).astype(dtype)
     models.setflags(write=False)
@@ -45,7 +47,7 @@ def test_every_row_has_the_bits_of_its_gradient_alone(name, count, batch, dtype)
     assert np.array_equal(together, alone)
 
 
-def test_models_are_read_at_the_start_and_computed_in_few_calls(monkeypatch):
+def test_models_are_copied_at_start_and_computed_in_few_calls(monkeypatch):
     problem = stackable("quadratic")
     calls, compute = [], problem.gradients
 
@@ -55,14 +57,14 @@ def test_models_are_read_at_the_start_and_computed_in_few_calls(monkeypatch):
 
     monkeypatch.setattr(problem, "gradients", counted)
     flight = gradient_batching.GradientBatcher(problem, batch=1, capacity=4)
-    x, (found, expected) = problem.initial(), np.zeros((2, 7, 37), np.float32)
+    x, (result, expected) = problem.initial(), np.zeros((2, 7, 37), np.float32)
     started, losses = [], []
     for k in range(7):
         losses.append(problem.gradient(x, np.array([k]), expected[k]))
-        started.append(flight.start(x, np.array([k]), found[k]))
+        started.append(flight.start(x, np.array([k]), result[k]))
         x += 1.0
     assert [flight.finish(each) for each in reversed(started)] == losses[::-1]
-    assert np.array_equal(found, expected)
+    assert np.array_equal(result, expected)
     assert calls == [4, 3]
 
 
@@ -76,14 +78,16 @@ def test_models_are_read_at_the_start_and_computed_in_few_calls(monkeypatch):
         ("message", {"dimension": 1}, False),
     ],
 )
-def test_large_models_and_other_problems_come_one_by_one(kind, settings, together):
+def test_large_models_and_unstackable_problems_are_not_batched(
+    kind, settings, together
+):
     problem = problems.PROBLEMS[kind](**settings)
     assert (gradient_batching.make_batcher(problem, 16) is not None) == together
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
 @pytest.mark.slow
-def test_a_trial_is_the_same_either_way(kind, tmp_path, monkeypatch):
+def test_batching_does_not_change_trial(kind, tmp_path, monkeypatch):
     trial = Trial(
         ranks=4,
         algorithm=AlgorithmSpec(kind),
@@ -92,9 +96,9 @@ def test_a_trial_is_the_same_either_way(kind, tmp_path, monkeypatch):
         budget=BudgetSpec(steps=10),
     )
     together = simulated(trial, tmp_path)
-    found = {name: together[name] for name in ("loss", "duration", "loss_of_mean")}
+    result = {name: together[name] for name in ("loss", "duration", "loss_of_mean")}
     monkeypatch.setattr(gradient_batching, "STACK_BYTES", 0)
     (tmp_path / "alone").mkdir()
     alone = simulated(trial, tmp_path / "alone")
-    for name, values in found.items():
+    for name, values in result.items():
         np.testing.assert_array_equal(values, alone[name])

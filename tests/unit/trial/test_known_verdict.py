@@ -8,19 +8,23 @@ import pytest
 from dsgd_bench.trial.preflight_reuse import MATCHING_KEYS, reuse_preflight
 from tests.support.synthetic import run, save, trial
 
-PLACES = {"mpi_library": "MPICH 5", "transport": "shared", "placement": [{"cpus": "0"}]}
+PROVENANCE = {
+    "mpi_library": "MPICH 5",
+    "transport": "shared",
+    "placement": [{"cpus": "0"}],
+}
 
 
 @pytest.fixture
-def earlier(tmp_path):
+def earlier_trace(tmp_path):
     """Return the trace of a trial whose progress thread ran."""
     toy = run(trial())
-    toy.provenance |= PLACES
+    toy.provenance |= PROVENANCE
     toy.progress = {"thread": True, "busy_s": 0.06, "pairs": {}}
     return save(toy, tmp_path) / "trace.h5"
 
 
-def alone() -> Any:
+def single_rank() -> Any:
     """Return a single-rank fabric that records whether its progress thread runs."""
     fabric = SimpleNamespace(kind="mpi", rank=0, running=False)
     fabric.gather = lambda value: [value]
@@ -28,22 +32,24 @@ def alone() -> Any:
     return fabric
 
 
-def test_the_same_places_take_over_verdict_and_thread(earlier):
-    fabric, here = alone(), {"placement": ({"cpus": "0"},), "time_utc": "later"}
-    found = reuse_preflight(fabric, earlier, run(trial()).provenance | PLACES | here)
-    assert found is not None
-    assert (found.thread, found.trial) == (True, earlier.parent.name)
+def test_same_placement_reuses_result_and_progress_thread(earlier_trace):
+    fabric, here = single_rank(), {"placement": ({"cpus": "0"},), "time_utc": "later"}
+    result = reuse_preflight(
+        fabric, earlier_trace, run(trial()).provenance | PROVENANCE | here
+    )
+    assert result is not None
+    assert (result.thread, result.trial) == (True, earlier_trace.parent.name)
     assert fabric.running
 
 
 @pytest.mark.parametrize("name", MATCHING_KEYS)
-def test_another_library_core_or_transport_is_measured_again(earlier, name):
-    here = run(trial()).provenance | PLACES | {name: "another"}
-    assert reuse_preflight(alone(), earlier, here) is None
+def test_different_library_core_or_transport_repeats_preflight(earlier_trace, name):
+    here = run(trial()).provenance | PROVENANCE | {name: "another"}
+    assert reuse_preflight(single_rank(), earlier_trace, here) is None
 
 
-def test_without_a_trace_that_can_be_read_it_is_measured_again(earlier):
-    here = run(trial()).provenance | PLACES
-    assert reuse_preflight(alone(), None, here) is None
-    earlier.write_bytes(b"")
-    assert reuse_preflight(alone(), earlier, here) is None
+def test_unreadable_trace_repeats_preflight(earlier_trace):
+    here = run(trial()).provenance | PROVENANCE
+    assert reuse_preflight(single_rank(), None, here) is None
+    earlier_trace.write_bytes(b"")
+    assert reuse_preflight(single_rank(), earlier_trace, here) is None

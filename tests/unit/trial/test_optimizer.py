@@ -30,12 +30,12 @@ SETTINGS = [
 ]
 
 
-def by_the_formula(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
+def reference_sgd(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
     if s.clip:  # larger gradients are scaled down to this norm
         norms = [max(1.0, float(np.sqrt((g**2).sum())) / s.clip) for g in gradients]
         gradients = [g / norm for g, norm in zip(gradients, norms, strict=True)]
     if s.kind != "sgd":
-        return by_adam(s, x, gradients)
+        return reference_adam(s, x, gradients)
     u = np.zeros_like(x)
     for g in gradients:
         d = g + s.weight_decay * x
@@ -44,7 +44,7 @@ def by_the_formula(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
     return x
 
 
-def by_adam(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
+def reference_adam(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
     """Compute Adam from its definition, reweighting all gradients in every step."""
     taken: list[Array] = []
     for t, g in enumerate(gradients, 1):
@@ -62,7 +62,7 @@ def by_adam(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
 @pytest.mark.parametrize("length", [1, 8, 9, 25])
 @pytest.mark.parametrize("spec", SETTINGS)
 @pytest.mark.usefixtures("small_blocks")
-def test_updates_follow_the_formula_in_any_number_of_blocks(
+def test_update_matches_formula_for_any_block_count(
     spec: OptimizerSpec, length: int, dtype: str
 ) -> None:
     random = np.random.default_rng(0)
@@ -74,7 +74,7 @@ def test_updates_follow_the_formula_in_any_number_of_blocks(
         before = g.copy()
         optimizer.update(x, g)
         np.testing.assert_array_equal(g, before)
-    expected = by_the_formula(
+    expected = reference_sgd(
         spec, start.astype(float), [g.astype(float) for g in gradients]
     )
     # rounding error of six updates of numbers up to ten
@@ -83,7 +83,7 @@ def test_updates_follow_the_formula_in_any_number_of_blocks(
     assert x.dtype == dtype
 
 
-def test_descending_leaves_the_velocity_alone() -> None:
+def test_descend_does_not_change_momentum() -> None:
     spec = OptimizerSpec(lr=0.5, momentum=0.9, weight_decay=0.1)
     x, other, g = np.ones(3), np.ones(3), np.full(3, 2.0)
     optimizer, undisturbed = Optimizer(spec, x), Optimizer(spec, x)
@@ -101,7 +101,7 @@ def test_descending_leaves_the_velocity_alone() -> None:
 
 
 @pytest.fixture
-def hasty_threads() -> Iterator[None]:
+def frequent_thread_switches() -> Iterator[None]:
     interval = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
     yield
@@ -109,15 +109,15 @@ def hasty_threads() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("spec", [SETTINGS[0], SETTINGS[1]])
-def test_one_thread_may_descend_while_another_one_updates(
-    hasty_threads: None, spec: OptimizerSpec
+def test_descend_and_update_may_run_concurrently(
+    frequent_thread_switches: None, spec: OptimizerSpec
 ) -> None:
     """In wait-free AD-PSGD, a shared scratch buffer would lose updates."""
     length, steps = 2000, 1500
     x, y = np.zeros(length), np.zeros(length)
     ones, twos = np.ones(length), np.full(length, 2.0)
     optimizer = Optimizer(spec, x)
-    expected = by_the_formula(spec, np.zeros(1), [np.ones(1)] * steps)
+    expected = reference_sgd(spec, np.zeros(1), [np.ones(1)] * steps)
 
     def update() -> None:
         for _ in range(steps):
@@ -139,7 +139,7 @@ def test_one_thread_may_descend_while_another_one_updates(
 
 
 @pytest.mark.parametrize("worst", [np.nan, np.inf, 1e30])
-def test_clipping_hides_no_gradient_without_a_finite_norm(worst: float) -> None:
+def test_clipping_passes_non_finite_gradient_through(worst: float) -> None:
     """Scaling by clip / infinity would freeze the model and hide the divergence."""
     x, g = np.zeros(3, np.float32), np.array([1, worst, 1], np.float32)
     with np.errstate(over="ignore"):  # as in a run
@@ -147,7 +147,7 @@ def test_clipping_hides_no_gradient_without_a_finite_norm(worst: float) -> None:
     np.testing.assert_array_equal(x, -g)
 
 
-def test_an_update_allocates_nothing_of_the_models_size() -> None:
+def test_update_allocates_no_model_sized_buffer() -> None:
     x, g = np.zeros(400_000), np.ones(400_000)
     optimizer = Optimizer(SETTINGS[-1], x)
     optimizer.update(x, g)
@@ -163,13 +163,13 @@ def test_an_update_allocates_nothing_of_the_models_size() -> None:
 # --- schedules
 
 
-def test_a_constant_schedule_never_changes_the_rate() -> None:
+def test_constant_schedule_keeps_lr() -> None:
     assert [lr_multiplier(ScheduleSpec(), epochs) for epochs in (0, 1, 1e6)] == [
         1.0
     ] * 3
 
 
-def test_a_step_schedule_falls_at_each_boundary() -> None:
+def test_step_schedule_decays_at_each_boundary() -> None:
     spec = ScheduleSpec("step", at=(80.0, 120.0), factor=0.1)
     epochs = (0, 79.99, 80, 119, 120, 500)
     expected = [1.0, 1.0, 0.1, 0.1, 0.01, 0.01]
@@ -178,7 +178,7 @@ def test_a_step_schedule_falls_at_each_boundary() -> None:
     )
 
 
-def test_a_cosine_falls_from_one_to_zero_and_stays_there() -> None:
+def test_cosine_schedule_decays_to_zero_and_stays() -> None:
     spec = ScheduleSpec("cosine", length=200.0)
     epochs = (0, 200 / 3, 100, 400 / 3, 200, 300)
     expected = [1.0, 0.75, 0.5, 0.25, 0.0, 0.0]
@@ -187,7 +187,7 @@ def test_a_cosine_falls_from_one_to_zero_and_stays_there() -> None:
     )
 
 
-def test_a_warm_up_rises_linearly_and_then_falls_in_steps() -> None:
+def test_warm_up_rises_linearly_then_decays_in_steps() -> None:
     spec = ScheduleSpec("warmup-step", at=(30.0,), factor=0.1, warmup=5.0)
     epochs = (1, 2.5, 4, 5, 29, 30)
     expected = [0.2, 0.5, 0.8, 1.0, 1.0, 0.1]
@@ -197,7 +197,7 @@ def test_a_warm_up_rises_linearly_and_then_falls_in_steps() -> None:
     assert 0 < lr_multiplier(spec, 0.0) <= 0.01  # the first step is small but nonzero
 
 
-def test_the_rate_follows_the_schedule() -> None:
+def test_lr_follows_schedule() -> None:
     spec = OptimizerSpec(lr=0.5, schedule=ScheduleSpec("step", at=(2.0,), factor=0.1))
     x, g = np.zeros(1), np.ones(1)
     optimizer = Optimizer(spec, x)

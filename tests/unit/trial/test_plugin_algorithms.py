@@ -108,19 +108,19 @@ exact = algorithm("exact", Facts(traits=TRAITS, checked_with={"density": 1.0}))(
 
 
 @pytest.fixture
-def place(tmp_path):
+def plugin_reference(tmp_path):
     (tmp_path / "plugins.py").write_text(PLUGINS)
     return f"{tmp_path}/plugins.py"
 
 
 @pytest.fixture
-def run(place, tmp_path):
+def run_plugin(plugin_reference, tmp_path):
     """Return a function that runs a plug-in with stops and returns the trace."""
 
     def run_with_stops(name, *stops, ranks=2):
         trial = Trial(
             ranks=ranks,
-            algorithm=AlgorithmSpec(loader.pin(f"{place}:{name}")),
+            algorithm=AlgorithmSpec(loader.pin(f"{plugin_reference}:{name}")),
             problem=ProblemSpec("quadratic", batch=4, settings={"dimension": 4}),
             compute=ComputeSpec("emulated", 0.01),
             budget=BudgetSpec(steps=30),
@@ -141,17 +141,17 @@ def run(place, tmp_path):
     [("other_array", "in_place"), ("rebinds", "in_place"), ("doubled_view", "doubled")],
 )
 @pytest.mark.slow
-def test_the_final_model_is_the_last_one_yielded(run, name, reference, stops):
-    result = run(name, *stops)
+def test_final_model_is_last_one_yielded(run_plugin, name, reference, stops):
+    result = run_plugin(name, *stops)
     np.testing.assert_array_equal(
-        result["loss_of_mean"], run(reference)["loss_of_mean"]
+        result["loss_of_mean"], run_plugin(reference)["loss_of_mean"]
     )
     assert len(result.interruptions) == len(stops)
 
 
-def test_yielding_something_other_than_a_model_is_an_error(run):
+def test_rejects_yield_that_is_not_a_model(run_plugin):
     with pytest.raises(AlgorithmError, match="float32 that is not a flat model"):
-        run("yields_loss")
+        run_plugin("yields_loss")
 
 
 @pytest.mark.parametrize(
@@ -163,39 +163,44 @@ def test_yielding_something_other_than_a_model_is_an_error(run):
         ("lost_asynchronously", 1, False),
     ],
 )
-def test_a_stop_does_not_change_the_result(run, capfd, name, ranks, resumed):
-    stopped, whole = run(name, 9, ranks=ranks), run(name, ranks=ranks)
+def test_stop_does_not_change_result(run_plugin, capfd, name, ranks, resumed):
+    stopped, whole = run_plugin(name, 9, ranks=ranks), run_plugin(name, ranks=ranks)
     np.testing.assert_array_equal(stopped["loss"], whole["loss"])
     assert bool(stopped.interruptions) == resumed
     assert ("worker.state.keep" in capfd.readouterr().err) != resumed
 
 
-def test_a_trial_is_not_restarted_without_end(run):
+def test_trial_is_not_restarted_forever(run_plugin):
     with pytest.raises(AlgorithmError, match="stopped again without getting further"):
-        run("lost_momentum", 9, 9)
+        run_plugin("lost_momentum", 9, 9)
 
 
 @pytest.mark.parametrize(
     ("name", "ranks"),
     [("lost_momentum", 1), ("lost_asynchronously", 1), ("lost_counter", 2)],
 )
-def test_check_finds_state_that_is_lost_at_a_stop(place, name, ranks):
+def test_resumes_contract_detects_lost_state(plugin_reference, name, ranks):
     with pytest.raises(ContractError, match="by stopping and resuming"):
-        CONTRACTS["resumes"].holds(Case(f"{place}:{name}", ranks))
+        CONTRACTS["resumes"].holds(Case(f"{plugin_reference}:{name}", ranks))
 
 
 @pytest.mark.parametrize("name", ["lossy", "exact"])
 @pytest.mark.parametrize("ranks", ["1", "2"])
-def test_check_accepts_a_declared_lossy_method(place, name, ranks):
+def test_check_accepts_declared_lossy_method(plugin_reference, name, ranks):
     assert (
-        dispatch.main(["check", f"{place}:{name}", "--ranks", ranks, "--seed", "0"])
+        dispatch.main(
+            ["check", f"{plugin_reference}:{name}", "--ranks", ranks, "--seed", "0"]
+        )
         == 0
     )
 
 
-def test_check_explains_how_to_declare_a_lossy_method(place, capsys):
+def test_check_explains_how_to_declare_lossy_method(plugin_reference, capsys):
     assert (
-        dispatch.main(["check", f"{place}:top_k", "--ranks", "1", "--seed", "0"]) == 1
+        dispatch.main(
+            ["check", f"{plugin_reference}:top_k", "--ranks", "1", "--seed", "0"]
+        )
+        == 1
     )
     output = capsys.readouterr().out
     assert output.count(" failed on") == 1

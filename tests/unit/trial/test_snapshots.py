@@ -12,7 +12,7 @@ from dsgd_bench.trial.snapshots import EXTRA_BYTES, Snapshots, snapshot_capacity
 STEP = 0.003
 
 
-def recorded(capacity, steps, *, step=STEP, spent=0.0, loss=None, **settings):
+def record_run(capacity, steps, *, step=STEP, spent=0.0, loss=None, **settings):
     """Record a run whose model is its step count; return snapshots and copy count."""
     snapshots = Snapshots(np.zeros(2), capacity, **settings)
     copies = 0
@@ -32,7 +32,7 @@ def gap_around(snapshots, step):
 
 
 @pytest.mark.parametrize("index", [-700, -64, -1, 0, 1, 63, 900])
-def test_a_grid_time_is_its_own_successor(index):
+def test_grid_time_rounds_to_itself(index):
     time = grid.time_at(index)
     assert grid.index_after(time) == index
     assert grid.index_after(math.nextafter(time, math.inf)) == index + 1
@@ -40,8 +40,8 @@ def test_a_grid_time_is_its_own_successor(index):
 
 @pytest.mark.parametrize("capacity", [2, 3, 40])
 @pytest.mark.parametrize("steps", [0, 1, 39, 41, 3000])
-def test_the_memory_is_used_and_each_model_has_its_time(capacity, steps):
-    snapshots, _ = recorded(capacity, steps)
+def test_fills_capacity_and_records_each_model_time(capacity, steps):
+    snapshots, _ = record_run(capacity, steps)
     assert len(snapshots.taken) == min(capacity, steps + 1)
     assert snapshots.taken[0].time == 0.0
     for snapshot in snapshots.taken:
@@ -49,8 +49,8 @@ def test_the_memory_is_used_and_each_model_has_its_time(capacity, steps):
         assert snapshot.time == snapshot.steps * STEP
 
 
-def test_cheap_snapshots_are_the_last_models_before_the_grid_times():
-    snapshots, _ = recorded(1024, 3000)
+def test_cheap_snapshots_are_last_models_before_grid_times():
+    snapshots, _ = record_run(1024, 3000)
     for snapshot in snapshots.taken[:-1]:
         assert snapshot.time + STEP > grid.time_after(snapshot.time)
     steps = steps_of(snapshots)
@@ -58,47 +58,47 @@ def test_cheap_snapshots_are_the_last_models_before_the_grid_times():
 
 
 def test_expensive_snapshots_are_taken_once():
-    snapshots, copies = recorded(1024, 3000, spent=1.0)
+    snapshots, copies = record_run(1024, 3000, spent=1.0)
     assert copies == len(snapshots.taken) < 450
 
 
 @pytest.mark.parametrize("step", [1e-5, STEP, 7.0])
 def test_few_snapshots_resolve_early_and_late_times(step):
-    snapshots, _ = recorded(40, 4000, step=step, spent=math.inf)
+    snapshots, _ = record_run(40, 4000, step=step, spent=math.inf)
     assert gap_around(snapshots, 2000) <= 0.1 * 2000
     assert gap_around(snapshots, 200) <= 0.45 * 200
 
 
-def test_ranks_of_different_speeds_keep_the_same_times():
-    fast, _ = recorded(40, 4000, spent=math.inf)
-    slow, _ = recorded(40, 2000, step=2 * STEP, spent=math.inf)
+def test_ranks_of_different_speeds_keep_same_times():
+    fast, _ = record_run(40, 4000, spent=math.inf)
+    slow, _ = record_run(40, 2000, step=2 * STEP, spent=math.inf)
     common = [s for s in steps_of(fast) if np.abs(2 * steps_of(slow) - s).min() <= 1]
     assert len(common) >= 38
 
 
-def test_snapshots_gather_where_the_loss_crosses_the_target():
+def test_snapshots_concentrate_near_target_loss():
     def loss(step):
         return 100 / (100 + step)
 
-    plain, _ = recorded(40, 4000, loss=loss)
-    guided, _ = recorded(40, 4000, loss=loss, target_loss=loss(400))
+    plain, _ = record_run(40, 4000, loss=loss)
+    guided, _ = record_run(40, 4000, loss=loss, target_loss=loss(400))
     assert gap_around(guided, 400) <= 0.05 * 400 < gap_around(plain, 400)
 
 
-def test_a_known_duration_saves_copies_and_loses_no_snapshot():
-    unknown, many = recorded(40, 4000, spent=math.inf)
-    known, fewer = recorded(40, 4000, spent=math.inf, duration=4000 * STEP)
+def test_known_duration_saves_copies_without_losing_snapshots():
+    unknown, many = record_run(40, 4000, spent=math.inf)
+    known, fewer = record_run(40, 4000, spent=math.inf, duration=4000 * STEP)
     assert steps_of(known).tolist() == steps_of(unknown).tolist()
     assert fewer < many
 
 
-def test_a_checkpoint_restores_the_snapshots():
+def test_checkpoint_restores_snapshots():
     def loss(step):
         return 100 / (100 + step)
 
     settings = {"spent": math.inf, "loss": loss, "target_loss": loss(130)}
-    whole, _ = recorded(10, 300, **settings)
-    first, _ = recorded(10, 120, **settings)
+    whole, _ = record_run(10, 300, **settings)
+    first, _ = record_run(10, 120, **settings)
     resumed = Snapshots(np.zeros(2), 10, target_loss=loss(130))
     resumed.unpack(first.pack(), (np.arange(120) + 0.5) * STEP)
     for k in range(121, 301):
@@ -106,14 +106,14 @@ def test_a_checkpoint_restores_the_snapshots():
     assert [resumed.model(s)[0] for s in resumed.taken] == steps_of(whole).tolist()
 
 
-def test_a_snapshot_does_not_change_with_the_model():
+def test_snapshot_is_independent_copy():
     snapshots, x = Snapshots(np.zeros(2), 2), np.ones(2)
     snapshots.record(x, 0, 0.0, math.nan, 0.0)
     x[:] = 9.0
     assert snapshots.model(snapshots.taken[0]).tolist() == [1.0, 1.0]
 
 
-def test_only_small_models_with_a_target_get_more_snapshots_than_asked_for():
+def test_only_small_models_with_target_get_extra_snapshots():
     aimed = MeasureSpec(target_loss=1.0, copies=10)
     assert snapshot_capacity(MeasureSpec(copies=10), 8) == 10
     assert snapshot_capacity(aimed, EXTRA_BYTES) == 10
