@@ -44,15 +44,15 @@ ON_DEVICE = (CONTRACTS, "algorithms/test_device.py")
 STAGED = (
     *ON_DEVICE,
     "algorithms/test_choco.py",
-    "algorithms/test_allreduce_coded.py",
-    "algorithms/test_sgp_coded.py",
-    "algorithms/test_servers.py",
+    "algorithms/test_allreduce_compressed.py",
+    "algorithms/test_sgp_compressed.py",
+    "algorithms/test_parameter_servers.py",
 )
 IPC = (*ON_DEVICE, "algorithms/test_dasgd.py", "algorithms/test_swift.py")
 GOSSIP = (CONTRACTS, "algorithms/test_dpsgd.py", "algorithms/test_sgp.py")
 
 WHOLE_TRIALS = (
-    "algorithms/test_runs.py",
+    "algorithms/test_end_to_end.py",
     "algorithms/test_resuming.py",
     "algorithms/test_time_to_target.py",
     "unit/analysis/test_verify.py",

@@ -2,8 +2,8 @@
 
 Timings vary between runs, so this test compares only the results that could depend on
 the name: the checks and their outcomes, the applicable expectations, the lower bound,
-and which table cells are filled. `tests/algorithms/test_renamed.py` compares every
-number in virtual time.
+and which table cells are filled. `tests/algorithms/test_name_independence.py` compares
+every number in virtual time.
 """
 
 from collections.abc import Iterator

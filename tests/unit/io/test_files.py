@@ -2,10 +2,15 @@
 
 import os
 import stat
+from pathlib import Path
 
 import pytest
 
+from dsgd_bench.errors import TraceError
 from dsgd_bench.io import escape, files
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
+from tests.support.trial_folders import tiny_trial
 
 
 def names_in(folder):
@@ -101,3 +106,17 @@ def test_what_is_not_utf_8_is_replaced(tmp_path):
 )
 def test_foreign_text_is_one_line_without_anything_unseen(text, shown):
     assert escape.printable(text) == shown
+
+
+def test_job_is_written_atomically_and_not_over_special_file(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "fifo")
+    with pytest.raises(TraceError, match="it is a FIFO"):
+        Job("tiny", tiny_trial(), Machine()).write(tmp_path / "fifo")
+    Job("tiny", tiny_trial(), Machine()).write(tmp_path / "job")
+    assert Job.read(tmp_path / "job").trial == tiny_trial()
+
+
+def test_rewritten_file_keeps_permissions(tmp_path: Path) -> None:
+    (tmp_path / "private").touch(0o600)
+    files.write_text(tmp_path / "private", "new")
+    assert (tmp_path / "private").stat().st_mode & 0o777 == 0o600

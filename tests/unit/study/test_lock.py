@@ -3,20 +3,39 @@
 import json
 import multiprocessing
 import os
+import shutil
 import signal
 import threading
 import time
+from collections import Counter
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
+from dsgd_bench.host import identity
 from dsgd_bench.io import files, trial_folder
-from dsgd_bench.study import lock
-
-pytestmark = pytest.mark.timeout(60)
+from dsgd_bench.io.trial_folder import (
+    JOB,
+    LEASE,
+    LOCK,
+    READY,
+    TRACE,
+    TrialFolder,
+    TrialOutcome,
+)
+from dsgd_bench.study import lock, results_folder
+from tests.support.trial_folders import (
+    NOTES,
+    make_folder,
+    simulate_tiny_study,
+    tiny_trial,
+)
 
 
 def of_another_host(folder: Path, *, age: float = 0.0, **more: object) -> None:
@@ -48,6 +67,7 @@ def a_holder(folder: Path) -> multiprocessing.process.BaseProcess:
     return process
 
 
+@pytest.mark.timeout(60)
 def test_a_folder_is_held_once_and_given_back(tmp_path: Path) -> None:
     with lock.lock_folder(tmp_path) as first, lock.lock_folder(tmp_path) as second:
         assert first
@@ -58,6 +78,7 @@ def test_a_folder_is_held_once_and_given_back(tmp_path: Path) -> None:
         assert again
 
 
+@pytest.mark.timeout(60)
 def test_who_was_refused_does_not_take_the_claim_away(tmp_path: Path) -> None:
     with lock.lock_folder(tmp_path):
         with lock.lock_folder(tmp_path):
@@ -65,6 +86,7 @@ def test_who_was_refused_does_not_take_the_claim_away(tmp_path: Path) -> None:
         assert (tmp_path / trial_folder.LEASE).exists()
 
 
+@pytest.mark.timeout(60)
 @pytest.mark.slow
 def test_a_killed_holder_on_this_host_is_replaced_at_once(tmp_path: Path) -> None:
     holder = a_holder(tmp_path)
@@ -78,6 +100,7 @@ def test_a_killed_holder_on_this_host_is_replaced_at_once(tmp_path: Path) -> Non
         assert ours
 
 
+@pytest.mark.timeout(60)
 def test_a_claim_of_another_host_counts_while_it_is_touched(tmp_path: Path) -> None:
     of_another_host(tmp_path)
     with lock.lock_folder(tmp_path) as ours:
@@ -87,6 +110,7 @@ def test_a_claim_of_another_host_counts_while_it_is_touched(tmp_path: Path) -> N
         assert ours
 
 
+@pytest.mark.timeout(60)
 @pytest.mark.parametrize("process", [0, -1, "me", None])
 def test_a_claim_without_a_process_counts_until_it_is_too_old(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, process: object
@@ -100,6 +124,7 @@ def test_a_claim_without_a_process_counts_until_it_is_too_old(
             assert taken is expected
 
 
+@pytest.mark.timeout(60)
 def test_the_claim_of_an_earlier_start_of_the_same_job_does_not_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -117,6 +142,7 @@ def test_the_claim_of_an_earlier_start_of_the_same_job_does_not_count(
         assert ours
 
 
+@pytest.mark.timeout(60)
 def test_a_holder_touches_its_claim(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -129,6 +155,7 @@ def test_a_holder_touches_its_claim(
             time.sleep(0.01)
 
 
+@pytest.mark.timeout(60)
 def test_of_many_who_take_over_from_a_dead_one_at_once_one_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -148,6 +175,7 @@ def test_of_many_who_take_over_from_a_dead_one_at_once_one_succeeds(
         assert sum(pool.map(claim, [tmp_path] * 4, range(4))) == 1
 
 
+@pytest.mark.timeout(60)
 def test_a_folder_that_cannot_be_written_is_said_in_a_sentence(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with (
@@ -157,6 +185,7 @@ def test_a_folder_that_cannot_be_written_is_said_in_a_sentence(tmp_path: Path) -
         pass
 
 
+@pytest.mark.timeout(60)
 @pytest.mark.parametrize("name", [trial_folder.LOCK, trial_folder.LEASE])
 def test_a_fifo_where_a_claim_belongs_is_a_sentence_and_no_wait(
     tmp_path: Path, name: str
@@ -167,3 +196,165 @@ def test_a_fifo_where_a_claim_belongs_is_a_sentence_and_no_wait(
         lock.lock_folder(tmp_path),
     ):
         pass
+
+
+WATCH: list[Any] = []
+"""The active callback, if any, for every change to the file system."""
+
+
+@contextmanager
+def watch_unleased_writes(folder: Path) -> Iterator[list[str]]:
+    """Yield the names that are changed in a folder while nobody holds its lease."""
+    early: list[str] = []
+    busy: list[bool] = []
+
+    def look(path: Any) -> None:
+        if busy or not isinstance(path, str | os.PathLike):
+            return
+        busy.append(True)
+        with suppress(ValueError):
+            name = Path(os.fspath(path)).relative_to(folder).as_posix()
+            if not (folder / LEASE).exists():
+                early.append(name)
+        busy.clear()
+
+    WATCH.append(look)
+    try:
+        yield early
+    finally:
+        WATCH.clear()
+
+
+def test_trial_folder_is_written_only_under_lease(
+    tmp_path: Path,
+) -> None:
+    """Another process could otherwise delete probe and clock files that are in use."""
+    folder = tmp_path / "tiny" / trial_id(tiny_trial())
+    with watch_unleased_writes(folder) as early:
+        make_folder(folder, "probe")
+        assert set(early) == {".", "probe"}, "the watch sees what is written"
+        early.clear()
+        simulate_tiny_study(tmp_path)
+    assert set(early) <= {".", LOCK, LEASE}
+    with watch_unleased_writes(folder) as early:
+        simulate_tiny_study(tmp_path)
+    assert early == [], "finished trials are only looked at"
+
+
+def test_rejected_lease_writes_only_lock_file(tmp_path: Path) -> None:
+    folder = make_folder(tmp_path / "trial")
+    claim = {"host": "far", "kernel": "another", "process": 1}
+    (folder / LEASE).write_text(json.dumps(claim))
+    before = {LOCK, LEASE}
+    with lock.lock_folder(folder) as ours:
+        assert not ours
+        assert {path.name for path in folder.iterdir()} == before
+
+
+def test_file_system_clock_is_read_through_unnamed_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another process clears the folder while this one reads the clock."""
+    ask = os.fstat
+
+    def interrupted(descriptor: int) -> os.stat_result:
+        for path in tmp_path.iterdir():
+            path.unlink()
+        return ask(descriptor)
+
+    monkeypatch.setattr(lock.os, "fstat", interrupted)
+    assert results_folder.current_time(tmp_path) > 0
+    assert not list(tmp_path.iterdir())
+
+
+def test_folder_removed_before_locking_is_recreated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, left, opens = tmp_path / "study" / "trial", [3], os.open
+
+    def late(path: Any, *words: Any, **more: Any) -> int:
+        if Path(path).name == LOCK and left[0]:
+            left[0] -= 1
+            shutil.rmtree(folder.parent)
+        return opens(path, *words, **more)
+
+    monkeypatch.setattr(lock.os, "open", late)
+    with lock.lock_folder(folder) as ours:
+        assert ours
+        assert (folder / LEASE).exists()
+
+
+def test_lock_on_removed_file_is_not_valid(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The folder is removed and recreated while the lock is being acquired."""
+    folder, original, seen = (
+        make_folder(tmp_path / "trial"),
+        lock._try_flock,
+        list[int](),
+    )
+
+    def late(descriptor: int) -> str:
+        seen.append(descriptor)
+        if len(seen) == 1:
+            shutil.rmtree(folder)
+            make_folder(folder, LOCK)
+        return original(descriptor)
+
+    monkeypatch.setattr(lock, "_try_flock", late)
+    with lock.lock_folder(folder) as first, lock.lock_folder(folder) as second:
+        assert first
+        assert not second
+    assert len(seen) == 3
+
+
+def test_lease_of_another_owner_is_not_released(tmp_path: Path) -> None:
+    with lock.lock_folder(tmp_path) as ours:
+        assert ours
+        (tmp_path / LEASE).write_text("of one who took us for dead")
+    assert (tmp_path / LEASE).exists()
+
+
+def test_lock_does_not_truncate_foreign_file(tmp_path: Path) -> None:
+    (tmp_path / "notes").write_text(NOTES)
+    (tmp_path / LOCK).symlink_to("notes")
+    with lock.lock_folder(tmp_path):
+        pass
+    assert (tmp_path / "notes").read_text() == NOTES
+
+
+def test_same_pid_in_another_container_is_different_owner(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Containers share the host name and kernel, and both number PIDs from 1."""
+    monkeypatch.setattr(lock, "_try_flock", lambda _: lock.UNSUPPORTED)
+    with lock.lock_folder(tmp_path) as first:
+        assert first
+        monkeypatch.setattr(
+            identity, "read_namespace", lambda _: "of another container"
+        )
+        with lock.lock_folder(tmp_path) as second:
+            assert not second
+
+
+def run_shared_study(results: Path, repeats: int) -> tuple[int, int, list[str]]:
+    outcome = simulate_tiny_study(results, repeats)
+    return outcome.finished, outcome.locked, [why for _, why in outcome.failed]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(120)
+def test_four_concurrent_runs_execute_each_trial_once(
+    tmp_path: Path,
+) -> None:
+    repeats = 24
+    with multiprocessing.get_context("spawn").Pool(4) as pool:
+        ended = pool.starmap(run_shared_study, [(tmp_path, repeats)] * 4)
+    assert [failed for *_, failed in ended] == [[]] * 4
+    assert sum(finished for finished, *_ in ended) == repeats
+    folders = list((tmp_path / "tiny").iterdir())
+    assert Counter(TrialFolder(each).outcome for each in folders) == {
+        TrialOutcome.FINISHED: repeats
+    }
+    kept = {READY, JOB, TRACE, LOCK}
+    assert {path.name for folder in folders for path in folder.iterdir()} == kept

@@ -1,6 +1,5 @@
 """Evaluation: the same evaluation points on all ranks, and values that match theory."""
 
-from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -15,11 +14,10 @@ from dsgd_bench.testing.harness import ScriptedProblem, zero_gradient
 from dsgd_bench.trace import grid
 from dsgd_bench.trial.evaluation import EvaluationSettings, TimedModel, evaluate
 from dsgd_bench.trial.evaluation_limits import (
-    MIN_CURVE_POINTS,
     EvaluationLimits,
-    choose_limits,
 )
 from dsgd_bench.trial.snapshots import Snapshots
+from tests.support.evaluation import LossCurveProblem
 from tests.support.worlds import Ranks
 
 ROUNDING: dict[str, Any] = {"rtol": 1e-12, "atol": 1e-12}
@@ -159,23 +157,6 @@ def test_sample_is_fixed_and_full_set_has_no_error() -> None:
     assert exact == Evaluation(loss=2.0, accuracy=0.25, error=0.0)
 
 
-class LossCurveProblem:
-    """A problem whose model is a time, used to look up a prescribed loss curve."""
-
-    held, samples, labels, optimum = 10, 100, None, None
-
-    def __init__(self, losses: np.ndarray) -> None:
-        self.losses = losses
-        self.evaluated: list[float] = []
-
-    def initial(self) -> np.ndarray:
-        return np.zeros(1)
-
-    def evaluate(self, models: Sequence[np.ndarray], sample: int) -> list[Evaluation]:
-        self.evaluated += [float(x[0]) for x in models]
-        return [Evaluation(self.losses[round(float(x[0]))], 0.0, 0.1) for x in models]
-
-
 def first_step_at_target(losses, extent, target):
     """Return the first step at the target, and the problem with its evaluation log."""
     problem, steps = LossCurveProblem(losses), np.arange(len(losses), dtype=float)
@@ -205,24 +186,3 @@ def test_single_dip_below_target_counts(dip: int) -> None:
     losses = 1 + 8 / (8 + np.arange(81))
     losses[dip] = 1.1
     assert first_step_at_target(losses, EvaluationLimits(), 1.11)[0] == [dip]
-
-
-@pytest.mark.parametrize("epochs", [1, 10, 100])
-def test_evaluation_gets_a_fifth_of_the_passes(epochs: int) -> None:
-    problem: Any = LossCurveProblem(np.zeros(0))
-    problem.samples, problem.held = 60_000, 10_000
-    measure = MeasureSpec(sample=5000)
-    found = choose_limits(measure, problem, epochs * 60_000)
-    assert (found.sample, found.local_points, found.workers) == (5000, 2, 8)
-    evaluation, training = found.points * 15_000, 3 * epochs * 60_000
-    fifth = evaluation <= 0.2 * (evaluation + training) * (1 + 1e-12)
-    assert fifth or found.points == MIN_CURVE_POINTS
-
-
-def test_small_closed_form_or_requested_evaluation_is_exact() -> None:
-    problem: Any = LossCurveProblem(np.zeros(0))
-    assert choose_limits(MeasureSpec(sample=100), problem, 1e9) == EvaluationLimits()
-    assert choose_limits(MeasureSpec(sample=99), problem, 1e9) != EvaluationLimits()
-    assert choose_limits(MeasureSpec(sample=0), problem, 1e9) == EvaluationLimits()
-    problem.held = None
-    assert choose_limits(MeasureSpec(sample=99), problem, 1e9) == EvaluationLimits()

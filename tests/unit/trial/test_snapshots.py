@@ -31,13 +31,6 @@ def gap_around(snapshots, step):
     return steps[steps > step].min() - steps[steps <= step].max()
 
 
-@pytest.mark.parametrize("index", [-700, -64, -1, 0, 1, 63, 900])
-def test_grid_time_rounds_to_itself(index):
-    time = grid.time_at(index)
-    assert grid.index_after(time) == index
-    assert grid.index_after(math.nextafter(time, math.inf)) == index + 1
-
-
 @pytest.mark.parametrize("capacity", [2, 3, 40])
 @pytest.mark.parametrize("steps", [0, 1, 39, 41, 3000])
 def test_fills_capacity_and_records_each_model_time(capacity, steps):

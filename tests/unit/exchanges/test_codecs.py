@@ -1,4 +1,4 @@
-"""Compression codecs, and AllReduce-SGD with compression and error feedback."""
+"""Compression codecs: accuracy, selected elements and encoded size."""
 
 from typing import Any
 
@@ -13,16 +13,11 @@ from dsgd_bench.exchanges.codecs import (
     allocate_encoded,
     compressed_fraction,
 )
-from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.testing.harness import RankRecord, run_rank
-from tests.support.worlds import Ranks
+from tests.support.allreduce_coded import every
 
 SHARE = 0.1
-LONG = BLOCK_BYTES // 4 + 13  # elements: more than one block, and not a multiple of 8
 
-every = pytest.mark.parametrize("name", CODECS)
+LONG = BLOCK_BYTES // 4 + 13  # elements: more than one block, and not a multiple of 8
 
 
 def round_trip(name: CodecName, values: Array, turn: int = 0) -> Array:
@@ -66,7 +61,7 @@ def test_sign_preserves_mean_absolute_value() -> None:
     )
 
 
-def test_the_top_are_the_largest_where_they_were() -> None:
+def test_topk_keeps_largest_elements_in_place() -> None:
     x = random_vector(LONG)
     kept = round_trip("top", x)
     largest = np.argsort(-np.abs(x))[: round(SHARE * LONG)]
@@ -122,74 +117,3 @@ def test_encoded_size_matches_declared_fraction() -> None:
         "stride": SHARE,
     }
     assert shares == pytest.approx(expected, rel=0.01)
-
-
-# --- AllReduce-SGD with compression
-
-
-def run(
-    world: Any, size: int, kind: str, steps: int = 9, **more: Any
-) -> list[RankRecord]:
-    def work(fabric: Fabric) -> RankRecord:
-        return run_rank(fabric, kind, steps=steps, **more)
-
-    return world.together(size, work)
-
-
-@pytest.mark.parametrize("size", [1, 2, 3, 5, 8])
-def test_uncompressed_matches_allreduce_bit_for_bit(size: int) -> None:
-    ours = World(size).run(
-        lambda fabric: run_rank(fabric, "allreduce-coded", settings={"codec": "whole"})
-    )
-    theirs = World(size).run(lambda fabric: run_rank(fabric, "allreduce"))
-    for one, other in zip(ours, theirs, strict=True):
-        np.testing.assert_array_equal(one.models, other.models)
-
-
-@every
-def test_model_reflects_all_gradients_except_residuals(
-    world: Ranks, size: int, name: CodecName
-) -> None:
-    """x_T = x_0 - lr (sum of mean gradients - mean e_i - e)."""
-    settings = {"codec": name, "share": 0.3}
-    records = run(world, size, "allreduce-coded", settings=settings)
-    spent = np.mean([w.gradient_sum for w in records], axis=0)
-    kept = [w.state.arrays for w in records if w.state.arrays.get("lost") is not None]
-    if size > 1:
-        spent = spent - np.mean([arrays["lost"] for arrays in kept], axis=0)
-        spent -= np.concatenate([arrays["lost of mean"] for arrays in kept])
-    for w in records:
-        np.testing.assert_array_equal(w.models, records[0].models)
-        # rounding error of a few sums of gradients of order one
-        expected = w.models[0] - 0.1 * spent
-        np.testing.assert_allclose(w.models[-1], expected, rtol=0, atol=1e-13)
-
-
-def distance_from_optimum(feedback: bool) -> float:
-    """Return the distance from the optimum with top-k on heterogeneous quadratics."""
-
-    def slope(rank: int, step: int, x: Array) -> Array:
-        return 0.5 * (x - 3 * np.cos(np.arange(x.size) + 2 * rank))
-
-    settings = {"codec": "top", "share": 0.15, "feedback": feedback}
-    more: dict[str, Any] = {"slope": slope, "optimizer": OptimizerSpec(lr=0.02)}
-
-    def work(fabric: Fabric) -> RankRecord:
-        return run_rank(
-            fabric,
-            "allreduce-coded",
-            steps=1500,
-            compute=0.0,
-            settings=settings,
-            **more,
-        )
-
-    final = World(3).run(work)[0].final
-    centers = [3 * np.cos(np.arange(final.size) + 2 * rank) for rank in range(3)]
-    return float(np.abs(final - np.mean(centers, axis=0)).max())
-
-
-@pytest.mark.slow
-def test_error_feedback_makes_topk_converge() -> None:
-    assert distance_from_optimum(feedback=True) < 0.1
-    assert distance_from_optimum(feedback=False) > 0.5

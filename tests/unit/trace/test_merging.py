@@ -1,49 +1,20 @@
 """Merging shards into a trace: complete and crashed runs, missing and broken shards."""
 
-import json
-import time
-from types import SimpleNamespace
-
-import h5py
 import numpy as np
 import pytest
 import xarray
 
 from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
-from dsgd_bench.fabric.preflight import PreflightResult
-from dsgd_bench.fabric.step_timers import TIME_CATEGORIES, StepTimers
+from dsgd_bench.fabric.step_timers import TIME_CATEGORIES
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.io import trial_folder
 from dsgd_bench.problems import make
-from dsgd_bench.spec.trial import (
-    AlgorithmSpec,
-    BudgetSpec,
-    ComputeSpec,
-    ProblemSpec,
-    SlowdownSpec,
-    Trial,
-)
+from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
 from dsgd_bench.trace import reader
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
-
-STEP_SECONDS = 0.01
-
-
-@pytest.fixture
-def finished_trial(tmp_path):
-    """Return the folder of a finished trial: rank 1 was three times slower."""
-    trial = Trial(
-        ranks=2,
-        algorithm=AlgorithmSpec("allreduce"),
-        problem=ProblemSpec("quadratic"),
-        compute=ComputeSpec("emulated", STEP_SECONDS),
-        slowdown=SlowdownSpec("constant", (1,), 3.0),
-        budget=BudgetSpec(steps=5),
-    )
-    World(2).run(TrialRun(trial, tmp_path, "toy", "auto", {"host": "here"}))
-    return tmp_path
+from tests.support.trace_fixtures import NON_UTF8_PROVENANCE, STEP_SECONDS
 
 
 def test_collective_time_is_split_at_last_arrival(finished_trial):
@@ -57,10 +28,6 @@ def test_collective_time_is_split_at_last_arrival(finished_trial):
     assert np.isnan(result["waited_for"][1]).all()
     np.testing.assert_allclose(result["injected"][1], 2 * STEP_SECONDS)
     np.testing.assert_allclose(result["injected_asked"][1], 2 * STEP_SECONDS)
-
-
-NON_UTF8_PROVENANCE = {"environment": {"LD_LIBRARY_PATH": "/caf\udce9"}}
-"""A variable with a non-UTF-8 byte, as Python decodes it."""
 
 
 @pytest.mark.parametrize("in_memory", [False, True])
@@ -79,14 +46,6 @@ def test_non_utf8_provenance_is_replaced(tmp_path, in_memory):
         trace.write_trace(tmp_path, together.shards)
     result = reader.open_trace(tmp_path / "trace.h5")
     assert result.provenance["environment"] == {"LD_LIBRARY_PATH": "/caf?"}
-
-
-def test_reads_old_trace_with_non_utf8_provenance(finished_trial):
-    with h5py.File(finished_trial / "trace.h5", "r+") as file:
-        file.attrs["dsgd_provenance"] = json.dumps(NON_UTF8_PROVENANCE)
-    assert (
-        reader.open_trace(finished_trial / "trace.h5").provenance == NON_UTF8_PROVENANCE
-    )
 
 
 @pytest.mark.parametrize("steps", [5, 500])  # a small trace and a compressed one
@@ -141,42 +100,3 @@ def test_rejects_swapped_shards(finished_trial):
         trace.Shard.read(first)
     with pytest.raises(TraceError, match="no readable shard"):
         trace.merge(finished_trial)
-
-
-def test_rejects_truncated_trace(finished_trial):
-    whole = (finished_trial / "trace.h5").read_bytes()
-    (finished_trial / "trace.h5").write_bytes(whole[: len(whole) // 2])
-    with pytest.raises(TraceError, match="cannot be read"):
-        reader.open_trace(finished_trial / "trace.h5")
-
-
-def test_warm_up_rows_are_not_recorded_after_slow_setup(tmp_path, monkeypatch):
-    """On a loaded machine, the first flush can occur before the clock starts."""
-    monkeypatch.setattr("dsgd_bench.trace.shard.FLUSH_PERIOD_SECONDS", 0.001)
-    trial = Trial(
-        ranks=1,
-        algorithm=AlgorithmSpec("allreduce"),
-        problem=ProblemSpec("quadratic"),
-        budget=BudgetSpec(steps=1),
-    )
-    ledger = StepTimers(time.perf_counter)
-    ledger.open()
-    ledger.close_step(loss=1.0, samples=32)  # the warm-up step
-    rank = SimpleNamespace(rank=0, kind="mpi", ledger=ledger)
-    facts = trace.TrialMetadata(
-        trial,
-        "toy",
-        {},
-        PreflightResult(thread=False, pairs={}),
-        1,
-        "mpi",
-        0,
-        "none",
-        8,
-    )
-    with trace.ShardWriter(tmp_path, rank, facts) as shard, shard.recording():
-        time.sleep(0.1)  # a hundred flushes
-        ledger.open()
-        ledger.close_step(loss=2.0, samples=32)
-    (row,) = trace.Shard.read(trial_folder.shard_path(tmp_path, 0)).columns["loss"]
-    assert row == 2.0

@@ -36,7 +36,7 @@ from tests.algorithms import (
     test_ef21,
     test_localsgd,
     test_odsgd,
-    test_servers,
+    test_parameter_servers,
 )
 from tests.support.worlds import VirtualRanks
 
@@ -157,8 +157,8 @@ def test_correct_server_passes(install_mutant: InstallMutant) -> None:
 
     install_mutant("asgd", make_server(right))
     install_mutant("ssgd", make_server(right, SynchronousParameterServer))
-    test_servers.test_lockstep_server_follows_delayed_recursion(3)
-    test_servers.test_ssgd_matches_allreduce(2)
+    test_parameter_servers.test_lockstep_server_follows_delayed_recursion(3)
+    test_parameter_servers.test_ssgd_matches_allreduce(2)
 
 
 def test_detects_lr_not_divided_by_workers(install_mutant: InstallMutant) -> None:
@@ -182,7 +182,7 @@ def test_detects_gradient_applied_twice(install_mutant: InstallMutant) -> None:
         return center
 
     install_mutant("asgd", make_server(twice))
-    once = test_servers.test_every_gradient_is_applied_once_on_adversarial_schedules
+    once = test_parameter_servers.test_every_gradient_is_applied_once_on_adversarial_schedules
     assert_fails(once, "asgd")
 
 
@@ -194,7 +194,7 @@ def test_detects_synchronous_server_that_does_not_wait(
         return center
 
     install_mutant("ssgd", make_server(right))
-    assert_fails(test_servers.test_ssgd_matches_allreduce, 1)
+    assert_fails(test_parameter_servers.test_ssgd_matches_allreduce, 1)
 
 
 def test_detects_overlapping_shards(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -209,7 +209,7 @@ def test_detects_overlapping_shards(monkeypatch: pytest.MonkeyPatch) -> None:
         }
 
     monkeypatch.setattr(parameter_server, "_split_into_shards", overlapping)
-    same = test_servers.test_sharded_servers_give_same_model
+    same = test_parameter_servers.test_sharded_servers_give_same_model
     assert_fails(same, "asgd", 2)
 
 

@@ -17,7 +17,7 @@ from dsgd_bench.exchanges.codecs import CODECS, Codec, CodecName
 from dsgd_bench.exchanges.compressed_gossip import DifferenceGossip, PhaseEstimates
 from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas
 from dsgd_bench.testing.violations import ContractError
-from tests.algorithms import test_adpsgd_coded, test_choco, test_sgp_coded
+from tests.algorithms import test_adpsgd_quantized, test_choco, test_sgp_compressed
 from tests.support.worlds import VirtualRanks
 
 
@@ -45,7 +45,7 @@ def test_detects_estimate_updated_with_uncompressed_difference(
         test_choco.test_sender_and_receiver_keep_same_estimate, VirtualRanks(), 3, "top"
     )
     assert_fails(
-        test_sgp_coded.test_sender_and_receiver_keep_same_estimate,
+        test_sgp_compressed.test_sender_and_receiver_keep_same_estimate,
         VirtualRanks(),
         3,
         "top",
@@ -67,7 +67,7 @@ def test_detects_one_estimate_shared_by_all_phases(
         ]
 
     monkeypatch.setattr(DifferenceGossip, "__init__", forgetful)
-    whole = test_sgp_coded.test_uncompressed_matches_sgp
+    whole = test_sgp_compressed.test_uncompressed_matches_sgp
     whole(VirtualRanks(), 3, "star")
     assert_fails(whole, VirtualRanks(), 3, "one-peer-exponential")
 
@@ -79,7 +79,7 @@ def test_detects_compressed_push_sum_weight(
         return CODECS[codec](packet, share)
 
     monkeypatch.setattr(compressed_push_sum, "PushSumCodec", coded)
-    recursion = test_sgp_coded.test_models_follow_the_recursion
+    recursion = test_sgp_compressed.test_models_follow_the_recursion
     assert_fails(recursion, VirtualRanks(), 3, "bfloat16", "star")
 
 
@@ -90,7 +90,7 @@ def test_detects_residues_overwritten_before_being_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant re-encodes its model without applying its neighbors' writes first."""
-    once = test_adpsgd_coded.test_remote_changes_are_applied_once
+    once = test_adpsgd_quantized.test_remote_changes_are_applied_once
     once("int16")
     monkeypatch.setattr(QuantizedReplicas, "_apply_pending", lambda *_: None)
     assert_fails(once, "int16")
@@ -106,9 +106,11 @@ def test_detects_residue_overflow(
         return average(replicas, neighbor, False)
 
     monkeypatch.setattr(QuantizedReplicas, "_average_parts", careless)
-    test_adpsgd_coded.test_remote_changes_are_applied_once("int8")
-    slow = test_adpsgd_coded.test_reaches_consensus_with_50x_straggler
-    far = test_adpsgd_coded.test_pending_changes_do_not_overflow_while_owner_computes
+    test_adpsgd_quantized.test_remote_changes_are_applied_once("int8")
+    slow = test_adpsgd_quantized.test_reaches_consensus_with_50x_straggler
+    far = (
+        test_adpsgd_quantized.test_pending_changes_do_not_overflow_while_owner_computes
+    )
     assert_fails(slow, "int8", 1.0)
     assert_fails(far, VirtualRanks(), "int8")
 
@@ -126,5 +128,5 @@ def test_detects_model_replaced_by_its_quantized_value(
         add(replicas, steps, grid, model)
 
     monkeypatch.setattr(QuantizedReplicas, "_add_grid_steps", rounded)
-    meet = test_adpsgd_coded.test_averaged_models_agree_within_one_quantization_step
+    meet = test_adpsgd_quantized.test_averaged_models_agree_within_one_quantization_step
     assert_fails(meet, "int8", 0.0)

@@ -1,0 +1,14 @@
+"""The logarithmic grid of evaluation times."""
+
+import math
+
+import pytest
+
+from dsgd_bench.trace import grid
+
+
+@pytest.mark.parametrize("index", [-700, -64, -1, 0, 1, 63, 900])
+def test_grid_time_rounds_to_itself(index):
+    time = grid.time_at(index)
+    assert grid.index_after(time) == index
+    assert grid.index_after(math.nextafter(time, math.inf)) == index + 1
