@@ -182,7 +182,7 @@ def test_detects_gradient_applied_twice(install_mutant: InstallMutant) -> None:
         return center
 
     install_mutant("asgd", make_server(twice))
-    once = test_parameter_servers.test_every_gradient_is_applied_once_on_adversarial_schedules
+    once = test_parameter_servers.test_every_gradient_is_applied_exactly_once
     assert_fails(once, "asgd")
 
 

@@ -157,7 +157,7 @@ def test_sharded_servers_give_same_model(kind: str, servers: int) -> None:
 
 @pytest.mark.parametrize("kind", ["asgd", "ssgd", "odsgd"])
 @pytest.mark.slow
-def test_every_gradient_is_applied_once_on_adversarial_schedules(kind: str) -> None:
+def test_every_gradient_is_applied_exactly_once(kind: str) -> None:
     for seed in range(300):
         size, servers = 3 + seed % 4, 1 + seed % 2
 

@@ -40,7 +40,7 @@ LR = 0.1
 ADVERSARIAL_NETWORK = AdversarialNetwork(
     latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2
 )
-"""A message takes about as long as a gradient of `MinimalWorker`, and arrives in pieces."""
+"""A message takes about as long as a `MinimalWorker` gradient; it comes in pieces."""
 
 
 SIZES = (2, 3, 2, 3, 4)
