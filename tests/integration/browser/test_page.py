@@ -147,8 +147,8 @@ def visit(folder: Path) -> Iterator[Callable[..., Any]]:
         )
         said = [line for line in done.stderr.splitlines() if ":CONSOLE" in line]
         assert said == []
-        (found,) = re.findall(r'<pre id="found">(.*)</pre>', done.stdout)
-        return json.loads(found)
+        (result,) = re.findall(r'<pre id="found">(.*)</pre>', done.stdout)
+        return json.loads(result)
 
     yield look
     server.shutdown()
@@ -158,13 +158,13 @@ def visit(folder: Path) -> Iterator[Callable[..., Any]]:
 
 @pytest.mark.parametrize("width", WIDTHS)
 def test_the_page_shows_all_without_an_error_and_fits(visit, width):
-    found = visit(
+    result = visit(
         """return [page.querySelectorAll("tbody tr").length,
             page.documentElement.scrollWidth, view.innerWidth,
             view.performance.now()];""",
         width,
     )
-    rows, needed, room, milliseconds = found
+    rows, needed, room, milliseconds = result
     assert rows > 2 * len(KINDS)
     assert needed <= room == width
     assert milliseconds > 0

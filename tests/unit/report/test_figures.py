@@ -50,9 +50,9 @@ def rows(studies, tmp_path):
 
 @pytest.mark.slow
 def test_the_loss_of_every_run_is_beside_its_figure(studies, rows):
-    found = [(float(row["time [s]"]), float(row["loss [1]"])) for row in rows("loss")]
+    result = [(float(row["time [s]"]), float(row["loss [1]"])) for row in rows("loss")]
     curves = [row.quality.curve for row in studies[0].rows]
-    assert found == [point for curve in curves for point in curve]
+    assert result == [point for curve in curves for point in curve]
 
 
 def test_every_figure_has_data_with_a_name_for_each_column(studies):
@@ -96,14 +96,14 @@ def test_a_command_writes_the_format_that_is_asked_for(tmp_path, command):
 
 def test_workers_are_blocked_as_long_as_they_wait_and_transfer():
     toy = synthetic.run(synthetic.trial("allreduce", factor=FACTOR))
-    found = BlockedMap.of(toy)
+    result = BlockedMap.of(toy)
     step = float(toy["duration"][0, 0])
     waits = (FACTOR - 1.0) * synthetic.COMPUTE
     slow, fast = synthetic.MOVING / step, (waits + synthetic.MOVING) / step
-    assert found.shares.shape == (4, TIME_SLICES)
-    assert found.until == pytest.approx(step * toy["steps_done"][0])
-    assert found.shares[0] == pytest.approx(slow)
-    assert found.shares[1:] == pytest.approx(fast)
+    assert result.shares.shape == (4, TIME_SLICES)
+    assert result.until == pytest.approx(step * toy["steps_done"][0])
+    assert result.shares[0] == pytest.approx(slow)
+    assert result.shares[1:] == pytest.approx(fast)
 
 
 def test_a_worker_that_ended_early_is_not_blocked_but_gone():

@@ -17,7 +17,7 @@ from tests.support import synthetic
 TARGET = 0.5
 
 
-def run(kind, crossing, *, budget=4.0, repeat=0, factor=1.0, **fields):
+def make_run(kind, crossing, *, budget=4.0, repeat=0, factor=1.0, **fields):
     """Return a run whose average model meets the target at `crossing`, or never."""
     trial = synthetic.trial(kind, repeat=repeat, factor=factor, target=TARGET)
     row = summarize(synthetic.run(trial))
@@ -40,9 +40,9 @@ def draw(*rows, **options):
     return loss.plot_loss(compare_configs(group_runs(rows)), **options)
 
 
-def marks(axes, label):
-    found = [line for line in axes.lines if line.get_label() == label]
-    return sorted(tuple(line.get_xydata()[0]) for line in found)
+def marker_positions(axes, label):
+    result = [line for line in axes.lines if line.get_label() == label]
+    return sorted(tuple(line.get_xydata()[0]) for line in result)
 
 
 def position(axes, point):
@@ -50,7 +50,7 @@ def position(axes, point):
     return (axes.transData + axes.transAxes.inverted()).transform(point)
 
 
-def legend(figure):
+def legend_labels(figure):
     return [text.get_text() for text in figure.legends[0].get_texts()]
 
 
@@ -60,24 +60,26 @@ def legend(figure):
 )
 def test_the_time_to_target_and_the_free_average_are_both_marked(rule, seconds):
     """A final all-reduce may end after the last point of the curve."""
-    figure = draw(run("dpsgd", 1.0, seconds=seconds, rule=rule))
+    figure = draw(make_run("dpsgd", 1.0, seconds=seconds, rule=rule))
     (axes,) = figure.axes
-    assert marks(axes, TIME_LABEL) == [(seconds, TARGET)]
-    assert marks(axes, AVERAGE_LABEL) == [(1.0, TARGET)]
+    assert marker_positions(axes, TIME_LABEL) == [(seconds, TARGET)]
+    assert marker_positions(axes, AVERAGE_LABEL) == [(1.0, TARGET)]
     assert axes.get_xlim()[1] > max(seconds, 1.0)
-    assert legend(figure) == ["dpsgd", TIME_LABEL, AVERAGE_LABEL]
+    assert legend_labels(figure) == ["dpsgd", TIME_LABEL, AVERAGE_LABEL]
 
 
 def test_a_model_that_all_workers_hold_has_one_marker_and_a_miss_has_none():
-    figure = draw(run("allreduce", 1.0), run("dpsgd", None))
-    assert marks(figure.axes[0], TIME_LABEL) == [(1.0, TARGET)]
-    assert AVERAGE_LABEL not in legend(figure)
+    figure = draw(make_run("allreduce", 1.0), make_run("dpsgd", None))
+    assert marker_positions(figure.axes[0], TIME_LABEL) == [(1.0, TARGET)]
+    assert AVERAGE_LABEL not in legend_labels(figure)
 
 
 def test_a_legacy_time_has_its_own_marker_on_the_curve():
-    figure = draw(run("dpsgd", 1.0, seconds=3.0, legacy=True, rule=None))
-    assert marks(figure.axes[0], LEGACY_LABEL) == [pytest.approx((3.0, 0.2), rel=0.01)]
-    assert legend(figure) == ["dpsgd", LEGACY_LABEL]
+    figure = draw(make_run("dpsgd", 1.0, seconds=3.0, legacy=True, rule=None))
+    assert marker_positions(figure.axes[0], LEGACY_LABEL) == [
+        pytest.approx((3.0, 0.2), rel=0.01)
+    ]
+    assert legend_labels(figure) == ["dpsgd", LEGACY_LABEL]
 
 
 @pytest.mark.parametrize(
@@ -85,8 +87,8 @@ def test_a_legacy_time_has_its_own_marker_on_the_curve():
     [([1.0, 2.0, 3.0, None, None], [3.0]), ([1.0, 2.0, None, None, None], [])],
 )
 def test_the_median_marker_counts_a_miss_as_infinite(times, median):
-    (axes,) = draw(*(run("dpsgd", t, repeat=i) for i, t in enumerate(times))).axes
-    assert [time for time, _ in marks(axes, TIME_LABEL)] == median
+    (axes,) = draw(*(make_run("dpsgd", t, repeat=i) for i, t in enumerate(times))).axes
+    assert [time for time, _ in marker_positions(axes, TIME_LABEL)] == median
     (each_run,) = [line for line in axes.lines if line.get_marker() == "|"]
     assert sorted(each_run.get_xdata()) == [time for time in times if time]
 
@@ -96,12 +98,12 @@ def test_the_median_marker_counts_a_miss_as_infinite(times, median):
 @pytest.mark.parametrize("budget", [400.0, 1e4])
 def test_crossings_are_readable_however_long_the_budget(budget, slower, repeats):
     rows = [
-        run(kind, time, budget=budget, repeat=repeat)
+        make_run(kind, time, budget=budget, repeat=repeat)
         for kind, time in [("adpsgd", 1.0), ("allreduce", slower), ("dpsgd", None)]
         for repeat in range(repeats)
     ]
     (axes,) = draw(*rows).axes
-    first, last = (position(axes, mark) for mark in marks(axes, TIME_LABEL))
+    first, last = (position(axes, mark) for mark in marker_positions(axes, TIME_LABEL))
     assert 0.1 < first[0] < first[0] + 0.15 < last[0] < 0.97
     assert 0.2 < first[1] < 0.5
     assert ("first" in axes.get_xlabel()) == (axes.get_xlim()[1] < budget)
@@ -113,19 +115,21 @@ def test_crossings_are_readable_however_long_the_budget(budget, slower, repeats)
 
 @pytest.mark.parametrize("seconds", [None, 0.0])
 def test_the_whole_run_is_shown_if_the_target_is_met_never_or_at_the_start(seconds):
-    (axes,) = draw(run("dpsgd", None, seconds=seconds)).axes
+    (axes,) = draw(make_run("dpsgd", None, seconds=seconds)).axes
     assert 4.0 <= axes.get_xlim()[1] < 4.5
     assert axes.get_xlabel() == "time [s]"
 
 
 def test_the_control_is_gray_and_behind_and_does_not_lengthen_the_axis():
-    figure = draw(run("independent", 50.0, budget=99.0), run("allreduce", 1.0))
+    figure = draw(
+        make_run("independent", 50.0, budget=99.0), make_run("allreduce", 1.0)
+    )
     (axes,) = figure.axes
     curves = [line for line in axes.lines if len(line.get_xdata()) > 100]
     control, contender = sorted(curves, key=lambda curve: curve.get_zorder())
     assert np.ptp(to_rgb(control.get_color())) < 0.1
     assert np.ptp(to_rgb(contender.get_color())) > 0.5
-    assert "independent (control)" in legend(figure)
+    assert "independent (control)" in legend_labels(figure)
     assert verdict.MAX_CONTROL_RATIO < axes.get_xlim()[1] < 2.0
 
 
@@ -137,7 +141,7 @@ def test_a_logarithmic_time_axis_has_few_ticks_within_its_range(slower):
 
 
 def test_the_figure_for_a_phone_has_one_narrow_column():
-    rows = [run("allreduce", 1.0, factor=factor) for factor in (1.0, 10.0)]
+    rows = [make_run("allreduce", 1.0, factor=factor) for factor in (1.0, 10.0)]
     figure = draw(*rows, phone=True)
     assert figure.axes[0].get_gridspec().get_geometry() == (2, 1)
     assert figure.get_figwidth() < 4.0
@@ -145,12 +149,12 @@ def test_the_figure_for_a_phone_has_one_narrow_column():
 
 @pytest.mark.parametrize("kind", ["dpsgd", "independent"])
 def test_the_open_marker_never_covers_the_filled_one(kind):
-    (axes,) = draw(run(kind, 1.0, seconds=1.01, rule="all-reduce")).axes
+    (axes,) = draw(make_run(kind, 1.0, seconds=1.01, rule="all-reduce")).axes
     order = {line.get_label(): line.get_zorder() for line in axes.lines}
     assert order[TIME_LABEL] > order[AVERAGE_LABEL]
 
 
 def test_a_panel_names_its_case_and_slowdown():
-    (line,) = compare_configs(group_runs([run("allreduce", 1.0, factor=10.0)]))
+    (line,) = compare_configs(group_runs([make_run("allreduce", 1.0, factor=10.0)]))
     figure = loss.plot_loss([replace(line, case="8 ranks")])
     assert figure.axes[0].get_title() == "8 ranks, 10x on rank 0"

@@ -12,22 +12,22 @@ from tests.support import synthetic
 FACTORS = (1.0, 2.0, 5.0, 10.0)
 
 
-def study(folder, kinds=("allreduce", "adpsgd"), factors=FACTORS, **settings):
+def simulate_study(folder, kinds=("allreduce", "adpsgd"), factors=FACTORS, **settings):
     for kind in kinds:
         for factor in factors:
             trial = synthetic.trial(kind, factor=factor, target=None, **settings)
             synthetic.save(synthetic.run(trial, moments=20), folder)
-    (found,) = report.read_report(folder).studies
-    return found
+    (result,) = report.read_report(folder).studies
+    return result
 
 
 def test_ratios_are_those_to_the_fastest_under_each_condition(tmp_path):
-    found = study(tmp_path)
-    ratios = time_ratios(found)
+    result = simulate_study(tmp_path)
+    ratios = time_ratios(result)
     assert ratios["adpsgd"] == [1.0] * len(FACTORS)
     times = {
         (line.algorithm, line.group.first.trial.slow_factor): line.group.time_per_epoch
-        for line in found.configs
+        for line in result.configs
     }
     expected = [
         times["allreduce", factor].value / times["adpsgd", factor].value
@@ -49,10 +49,10 @@ def test_what_never_arrives_stays_below_the_others():
     "changes", [{"kinds": ["allreduce"]}, {"factors": FACTORS[:3]}]
 )
 def test_a_table_says_it_better_where_there_is_little(tmp_path, changes):
-    assert time_ratios(study(tmp_path, **changes)) == {}
+    assert time_ratios(simulate_study(tmp_path, **changes)) == {}
 
 
 def test_no_profile_if_algorithms_ran_under_different_conditions(tmp_path):
-    study(tmp_path, ["allreduce"], FACTORS)
-    mixed = study(tmp_path, ["adpsgd"], (*FACTORS[:3], 20.0))
+    simulate_study(tmp_path, ["allreduce"], FACTORS)
+    mixed = simulate_study(tmp_path, ["adpsgd"], (*FACTORS[:3], 20.0))
     assert time_ratios(mixed) == {}

@@ -25,7 +25,7 @@ from tests.support import synthetic
 KINDS, FACTORS, REPEATS = ("allreduce", "adpsgd"), (1.0, 10.0), 2
 
 
-def fill(folder, *, repeats=REPEATS, kinds=KINDS, **settings):
+def save_study(folder, *, repeats=REPEATS, kinds=KINDS, **settings):
     """Write a study; each repeat is one percent slower than the one before."""
     for kind in kinds:
         for factor in FACTORS:
@@ -38,33 +38,33 @@ def fill(folder, *, repeats=REPEATS, kinds=KINDS, **settings):
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory):
-    folder = fill(tmp_path_factory.mktemp("results") / "smoke")
+    folder = save_study(tmp_path_factory.mktemp("results") / "smoke")
     return folder, report.write_report(folder)
 
 
 @pytest.fixture
 def study(tmp_path):
     """Return a small study that a test may damage."""
-    return fill(tmp_path / "results" / "smoke", repeats=1)
+    return save_study(tmp_path / "results" / "smoke", repeats=1)
 
 
-def one_of(study, **settings):
+def trial_folder_of(study, **settings):
     """Return the folder of one trial of the study."""
     return study / trial_id(synthetic.trial(**settings))
 
 
-def kinds_of(found):
-    return {caution.kind for each in found.studies for caution in each.warnings}
+def warning_kinds(result):
+    return {warning.kind for each in result.studies for warning in each.warnings}
 
 
-def said(found):
-    return " ".join(c.text for each in found.studies for c in each.warnings)
+def warning_text(result):
+    return " ".join(c.text for each in result.studies for c in each.warnings)
 
 
 @pytest.mark.slow
 def test_every_file_of_the_report_is_written(written):
-    folder, found = written
-    names = {path.relative_to(folder).as_posix() for path in found.files}
+    folder, result = written
+    names = {path.relative_to(folder).as_posix() for path in result.files}
     assert names == {
         "report.md",
         "summary.csv",
@@ -76,7 +76,7 @@ def test_every_file_of_the_report_is_written(written):
             for ending in ("png", "csv")
         ),
     }
-    assert all(path.stat().st_size > 300 for path in found.files)
+    assert all(path.stat().st_size > 300 for path in result.files)
 
 
 def test_figures_are_pictures_with_something_on_them(written):
@@ -88,8 +88,8 @@ def test_figures_are_pictures_with_something_on_them(written):
 
 
 def test_csv_and_json_give_back_the_medians(written):
-    folder, found = written
-    lines = found.studies[0].configs
+    folder, result = written
+    lines = result.studies[0].configs
     with (folder / "summary.csv").open() as file:
         records = list(csv.DictReader(file))
     content = json.loads((folder / "summary.json").read_text())
@@ -110,9 +110,9 @@ def test_csv_and_json_give_back_the_medians(written):
 
 
 def test_the_table_ends_with_the_command_that_made_it(written):
-    folder, found = written
+    folder, result = written
     command = f"dsgd-bench report {folder}"
-    assert found.terminal().splitlines()[-1] == command
+    assert result.terminal().splitlines()[-1] == command
     assert (folder / "report.md").read_text().rstrip().endswith(command)
 
 
@@ -127,21 +127,21 @@ def test_there_is_one_table_with_a_unit_in_every_header(written):
 
 @pytest.mark.parametrize("columns", [60, 80, 120, 250])
 def test_a_narrow_terminal_folds_the_table_and_loses_nothing(written, columns):
-    found = written[1]
-    text = found.terminal(columns=columns)
-    table = found.studies[0].results
+    result = written[1]
+    text = result.terminal(columns=columns)
+    table = result.studies[0].results
     body = text.split("\nstaleness")[0].splitlines()[1:]
     assert max(map(len, body)) <= columns
     assert all(column.name in text for column in table.columns)
 
 
 def test_runs_that_did_not_reach_the_target_are_counted_not_dropped(tmp_path):
-    folder = fill(tmp_path / "far", kinds=("adpsgd",), target=1e-9)
-    found = report.read_report(folder)
-    table = found.terminal(columns=250)
+    folder = save_study(tmp_path / "far", kinds=("adpsgd",), target=1e-9)
+    result = report.read_report(folder)
+    table = result.terminal(columns=250)
     assert "0/2" in table
     assert "not reached" in table
-    assert "unreached" in kinds_of(found)
+    assert "unreached" in warning_kinds(result)
 
 
 def test_a_warning_says_that_a_miss_counts_as_infinite(tmp_path):
@@ -153,47 +153,47 @@ def test_a_warning_says_that_a_miss_counts_as_infinite(tmp_path):
             toy.arrays["loss_of_mean"] += 1.0
             toy.status = "exhausted"
         synthetic.save(toy, folder)
-    found = report.read_report(folder)
-    assert "2/3" in found.terminal()
-    assert "a miss counts as infinite" in said(found)
+    result = report.read_report(folder)
+    assert "2/3" in result.terminal()
+    assert "a miss counts as infinite" in warning_text(result)
 
 
 def test_a_crashed_trial_is_shown_as_crashed(study):
-    folder = one_of(study, kind="adpsgd", factor=10.0)
+    folder = trial_folder_of(study, kind="adpsgd", factor=10.0)
     (folder / "READY").unlink()
     (folder / "trace.h5").unlink()
     (folder / "ERROR").write_text("rank 3 was killed by signal 9.")
-    found = report.read_report(study)
-    assert "0/1, 1 crashed" in found.terminal(columns=250)
-    assert "rank 3 was killed by signal 9" in said(found)
+    result = report.read_report(study)
+    assert "0/1, 1 crashed" in result.terminal(columns=250)
+    assert "rank 3 was killed by signal 9" in warning_text(result)
 
 
 def test_a_crashed_trial_with_a_trace_is_shown_as_crashed_too(study):
-    folder = one_of(study, kind="adpsgd", factor=10.0)
+    folder = trial_folder_of(study, kind="adpsgd", factor=10.0)
     (folder / "READY").rename(folder / "ERROR")
     assert "0/1, 1 crashed" in report.read_report(study).terminal(columns=250)
 
 
 @pytest.mark.parametrize("length", [0, 100, 5000])
 def test_a_truncated_trace_is_named_and_counted_as_failed(study, length):
-    path = one_of(study, kind="adpsgd", factor=10.0) / "trace.h5"
+    path = trial_folder_of(study, kind="adpsgd", factor=10.0) / "trace.h5"
     path.write_bytes(path.read_bytes()[:length])
-    found = report.read_report(study)
-    assert str(path) in said(found)
-    assert "0/1, 1 unreadable" in found.terminal(columns=250)
+    result = report.read_report(study)
+    assert str(path) in warning_text(result)
+    assert "0/1, 1 unreadable" in result.terminal(columns=250)
 
 
 def test_a_missing_trace_is_named(study):
-    path = one_of(study, kind="adpsgd", factor=10.0) / "trace.h5"
+    path = trial_folder_of(study, kind="adpsgd", factor=10.0) / "trace.h5"
     path.unlink()
-    assert str(path) in said(report.read_report(study))
+    assert str(path) in warning_text(report.read_report(study))
 
 
 def test_a_trial_that_is_still_running_is_counted_aside(study):
-    (one_of(study, kind="adpsgd", factor=10.0) / "READY").unlink()
-    found = report.read_report(study)
-    assert "1 trial is neither finished nor failed" in said(found)
-    assert len(found.studies[0].configs) == 3
+    (trial_folder_of(study, kind="adpsgd", factor=10.0) / "READY").unlink()
+    result = report.read_report(study)
+    assert "1 trial is neither finished nor failed" in warning_text(result)
+    assert len(result.studies[0].configs) == 3
 
 
 @pytest.mark.parametrize("make", [Path.mkdir, lambda path: None])
@@ -206,8 +206,8 @@ def test_a_folder_without_trials_is_refused_in_one_sentence(tmp_path, make):
 
 
 def test_a_folder_of_many_studies_gives_one_table_each(tmp_path):
-    fill(tmp_path / "b", repeats=1)
-    fill(tmp_path / "a", repeats=1)
+    save_study(tmp_path / "b", repeats=1)
+    save_study(tmp_path / "a", repeats=1)
     assert [each.name for each in report.read_report(tmp_path).studies] == ["a", "b"]
 
 
@@ -221,19 +221,19 @@ def test_a_report_that_cannot_be_written_says_where(study, tmp_path):
 @pytest.mark.slow
 def test_the_report_can_be_written_elsewhere(study, tmp_path):
     out = tmp_path / "elsewhere"
-    found = report.write_report(study, out=out)
-    assert all(path.is_relative_to(out) for path in found.files)
+    result = report.write_report(study, out=out)
+    assert all(path.is_relative_to(out) for path in result.files)
     assert not (study / "report.md").exists()
 
 
 def test_the_page_needs_no_other_file_and_hides_no_warning(written):
-    folder, found = written
+    folder, result = written
     text = (folder / "report.html").read_text()
     assert "http://" not in text.replace("http://www.w3.org", "")
     assert "src=" in text
     assert text.count(' src="data:image/svg+xml;base64,') == 3
-    for caution in found.studies[0].warnings:
-        assert caution.text.split("'")[0][:60] in text
+    for warning in result.studies[0].warnings:
+        assert warning.text.split("'")[0][:60] in text
 
 
 def test_a_drawing_exchanges_paper_and_ink_on_dark_pages():
@@ -247,13 +247,13 @@ def test_a_drawing_exchanges_paper_and_ink_on_dark_pages():
 
 
 def test_results_of_two_libraries_in_one_table_are_called_out(study):
-    folder = one_of(study, kind="adpsgd", factor=10.0)
+    folder = trial_folder_of(study, kind="adpsgd", factor=10.0)
     shutil.rmtree(folder)
     toy = synthetic.run(synthetic.trial("adpsgd", factor=10.0))
     toy.provenance = {**synthetic.PROVENANCE, "mpi": {"library": "Open MPI 5.0.11"}}
     synthetic.save(toy, study)
-    found = report.read_report(study)
-    assert "mpi.library: MPICH 5.0.2 and Open MPI 5.0.11" in said(found)
+    result = report.read_report(study)
+    assert "mpi.library: MPICH 5.0.2 and Open MPI 5.0.11" in warning_text(result)
 
 
 def test_more_ranks_on_more_hosts_are_not_called_a_mixture(tmp_path):
@@ -262,23 +262,23 @@ def test_more_ranks_on_more_hosts_are_not_called_a_mixture(tmp_path):
         hosts = [f"node{rank // 2}" for rank in range(ranks)]
         toy.provenance = {**synthetic.PROVENANCE, "hosts": hosts}
         synthetic.save(toy, tmp_path / "scaling")
-    found = report.read_report(tmp_path / "scaling")
-    assert "mixed-provenance" not in kinds_of(found)
-    assert [line.case for line in found.studies[0].configs] == ["2 ranks", "4 ranks"]
-    assert found.studies[0].provenance["hosts"] == "node0 | node0, node1"
+    result = report.read_report(tmp_path / "scaling")
+    assert "mixed-provenance" not in warning_kinds(result)
+    assert [line.case for line in result.studies[0].configs] == ["2 ranks", "4 ranks"]
+    assert result.studies[0].provenance["hosts"] == "node0 | node0, node1"
 
 
 @pytest.mark.parametrize("verdict", ["with-thread", "waits"])
 def test_a_library_without_passive_progress_is_called_out(study, verdict):
-    folder = one_of(study, kind="adpsgd", factor=10.0)
+    folder = trial_folder_of(study, kind="adpsgd", factor=10.0)
     shutil.rmtree(folder)
     toy = synthetic.run(synthetic.trial("adpsgd", factor=10.0))
     operations = {"put": {"verdict": "passive"}, "get": {"verdict": verdict}}
     toy.progress = {"thread": True, "pairs": {"same_node": {"operations": operations}}}
     synthetic.save(toy, study)
-    found = report.read_report(study)
-    assert "In 1 of 2 asynchronous runs" in said(found)
-    assert f"verdict: {verdict}" in said(found)
+    result = report.read_report(study)
+    assert "In 1 of 2 asynchronous runs" in warning_text(result)
+    assert f"verdict: {verdict}" in warning_text(result)
 
 
 def test_oversubscribed_cores_and_divergence_are_called_out(tmp_path):
@@ -286,22 +286,22 @@ def test_oversubscribed_cores_and_divergence_are_called_out(tmp_path):
     toy.status = "diverged"
     toy.provenance = {**synthetic.PROVENANCE, "oversubscribed": True}
     synthetic.save(toy, tmp_path / "hot")
-    found = report.read_report(tmp_path / "hot")
-    assert {"oversubscribed", "diverged", "few-repeats"} <= kinds_of(found)
+    result = report.read_report(tmp_path / "hot")
+    assert {"oversubscribed", "diverged", "few-repeats"} <= warning_kinds(result)
 
 
 def test_a_run_that_was_stopped_and_went_on_is_called_out(tmp_path):
     toy = synthetic.run(synthetic.trial())
     toy.interruptions = [{"seconds": 3.0, "host": "node1"}] * 2
     synthetic.save(toy, tmp_path / "resumed")
-    found = report.read_report(tmp_path / "resumed")
-    assert "interrupted" in kinds_of(found)
-    assert "up to 2 times" in said(found)
+    result = report.read_report(tmp_path / "resumed")
+    assert "interrupted" in warning_kinds(result)
+    assert "up to 2 times" in warning_text(result)
 
 
 def test_copies_that_are_far_apart_are_called_out(tmp_path):
     synthetic.save(synthetic.run(synthetic.trial(), moments=4), tmp_path / "coarse")
-    assert "coarse-copies" in kinds_of(report.read_report(tmp_path / "coarse"))
+    assert "coarse-copies" in warning_kinds(report.read_report(tmp_path / "coarse"))
 
 
 @pytest.mark.parametrize(("error", "doubt"), [(0.0, False), (0.05, False), (0.2, True)])
@@ -312,9 +312,9 @@ def test_a_target_that_a_sample_cannot_decide_is_called_out(tmp_path, error, dou
     toy.arrays["loss_of_mean"] += 0.15 - nearest  # 0.15 above the target
     toy.status = "exhausted"
     synthetic.save(toy, tmp_path / "near")
-    found = report.read_report(tmp_path / "near")
-    assert ("doubtful-target" in kinds_of(found)) == doubt
-    assert "mixed-evaluation" not in kinds_of(found)
+    result = report.read_report(tmp_path / "near")
+    assert ("doubtful-target" in warning_kinds(result)) == doubt
+    assert "mixed-evaluation" not in warning_kinds(result)
 
 
 def test_exact_losses_beside_those_of_a_sample_are_called_out(tmp_path):
@@ -322,10 +322,10 @@ def test_exact_losses_beside_those_of_a_sample_are_called_out(tmp_path):
         toy = synthetic.run(synthetic.trial(repeat=repeat))
         toy.arrays["loss_error"][:] = 0.01 * repeat
         synthetic.save(toy, tmp_path / "mixed")
-    found = report.read_report(tmp_path / "mixed")
-    assert "1 of 2 runs were evaluated on a sample" in said(found)
+    result = report.read_report(tmp_path / "mixed")
+    assert "1 of 2 runs were evaluated on a sample" in warning_text(result)
     loss = numbers.format_number(float(toy["loss_of_mean"][-1]))
-    assert f"{loss} ± 0.01" in str(found.studies[0].work)
+    assert f"{loss} ± 0.01" in str(result.studies[0].work)
 
 
 def test_six_fine_runs_of_every_point_need_no_warning(tmp_path):
@@ -333,9 +333,9 @@ def test_six_fine_runs_of_every_point_need_no_warning(tmp_path):
     for repeat in range(6):
         toy = synthetic.run(synthetic.trial(repeat=repeat), moments=200)
         synthetic.save(toy, folder)
-    found = report.read_report(folder)
-    assert kinds_of(found) == set()
-    assert "95 % confidence interval" in found.terminal()
+    result = report.read_report(folder)
+    assert warning_kinds(result) == set()
+    assert "95 % confidence interval" in result.terminal()
 
 
 def test_provenance_that_changes_with_every_run_is_not_compared():

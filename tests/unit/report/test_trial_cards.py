@@ -79,7 +79,7 @@ def test_a_crashed_trial_has_its_settings_and_reason(cards):
     assert "factor = 10.0" in card.settings
 
 
-def pixels(shares):
+def decode_pixels(shares):
     """Decode a PNG image into an array of shape (rows, columns, 4)."""
     content = base64.b64decode(heat_map.to_data_uri(shares).partition(",")[2])
     return matplotlib.image.imread(io.BytesIO(content))
@@ -88,11 +88,11 @@ def pixels(shares):
 def test_the_worker_that_runs_longest_is_seen_among_a_thousand():
     shares = np.full((1000, 5), np.nan)
     shares[:, 0] = shares[0] = 1.0
-    assert pixels(shares)[0, :, 3].tolist() == [1.0] * 5
+    assert decode_pixels(shares)[0, :, 3].tolist() == [1.0] * 5
 
 
 def test_a_picture_is_brighter_where_more_time_was_blocked_and_clear_at_the_end():
-    picture = pixels(np.array([[0.0, 0.5, 1.0, np.nan]]))
+    picture = decode_pixels(np.array([[0.0, 0.5, 1.0, np.nan]]))
     assert picture.shape == (1, 4, 4)
     brightness = picture[0, :3, :3].sum(axis=1)
     assert (np.diff(brightness) > 0.5).all()
@@ -100,4 +100,4 @@ def test_a_picture_is_brighter_where_more_time_was_blocked_and_clear_at_the_end(
 
 
 def test_thousands_of_workers_share_the_rows_of_a_picture():
-    assert pixels(np.zeros((1000, 5))).shape == (heat_map.MAX_ROWS, 5, 4)
+    assert decode_pixels(np.zeros((1000, 5))).shape == (heat_map.MAX_ROWS, 5, 4)

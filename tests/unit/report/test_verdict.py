@@ -22,7 +22,7 @@ from tests.support import synthetic
 MISS = None
 
 
-def runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fields):
+def make_runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fields):
     """Return one row per time: seconds to the target, a miss, or a failed status."""
     rows = []
     for repeat, time in enumerate(times):
@@ -58,7 +58,7 @@ def decide(*groups, invalid=()):
     return verdict.decide(compare_configs(group_runs(rows)), invalid)
 
 
-def only(*groups, **options):
+def single_verdict(*groups, **options):
     (result,) = decide(*groups, **options)
     json.dumps(result.record(), allow_nan=False)
     return result
@@ -70,9 +70,9 @@ def spread(center, count=14):
 
 def test_sentence_has_winner_margin_certainty_and_reason():
     waits = {"compute": 0.33, "waiting": 0.67}
-    result = only(
-        runs("allreduce", 3.0, factor=10.0, spans=waits),
-        runs("adpsgd", 1.0, factor=10.0),
+    result = single_verdict(
+        make_runs("allreduce", 3.0, factor=10.0, spans=waits),
+        make_runs("adpsgd", 1.0, factor=10.0),
     )
     assert result.text == (
         "10x on rank 0: adpsgd reaches the target first, in 1.00 s,"
@@ -93,32 +93,43 @@ def test_sentence_has_winner_margin_certainty_and_reason():
     ],
 )
 def test_reason_is_the_largest_contribution(loser, reason):
-    assert reason in only(runs("allreduce", 1.0), runs("dpsgd", 2.0, **loser)).sentence
+    assert (
+        reason
+        in single_verdict(
+            make_runs("allreduce", 1.0), make_runs("dpsgd", 2.0, **loser)
+        ).sentence
+    )
 
 
 def test_clear_lead_over_all_is_significant():
-    result = only(runs("allreduce", *spread(2.0)), runs("adpsgd", *spread(1.0)))
+    result = single_verdict(
+        make_runs("allreduce", *spread(2.0)), make_runs("adpsgd", *spread(1.0))
+    )
     assert result.certainty is Certainty.SIGNIFICANT
     assert "(statistically significant, 14 runs each)" in result.sentence
 
 
 def test_few_runs_are_inconclusive():
-    result = only(runs("allreduce", 2.0, 2.1, 2.2), runs("adpsgd", 1.0, 1.1, 1.2))
+    result = single_verdict(
+        make_runs("allreduce", 2.0, 2.1, 2.2), make_runs("adpsgd", 1.0, 1.1, 1.2)
+    )
     assert result.certainty is Certainty.INCONCLUSIVE
     assert "significant" not in result.sentence
 
 
 def test_lower_median_is_not_called_faster_against_the_paired_runs():
-    result = only(runs("allreduce", 1.0, 2.1, 3.0), runs("adpsgd", 1.5, 2.0, 4.0))
+    result = single_verdict(
+        make_runs("allreduce", 1.0, 2.1, 3.0), make_runs("adpsgd", 1.5, 2.0, 4.0)
+    )
     assert "no faster in paired runs than allreduce (inconclusive" in result.sentence
 
 
 def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
     close = [time * (1.1, 0.95)[i % 2] for i, time in enumerate(spread(1.0))]
-    result = only(
-        runs("allreduce", *spread(2.0)),
-        runs("adpsgd", *spread(1.0)),
-        runs("dpsgd", *close),
+    result = single_verdict(
+        make_runs("allreduce", *spread(2.0)),
+        make_runs("adpsgd", *spread(1.0)),
+        make_runs("dpsgd", *close),
     )
     assert result.certainty is Certainty.INCONCLUSIVE
     assert "inconclusive against dpsgd" in result.sentence
@@ -127,9 +138,9 @@ def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
 @pytest.mark.parametrize("count", [1, 14])
 @pytest.mark.parametrize(("time", "gap"), [(1.02, 0.1), (1.0, 0.0)])
 def test_difference_below_the_resolution_is_a_tie(count, time, gap):
-    result = only(
-        runs("allreduce", *spread(time, count), gap=gap),
-        runs("adpsgd", *spread(1.0, count), gap=gap),
+    result = single_verdict(
+        make_runs("allreduce", *spread(time, count), gap=gap),
+        make_runs("adpsgd", *spread(1.0, count), gap=gap),
     )
     assert result.certainty is Certainty.TIE
     assert " tie " in result.sentence
@@ -148,7 +159,9 @@ def test_difference_below_the_resolution_is_a_tie(count, time, gap):
     ],
 )
 def test_no_winner(reference, other, words):
-    result = only(runs("allreduce", *reference), runs("adpsgd", *other))
+    result = single_verdict(
+        make_runs("allreduce", *reference), make_runs("adpsgd", *other)
+    )
     assert (result.winner, result.seconds) == (None, None)
     assert result.certainty is Certainty.NO_WINNER
     assert words in result.sentence
@@ -166,17 +179,19 @@ def test_no_winner(reference, other, words):
     ],
 )
 def test_misses_and_failures_are_stated(reference, other, words):
-    result = only(runs("allreduce", *reference), runs("adpsgd", *other))
+    result = single_verdict(
+        make_runs("allreduce", *reference), make_runs("adpsgd", *other)
+    )
     assert result.winner.algorithm == "adpsgd"
     assert words in result.sentence
     assert "inf " not in result.sentence
 
 
 def test_without_a_target_the_time_per_epoch_decides():
-    result = only(
-        runs("allreduce", 2.0, target=None),
-        runs("adpsgd", 1.0, target=None),
-        runs("independent", 0.5, target=None),
+    result = single_verdict(
+        make_runs("allreduce", 2.0, target=None),
+        make_runs("adpsgd", 1.0, target=None),
+        make_runs("independent", 0.5, target=None),
     )
     assert result.measure == "time per epoch"
     assert result.sentence.startswith("adpsgd is fastest per epoch, at 1.00 s")
@@ -184,30 +199,34 @@ def test_without_a_target_the_time_per_epoch_decides():
 
 
 def test_one_algorithm_is_unopposed():
-    result = only(runs("adpsgd", 1.0), runs("independent", MISS))
+    result = single_verdict(make_runs("adpsgd", 1.0), make_runs("independent", MISS))
     assert result.certainty is Certainty.UNOPPOSED
     assert "no other algorithm to compare" in result.sentence
     assert "untuned" not in verdict.shared_caveats([result])
 
 
 def test_without_the_reference_the_margin_is_over_the_runner_up():
-    result = only(runs("sgp", 4.0), runs("dpsgd", 2.0), runs("adpsgd", 1.0))
+    result = single_verdict(
+        make_runs("sgp", 4.0), make_runs("dpsgd", 2.0), make_runs("adpsgd", 1.0)
+    )
     assert "2.00 \N{MULTIPLICATION SIGN} faster than dpsgd" in result.sentence
     assert [line.algorithm for line in result.configs] == ["adpsgd", "dpsgd", "sgp"]
 
 
 def test_old_and_new_traces_are_not_ranked_together():
-    old = runs("adpsgd", 1.0, legacy=True)
-    mixed = decide(separate_legacy_runs([*runs("allreduce", 2.0), *old]))
+    old = make_runs("adpsgd", 1.0, legacy=True)
+    mixed = decide(separate_legacy_runs([*make_runs("allreduce", 2.0), *old]))
     assert [each.certainty for each in mixed] == [Certainty.UNOPPOSED] * 2
     assert ["legacy" in each.sentence for each in mixed] == [False, True]
-    all_old = only(runs("allreduce", 2.0, legacy=True), old)
+    all_old = single_verdict(make_runs("allreduce", 2.0, legacy=True), old)
     assert "Do not rely on this: the times use the legacy" in all_old.sentence
 
 
 def test_failed_verification_is_stated():
-    fast = runs("adpsgd", *spread(1.0))
-    result = only(runs("allreduce", *spread(2.0)), fast, invalid={fast[3].trial.id})
+    fast = make_runs("adpsgd", *spread(1.0))
+    result = single_verdict(
+        make_runs("allreduce", *spread(2.0)), fast, invalid={fast[3].trial.id}
+    )
     assert "runs of adpsgd fail verification" in result.sentence
     assert result.certainty is not Certainty.SIGNIFICANT
 
@@ -226,7 +245,9 @@ def test_failed_verification_is_stated():
     ],
 )
 def test_control_never_wins_and_warns_when_it_comes_close(best, control, warned):
-    result = only(runs("allreduce", best), runs("independent", control))
+    result = single_verdict(
+        make_runs("allreduce", best), make_runs("independent", control)
+    )
     assert result.winner is None or result.winner.algorithm == "allreduce"
     warning = verdict.control_warning([result])
     assert warning.startswith("This workload does not need communication") == warned
@@ -234,17 +255,17 @@ def test_control_never_wins_and_warns_when_it_comes_close(best, control, warned)
 
 def test_control_warning_names_the_conditions_that_it_holds_for():
     results = decide(
-        runs("allreduce", 1.0),
-        runs("independent", 3.0),
-        runs("allreduce", 9.0, factor=10.0),
-        runs("independent", 4.0, factor=10.0),
+        make_runs("allreduce", 1.0),
+        make_runs("independent", 3.0),
+        make_runs("allreduce", 9.0, factor=10.0),
+        make_runs("independent", 4.0, factor=10.0),
     )
     assert [each.condition for each in results] == ["no slowdown", "10x on rank 0"]
     assert "communication (10x on rank 0):" in verdict.control_warning(results)
 
 
 def test_note_tells_simulated_from_measured_and_says_untuned():
-    rows = [*runs("allreduce", 2.0), *runs("adpsgd", 1.0)]
+    rows = [*make_runs("allreduce", 2.0), *make_runs("adpsgd", 1.0)]
     untuned = "The ranking is untuned: all algorithms share one learning rate."
     assert verdict.shared_caveats(decide(rows)) == untuned
     simulated = decide([replace(row, fabric="virtual") for row in rows])
