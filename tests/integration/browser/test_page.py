@@ -157,7 +157,7 @@ def visit(folder: Path) -> Iterator[Callable[..., Any]]:
 
 
 @pytest.mark.parametrize("width", WIDTHS)
-def test_the_page_shows_all_without_an_error_and_fits(visit, width):
+def test_page_loads_without_errors_and_fits_the_window(visit, width):
     result = visit(
         """return [page.querySelectorAll("tbody tr").length,
             page.documentElement.scrollWidth, view.innerWidth,
@@ -170,13 +170,13 @@ def test_the_page_shows_all_without_an_error_and_fits(visit, width):
     assert milliseconds > 0
 
 
-def test_every_text_stands_out_from_what_is_behind_it(visit):
+def test_all_text_has_sufficient_contrast(visit):
     """WCAG 2.2 requires a contrast ratio of 4.5 for small text."""
     worst, text = visit(CONTRAST)
     assert worst >= 4.5, text
 
 
-def test_a_column_is_sorted_by_its_number_one_way_and_the_other(visit):
+def test_numeric_column_sorts_in_both_directions(visit):
     script = """
         const head = against(page), table = head.closest("table");
         const cells = () => [...table.tBodies[0].rows].map(
@@ -202,7 +202,7 @@ def test_a_column_is_sorted_by_its_number_one_way_and_the_other(visit):
     ]
 
 
-def test_rows_are_filtered_by_all_of_the_words(visit):
+def test_row_filter_requires_all_words(visit):
     shown = visit("""
         const field = against(page).closest(".scroll").previousElementSibling;
         field.value = "SGP 10x";
@@ -214,7 +214,7 @@ def test_rows_are_filtered_by_all_of_the_words(visit):
     assert shown[0].startswith("sgp")
 
 
-def test_a_figure_is_enlarged_and_fits_again(visit):
+def test_figure_zoom_toggles(visit):
     before, large, after = visit("""
         const figure = page.querySelector("figure.card");
         const width = () => figure.querySelector("img").clientWidth;
@@ -227,7 +227,7 @@ def test_a_figure_is_enlarged_and_fits_again(visit):
     assert after == before
 
 
-def test_a_trial_unfolds_and_fits_a_telephone(visit):
+def test_expanded_trial_fits_a_phone(visit):
     """A focused summary element expands on a key press just as on a click."""
     reached, trials, heights, needed, room = visit(
         """
@@ -267,7 +267,7 @@ def test_trials_are_filtered_by_their_settings(visit):
 
 
 @pytest.mark.parametrize("width", WIDTHS)
-def test_a_row_leads_to_its_trials_and_each_of_them_back(visit, width):
+def test_rows_and_trials_link_to_each_other(visit, width):
     """This also holds when the table is sorted or a filter hides the link target."""
     row, names, there, again, back = visit(
         FOLLOW
@@ -359,7 +359,7 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
     assert conditions[0] == f'"{study.verdicts[0].condition}"'
 
 
-def test_the_link_below_the_verdicts_leads_to_the_caveats(visit):
+def test_link_below_the_verdicts_leads_to_the_warnings(visit):
     title, arrived = visit(
         FOLLOW
         + """

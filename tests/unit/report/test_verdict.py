@@ -1,67 +1,15 @@
 """The verdict of a condition names a winner only as firmly as the runs allow."""
 
-import json
 from dataclasses import replace
 
 import pytest
 
-from dsgd_bench.analysis.aggregation import group_runs, trial_info
-from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.legacy_runs import separate_legacy_runs
-from dsgd_bench.analysis.metrics.run_record import (
-    SPANS,
-    QualityMetrics,
-    RunMetrics,
-    TargetMetrics,
-    TimingMetrics,
-)
 from dsgd_bench.report import verdict
 from dsgd_bench.report.verdict import Certainty
-from tests.support import synthetic
+from tests.support.report_verdicts import decide, make_runs, single_verdict
 
 MISS = None
-
-
-def make_runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fields):
-    """Return one row per time: seconds to the target, a miss, or a failed status."""
-    rows = []
-    for repeat, time in enumerate(times):
-        trial = synthetic.trial(kind, factor=factor, repeat=repeat, target=target)
-        if time == "crashed":
-            rows.append(RunMetrics(trial_info(trial, "toy"), time, "", "mpi"))
-            continue
-        reached = isinstance(time, float) and target is not None
-        status = "diverged" if time == "diverged" else "exhausted"
-        seconds = dict.fromkeys(SPANS, 0.0) | (spans or {"compute": 1.0})
-        rows.append(
-            RunMetrics(
-                trial_info(trial, "toy"),
-                "reached" if reached else status,
-                "",
-                "mpi",
-                target=TargetMetrics(time, epochs, **fields)
-                if reached
-                else TargetMetrics(),
-                times=TimingMetrics(
-                    per_epoch=time / epochs if isinstance(time, float) else 1.0,
-                    seconds=seconds,
-                    waited_for=0,
-                ),
-                quality=QualityMetrics(loss=0.6, curve=((0.0, 2.0), (50.0, 0.6))),
-            )
-        )
-    return rows
-
-
-def decide(*groups, invalid=()):
-    rows = [row for group in groups for row in group]
-    return verdict.decide(compare_configs(group_runs(rows)), invalid)
-
-
-def single_verdict(*groups, **options):
-    (result,) = decide(*groups, **options)
-    json.dumps(result.record(), allow_nan=False)
-    return result
 
 
 def spread(center, count=14):
@@ -81,24 +29,6 @@ def test_sentence_has_winner_margin_certainty_and_reason():
     )
     assert (result.winner.algorithm, result.seconds) == ("adpsgd", 1.0)
     assert result.certainty is Certainty.SINGLE_RUN
-
-
-@pytest.mark.parametrize(
-    ("loser", "reason"),
-    [
-        ({"spans": {"compute": 1, "waiting": 1}}, "waited 50 % of the time for other"),
-        ({"spans": {"compute": 1, "transfer": 3}}, "75 % of the time transferring"),
-        ({"epochs": 2.0}, "as many samples"),
-        ({"rule": "all-reduce", "all_reduce": 1.5}, "1.50 s for the final all-reduce"),
-    ],
-)
-def test_reason_is_the_largest_contribution(loser, reason):
-    assert (
-        reason
-        in single_verdict(
-            make_runs("allreduce", 1.0), make_runs("dpsgd", 2.0, **loser)
-        ).sentence
-    )
 
 
 def test_clear_lead_over_all_is_significant():
@@ -253,7 +183,7 @@ def test_control_never_wins_and_warns_when_it_comes_close(best, control, warned)
     assert warning.startswith("This workload does not need communication") == warned
 
 
-def test_control_warning_names_the_conditions_that_it_holds_for():
+def test_control_warning_names_the_affected_conditions():
     results = decide(
         make_runs("allreduce", 1.0),
         make_runs("independent", 3.0),
@@ -264,7 +194,7 @@ def test_control_warning_names_the_conditions_that_it_holds_for():
     assert "communication (10x on rank 0):" in verdict.control_warning(results)
 
 
-def test_note_tells_simulated_from_measured_and_says_untuned():
+def test_caveats_mention_simulation_and_missing_tuning():
     rows = [*make_runs("allreduce", 2.0), *make_runs("adpsgd", 1.0)]
     untuned = "The ranking is untuned: all algorithms share one learning rate."
     assert verdict.shared_caveats(decide(rows)) == untuned

@@ -1,32 +1,66 @@
-"""Trial cards on the HTML page: settings that can be parsed back, and images."""
+"""The per-trial cards of the HTML page."""
 
-import base64
-import io
 import re
 import tomllib
+from dataclasses import replace
 
-import matplotlib.image
-import numpy as np
 import pytest
 
 from dsgd_bench import report
 from dsgd_bench.config import read_study, to_toml
-from dsgd_bench.report.figures import heat_map
 from dsgd_bench.report.html import trial_cards
 from tests.support import synthetic
+from tests.support.report_pages import make_runs, make_study, page_body
+
+
+def timing_entries(**fields):
+    (row,) = make_runs(["dpsgd"])
+    fields = {"seconds": 3.0, "gap": 0.25, "free_average": 1.0} | fields
+    toy = make_study([replace(row, target=replace(row.target, **fields))])
+    (card,) = trial_cards.build_cards(toy)
+    body = page_body(toy)
+    assert all(f"<dt>{label}</dt><dd>{value}" in body for label, value in card.timing)
+    return card.outcome, dict(card.timing)
+
+
+@pytest.mark.parametrize("rule", trial_cards.RULE_DESCRIPTIONS)
+def test_explains_the_time_to_target(rule):
+    _, shown = timing_entries(rule=rule, all_reduce=2.0)
+    charge = "included in the time" if rule == "all-reduce" else "not included"
+    assert shown == {
+        "Time to target": "3.00 s",
+        "Rule": trial_cards.RULE_DESCRIPTIONS[rule],
+        "Resolution": "0.250 s",
+        "Free average": "1.00 s (the papers' convention)",
+        "Final all-reduce": f"2.00 s, {charge}",
+    }
+
+
+def test_missed_target_has_no_rule_or_resolution():
+    _, shown = timing_entries(seconds=None, gap=None, rule=None, free_average=None)
+    assert list(shown) == ["Time to target", "Free average", "Final all-reduce"]
+    assert shown["Time to target"] == "not reached"
+
+
+def test_marks_the_legacy_definition():
+    outcome, shown = timing_entries(legacy=True, rule=None)
+    assert outcome == "reached the target after 3.00 s (legacy)"
+    assert "not comparable" in shown["Rule"]
+    assert "Final all-reduce" not in shown
+
 
 FACTOR = 10.0
 
 
 @pytest.mark.parametrize("name", ["smoke", "papers", "regimes", "slow-links"])
-def test_settings_are_a_study_file_of_the_same_trial(name):
+def test_settings_form_a_study_file_of_the_same_trial(name):
     for trial in read_study(name).trials[:3]:
         asked = trial.flat()
         (again,) = read_study(tomllib.loads(to_toml.text(asked))).trials
         assert again.flat() == asked | {"repeat": 0}
 
 
-def test_settings_that_are_defaults_are_left_out():
+def test_default_settings_are_omitted():
     text = to_toml.text(synthetic.trial().flat())
     assert 'kind = "allreduce"' in text
     assert "momentum" not in text
@@ -48,7 +82,7 @@ def cards(tmp_path_factory):
     }
 
 
-def test_a_card_says_how_to_repeat_the_trial_and_how_it_went(cards):
+def test_card_has_outcome_and_reproduction_commands(cards):
     card = cards["asgd"]
     again, timeline = card.commands.splitlines()
     assert again.startswith("dsgd-bench run ")
@@ -59,7 +93,7 @@ def test_a_card_says_how_to_repeat_the_trial_and_how_it_went(cards):
     assert card.checks.startswith(f"{len(card.failures)} of ")
 
 
-def test_bars_are_as_high_as_a_staleness_is_frequent(cards):
+def test_histogram_heights_match_staleness_counts(cards):
     """The slow worker's gradients are rare, and stale."""
     heights = re.findall(r"M(\S+) 1v-(\S+?)h", cards["asgd"].histogram)
     (fresh, most), (stale, least) = ((float(x), float(y)) for x, y in heights)
@@ -67,7 +101,7 @@ def test_bars_are_as_high_as_a_staleness_is_frequent(cards):
     assert 0.0 < least < most == 1.0
 
 
-def test_a_crashed_trial_has_its_settings_and_reason(cards):
+def test_crashed_trial_has_settings_and_reason(cards):
     card = cards["adpsgd"]
     assert card.outcome == "crashed: rank 3 was killed"
     assert (card.commands, card.blocked, card.histogram, card.checks) == (
@@ -77,27 +111,3 @@ def test_a_crashed_trial_has_its_settings_and_reason(cards):
         "",
     )
     assert "factor = 10.0" in card.settings
-
-
-def decode_pixels(shares):
-    """Decode a PNG image into an array of shape (rows, columns, 4)."""
-    content = base64.b64decode(heat_map.to_data_uri(shares).partition(",")[2])
-    return matplotlib.image.imread(io.BytesIO(content))
-
-
-def test_the_worker_that_runs_longest_is_seen_among_a_thousand():
-    shares = np.full((1000, 5), np.nan)
-    shares[:, 0] = shares[0] = 1.0
-    assert decode_pixels(shares)[0, :, 3].tolist() == [1.0] * 5
-
-
-def test_a_picture_is_brighter_where_more_time_was_blocked_and_clear_at_the_end():
-    picture = decode_pixels(np.array([[0.0, 0.5, 1.0, np.nan]]))
-    assert picture.shape == (1, 4, 4)
-    brightness = picture[0, :3, :3].sum(axis=1)
-    assert (np.diff(brightness) > 0.5).all()
-    assert picture[0, :, 3].tolist() == [1.0, 1.0, 1.0, 0.0]
-
-
-def test_thousands_of_workers_share_the_rows_of_a_picture():
-    assert decode_pixels(np.zeros((1000, 5))).shape == (heat_map.MAX_ROWS, 5, 4)

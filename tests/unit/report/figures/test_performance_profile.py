@@ -6,8 +6,19 @@ import numpy as np
 import pytest
 
 from dsgd_bench import report
+from dsgd_bench.analysis.aggregation import summarize
+from dsgd_bench.report.figures import performance_profile
 from dsgd_bench.report.figures.performance_profile import plot_profile, time_ratios
 from tests.support import synthetic
+from tests.support.report_curves import make_study
+
+
+def test_no_profile_if_the_initial_model_meets_the_target():
+    trials = [synthetic.trial(kind, target=1e3) for kind in ("allreduce", "adpsgd")]
+    rows = [summarize(synthetic.run(trial)) for trial in trials]
+    assert {row.target.seconds for row in rows} == {0.0}
+    assert performance_profile.time_ratios(make_study(rows)) == {}
+
 
 FACTORS = (1.0, 2.0, 5.0, 10.0)
 
@@ -21,7 +32,7 @@ def simulate_study(folder, kinds=("allreduce", "adpsgd"), factors=FACTORS, **set
     return result
 
 
-def test_ratios_are_those_to_the_fastest_under_each_condition(tmp_path):
+def test_ratios_are_relative_to_the_fastest_in_each_condition(tmp_path):
     result = simulate_study(tmp_path)
     ratios = time_ratios(result)
     assert ratios["adpsgd"] == [1.0] * len(FACTORS)
@@ -36,7 +47,7 @@ def test_ratios_are_those_to_the_fastest_under_each_condition(tmp_path):
     assert ratios["allreduce"] == pytest.approx(sorted(expected))
 
 
-def test_what_never_arrives_stays_below_the_others():
+def test_profile_with_missed_targets_stays_below_one():
     figure = plot_profile({"a": [1.0, 1.0, 1.0, 2.0], "b": [1.0, 3.0, inf, inf]})
     (axes,) = figure.axes
     end = axes.get_xlim()[1]
@@ -48,7 +59,7 @@ def test_what_never_arrives_stays_below_the_others():
 @pytest.mark.parametrize(
     "changes", [{"kinds": ["allreduce"]}, {"factors": FACTORS[:3]}]
 )
-def test_a_table_says_it_better_where_there_is_little(tmp_path, changes):
+def test_no_profile_with_one_algorithm_or_few_conditions(tmp_path, changes):
     assert time_ratios(simulate_study(tmp_path, **changes)) == {}
 
 

@@ -1,4 +1,4 @@
-"""A terminal gets the short report; pipes, --verbose and --fom get the FOM lines."""
+"""The short report for a terminal."""
 
 import argparse
 import sys
@@ -73,7 +73,7 @@ def machine_lines(lines):
 
 
 @pytest.mark.slow
-def test_terminal_gets_a_sorted_table_then_verdicts_then_the_page(study, command):
+def test_terminal_shows_sorted_table_then_verdicts_then_page_path(study, command):
     _, lines = command("report", study)
     assert len(lines) <= 35
     assert not machine_lines(lines)
@@ -102,7 +102,7 @@ def test_pipe_verbose_and_fom_print_the_same_machine_lines(study, command):
 
 
 @pytest.mark.slow
-def test_simulate_follows_the_same_rules(tmp_path, command):
+def test_simulate_prints_the_short_report_on_a_terminal(tmp_path, command):
     (tmp_path / "tiny.toml").write_text(STUDY)
     words = ("simulate", tmp_path / "tiny.toml", "--results", tmp_path / "results")
     status, lines = command(*words)

@@ -1,4 +1,4 @@
-"""Rendering of one table for the terminal, Markdown and HTML."""
+"""Rendering of tables as text, Markdown and HTML."""
 
 import re
 
@@ -18,6 +18,7 @@ TABLE = ReportTable(
     (("sgp, <b>", "0.5", "1.2", "a | b"), ("asgd", "0.25", "2.4", "c")),
     block_starts=(1,),
 )
+
 SHARES = ({"compute": 0.75, "waiting": 0.25}, {})
 
 
@@ -25,7 +26,7 @@ def tags(page: str, name: str) -> list[str]:
     return re.findall(rf"<{name}[ >].*?</{name}>", page, re.DOTALL)
 
 
-def test_text_folds_the_columns_that_do_not_fit_under_their_labels():
+def test_wide_table_is_split_into_blocks_that_repeat_the_labels():
     wide, narrow = renderers.render_text(TABLE, 100), renderers.render_text(TABLE, 39)
     assert wide.count("algorithm") == 1
     assert narrow.count("algorithm") == narrow.count("because") == 2
@@ -33,7 +34,7 @@ def test_text_folds_the_columns_that_do_not_fit_under_their_labels():
     assert wide.splitlines()[4] == "", "a rule begins a block"
 
 
-def test_markdown_has_units_in_the_heads_and_text_to_the_left():
+def test_markdown_has_units_in_headers_and_left_aligned_text():
     assert renderers.render_markdown(TABLE).splitlines() == [
         f"| algorithm | epoch [s] | {SPEEDUP_HEADER} [x] | because |",
         "| :-- | --: | --: | :-- |",
@@ -52,7 +53,7 @@ def test_html_has_every_cell_once_and_escaped():
     assert page.count('<tr class="rule">') == 1
 
 
-def test_bars_stand_beside_the_comparison_and_only_where_there_are_shares():
+def test_bars_follow_the_speedup_column_in_rows_with_data():
     page = renderers.render_html(TABLE, SHARES)
     heads = tags(page, "th")
     assert SPEEDUP_HEADER in heads[2]
@@ -64,7 +65,7 @@ def test_bars_stand_beside_the_comparison_and_only_where_there_are_shares():
 
 
 @pytest.mark.parametrize(("unit", "lines"), [("s", 2), ("", 0)])
-def test_heads_take_a_second_line_only_where_a_column_has_a_unit(unit, lines):
+def test_header_has_a_second_line_only_with_units(unit, lines):
     table = ReportTable(
         (ReportColumn("case", "", str), ReportColumn("epoch", unit, str)), ()
     )

@@ -1,4 +1,4 @@
-"""Markers, axes and the control in the figure of loss against time."""
+"""The figure of loss against time."""
 
 from dataclasses import replace
 
@@ -10,7 +10,7 @@ from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
 from dsgd_bench.report import verdict
-from dsgd_bench.report.figures import loss, time_axis
+from dsgd_bench.report.figures import loss
 from dsgd_bench.report.figures.loss import AVERAGE_LABEL, LEGACY_LABEL, TIME_LABEL
 from tests.support import synthetic
 
@@ -58,7 +58,7 @@ def legend_labels(figure):
     ("rule", "seconds"),
     [("all-reduce", 3.0), ("all-reduce", 9.0), ("median-worker", 0.5)],
 )
-def test_the_time_to_target_and_the_free_average_are_both_marked(rule, seconds):
+def test_marks_time_to_target_and_free_average(rule, seconds):
     """A final all-reduce may end after the last point of the curve."""
     figure = draw(make_run("dpsgd", 1.0, seconds=seconds, rule=rule))
     (axes,) = figure.axes
@@ -68,13 +68,13 @@ def test_the_time_to_target_and_the_free_average_are_both_marked(rule, seconds):
     assert legend_labels(figure) == ["dpsgd", TIME_LABEL, AVERAGE_LABEL]
 
 
-def test_a_model_that_all_workers_hold_has_one_marker_and_a_miss_has_none():
+def test_shared_model_has_one_marker_and_a_miss_has_none():
     figure = draw(make_run("allreduce", 1.0), make_run("dpsgd", None))
     assert marker_positions(figure.axes[0], TIME_LABEL) == [(1.0, TARGET)]
     assert AVERAGE_LABEL not in legend_labels(figure)
 
 
-def test_a_legacy_time_has_its_own_marker_on_the_curve():
+def test_legacy_time_has_its_own_marker_on_the_curve():
     figure = draw(make_run("dpsgd", 1.0, seconds=3.0, legacy=True, rule=None))
     assert marker_positions(figure.axes[0], LEGACY_LABEL) == [
         pytest.approx((3.0, 0.2), rel=0.01)
@@ -86,7 +86,7 @@ def test_a_legacy_time_has_its_own_marker_on_the_curve():
     ("times", "median"),
     [([1.0, 2.0, 3.0, None, None], [3.0]), ([1.0, 2.0, None, None, None], [])],
 )
-def test_the_median_marker_counts_a_miss_as_infinite(times, median):
+def test_median_marker_counts_a_miss_as_infinite(times, median):
     (axes,) = draw(*(make_run("dpsgd", t, repeat=i) for i, t in enumerate(times))).axes
     assert [time for time, _ in marker_positions(axes, TIME_LABEL)] == median
     (each_run,) = [line for line in axes.lines if line.get_marker() == "|"]
@@ -96,7 +96,7 @@ def test_the_median_marker_counts_a_miss_as_infinite(times, median):
 @pytest.mark.parametrize("repeats", [1, 4])
 @pytest.mark.parametrize("slower", [1.5, 5.0, 30.0, 300.0])
 @pytest.mark.parametrize("budget", [400.0, 1e4])
-def test_crossings_are_readable_however_long_the_budget(budget, slower, repeats):
+def test_markers_are_readable_with_a_long_budget(budget, slower, repeats):
     rows = [
         make_run(kind, time, budget=budget, repeat=repeat)
         for kind, time in [("adpsgd", 1.0), ("allreduce", slower), ("dpsgd", None)]
@@ -114,13 +114,13 @@ def test_crossings_are_readable_however_long_the_budget(budget, slower, repeats)
 
 
 @pytest.mark.parametrize("seconds", [None, 0.0])
-def test_the_whole_run_is_shown_if_the_target_is_met_never_or_at_the_start(seconds):
+def test_shows_whole_run_if_target_is_missed_or_met_at_the_start(seconds):
     (axes,) = draw(make_run("dpsgd", None, seconds=seconds)).axes
     assert 4.0 <= axes.get_xlim()[1] < 4.5
     assert axes.get_xlabel() == "time [s]"
 
 
-def test_the_control_is_gray_and_behind_and_does_not_lengthen_the_axis():
+def test_control_is_gray_in_the_background_and_does_not_extend_the_axis():
     figure = draw(
         make_run("independent", 50.0, budget=99.0), make_run("allreduce", 1.0)
     )
@@ -133,14 +133,7 @@ def test_the_control_is_gray_and_behind_and_does_not_lengthen_the_axis():
     assert verdict.MAX_CONTROL_RATIO < axes.get_xlim()[1] < 2.0
 
 
-@pytest.mark.parametrize("slower", [7.0, 99.0, 1e4, 1e12])
-def test_a_logarithmic_time_axis_has_few_ticks_within_its_range(slower):
-    axis = time_axis.fit_axis([0.03, 0.03 * slower], end=1e15)
-    assert 3 <= len(axis.ticks) <= 8
-    assert max(axis.ticks) <= axis.right
-
-
-def test_the_figure_for_a_phone_has_one_narrow_column():
+def test_phone_layout_has_one_narrow_column():
     rows = [make_run("allreduce", 1.0, factor=factor) for factor in (1.0, 10.0)]
     figure = draw(*rows, phone=True)
     assert figure.axes[0].get_gridspec().get_geometry() == (2, 1)
@@ -148,13 +141,13 @@ def test_the_figure_for_a_phone_has_one_narrow_column():
 
 
 @pytest.mark.parametrize("kind", ["dpsgd", "independent"])
-def test_the_open_marker_never_covers_the_filled_one(kind):
+def test_open_marker_does_not_cover_the_filled_one(kind):
     (axes,) = draw(make_run(kind, 1.0, seconds=1.01, rule="all-reduce")).axes
     order = {line.get_label(): line.get_zorder() for line in axes.lines}
     assert order[TIME_LABEL] > order[AVERAGE_LABEL]
 
 
-def test_a_panel_names_its_case_and_slowdown():
+def test_panel_title_has_case_and_slowdown():
     (line,) = compare_configs(group_runs([make_run("allreduce", 1.0, factor=10.0)]))
     figure = loss.plot_loss([replace(line, case="8 ranks")])
     assert figure.axes[0].get_title() == "8 ranks, 10x on rank 0"

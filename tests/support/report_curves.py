@@ -1,0 +1,13 @@
+"""Helpers shared by several test files."""
+
+from dsgd_bench.analysis.aggregation import group_runs
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables import results
+
+
+def make_study(rows):
+    lines = tuple(compare_configs(group_runs(rows)))
+    return StudyReport(
+        "toy", lines, results.results_table(lines), results.details_table(lines), ()
+    )

@@ -1,0 +1,57 @@
+"""Helpers shared by several test files."""
+
+import json
+
+from dsgd_bench.analysis.aggregation import group_runs, trial_info
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.metrics.run_record import (
+    SPANS,
+    QualityMetrics,
+    RunMetrics,
+    TargetMetrics,
+    TimingMetrics,
+)
+from dsgd_bench.report import verdict
+from tests.support import synthetic
+
+
+def make_runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fields):
+    """Return one row per time: seconds to the target, a miss, or a failed status."""
+    rows = []
+    for repeat, time in enumerate(times):
+        trial = synthetic.trial(kind, factor=factor, repeat=repeat, target=target)
+        if time == "crashed":
+            rows.append(RunMetrics(trial_info(trial, "toy"), time, "", "mpi"))
+            continue
+        reached = isinstance(time, float) and target is not None
+        status = "diverged" if time == "diverged" else "exhausted"
+        seconds = dict.fromkeys(SPANS, 0.0) | (spans or {"compute": 1.0})
+        rows.append(
+            RunMetrics(
+                trial_info(trial, "toy"),
+                "reached" if reached else status,
+                "",
+                "mpi",
+                target=TargetMetrics(time, epochs, **fields)
+                if reached
+                else TargetMetrics(),
+                times=TimingMetrics(
+                    per_epoch=time / epochs if isinstance(time, float) else 1.0,
+                    seconds=seconds,
+                    waited_for=0,
+                ),
+                quality=QualityMetrics(loss=0.6, curve=((0.0, 2.0), (50.0, 0.6))),
+            )
+        )
+    return rows
+
+
+def decide(*groups, invalid=()):
+    rows = [row for group in groups for row in group]
+    return verdict.decide(compare_configs(group_runs(rows)), invalid)
+
+
+def single_verdict(*groups, **options):
+    (result,) = decide(*groups, **options)
+    json.dumps(result.record(), allow_nan=False)
+    return result

@@ -1,0 +1,99 @@
+"""The report and exit code at the end of a run."""
+
+import shutil
+
+import pytest
+
+from dsgd_bench.cli import dispatch, exit_codes
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io import trial_folder
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import outcomes
+from tests.support import synthetic
+from tests.support.report_counts import (
+    make_outcome,
+    make_trial,
+    mark_failed,
+    report_outcome,
+    save_earlier_run,
+)
+
+pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
+
+
+def test_reports_when_and_where_skipped_trials_ran(tmp_path, capsys):
+    folder = save_earlier_run(tmp_path / "toy", Machine())
+    code, out = report_outcome(capsys, folder, make_outcome(folder, Machine()))
+    assert code == 0
+    said = (
+        "skipped 4 of 4 trials (already finished, run from 2025-01-01T00:00:00Z to"
+        " 2025-01-04T00:00:00Z on node1)"
+    )
+    assert out.splitlines()[0] == said
+    assert "settings that differ" not in out
+
+
+def test_warns_if_skipped_trials_used_other_machine_settings(tmp_path, capsys):
+    then = Machine(threads_per_rank=1, env={"A_TOKEN": "hidden", "A": "old"})
+    now = Machine(
+        threads_per_rank=2, env={"A_TOKEN": "gone", "B": "1"}, progress="none"
+    )
+    folder = save_earlier_run(tmp_path / "toy", then, repeats=3)
+    save_earlier_run(tmp_path / "toy", now, repeats=0)
+    (folder / trial_id(make_trial(2)) / trial_folder.JOB).write_text("{")
+    _, out = report_outcome(capsys, folder, make_outcome(folder, now, range(3)))
+    (line,) = [line for line in out.splitlines() if line.startswith("warning: 2 skip")]
+    assert "2 skipped trials ran with settings that differ" in line
+    for words in ('env.A "old", now unset', 'env.B unset, now "1"', "and 1 more"):
+        assert words in line
+    assert "hidden" not in out
+    assert "gone" not in out
+    assert "warning: the machine settings of 1 skipped trial are unknown" in out
+
+
+def test_counts_cover_only_the_requested_trials(tmp_path, capsys):
+    folder = save_earlier_run(tmp_path / "toy", Machine())
+    shutil.rmtree(folder / trial_id(make_trial(0)))
+    mark_failed(folder / trial_id(make_trial(1)))
+    (folder / trial_id(make_trial(1)) / trial_folder.JOB).write_text("{")
+    (folder / trial_id(make_trial(2)) / trial_folder.TRACE).write_text("{")
+    other = synthetic.save(synthetic.run(synthetic.trial("adpsgd")), folder)
+    outcome = make_outcome(folder, Machine(), (2, 3))
+    outcome.failed = [(make_trial(1), "rank 1 was killed")]
+    outcome.locked = 1
+    code, out = report_outcome(capsys, folder, outcome)
+    assert code == exit_codes.FAILED
+    lines = out.splitlines()
+    for name, count in {
+        "trials": 4,
+        "trials_finished": 1,
+        "trials_failed": 1,
+        "trials_unreadable": 1,
+        "trials_missing": 1,
+    }.items():
+        assert f"FOM {name} {count} count" in lines
+    assert lines[-1].startswith("DSGD_BENCH_RESULT FAIL")
+    assert other.name not in out
+
+
+def test_counts_are_printed_if_all_trials_fail(tmp_path, capsys):
+    folder = save_earlier_run(tmp_path / "toy", Machine(), repeats=1)
+    shutil.rmtree(folder / trial_id(make_trial(0)))
+    outcome = outcomes.StudyOutcome(folder, 0.0, Machine())
+    outcome.failed = [(make_trial(repeat), "no disk") for repeat in range(4)]
+    code, out = report_outcome(capsys, folder, outcome)
+    assert code == exit_codes.FAILED
+    assert "FOM trials 4 count" in out.splitlines()
+    assert "FOM trials_failed 4 count" in out.splitlines()
+    assert out.splitlines()[-1].startswith("DSGD_BENCH_RESULT FAIL")
+
+
+def test_report_and_run_print_the_same_study_hash(tmp_path, capsys):
+    folder = save_earlier_run(tmp_path / "toy", Machine())
+    mark_failed(folder / trial_id(make_trial(1)))
+    (folder / trial_id(make_trial(1)) / trial_folder.JOB).write_text("{")
+    outcome = make_outcome(folder, Machine(), (0, 2, 3))
+    outcome.failed = [(make_trial(1), "rank 1 was killed")]
+    _, out = report_outcome(capsys, folder, outcome)
+    dispatch.main(["report", str(folder)])
+    assert out.splitlines()[-1] == capsys.readouterr().out.splitlines()[-1]

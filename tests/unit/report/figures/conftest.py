@@ -1,0 +1,18 @@
+"""Shared fixtures."""
+
+import pytest
+
+from dsgd_bench import report
+from tests.support import synthetic
+from tests.support.report_figures import FACTOR, KINDS
+
+
+@pytest.fixture(scope="module")
+def studies(tmp_path_factory):
+    """Return a study in which one of four workers is slow, or none is."""
+    folder = tmp_path_factory.mktemp("results") / "toy"
+    for kind in KINDS:
+        for factor in (1.0, FACTOR):
+            toy = synthetic.run(synthetic.trial(kind, factor=factor), moments=10)
+            synthetic.save(toy, folder)
+    return report.read_report(folder).studies

@@ -1,0 +1,48 @@
+"""The heat map of blocked time, and its data."""
+
+from typing import Any
+
+import numpy as np
+import pytest
+
+from dsgd_bench.analysis.metrics.blocked_time import TIME_SLICES, BlockedMap
+from dsgd_bench.report.figures import blocked_time
+from tests.support import synthetic
+from tests.support.report_figures import FACTOR, KINDS
+
+
+def test_blocked_time_equals_waiting_plus_transfer():
+    toy = synthetic.run(synthetic.trial("allreduce", factor=FACTOR))
+    result = BlockedMap.of(toy)
+    step = float(toy["duration"][0, 0])
+    waits = (FACTOR - 1.0) * synthetic.COMPUTE
+    slow, fast = synthetic.MOVING / step, (waits + synthetic.MOVING) / step
+    assert result.shares.shape == (4, TIME_SLICES)
+    assert result.until == pytest.approx(step * toy["steps_done"][0])
+    assert result.shares[0] == pytest.approx(slow)
+    assert result.shares[1:] == pytest.approx(fast)
+
+
+def test_finished_worker_is_not_counted_as_blocked():
+    toy = synthetic.run(synthetic.trial("adpsgd"))
+    half = toy["start"].shape[1] // 2
+    toy.arrays["duration"][1, half:] = np.nan
+    shares = BlockedMap.of(toy).shares
+    gone = np.isnan(shares)
+    assert not gone[[0, 2, 3]].any()
+    assert gone[1].sum() == pytest.approx(TIME_SLICES / 2, abs=1)
+
+
+def test_run_without_steps_has_no_time_slices():
+    toy = synthetic.run(synthetic.trial())
+    toy.arrays["duration"][:] = np.nan
+    assert BlockedMap.of(toy).shares.size == 0
+
+
+def test_one_stripe_per_algorithm_and_slowdown(studies):
+    drawn: Any = blocked_time.plot_blocked_time(studies[0].configs)
+    panels = [axes for axes in drawn.axes if axes.images]
+    titles = [axes.get_title() for axes in panels]
+    assert titles == ["no slowdown", "10x on rank 0"]
+    assert [len(axes.images) for axes in panels] == [len(KINDS)] * 2
+    assert blocked_time.has_data(studies[0].configs)

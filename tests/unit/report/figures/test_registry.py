@@ -1,0 +1,51 @@
+"""Drawing all figures of a report, with their data files."""
+
+import csv
+
+import pytest
+
+from dsgd_bench.report.figures import registry
+
+
+@pytest.fixture
+def rows(studies, tmp_path):
+    """Return a function that draws figures of one kind and reads their data."""
+
+    def read(kind: str) -> list[dict[str, str]]:
+        drawings, remarks = registry.draw(studies, tmp_path, kind)
+        assert remarks == []
+        (drawing,) = drawings
+        assert drawing.extra_files == (drawing.path.with_suffix(".csv"),)
+        with drawing.extra_files[0].open() as file:
+            return list(csv.DictReader(file))
+
+    return read
+
+
+@pytest.mark.slow
+def test_loss_csv_contains_every_run(studies, rows):
+    result = [(float(row["time [s]"]), float(row["loss [1]"])) for row in rows("loss")]
+    curves = [row.quality.curve for row in studies[0].rows]
+    assert result == [point for curve in curves for point in curve]
+
+
+def test_every_figure_has_a_csv_with_named_columns(studies):
+    planned = [*registry.plan_figures(studies, registry.Path())]
+    assert {plan.kind for plan in planned} == {"loss", "slowdown", "time", "blocked"}
+    for plan in planned:
+        records = [*plan.records()]
+        assert len({tuple(record) for record in records}) == 1
+
+
+@pytest.mark.slow
+def test_writes_additional_formats_without_latex(studies, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "")
+    drawings, remarks = registry.draw(studies, tmp_path, "time", ["pdf", "pgf", "svg"])
+    assert remarks == []
+    _, *others = drawings[0].extra_files
+    pdf, pgf, svg = (path.read_bytes() for path in others)
+    assert pdf.startswith(b"%PDF")
+    assert b"/Type3" not in pdf  # journals reject Type 3 fonts
+    assert rb"\begin{pgfpicture}" in pgf
+    assert b"no slowdown" in pgf
+    assert b"<svg" in svg

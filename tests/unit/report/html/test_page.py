@@ -1,0 +1,99 @@
+"""Content and order of the HTML page."""
+
+import html
+import re
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS
+from dsgd_bench.report.export.bundle_comparison import ReportComparison
+from dsgd_bench.report.figures.drawing import RenderedFigure
+from dsgd_bench.report.html import page
+from tests.support.report_pages import KINDS, make_runs, make_study, page_body
+
+MARKUP = "<script>\"x\" & 'y'</script>"
+
+
+def make_figure(caption, leads_study=None):
+    return RenderedFigure(Path(), (), caption, "<svg/>", "<svg />", leads_study)
+
+
+def assert_order(body, *parts):
+    places = [body.index(part) for part in parts]
+    assert places == sorted(places)
+
+
+def test_verdicts_precede_figure_tables_and_warnings():
+    toy = make_study(make_runs())
+    body = page_body(
+        toy, drawings=[make_figure("shares"), make_figure("the loss", "toy")]
+    )
+    assert_order(
+        body,
+        toy.verdicts[0].sentence,
+        'alt="the loss"',
+        "<table>",
+        "Expected behavior from the papers",
+        toy.warnings[0].text,
+        'alt="shares"',
+    )
+
+
+@pytest.mark.slow
+def test_verdicts_beyond_the_sixth_are_collapsed():
+    toy = make_study(make_runs(factors=range(1, 10)))
+    shown, _, rest = page_body(toy).partition("<details><summary>3 more conditions")
+    folded = rest.partition("</details>")[0]
+    assert all(verdict.sentence in shown for verdict in toy.verdicts[:6])
+    assert all(verdict.sentence in folded for verdict in toy.verdicts[6:])
+
+
+def test_control_warning_precedes_all_studies():
+    needless = make_study(make_runs((*KINDS, "independent")), "second")
+    warning = needless.control_warning
+    assert warning.startswith("This workload does not need communication")
+    assert_order(
+        page_body(make_study(make_runs()), needless), "second:", warning, "<section>"
+    )
+    assert page_body(needless).count(warning) == 1
+    notebook = html.unescape(page.render_summary([needless]))
+    assert_order(notebook, warning, needless.verdicts[0].sentence, "<table>")
+
+
+@pytest.mark.parametrize("outcome", [HOLDS, FAILS])
+def test_expectations_are_collapsed_unless_one_fails(outcome):
+    toy = make_study(make_runs())
+    answer = toy.answers[0]
+    finding = replace(answer.findings[0], verdict=outcome)
+    toy = replace(toy, answers=(replace(answer, findings=(finding,)),))
+    (tag,) = re.findall(r'<details class="card papers"[^>]*>', page_body(toy))
+    assert ("open" in tag) == (outcome == FAILS)
+
+
+def test_bundle_comparison_ignores_the_figure_markup():
+    toy = make_study(make_runs())
+    figures = [
+        make_figure("the loss", "toy"),
+        SimpleNamespace(caption="own", svg="<svg/>"),
+    ]
+    comparison = ReportComparison([toy], same_code=True)
+    stored, recomputed = (page.render([toy], "", each) for each in (figures, []))
+    comparison.add("report.html", stored, recomputed)
+    assert comparison.differences == []
+    assert comparison.values > 0
+
+
+def test_escapes_user_supplied_names():
+    renamed = [
+        replace(row, trial=replace(row.trial, slowdown=MARKUP))
+        for row in make_runs((*KINDS, "independent"))
+    ]
+    toy = make_study(renamed, MARKUP)
+    assert MARKUP in toy.verdicts[0].text
+    whole = page.render([toy, toy], MARKUP, [make_figure(MARKUP, MARKUP)])
+    assert whole.count("<script>") == 1
+    assert '"x"' not in whole
+    assert "<script>" not in page.render_summary([toy])

@@ -1,0 +1,206 @@
+"""The checks that produce a report's warnings."""
+
+import shutil
+
+import pytest
+
+from dsgd_bench import report
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io import trial_folder
+from dsgd_bench.report import read_report
+from dsgd_bench.report.tables import numbers
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
+from tests.support import synthetic
+from tests.support.report_counts import make_trial, save_earlier_run
+from tests.support.report_placement import (
+    placements,
+    study_with_provenance,
+    warnings_of_kind,
+)
+from tests.support.report_studies import trial_folder_of, warning_kinds, warning_text
+
+
+@pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
+def test_lists_differences_between_machine_files(tmp_path):
+    folder = save_earlier_run(tmp_path / "toy", Machine(), repeats=3)
+    for repeat, machine in enumerate(
+        [
+            Machine(threads_per_rank=2, watchdog=7.0),
+            Machine(env={"OMP_PLACES": "cores", "MY_KEY": "hidden"}),
+        ]
+    ):
+        job = folder / trial_id(make_trial(repeat)) / trial_folder.JOB
+        Job("toy", make_trial(repeat), machine).write(job)
+    (folder / trial_id(make_trial(2)) / trial_folder.JOB).write_text("{")
+    text = " ".join(read_report(folder).terminal(columns=100).split())
+    assert "different machine files" in text
+    assert 'env.OMP_PLACES: "cores" and unset; threads_per_rank: 1 and 2)' in text
+    assert "watchdog" not in text
+    assert "hidden" not in text
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "first_advice"),
+    [
+        ("allreduce", {}, "Lower optimizer.lr"),
+        ("allreduce-coded", {"codec": "bfloat16"}, "Lower optimizer.lr"),
+        ("choco", {"codec": "whole"}, "Lower optimizer.lr"),
+        *(
+            (kind, {"codec": "half"}, "overflows above 65,504")
+            for kind in ("allreduce-coded", "ef21", "choco", "sgp-coded")
+        ),
+        ("choco", {"codec": "top", "gamma": 0.5}, "algorithm.gamma"),
+        ("adpsgd-coded", {"theta": 1.0}, "algorithm.theta"),
+        ("allreduce-coded", {"codec": "top", "feedback": False}, "algorithm.feedback"),
+    ],
+)
+@pytest.mark.slow
+def test_divergence_advice_depends_on_compression(
+    tmp_path, kind, settings, first_advice
+):
+    toy = synthetic.run(synthetic.trial())
+    toy.trial, toy.status = synthetic.trial(kind, settings=settings), "diverged"
+    synthetic.save(toy, tmp_path / "study")
+    (study,) = report.read_report(tmp_path / "study").studies
+    (text,) = [each.text for each in study.warnings if each.kind == "diverged"]
+    assert text.index(first_advice) < text.index("optimizer.lr")
+
+
+def test_counts_ranks_pinned_to_the_same_core(tmp_path):
+    pinned = placements("0", "0", "2", "3")
+    result = study_with_provenance(tmp_path, placement=pinned, oversubscribed=True)
+    (text,) = warnings_of_kind(result, "oversubscribed")
+    assert text.startswith("4 ranks (2 of them sharing cores)")
+
+
+def test_counts_ranks_that_share_a_gpu(tmp_path):
+    gpu = {"name": "some", "mps": False, "ranks": 2}
+    (text,) = warnings_of_kind(
+        study_with_provenance(tmp_path / "turns", gpus=[gpu, gpu]), "shared-gpus"
+    )
+    assert text.startswith("2 ranks shared one GPU without")
+    for number, better in enumerate(({**gpu, "mps": True}, {**gpu, "ranks": 1})):
+        result = study_with_provenance(tmp_path / str(number), gpus=[better, better])
+        assert warnings_of_kind(result, "shared-gpus") == []
+
+
+def test_known_mpi_bug_is_listed_once_with_its_run_count(tmp_path):
+    result = study_with_provenance(
+        tmp_path, known_bugs=["some/project#1: it hangs: use another"]
+    )
+    (text,) = warnings_of_kind(result, "known-bugs")
+    assert text.startswith("1 of 1 runs may be affected by")
+    assert "some/project#1" in text
+    assert (
+        warnings_of_kind(
+            study_with_provenance(tmp_path / "other", known_bugs=[]), "known-bugs"
+        )
+        == []
+    )
+
+
+def test_warns_that_a_miss_counts_as_infinite(tmp_path):
+    folder = tmp_path / "some"
+    for repeat, target in enumerate((0.5, 0.5, 0.5)):
+        of = synthetic.trial(repeat=repeat, target=target)
+        toy = synthetic.run(of)
+        if repeat == 2:
+            toy.arrays["loss_of_mean"] += 1.0
+            toy.status = "exhausted"
+        synthetic.save(toy, folder)
+    result = report.read_report(folder)
+    assert "2/3" in result.terminal()
+    assert "a miss counts as infinite" in warning_text(result)
+
+
+def test_warns_about_two_mpi_libraries_in_one_table(study):
+    folder = trial_folder_of(study, kind="adpsgd", factor=10.0)
+    shutil.rmtree(folder)
+    toy = synthetic.run(synthetic.trial("adpsgd", factor=10.0))
+    toy.provenance = {**synthetic.PROVENANCE, "mpi": {"library": "Open MPI 5.0.11"}}
+    synthetic.save(toy, study)
+    result = report.read_report(study)
+    assert "mpi.library: MPICH 5.0.2 and Open MPI 5.0.11" in warning_text(result)
+
+
+def test_more_hosts_for_more_ranks_cause_no_warning(tmp_path):
+    for ranks in (2, 4):
+        toy = synthetic.run(synthetic.trial(ranks=ranks))
+        hosts = [f"node{rank // 2}" for rank in range(ranks)]
+        toy.provenance = {**synthetic.PROVENANCE, "hosts": hosts}
+        synthetic.save(toy, tmp_path / "scaling")
+    result = report.read_report(tmp_path / "scaling")
+    assert "mixed-provenance" not in warning_kinds(result)
+    assert [line.case for line in result.studies[0].configs] == ["2 ranks", "4 ranks"]
+    assert result.studies[0].provenance["hosts"] == "node0 | node0, node1"
+
+
+@pytest.mark.parametrize("verdict", ["with-thread", "waits"])
+def test_warns_about_missing_rma_progress(study, verdict):
+    folder = trial_folder_of(study, kind="adpsgd", factor=10.0)
+    shutil.rmtree(folder)
+    toy = synthetic.run(synthetic.trial("adpsgd", factor=10.0))
+    operations = {"put": {"verdict": "passive"}, "get": {"verdict": verdict}}
+    toy.progress = {"thread": True, "pairs": {"same_node": {"operations": operations}}}
+    synthetic.save(toy, study)
+    result = report.read_report(study)
+    assert "In 1 of 2 asynchronous runs" in warning_text(result)
+    assert f"verdict: {verdict}" in warning_text(result)
+
+
+def test_warns_about_oversubscription_and_divergence(tmp_path):
+    toy = synthetic.run(synthetic.trial())
+    toy.status = "diverged"
+    toy.provenance = {**synthetic.PROVENANCE, "oversubscribed": True}
+    synthetic.save(toy, tmp_path / "hot")
+    result = report.read_report(tmp_path / "hot")
+    assert {"oversubscribed", "diverged", "few-repeats"} <= warning_kinds(result)
+
+
+def test_warns_about_resumed_runs(tmp_path):
+    toy = synthetic.run(synthetic.trial())
+    toy.interruptions = [{"seconds": 3.0, "host": "node1"}] * 2
+    synthetic.save(toy, tmp_path / "resumed")
+    result = report.read_report(tmp_path / "resumed")
+    assert "interrupted" in warning_kinds(result)
+    assert "up to 2 times" in warning_text(result)
+
+
+def test_warns_about_coarse_snapshots(tmp_path):
+    synthetic.save(synthetic.run(synthetic.trial(), moments=4), tmp_path / "coarse")
+    assert "coarse-copies" in warning_kinds(report.read_report(tmp_path / "coarse"))
+
+
+@pytest.mark.parametrize(("error", "doubt"), [(0.0, False), (0.05, False), (0.2, True)])
+def test_warns_if_target_is_within_sampling_error(tmp_path, error, doubt):
+    toy = synthetic.run(synthetic.trial())
+    nearest = toy["loss_of_mean"].min() - toy.trial.measure.target_loss
+    toy.arrays["loss_error"][:] = error
+    toy.arrays["loss_of_mean"] += 0.15 - nearest  # 0.15 above the target
+    toy.status = "exhausted"
+    synthetic.save(toy, tmp_path / "near")
+    result = report.read_report(tmp_path / "near")
+    assert ("doubtful-target" in warning_kinds(result)) == doubt
+    assert "mixed-evaluation" not in warning_kinds(result)
+
+
+def test_warns_about_mixed_sampled_and_exact_losses(tmp_path):
+    for repeat in range(2):
+        toy = synthetic.run(synthetic.trial(repeat=repeat))
+        toy.arrays["loss_error"][:] = 0.01 * repeat
+        synthetic.save(toy, tmp_path / "mixed")
+    result = report.read_report(tmp_path / "mixed")
+    assert "1 of 2 runs were evaluated on a sample" in warning_text(result)
+    loss = numbers.format_number(float(toy["loss_of_mean"][-1]))
+    assert f"{loss} ± 0.01" in str(result.studies[0].work)
+
+
+def test_six_valid_repeats_cause_no_warning(tmp_path):
+    folder = tmp_path / "fine"
+    for repeat in range(6):
+        toy = synthetic.run(synthetic.trial(repeat=repeat), moments=200)
+        synthetic.save(toy, folder)
+    result = report.read_report(folder)
+    assert warning_kinds(result) == set()
+    assert "95 % confidence interval" in result.terminal()
