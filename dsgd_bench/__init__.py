@@ -6,7 +6,8 @@
 `run` runs a study on MPI and `simulate` runs it in the simulator. `recommend` ranks
 algorithms for a machine and a workload by simulation. `load` reads existing results,
 `read_study` reads a study from a file or dictionary, and `open_trace` opens the trace
-of one trial. These names are imported from `dsgd_bench.api.functions` on first use.
+of one trial. These names are imported on first use, from `dsgd_bench.api.functions`
+and `dsgd_bench.recommender.api`.
 """
 
 from dsgd_bench.compat import imports as _old_imports
@@ -21,17 +22,16 @@ if TYPE_CHECKING:
         ConfigError,
         DsgdError,
         LaunchError,
-        Recommendation,
         Results,
         Study,
         TraceError,
         load,
         open_trace,
         read_study,
-        recommend,
         run,
         simulate,
     )
+    from dsgd_bench.recommender.api import Recommendation, recommend
 
 __version__ = "0.1.0"
 
@@ -56,6 +56,10 @@ __all__ = [
 if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled names
 
     def __getattr__(name: str) -> object:
+        if name in ("Recommendation", "recommend"):
+            from dsgd_bench.recommender import api
+
+            return getattr(api, name)
         if name in __all__:
             from dsgd_bench.api import functions
 

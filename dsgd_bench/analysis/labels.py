@@ -6,7 +6,6 @@ from zlib import crc32
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import naming
-from dsgd_bench.host.provenance_lookup import find_value as find_value  # noqa: PLC0414
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.slowdowns.facts import slowed_workers

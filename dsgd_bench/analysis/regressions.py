@@ -14,7 +14,6 @@ from dsgd_bench.analysis.aggregation import (
     pair_by_repeat,
     seconds_per_epoch,
 )
-from dsgd_bench.analysis.labels import find_value
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, seconds_to_target
 from dsgd_bench.analysis.stats.paired import (
     CensoredTime,
@@ -24,6 +23,7 @@ from dsgd_bench.analysis.stats.paired import (
     holm_significance,
     pairs_needed,
 )
+from dsgd_bench.host.provenance_lookup import find_value
 
 ConfigKey = tuple[str, str, str]
 """Key of comparable runs: the trial without repeat and seed, the fabric, and the link

@@ -1,9 +1,12 @@
-"""Simulation of a study and loading of its results, shared by the API and commands."""
+"""Steps shared by the API and the recommender: argument checks, simulation, results."""
 
 from pathlib import Path
 
 from dsgd_bench.api.results import Results
+from dsgd_bench.config import from_dict
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.spec.ranges import Few
+from dsgd_bench.spec.strict import read_value
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.outcomes import StudyOutcome
 
@@ -35,3 +38,9 @@ def results_of(outcome: StudyOutcome, study: Study) -> Results:
 
     study = unhashed_results.match(study, outcome.folder)
     return Results(outcome.folder, ids={trial_id(trial) for trial in study.trials})
+
+
+def positive_int(value: int, name: str) -> int:
+    """Validate that the argument called `name` is a positive integer."""
+    checked: int = read_value(from_dict.builtin(value), Few, name)
+    return checked

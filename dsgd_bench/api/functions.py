@@ -12,22 +12,17 @@ from msgspec import structs
 from threadpoolctl import threadpool_limits
 
 from dsgd_bench import config
-from dsgd_bench.api.execution import results_of, simulate_with_progress
+from dsgd_bench.api.execution import positive_int, results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
-from dsgd_bench.config import from_dict, networks
+from dsgd_bench.config import networks
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment
-from dsgd_bench.recommender.engine import Recommendation
-from dsgd_bench.recommender.engine import rank_algorithms as _recommend
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.ranges import Few
-from dsgd_bench.spec.strict import read_value, show
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import legacy_trials
 from dsgd_bench.study.loader import AnyStudy, read_study
-from dsgd_bench.study.outcomes import StudyOutcome
 from dsgd_bench.trace.reader import open_trace
 
 __all__ = [
@@ -35,14 +30,12 @@ __all__ = [
     "ConfigError",
     "DsgdError",
     "LaunchError",
-    "Recommendation",
     "Results",
     "Study",
     "TraceError",
     "load",
     "open_trace",
     "read_study",
-    "recommend",
     "run",
     "simulate",
 ]
@@ -176,7 +169,7 @@ def simulate(  # noqa: PLR0913 (mirrors the command-line options)
     environment.check_working_directory()
     network = None if profile is None else str(profile)
     resolved = networks.simulated(_resolve_study(study, ranks), network, seed)
-    jobs = _positive_int(jobs, "jobs")
+    jobs = positive_int(jobs, "jobs")
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))
     with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
@@ -184,66 +177,6 @@ def simulate(  # noqa: PLR0913 (mirrors the command-line options)
             resolved, Path(results), jobs, silent=not progress
         )
     return results_of(outcome, resolved)
-
-
-def recommend(
-    asked: Conditions,
-    *,
-    repeats: int = 3,
-    jobs: int = 1,
-    results: str | PathLike[str] = "results",
-    progress: bool = True,
-    rerun_legacy: bool = False,
-) -> Recommendation:
-    """Rank algorithms by simulated time to target for a machine and a workload.
-
-    Parameters
-    ----------
-    asked : Conditions
-        The machine and the workload.
-    repeats : int
-        Number of simulations per algorithm.
-    jobs : int
-        Number of trials to simulate in parallel, each in its own process.
-    results : path-like
-        Results folder. The trials are written to its subfolder ``recommend``.
-    progress : bool
-        Whether to show progress on standard error.
-    rerun_legacy : bool
-        Whether to run finished trials again if their time to target has the legacy
-        definition. The old results are moved aside.
-
-    Raises
-    ------
-    ConfigError
-        If the conditions are invalid or need more memory than is available.
-    TraceError
-        If the results cannot be written, or no trial completed.
-
-    Examples
-    --------
-    >>> import dsgd_bench as db
-    >>> asked = db.Conditions(ranks=4, slow=10.0)
-    >>> found = db.recommend(asked, repeats=1, progress=False)
-    >>> found.order.index("adpsgd") < found.order.index("allreduce")
-    True
-    """
-    environment.check_working_directory()
-    if not isinstance(asked, Conditions):
-        raise ConfigError(
-            f"{show(asked)} is not a Conditions object: pass db.Conditions(ranks=64)"
-        )
-    repeats, jobs = _positive_int(repeats, "repeats"), _positive_int(jobs, "jobs")
-
-    def simulate(study: Study) -> StudyOutcome:
-        if rerun_legacy:
-            legacy_trials.move_to_superseded(study, Path(results))
-        with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
-            return simulate_with_progress(
-                study, Path(results), jobs, silent=not progress
-            )
-
-    return _recommend(asked, repeats, simulate)
 
 
 def load(*folders: str | PathLike[str]) -> Results:
@@ -273,12 +206,6 @@ def load(*folders: str | PathLike[str]) -> Results:
         if not isinstance(folder, str | PathLike):
             raise ConfigError(f"{folder!r:.80} is not a path: pass a str or a Path")
     return Results(*map(Path, folders))
-
-
-def _positive_int(value: int, name: str) -> int:
-    """Validate that the argument called `name` is a positive integer."""
-    checked: int = read_value(from_dict.builtin(value), Few, name)
-    return checked
 
 
 def _resolve_study(study: AnyStudy, ranks: int | Sequence[int] | None) -> Study:

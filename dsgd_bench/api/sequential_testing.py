@@ -1,4 +1,4 @@
-"""The ``--until-told`` option: extra repeats until comparisons are significant."""
+"""Sequential testing: extra repeats until comparisons are statistically significant."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace

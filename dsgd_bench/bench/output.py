@@ -14,6 +14,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import provenance
 from dsgd_bench.io.alignment import align_row
 from dsgd_bench.io.files import write_text
+from dsgd_bench.io.fom_line import format_fom
 
 OutputRow = dict[str, str]
 """One table row: a mapping from column heading to cell text."""
@@ -106,5 +107,5 @@ def write_json(
 
 
 def fom(name: str, value: float, unit: str) -> str:
-    """Return the line of one figure of merit."""
-    return f"FOM {name} {value:.4g} {unit}"
+    """Return a FOM line with the four significant digits that benchmarks print."""
+    return format_fom(name, value, unit, digits=4)

@@ -9,11 +9,11 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from dsgd_bench.analysis.labels import find_value
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import provenance
+from dsgd_bench.host.provenance_lookup import find_value
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import JOB, TrialFolder
 from dsgd_bench.spec.job import Job

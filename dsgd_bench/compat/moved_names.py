@@ -430,7 +430,7 @@ NAMES: dict[str, dict[str, str]] = {
         "brief": "format_short",
         "chosen": "format_settings",
         "differing": "varying_keys",
-        "fact": "find_value",
+        "fact": "host.provenance_lookup.find_value",
         "factors": "config_settings",
         "slowdown": "slowdown_label",
         "target": "target_label",
@@ -1072,6 +1072,10 @@ NAMES: dict[str, dict[str, str]] = {
         "AXES": "AXIS_PARSERS",
         "add": "add_parser",
         "recommend": "execute",
+    },
+    "cli.python": {
+        "Recommendation": "recommender.engine.Recommendation",
+        "recommend": "recommender.api.recommend",
     },
     "cli.recommendation": {
         "MARGIN": "TIME_LIMIT_FACTOR",
@@ -2112,7 +2116,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "report.fom": {
         "COUNTED": "COUNTED_OUTCOMES",
-        "line": "format_fom",
+        "line": "io.fom_line.format_fom",
         "lines": "fom_lines",
         "names": "trial_names",
     },

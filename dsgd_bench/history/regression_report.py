@@ -24,6 +24,7 @@ from dsgd_bench.history import provenance_diff, regression_table
 from dsgd_bench.history.regression_table import ChangeRow
 from dsgd_bench.history.run_set import RunSet, pluralize
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.fom_line import format_fom
 from dsgd_bench.report import warnings
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables import renderers, results
@@ -95,19 +96,15 @@ class RunComparison:
         for change in (row.change for _, study in self._studies for row in study):
             if change.comparison:
                 name, ratio = self._name(change.after), change.comparison.ratio
-                yield fom.format_fom(f"after_over_before[{name}]", ratio.value, "1")
-                yield fom.format_fom(f"after_over_before_low[{name}]", ratio.low, "1")
-                yield fom.format_fom(f"after_over_before_high[{name}]", ratio.high, "1")
+                yield format_fom(f"after_over_before[{name}]", ratio.value, "1")
+                yield format_fom(f"after_over_before_low[{name}]", ratio.low, "1")
+                yield format_fom(f"after_over_before_high[{name}]", ratio.high, "1")
         results = [change.significance for change in self.changes]
-        yield fom.format_fom("points", len(results), "count")
-        yield fom.format_fom(
-            "points_faster", results.count(Significance.FASTER), "count"
-        )
-        yield fom.format_fom(
-            "points_slower", results.count(Significance.SLOWER), "count"
-        )
+        yield format_fom("points", len(results), "count")
+        yield format_fom("points_faster", results.count(Significance.FASTER), "count")
+        yield format_fom("points_slower", results.count(Significance.SLOWER), "count")
         if self.allowed is not None:
-            yield fom.format_fom("points_beyond", len(self.regressions), "count")
+            yield format_fom("points_beyond", len(self.regressions), "count")
 
     def terminal(self, *, columns: int | None = None) -> str:
         """Return the time changes, environment differences and omitted runs as text.

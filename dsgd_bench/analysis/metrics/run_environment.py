@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from dsgd_bench.analysis.labels import find_value
 from dsgd_bench.host.placement import RankPlacement
+from dsgd_bench.host.provenance_lookup import find_value
 
 
 class GpuSharing(msgspec.Struct, frozen=True):

@@ -31,6 +31,7 @@ from dsgd_bench.analysis.verification.value_ranges import CLOCK_TOLERANCE
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.exchanges.termination import REPORT_FRACTION
+from dsgd_bench.host.provenance_lookup import find_value
 from dsgd_bench.plugins import loader
 from dsgd_bench.trace import grid, time_to_target
 from dsgd_bench.trace.variables import VARIABLES
@@ -343,8 +344,8 @@ def _check_bytes(context: _CheckContext) -> Iterator[CheckResult]:
 
 def _check_clocks(context: _CheckContext) -> Iterator[CheckResult]:
     # Older traces identify hosts only by name, not by their running kernel.
-    clocks = labels.find_value(context.trace.provenance, "clocks")
-    clocks = clocks or labels.find_value(context.trace.provenance, "hosts")
+    clocks = find_value(context.trace.provenance, "clocks")
+    clocks = clocks or find_value(context.trace.provenance, "hosts")
     error = context.trace["clock_error"]
     offsets = np.abs(
         np.stack(

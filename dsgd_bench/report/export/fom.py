@@ -15,6 +15,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import former_settings, naming
 from dsgd_bench.io.escape import token
+from dsgd_bench.io.fom_line import format_fom
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report.export.metrics import (
     ALL_REDUCE,
@@ -84,11 +85,6 @@ def fom_lines(
         yield format_fom(
             "trials_at_target", sum(row.reached for row in with_target), "count"
         )
-
-
-def format_fom(name: str, value: float, unit: str) -> str:
-    """Return one FOM line; `name` and `unit` must not contain spaces."""
-    return f"FOM {name} {value:.6g} {unit}"
 
 
 def sentinel(valid: bool, ids: Iterable[str]) -> str:

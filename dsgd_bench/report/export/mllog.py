@@ -24,6 +24,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.trace_metrics import target_met_mask
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.host.provenance_lookup import find_value
 
 if TYPE_CHECKING:
     from dsgd_bench.trace.reader import Trace
@@ -83,7 +84,7 @@ class _LogFormatter:
 def _init_events(log: _LogFormatter, trace: "Trace") -> Iterator[str]:
     trial = trace.trial
     workers = int((trace["serves"] == 0.0).sum())
-    library = labels.find_value(trace.provenance, "mpi_library")
+    library = find_value(trace.provenance, "mpi_library")
     submission = {
         "submission_benchmark": f"dsgd_{trial.problem.kind}",
         "submission_division": "open",
@@ -164,7 +165,7 @@ def _result_metrics(row: RunMetrics) -> dict[str, float]:
 
 def _wall_clock(trace: "Trace") -> float:
     """Return the trial's start as Unix time in seconds, or 0 if it is unknown."""
-    stamp = labels.find_value(trace.provenance, "time_utc")
+    stamp = find_value(trace.provenance, "time_utc")
     if not isinstance(stamp, str):
         return 0.0
     return float(calendar.timegm(time.strptime(stamp, "%Y-%m-%dT%H:%M:%SZ")))

@@ -13,6 +13,7 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.api import functions
+from dsgd_bench.recommender import api as recommender
 from dsgd_bench.study import loader
 from tests.support.paths import ROOT
 
@@ -42,10 +43,11 @@ def test_importing_it_imports_nothing_else():
 
 
 def test_all_that_is_offered_is_there():
-    assert {*dir(db)} == {*functions.__all__, "__version__"}
-    assert all(
-        getattr(db, name) is getattr(functions, name) for name in functions.__all__
-    )
+    assert {*dir(db)} == {*functions.__all__, *recommender.__all__, "__version__"}
+    for module in (functions, recommender):
+        assert all(
+            getattr(db, name) is getattr(module, name) for name in module.__all__
+        )
     with pytest.raises(AttributeError, match="no attribute 'recomend'"):
         _ = db.recomend  # type: ignore[attr-defined]
 
@@ -58,7 +60,7 @@ def test_the_examples_of_the_page_run():
     assert not doctest.DocTestRunner(optionflags=LOOSELY).run(test).failed
 
 
-@pytest.mark.parametrize("module", [functions, loader])
+@pytest.mark.parametrize("module", [functions, recommender, loader])
 @pytest.mark.slow
 def test_the_examples_of_docstrings_run(module):
     found = doctest.testmod(module, optionflags=LOOSELY)

@@ -226,6 +226,6 @@ def test_a_gate_that_could_never_close_is_refused(tmp_path, compare):
     code, _, said = compare(few, few, "--fail-above", "5%")
     assert code == 2
     assert "--fail-above could never fail: with 5 repeats of 1 configuration" in said
-    assert said.endswith("it takes 6 (study.repeats)\n")
+    assert said.endswith("set study.repeats to at least 6\n")
     with pytest.raises(SystemExit, match="2"):
         compare(few, few, "--fail-above", "0.05")
