@@ -35,7 +35,7 @@ LABEL_PREFIXES = ("optimizer.", "algorithm.")
 
 @dataclass(frozen=True)
 class ConfigSummary:
-    """Summary of one configuration: one line of the results table.
+    """Summary of one configuration: one row of the results table.
 
     Attributes
     ----------
@@ -46,7 +46,7 @@ class ConfigSummary:
     algorithm : str
         Kind and settings ("adpsgd, ring"), including optimizer settings that vary.
     is_reference : bool
-        Whether other lines are compared with this one.
+        Whether other configurations are compared with this one.
     reference : RunGroup or None
         The runs of the reference algorithm.
     baseline : RunGroup or None
@@ -56,11 +56,11 @@ class ConfigSummary:
     predicted_slowdown, paper : float or None
         Values of `relative_to_baseline` from the straggler model and the AD-PSGD paper.
     relative_to_reference : Estimate or None
-        Paired ratio of this line's time to the reference's; below 1 is faster. It uses
+        Paired ratio of the time to the reference's time; below 1 is faster. It uses
         time to target if the study has a target, and time per epoch otherwise.
     significance : Significance or None
-        Result of the significance test against the reference, corrected for all lines
-        that share the reference.
+        Result of the significance test against the reference, corrected for all
+        configurations that share the reference.
     more_repeats : int or None
         Estimated number of additional repeats needed for significance. None if the
         result is already significant, if no number would suffice, and for the control.
@@ -106,7 +106,7 @@ class ConfigSummary:
 
 
 def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
-    """Return the table lines of a study, sorted by case, slowdown and algorithm."""
+    """Summarize a study's configurations, sorted by case, slowdown and algorithm."""
     settings = [group.first.trial.factors for group in groups]
     varying = labels.varying_keys(settings)
     if "algorithm.inputs" in labels.varying_keys(settings, exclude=()):
@@ -224,7 +224,7 @@ def _settings_except(group: RunGroup, ignore: tuple[str, ...]) -> dict[str, Any]
 
 
 def _compare_with_reference(summary: ConfigSummary) -> PairedComparison | None:
-    """Compare a line with its reference, pairing the runs by repeat."""
+    """Compare a configuration with its reference, pairing runs by repeat."""
     group, reference = summary.group, summary.reference
     if reference is None or summary.is_reference or summary.reference_missed_target:
         return None
@@ -238,7 +238,7 @@ def _compare_with_reference(summary: ConfigSummary) -> PairedComparison | None:
 
 
 def _add_significance(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
-    """Add significance tests; lines with the same reference form one test family."""
+    """Add significance tests; configurations with one reference form a test family."""
     tested = list(summaries)
     families: dict[int, dict[int, PairedComparison]] = {}
     for index, summary in enumerate(summaries):

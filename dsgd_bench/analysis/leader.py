@@ -48,14 +48,15 @@ class Leader:
     Attributes
     ----------
     best : ConfigSummary
-        The line with the smallest median time; never the control.
+        The configuration with the smallest median time; never the control.
     runner_up : Lead or None
-        The lead over the second line, None if there is none. It is significant only if
+        The lead over the second fastest, None if there is none. It is significant only
+        if
         `tied` is empty, that is, if `best` is a significant winner.
     reference : Lead or None
         The lead over AllReduce-SGD; None if it is absent or is `best` itself.
     tied : tuple of ConfigSummary
-        The lines that `best` is not shown to beat, fastest first; never the control.
+        The algorithms that `best` is not shown to beat, fastest first; no control.
     """
 
     best: ConfigSummary
@@ -65,7 +66,7 @@ class Leader:
 
 
 def find_leader(summaries: Sequence[ConfigSummary]) -> Leader | None:
-    """Return the fastest of the lines of one condition (one case and slowdown).
+    """Return the fastest algorithm under one condition (one case and slowdown).
 
     None if no algorithm other than the control has a finite median time.
     """
@@ -110,7 +111,7 @@ def _is_faster(comparison: PairedComparison, candidates: int) -> bool:
 
 
 def _inconclusive_in_table(first: ConfigSummary, second: ConfigSummary) -> bool:
-    """Return whether the table shows the difference of two lines as inconclusive."""
+    """Return whether the table shows the difference of the two as inconclusive."""
     return any(
         summary.reference is reference.group
         and summary.significance is Significance.INCONCLUSIVE

@@ -27,7 +27,7 @@ class ValidationPair:
     Attributes
     ----------
     measured, simulated : ConfigSummary
-        The configuration's line in each of the two tables.
+        The configuration's measured and simulated results.
     """
 
     measured: ConfigSummary
@@ -90,9 +90,9 @@ def match_pairs(
 
     Parameters
     ----------
-    summaries : iterable of (Path, Line)
-        Study folder and line of each configuration. Only lines from the same folder
-        are matched.
+    summaries : iterable of (Path, ConfigSummary)
+        Study folder and summary of each configuration. Only configurations from the
+        same folder are matched.
     """
     measured_by_key: dict[object, list[ConfigSummary]] = {}
     simulated: list[tuple[Path, ConfigSummary]] = []
@@ -160,7 +160,7 @@ def _staleness_counts(group: RunGroup) -> Counter[int]:
 
 
 def _match_key(summary: ConfigSummary, *, ignore_compute: bool) -> tuple[object, ...]:
-    """Return the settings on which a measured and a simulated line must agree.
+    """Return the settings on which a measurement and its simulation must agree.
 
     If `ignore_compute` is true, the compute settings may differ as well as the network.
     """

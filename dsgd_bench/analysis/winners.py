@@ -74,27 +74,31 @@ def run_seconds(row: RunMetrics) -> float:
 
 @dataclass(frozen=True)
 class WinnerCell:
-    """Results under one pair of conditions; `lines` is sorted fastest first."""
+    """Results under one pair of conditions; `summaries` is sorted fastest first."""
 
-    lines: tuple[ConfigSummary, ...]
+    summaries: tuple[ConfigSummary, ...]
 
     @property
     def winner(self) -> str:
         """The fastest algorithm; empty if none reached the target."""
-        first = self.lines[0]
+        first = self.summaries[0]
         return first.algorithm if median_seconds(first) < inf else ""
 
     @property
     def speedup(self) -> float | None:
         """Speedup of the winner over the reference; None if unknown."""
         reference_times = [
-            median_seconds(summary) for summary in self.lines if summary.is_reference
+            median_seconds(summary)
+            for summary in self.summaries
+            if summary.is_reference
         ]
         is_known = (
             reference_times
-            and 0 < median_seconds(self.lines[0]) <= reference_times[0] < inf
+            and 0 < median_seconds(self.summaries[0]) <= reference_times[0] < inf
         )
-        return reference_times[0] / median_seconds(self.lines[0]) if is_known else None
+        return (
+            reference_times[0] / median_seconds(self.summaries[0]) if is_known else None
+        )
 
 
 class WinnerChange(NamedTuple):

@@ -1,8 +1,8 @@
 """Expected results from the literature, checked against a study's results table.
 
-An expectation consists of a statement, its source, and a function that maps the table
-lines to findings. Notation: n workers, m of which are s times slower; t_c seconds per
-gradient and t_m seconds per exchange; b bytes per model.
+An expectation consists of a statement, its source, and a function that maps the
+configurations to findings. Notation: n workers, m of which are s times slower; t_c
+seconds per gradient and t_m seconds per exchange; b bytes per model.
 """
 
 from collections.abc import Sequence

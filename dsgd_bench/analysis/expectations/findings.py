@@ -22,12 +22,12 @@ and variable step times."""
 
 @dataclass(frozen=True)
 class ExpectationFinding:
-    """Result of checking one expectation on one line of the table.
+    """Result of checking one expectation on one configuration.
 
     Attributes
     ----------
     subject : str
-        Name of the line; empty if the finding concerns the whole study.
+        Label of the configuration; empty if the finding concerns the whole study.
     measured : float or None
         Measured value, in the unit of the expectation.
     low, high : float or None
@@ -59,7 +59,7 @@ class Expectation:
     unit : str
         Unit of the measured value and the expected range.
     check : callable
-        Maps the lines of a study to findings. It yields none if the expectation
+        Maps a study's configurations to findings. It yields none if the expectation
         applies to no algorithm of the study.
     """
 
@@ -105,7 +105,7 @@ def check_range(
     An `Estimate` fails only if its entire confidence interval is outside the range;
     otherwise, if its value is outside, the verdict is `INCONCLUSIVE`.
     `why` explains a value outside the range and defaults to
-    `describe_run_conditions(line)`.
+    `describe_run_conditions(summary)`.
     """
     if measured is None:
         return not_checked(summary, NOT_MEASURED)
@@ -148,21 +148,21 @@ def mark_failed(finding: ExpectationFinding, why: str) -> ExpectationFinding:
 
 
 def config_label(summary: ConfigSummary) -> str:
-    """Return the label of a line: its case, algorithm and slowdown."""
+    """Return the label of a configuration: its case, algorithm and slowdown."""
     slowdown = summary.group.first.trial.slowdown
     parts = [summary.case, summary.algorithm, slowdown if slowdown != "none" else ""]
     return ", ".join(part for part in parts if part)
 
 
 def facts_of(summary: ConfigSummary) -> Algorithm | None:
-    """Return the facts of the line's algorithm; None if they are unknown."""
+    """Return the facts of a configuration's algorithm; None if they are unknown."""
     return summary.group.first.trial.facts
 
 
 def straggler_configs(
     summaries: Sequence[ConfigSummary],
 ) -> Iterator[tuple[ConfigSummary, RunGroup, float]]:
-    """Yield (line, baseline, factor) for lines in which only some workers are slow."""
+    """Yield (summary, baseline, factor) wherever only some workers are slow."""
     for summary in summaries:
         row = summary.group.first
         has_stragglers = 0 < row.trial.slow_ranks < row.trial.workers
@@ -216,7 +216,7 @@ def mean(values: Sequence[float]) -> float | None:
 
 
 def describe_run_conditions(summary: ConfigSummary) -> str:
-    """Describe the time breakdown of a line and its baseline, and the step counts."""
+    """Describe the time breakdown with and without slowdown, and the step counts."""
     parts = [f"{_format_time_fractions(summary.group)} of the time"]
     if summary.baseline and summary.baseline is not summary.group:
         parts.append(f"without slowdown {_format_time_fractions(summary.baseline)}")

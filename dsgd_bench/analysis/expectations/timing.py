@@ -273,7 +273,7 @@ def _runs_independently(summary: ConfigSummary) -> bool:
 
 
 def _has_claim(summary: ConfigSummary, claim: str) -> bool:
-    """Return whether a paper makes this claim about the line's algorithm."""
+    """Return whether a paper makes this claim about a configuration's algorithm."""
     algorithm = facts_of(summary)
     return algorithm is not None and claim in algorithm.claims
 

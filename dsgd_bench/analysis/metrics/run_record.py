@@ -1,6 +1,6 @@
 """Records that describe one run: its settings, its metrics and its final status.
 
-The modules `readings`, `speed` and `summary` fill in the records. Values are read as
+`trace_metrics`, `step_time` and `aggregation` fill in the records. Values are read as
 attributes, so the type checker catches misspelled names. The flat names used in CSV,
 JSON and FOM output are different and are defined in `report.export.metrics`.
 """

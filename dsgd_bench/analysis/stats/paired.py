@@ -4,7 +4,7 @@ Runs of different algorithms with the same repeat share their data, initial mode
 gradient times and slowdowns. These effects cancel in the ratio of the two times, so
 ratios are formed per pair. The test is exact for any symmetric distribution of the log
 ratio, and that distribution is symmetric if the two algorithms are equally fast.
-Significance follows the alpha-spending schedule of `sequential`, and only the part of a
+Significance follows the schedule of `alpha_spending`, and only the part of a
 difference that exceeds the resolution of the times counts towards it.
 
 Sources: M. Hollander, D. A. Wolfe, E. Chicken, *Nonparametric Statistical Methods*,
@@ -141,7 +141,7 @@ def compare_pairs(
 
     Parameters
     ----------
-    pairs : sequence of (Time, Time)
+    pairs : sequence of (CensoredTime, CensoredTime)
         Times of the two algorithms in the same unit, in the order of the repeats.
 
     Returns

@@ -34,7 +34,7 @@ def format_value(key: str, amount: float) -> str:
 
 def format_gain(cell: WinnerCell) -> str:
     """Return the speedup as "2.1 x"; empty if the reference wins or has no time."""
-    speedup = None if cell.lines[0].is_reference else cell.speedup
+    speedup = None if cell.summaries[0].is_reference else cell.speedup
     return "" if speedup is None else f"{format_number(speedup)} {TIMES}"
 
 
@@ -65,7 +65,7 @@ def _cell(grid: WinnerMap, x: float, y: float) -> str:
 
 def notes(grid: WinnerMap) -> list[str]:
     """Return the explanatory note printed below the table."""
-    target = next(iter(grid.cells.values())).lines[0].group.first.trial.target
+    target = next(iter(grid.cells.values())).summaries[0].group.first.trial.target
     goal = "to the target" if target else "per epoch"
     return [f"The fastest algorithm {goal}, and its speedup vs. {REFERENCE}."]
 
