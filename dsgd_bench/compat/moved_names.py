@@ -1068,14 +1068,14 @@ NAMES: dict[str, dict[str, str]] = {
         "add": "add_parser",
         "probe": "execute",
     },
+    "cli.python": {
+        "Recommendation": "recommender.engine.Recommendation",
+        "recommend": "recommender.api.recommend",
+    },
     "cli.recommend": {
         "AXES": "AXIS_PARSERS",
         "add": "add_parser",
         "recommend": "execute",
-    },
-    "cli.python": {
-        "Recommendation": "recommender.engine.Recommendation",
-        "recommend": "recommender.api.recommend",
     },
     "cli.recommendation": {
         "MARGIN": "TIME_LIMIT_FACTOR",

@@ -176,7 +176,7 @@ def _check_contiguous(*arrays: NDArray[Any]) -> None:
         raise ValueError("a copy or kernel got an array that is not contiguous")
 
 
-def _check_alike(*arrays: NDArray[Any]) -> None:
+def _check_same_layout(*arrays: NDArray[Any]) -> None:
     """Require contiguous arrays of one dtype and size."""
     _check_contiguous(*arrays)
     if len({array.dtype for array in arrays}) > 1:
@@ -195,8 +195,8 @@ def _check_kernel_operands(name: str, operands: list[Any]) -> None:
     if any(vector.dtype.char not in "fd" for vector in vectors):
         raise TypeError("kernels exist for float32 and float64 only")
     if name == "debias":  # the weight has one element
-        _check_alike(vectors.pop(1), np.empty(1, vectors[0].dtype))
-    _check_alike(*vectors)
+        _check_same_layout(vectors.pop(1), np.empty(1, vectors[0].dtype))
+    _check_same_layout(*vectors)
 
 
 CODECS = {"bfloat16": "bfloat16", "half": "half", "signs": "sign", "largest": "top"}
@@ -289,7 +289,7 @@ def _memory(x: Any) -> NDArray[Any]:
 
 def start_copy(values: Any, out: Any) -> None:
     source, target = _memory(values), _memory(out)
-    _check_alike(source, target)
+    _check_same_layout(source, target)
     _stream().append(lambda: np.copyto(target.reshape(-1), source.reshape(-1)))
 
 
@@ -308,7 +308,7 @@ def empty_pinned_like(like: Any) -> NDArray[Any]:
 
 
 def stream_to_host(values: Any, out: NDArray[Any]) -> Iterator[slice]:
-    _check_alike(_memory(values), out)
+    _check_same_layout(_memory(values), out)
     finish()
     for part in chunks(values):  # later chunks must not have arrived yet
         np.copyto(out[part], _memory(values)[part])

@@ -33,19 +33,19 @@ def cuda(device):
 
 
 @pytest.mark.parametrize("spec", SETTINGS)
-def test_steps_on_a_gpu_are_those_on_the_host_bit_for_bit(device, spec):
+def test_optimizer_steps_match_host_bit_for_bit(device, spec):
     random = np.random.default_rng(0)
-    here = random.standard_normal(10_001).astype(np.float32)
-    there = device.put(here)
-    optimizers = Optimizer(spec, here), Optimizer(spec, there)
+    on_host = random.standard_normal(10_001).astype(np.float32)
+    on_gpu = device.put(on_host)
+    optimizers = Optimizer(spec, on_host), Optimizer(spec, on_gpu)
     for _ in range(5):
-        g = random.standard_normal(here.size).astype(np.float32)
-        optimizers[0].update(here, g)
-        optimizers[1].update(there, device.put(g))
-    np.testing.assert_array_equal(arrays.to_host(there), here)
+        g = random.standard_normal(on_host.size).astype(np.float32)
+        optimizers[0].update(on_host, g)
+        optimizers[1].update(on_gpu, device.put(g))
+    np.testing.assert_array_equal(arrays.to_host(on_gpu), on_host)
 
 
-def test_a_norm_on_a_gpu_is_that_on_the_host(device):
+def test_norm_matches_host(device):
     g = np.random.default_rng(0).standard_normal(100_001).astype(np.float32)
     # the squares are added up in a different order
     assert updates.norm(device.put(g)) == pytest.approx(updates.norm(g), rel=1e-5)
@@ -73,14 +73,14 @@ def test_a_step_allocates_nothing(device, cuda, kind):
 
 
 @pytest.mark.parametrize("name", CODECS)
-def test_coding_allocates_nothing(device, cuda, name):
+def test_codecs_allocate_nothing(device, cuda, name):
     x = device.put(np.ones(100_001, np.float32))
     codec = CODECS[name](x, 0.1)
-    coded = allocate_encoded(codec, x)
+    encoded = allocate_encoded(codec, x)
 
     def step():
-        codec.encode(x, coded, 0)
-        codec.decode(coded, x, 0)
+        codec.encode(x, encoded, 0)
+        codec.decode(encoded, x, 0)
 
     step()  # compiles
     with cuda.Allocations() as made:
@@ -89,7 +89,7 @@ def test_coding_allocates_nothing(device, cuda, name):
 
 
 @pytest.mark.parametrize("precision", ["float32", "tf32", "bfloat16"])
-def test_layers_allocate_nothing_once_a_batch_size_was_met(device, cuda, precision):
+def test_layers_allocate_nothing_after_warm_up(device, cuda, precision):
     if precision != "float32" and int(cuda.cupy.cuda.Device().compute_capability) < 80:
         pytest.skip(f"this GPU has no {precision}")
     random = np.random.default_rng(0)
@@ -122,7 +122,7 @@ def test_layers_allocate_nothing_once_a_batch_size_was_met(device, cuda, precisi
     assert made.peak <= 512
 
 
-def test_what_is_loaded_may_change_at_once(device):
+def test_source_may_change_right_after_copy_from_host(device):
     values, out = np.arange(200_000.0), device.put(np.zeros(200_000))
     sums = device.put(np.zeros(20))
     for k in range(20):
@@ -133,15 +133,15 @@ def test_what_is_loaded_may_change_at_once(device):
     np.testing.assert_array_equal(arrays.to_host(sums), 200_000.0 * np.arange(20))
 
 
-def test_a_copy_is_complete_in_either_direction(device):
+def test_copy_blocks_in_both_directions(device):
     values = np.random.default_rng(0).random(100_001)
-    there, back = device.put(np.zeros(values.size)), np.zeros(values.size)
-    arrays.copy(values, there)
-    arrays.copy(there, back)
+    on_gpu, back = device.put(np.zeros(values.size)), np.zeros(values.size)
+    arrays.copy(values, on_gpu)
+    arrays.copy(on_gpu, back)
     np.testing.assert_array_equal(back, values)
 
 
-def test_threads_that_accumulate_lose_nothing(device):
+def test_concurrent_accumulation_is_atomic(device):
     y, ones = (device.put(np.full(10_000, k, np.float32)) for k in (0, 1))
     one, rounds = Scratch(y), 200
 
@@ -159,7 +159,7 @@ def test_threads_that_accumulate_lose_nothing(device):
     assert (arrays.to_host(y) == 3 * rounds).all()
 
 
-def test_a_launch_takes_little_of_pythons_time(device):
+def test_launch_overhead_is_small(device):
     x, g = (device.put(np.ones(8, np.float32)) for _ in range(2))
     optimizer, launches = Optimizer(SETTINGS[-1], x), 300
     optimizer.update(x, g)
@@ -174,20 +174,20 @@ def test_a_launch_takes_little_of_pythons_time(device):
     assert best < 20e-6  # seconds; the target is 10 us, but this host may be slow
 
 
-def test_compiled_kernels_are_kept_on_this_host(cuda):
+def test_kernel_cache_is_node_local(cuda):
     kept = os.environ.get("CUPY_CACHE_DIR")
     assert kept or os.environ.get("CUPY_CACHE_IN_MEMORY")
     assert kept != str(Path.home() / ".cupy" / "kernel_cache")
 
 
-def test_all_is_compiled_before_the_clock_starts(cuda):
+def test_compile_all_leaves_nothing_to_compile(cuda):
     cuda.compile_all()
     started = time.perf_counter()
     cuda.compile_all()
     assert time.perf_counter() - started < 0.1  # compiling would take seconds
 
 
-def test_the_gpu_says_what_it_is(cuda):
+def test_describes_the_gpu(cuda):
     facts = cuda.describe()
     assert "compute capability" in facts["GPU"]
     assert cuda.cupy.__version__ in facts["CUDA"]

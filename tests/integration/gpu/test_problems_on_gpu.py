@@ -24,7 +24,7 @@ CASES: dict[str, Any] = {
     "resnet20, moved": {"samples": 300, "augmentation": True},
 }
 
-RECORDED = [
+CAPTURED_KINDS = [
     kind for kind in CASES if kind.split(",")[0] in ("mlp", "lenet", "resnet20")
 ]
 
@@ -34,8 +34,8 @@ TOLERANCES = {"float64": 1e-10, "float32": 1e-4}
 BATCHES = (7, 32)
 
 
-def make(kind, dtype, device, **more):
-    settings: dict[str, Any] = {**CASES[kind], **more}
+def make_problem(kind, dtype, device, **overrides):
+    settings: dict[str, Any] = {**CASES[kind], **overrides}
     kind = kind.partition(",")[0]
     return PROBLEMS[kind](**settings, dtype=dtype, seed=1, device=device)
 
@@ -44,34 +44,34 @@ def batch(problem, size, seed=0):
     return np.random.default_rng(seed).integers(problem.samples, size=size)
 
 
-def disturbed(problem):
+def perturbed_model(problem):
     x = arrays.to_host(problem.initial())
     random = np.random.default_rng(2)
     return x + 0.02 * random.standard_normal(x.size).astype(x.dtype)
 
 
-def error(found, expected):
-    return np.linalg.norm(found - expected) / max(
+def error(actual, expected):
+    return np.linalg.norm(actual - expected) / max(
         float(np.linalg.norm(expected)), 1e-30
     )
 
 
 @pytest.mark.parametrize("dtype", TOLERANCES)
 @pytest.mark.parametrize("kind", CASES)
-def test_the_gradient_is_that_of_the_host(device, kind, dtype):
-    here, there = make(kind, dtype, HOST), make(kind, dtype, device)
-    x = disturbed(here)
-    x_there = device.put(x)
-    np.testing.assert_array_equal(arrays.to_host(there.initial()), here.initial())
+def test_gradient_matches_host(device, kind, dtype):
+    on_host, on_gpu = make_problem(kind, dtype, HOST), make_problem(kind, dtype, device)
+    x = perturbed_model(on_host)
+    x_gpu = device.put(x)
+    np.testing.assert_array_equal(arrays.to_host(on_gpu.initial()), on_host.initial())
     for size in BATCHES:
         errors = []
         for seed in range(5):
-            g, found = np.zeros_like(x), device.put(np.zeros_like(x))
-            indices = batch(here, size, seed)
-            loss = here.gradient(x, indices, g)
-            loss_there = there.gradient(x_there, indices, found)
-            assert loss_there == pytest.approx(loss, rel=TOLERANCES[dtype])
-            errors.append(error(arrays.to_host(found), g))
+            g, actual = np.zeros_like(x), device.put(np.zeros_like(x))
+            indices = batch(on_host, size, seed)
+            loss = on_host.gradient(x, indices, g)
+            gpu_loss = on_gpu.gradient(x_gpu, indices, actual)
+            assert gpu_loss == pytest.approx(loss, rel=TOLERANCES[dtype])
+            errors.append(error(arrays.to_host(actual), g))
         # In single precision, rounding may move a value across the kink of a ReLU or
         # change the pixel that max pooling selects. That changes one batch's gradient
         # slightly, whereas a bug would affect every batch.
@@ -80,16 +80,19 @@ def test_the_gradient_is_that_of_the_host(device, kind, dtype):
 
 
 @pytest.mark.parametrize("kind", CASES)
-def test_a_model_is_judged_as_on_the_host(device, kind):
-    here, there = make(kind, "float64", HOST), make(kind, "float64", device)
-    x = disturbed(here)
-    expected, found = here.evaluate([x])[0], there.evaluate([device.put(x)])[0]
-    assert found.loss == pytest.approx(expected.loss, rel=1e-10)
-    np.testing.assert_equal(found.accuracy, expected.accuracy)
+def test_evaluation_matches_host(device, kind):
+    on_host, on_gpu = (
+        make_problem(kind, "float64", HOST),
+        make_problem(kind, "float64", device),
+    )
+    x = perturbed_model(on_host)
+    expected, actual = on_host.evaluate([x])[0], on_gpu.evaluate([device.put(x)])[0]
+    assert actual.loss == pytest.approx(expected.loss, rel=1e-10)
+    np.testing.assert_equal(actual.accuracy, expected.accuracy)
 
 
 @pytest.mark.parametrize("recorded", [True, False])
-@pytest.mark.parametrize("kind", RECORDED)
+@pytest.mark.parametrize("kind", CAPTURED_KINDS)
 def test_a_gradient_allocates_nothing_on_the_gpu(device, kind, recorded):
     from cupy import cuda
 
@@ -100,7 +103,7 @@ def test_a_gradient_allocates_nothing_on_the_gpu(device, kind, recorded):
         def malloc_preprocess(self, **_):
             self.count += 1
 
-    problem = make(kind, "float32", device, recorded=recorded)
+    problem = make_problem(kind, "float32", device, recorded=recorded)
     x = problem.initial()
     g = device.xp.zeros_like(x)
     for seed in range(4):
@@ -112,11 +115,11 @@ def test_a_gradient_allocates_nothing_on_the_gpu(device, kind, recorded):
 
 
 @pytest.mark.parametrize("dtype", TOLERANCES)
-@pytest.mark.parametrize("kind", RECORDED)
-def test_what_is_recorded_gives_the_same_bits(device, kind, dtype):
-    eager = make(kind, dtype, device, recorded=False)
-    recorded = make(kind, dtype, device, recorded=True)
-    models = [device.put(disturbed(eager)), eager.initial()]
+@pytest.mark.parametrize("kind", CAPTURED_KINDS)
+def test_cuda_graph_replay_is_bit_identical(device, kind, dtype):
+    eager = make_problem(kind, dtype, device, recorded=False)
+    recorded = make_problem(kind, dtype, device, recorded=True)
+    models = [device.put(perturbed_model(eager)), eager.initial()]
     gradients = [device.xp.zeros_like(models[0]) for _ in range(3)]
     expected = device.xp.zeros_like(models[0])
     for step in range(8):
@@ -130,8 +133,8 @@ def test_what_is_recorded_gives_the_same_bits(device, kind, dtype):
 
 
 @pytest.mark.parametrize("kind", CASES)
-def test_parts_are_ready_from_the_end_to_the_start(device, kind):
-    problem = make(kind, "float64", device)
+def test_reports_slices_last_to_first(device, kind):
+    problem = make_problem(kind, "float64", device)
     x = problem.initial()
     whole, g = device.xp.zeros_like(x), device.xp.zeros_like(x)
     indices = batch(problem, 32)
@@ -155,26 +158,26 @@ def test_parts_are_ready_from_the_end_to_the_start(device, kind):
 
 @pytest.mark.parametrize("precision", ["tf32", "bfloat16"])
 @pytest.mark.parametrize("kind", ["mlp", "lenet", "resnet20"])
-def test_rounded_factors_give_nearly_the_same_gradient(device, kind, precision):
-    exact = make(kind, "float32", device)
+def test_reduced_precision_gradient_is_close(device, kind, precision):
+    exact = make_problem(kind, "float32", device)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(device, "precision", precision)
-        rounded = make(kind, "float32", device)
+        rounded = make_problem(kind, "float32", device)
     x = exact.initial()
-    g, found = device.xp.zeros_like(x), device.xp.zeros_like(x)
+    g, actual = device.xp.zeros_like(x), device.xp.zeros_like(x)
     indices = batch(exact, 64)
     exact.gradient(x, indices, g)
-    rounded.gradient(x, indices, found)
-    difference = error(arrays.to_host(found), arrays.to_host(g))
+    rounded.gradient(x, indices, actual)
+    difference = error(arrays.to_host(actual), arrays.to_host(g))
     # 10 and 7 bits of mantissa; twenty layers, and ReLUs that switch
     limits = {"tf32": 0.1, "bfloat16": 0.5}
     assert 0 < difference < limits[precision]
 
 
 @pytest.mark.parametrize("value", [3e38, -np.inf, np.nan])
-@pytest.mark.parametrize("kind", RECORDED)
+@pytest.mark.parametrize("kind", CAPTURED_KINDS)
 def test_a_diverged_model_has_no_finite_loss(device, kind, value):
-    problem = make(kind, "float32", device)
+    problem = make_problem(kind, "float32", device)
     x = device.put(np.full(problem.dimension, value, np.float32))
     g = device.xp.zeros_like(x)
     for _ in range(2):

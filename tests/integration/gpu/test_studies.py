@@ -37,12 +37,12 @@ Command = Callable[..., CompletedProcess[str]]
 
 def curves(folder: Path) -> Curves:
     """Return the losses at all evaluation points, by algorithm and device."""
-    found: Curves = {}
+    actual: Curves = {}
     for path in sorted(folder.glob("*/trace.h5")):
         run = reader.open_trace(path)
         loss = run["loss_of_mean"].tolist()
-        found[run.trial.algorithm.kind, run.trial.compute.device] = loss
-    return found
+        actual[run.trial.algorithm.kind, run.trial.compute.device] = loss
+    return actual
 
 
 @pytest.mark.timeout(300)
@@ -56,28 +56,30 @@ def curves(folder: Path) -> Curves:
         ("mlp", "float64", 1e-8),
     ],
 )
-def test_host_and_gpu_walk_alike(
+def test_host_and_gpu_loss_curves_match(
     dsgd_bench: Command, tmp_path: Path, kind: str, dtype: str, tolerance: float
 ) -> None:
     study = STUDY.replace("KIND", kind).replace("DTYPE", dtype)
     (tmp_path / "alike.toml").write_text(study)
-    done = dsgd_bench("run", "alike.toml")
-    assert done.returncode == 0, done.stdout + done.stderr
-    found = curves(tmp_path / "results" / "alike")
-    assert len(found) == 6
+    process = dsgd_bench("run", "alike.toml")
+    assert process.returncode == 0, process.stdout + process.stderr
+    actual = curves(tmp_path / "results" / "alike")
+    assert len(actual) == 6
     for algorithm in ("allreduce", "dpsgd", "sgp"):
-        assert found[algorithm, "cuda"] == pytest.approx(
-            found[algorithm, "cpu"], rel=tolerance
+        assert actual[algorithm, "cuda"] == pytest.approx(
+            actual[algorithm, "cpu"], rel=tolerance
         )
 
 
-def test_the_trace_says_on_what_and_how(dsgd_bench: Command, tmp_path: Path) -> None:
+def test_trace_records_device_and_transport(
+    dsgd_bench: Command, tmp_path: Path
+) -> None:
     study = STUDY.replace("KIND", "softmax").replace("DTYPE", "float32")
     (tmp_path / "one.toml").write_text(study)
-    done = dsgd_bench(
+    process = dsgd_bench(
         "run", "one.toml", "--set", "compute.device=cuda", "--set", "algorithm.kind=sgp"
     )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert process.returncode == 0, process.stdout + process.stderr
     (path,) = (tmp_path / "results" / "one").glob("*/trace.h5")
     origin = reader.open_trace(path).provenance
     assert len(origin["gpus"]) == 2

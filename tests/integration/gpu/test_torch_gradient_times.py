@@ -21,10 +21,10 @@ def device() -> None:
         pytest.skip("there is no CUDA device here")
 
 
-def lines_of(capsys, **options):
+def output_lines(capsys, **options):
     short = {"iterations": 2, "warm_up": 1, "compiled": False, "device": "cuda"}
-    asked = ProblemOptions(**{**short, **options})
-    World(1).run(lambda fabric: benchmark_gradients(fabric, asked))
+    requested = ProblemOptions(**{**short, **options})
+    World(1).run(lambda fabric: benchmark_gradients(fabric, requested))
     return capsys.readouterr().out.splitlines()
 
 
@@ -37,13 +37,11 @@ def lines_of(capsys, **options):
         ("float32", "bfloat16"),
     ],
 )
-def test_torch_computes_the_same_gradient_and_nothing_is_below_its_floor(
-    capsys, dtype, precision
-):
+def test_gradients_match_torch_and_times_respect_roofline(capsys, dtype, precision):
     torch = pytest.importorskip("torch", reason="PyTorch is an extra")
     if not torch.cuda.is_available():
         pytest.skip("this PyTorch is not built for CUDA, or sees no device")
-    lines = lines_of(capsys, dtype=dtype, precision=precision)
+    lines = output_lines(capsys, dtype=dtype, precision=precision)
     rows = [line.split() for line in lines if line.split()[0] in NETWORKS]
     assert [row[0] for row in rows] == list(NETWORKS)
     kind = precision if precision != "float32" else dtype

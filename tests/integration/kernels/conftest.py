@@ -16,7 +16,7 @@ from tests.integration.kernels import on_host
 Operation = Callable[..., None]
 
 
-class OnHost:
+class HostBackend:
     """The public functions, dispatched to kernels that were compiled for the host."""
 
     def __init__(self, kernels: Kernels, patch: pytest.MonkeyPatch) -> None:
@@ -36,7 +36,7 @@ class OnHost:
             operate(*vectors)
 
 
-class OnGpu:
+class GpuBackend:
     """The public functions, unmodified."""
 
     def __init__(self, device: arrays.Device) -> None:
@@ -65,9 +65,9 @@ def library(tmp_path_factory):
 @pytest.fixture(
     params=["ascending", "descending", pytest.param("gpu", marks=pytest.mark.gpu)]
 )
-def place(request, monkeypatch):
+def backend(request, monkeypatch):
     if request.param == "gpu":
-        return OnGpu(request.getfixturevalue("device"))
+        return GpuBackend(request.getfixturevalue("device"))
     library = request.getfixturevalue("library")
     ascending = request.param == "ascending"
-    return OnHost(on_host.kernels(library, ascending), monkeypatch)
+    return HostBackend(on_host.kernels(library, ascending), monkeypatch)

@@ -7,7 +7,7 @@ from pathlib import Path
 from dsgd_bench.arrays.kernels import COMPILER_OPTIONS
 
 GLOB = "nvidia/cuda_nvrtc/lib/libnvrtc.so.*"
-OF_CUPY = ("-ftz=true", "--device-as-default-execution-space")
+CUPY_OPTIONS = ("-ftz=true", "--device-as-default-execution-space")
 """Compiler options that CuPy adds to this project's options."""
 
 NAMES = ("libnvrtc.so.12", "libnvrtc.so")
@@ -50,10 +50,12 @@ def compile_for(
     check(library.nvrtcCreateProgram(ctypes.byref(program), code, name, 0, None, None))
     for expression in expressions:
         check(library.nvrtcAddNameExpression(program, expression.encode()))
-    words = [word.encode() for word in (f"-arch={arch}", *COMPILER_OPTIONS, *OF_CUPY)]
+    options = [
+        word.encode() for word in (f"-arch={arch}", *COMPILER_OPTIONS, *CUPY_OPTIONS)
+    ]
     check(
         library.nvrtcCompileProgram(
-            program, len(words), (ctypes.c_char_p * len(words))(*words)
+            program, len(options), (ctypes.c_char_p * len(options))(*options)
         )
     )
     size = ctypes.c_size_t()

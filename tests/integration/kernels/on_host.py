@@ -32,7 +32,7 @@ WARNINGS = (
     "-Wno-unused-function",
 )
 
-LAUNCH = """
+LAUNCHER_TEMPLATE = """
 extern "C" const char* launch_{number}(const unsigned* grid, unsigned threads, bool up,
                                        void** arguments)
 {{
@@ -54,15 +54,23 @@ def build(folder: Path) -> ctypes.CDLL:
 def _compile(library: Path) -> None:
     parts = [f'#include "{path}"' for path in ("on_host.h", *SOURCE_FILES, LAYERS)]
     parts += [
-        LAUNCH.format(number=number, expression=expression)
+        LAUNCHER_TEMPLATE.format(number=number, expression=expression)
         for number, expression in enumerate(EXPRESSIONS)
     ]
     program = library.with_suffix(".cc")
     program.write_text("\n".join(parts))
-    words = [COMPILER, *FLAGS, *WARNINGS, f"-I{HERE}", str(program), "-o", str(library)]
-    done = subprocess.run(words, check=False, capture_output=True, text=True)
-    if done.returncode:
-        raise RuntimeError(done.stderr)
+    command = [
+        COMPILER,
+        *FLAGS,
+        *WARNINGS,
+        f"-I{HERE}",
+        str(program),
+        "-o",
+        str(library),
+    ]
+    process = subprocess.run(command, check=False, capture_output=True, text=True)
+    if process.returncode:
+        raise RuntimeError(process.stderr)
 
 
 def functions(library: ctypes.CDLL, ascending: bool) -> Callable[[str], KernelLauncher]:
@@ -74,17 +82,17 @@ def functions(library: ctypes.CDLL, ascending: bool) -> Callable[[str], KernelLa
         entry.restype = ctypes.c_char_p
 
         def launch(grid, block, arguments):
-            held = [_held(argument) for argument in arguments]
-            places = [ctypes.cast(ctypes.byref(x), ctypes.c_void_p) for x in held]
+            values = [_to_ctypes(argument) for argument in arguments]
+            pointers = [ctypes.cast(ctypes.byref(x), ctypes.c_void_p) for x in values]
             shape = (ctypes.c_uint * 2)(*grid, *[1] * (2 - len(grid)))
-            said = entry(
+            error = entry(
                 shape,
                 ctypes.c_uint(block[0]),
                 ctypes.c_bool(ascending),
-                (ctypes.c_void_p * len(places))(*places),
+                (ctypes.c_void_p * len(pointers))(*pointers),
             )
-            if said:
-                raise RuntimeError(f"{expression}: {said.decode()}")
+            if error:
+                raise RuntimeError(f"{expression}: {error.decode()}")
 
         return launch
 
@@ -97,7 +105,7 @@ def kernels(library: ctypes.CDLL, ascending: bool) -> Kernels:
     return Kernels(function, lambda size, dtype: np.full(size, 77, dtype))
 
 
-def _held(argument):
+def _to_ctypes(argument):
     """Convert a kernel argument to the ctypes value that CuPy would pass."""
     if isinstance(argument, np.ndarray):
         return ctypes.c_void_p(argument.ctypes.data)

@@ -8,102 +8,111 @@ import pytest
 from dsgd_bench.exchanges.codecs import CODECS, FLOAT32_BYTES, allocate_encoded
 
 SIZES = (0, 1, 7, 8, 9, 1000, 100_003)
-SHARE, TURN = 0.1, 3
+DENSITY, TURN = 0.1, 3
 
 TYPES = pytest.mark.parametrize("dtype", ["float32", "float64"])
 
 
-def drawn(size, dtype):
+def wide_range_values(size, dtype):
     """Return numbers whose magnitudes range from fp16 underflow to fp16 overflow."""
     random = np.random.default_rng(size)
     spread = 10.0 ** random.uniform(-9, 6, size)
     return (random.standard_normal(size) * spread).astype(dtype)
 
 
-def few(size, dtype):
+def tied_values(size, dtype):
     """Return numbers with many ties, whose sums are exact in any order."""
-    return np.round(drawn(size, dtype) % 4, 0)  # up to 100,003 x 4 < 2^24
+    return np.round(wide_range_values(size, dtype) % 4, 0)  # up to 100,003 x 4 < 2^24
 
 
-def halfway(size, dtype):
+def halfway_values(size, dtype):
     """Return numbers halfway between two adjacent fp16 or bfloat16 values."""
     random = np.random.default_rng(size)
     odd = 2 * random.integers(2**7, 2**11, size) + 1
     return np.ldexp(odd, random.integers(-30, 6, size)).astype(dtype)
 
 
-def infinite(size, dtype):
-    x = drawn(size, dtype)
+def values_with_infinity(size, dtype):
+    x = wide_range_values(size, dtype)
     x[::5], x[3::7] = np.inf, -np.inf
     return x
 
 
-def no_number(size, dtype):
-    x = infinite(size, dtype)
+def values_with_nan(size, dtype):
+    x = values_with_infinity(size, dtype)
     x[4::11] = np.nan
     return x
 
 
-def between(place, x):
+def put_with_margins(place, x):
     """Copy `x` to the backend at an offset of one element; also return the buffer."""
     frame = place.put(np.concatenate([[42], x, [42]]).astype(x.dtype))
     return frame[1:-1], frame
 
 
-def write(name, values, coded):
-    CODECS[name](values, SHARE).encode(values, coded, TURN)
+def encode(name, values, encoded):
+    CODECS[name](values, DENSITY).encode(values, encoded, TURN)
 
 
-def read(name, coded, out):
-    CODECS[name](out, SHARE).decode(coded, out, TURN)
+def decode(name, encoded, out):
+    CODECS[name](out, DENSITY).decode(encoded, out, TURN)
 
 
 @TYPES
-@pytest.mark.parametrize("values", [drawn, few, halfway, infinite, no_number])
+@pytest.mark.parametrize(
+    "values",
+    [
+        wide_range_values,
+        tied_values,
+        halfway_values,
+        values_with_infinity,
+        values_with_nan,
+    ],
+)
 @pytest.mark.parametrize("name", CODECS)
 @pytest.mark.filterwarnings("ignore:(invalid value|overflow)")
-def test_a_vector_is_coded_as_on_the_host(place, name, values, dtype):
+def test_codec_matches_host(backend, name, values, dtype):
     for size in SIZES:
         x = values(size, dtype)
-        codec = CODECS[name](x, SHARE)
-        expected, here = allocate_encoded(codec, x), np.empty_like(x)
+        codec = CODECS[name](x, DENSITY)
+        expected, on_host = allocate_encoded(codec, x), np.empty_like(x)
         codec.encode(x, expected, TURN)
-        codec.decode(expected, here, TURN)
+        codec.decode(expected, on_host, TURN)
 
-        there, _ = between(place, x)
-        coded = place.put(np.full_like(expected, 99))
-        place.run(partial(write, name), there, coded)
-        found = place.get(coded)
+        on_backend, _ = put_with_margins(backend, x)
+        encoded = backend.put(np.full_like(expected, 99))
+        backend.run(partial(encode, name), on_backend, encoded)
+        actual = backend.get(encoded)
         # the scale is summed in a different order
-        if name == "sign" and values is not few:
+        if name == "sign" and values is not tied_values:
             scales = [
-                each[:FLOAT32_BYTES].view(np.float32) for each in (found, expected)
+                each[:FLOAT32_BYTES].view(np.float32) for each in (actual, expected)
             ]
             np.testing.assert_allclose(*scales, rtol=1e-5)
-            found[:FLOAT32_BYTES] = expected[:FLOAT32_BYTES]
-        np.testing.assert_array_equal(found, expected)
+            actual[:FLOAT32_BYTES] = expected[:FLOAT32_BYTES]
+        np.testing.assert_array_equal(actual, expected)
 
-        there, frame = between(place, np.full_like(x, 7))
-        place.run(partial(read, name), place.put(expected), there)
-        around = place.get(frame)
-        np.testing.assert_array_equal(around[1:-1], here)
+        on_backend, frame = put_with_margins(backend, np.full_like(x, 7))
+        backend.run(partial(decode, name), backend.put(expected), on_backend)
+        around = backend.get(frame)
+        np.testing.assert_array_equal(around[1:-1], on_host)
         assert around[0] == around[-1] == 42
 
 
-def test_what_a_gpu_calls_no_number_stays_none(place):
+def test_gpu_nan_is_preserved(backend):
     """A GPU's NaN has all bits but the sign set, so rounding up would make it -0."""
     x = np.full(3, 0x7FFFFFFF, np.uint32).view(np.float32)
     for name in ("bfloat16", "half"):
-        coded, out = place.put(np.zeros(6, np.uint8)), place.put(np.zeros_like(x))
-        place.run(partial(write, name), place.put(x), coded)
-        place.run(partial(read, name), coded, out)
-        assert np.isnan(place.get(out)).all()
+        encoded, out = backend.put(np.zeros(6, np.uint8)), backend.put(np.zeros_like(x))
+        backend.run(partial(encode, name), backend.put(x), encoded)
+        backend.run(partial(decode, name), encoded, out)
+        assert np.isnan(backend.get(out)).all()
 
 
-def test_the_scale_of_signs_repeats_bit_for_bit(place):
-    x, found = place.put(drawn(100_003, "float32")), []
+def test_sign_scale_is_reproducible_bit_for_bit(backend):
+    x, actual = backend.put(wide_range_values(100_003, "float32")), []
     for _ in range(2):
-        coded = place.put(np.zeros(FLOAT32_BYTES + 100_003 // 8 + 1, np.uint8))
-        place.run(partial(write, "sign"), x, coded)
-        found.append(place.get(coded))
-    np.testing.assert_array_equal(*found)
+        encoded = backend.put(np.zeros(FLOAT32_BYTES + 100_003 // 8 + 1, np.uint8))
+        backend.run(partial(encode, "sign"), x, encoded)
+        actual.append(backend.get(encoded))
+    np.testing.assert_array_equal(*actual)

@@ -14,16 +14,16 @@ def compiler():
     return library
 
 
-TEXTS = {
+SOURCES = {
     "kernels": (kernels.SOURCE_FILES, list(kernels.name_expressions())),
     "layers": ((on_host.LAYERS,), list(convnet.name_expressions())),
 }
 
 
 @pytest.mark.parametrize("arch", ["sm_70", "sm_90"])
-@pytest.mark.parametrize("text", TEXTS)
+@pytest.mark.parametrize("text", SOURCES)
 def test_the_kernels_compile_without_a_gpu(compiler, arch, text):
-    files, names = TEXTS[text]
+    files, names = SOURCES[text]
     source = "".join(path.read_text() for path in files)
     binary, symbols = nvrtc.compile_for(compiler, source, arch, names)
     assert binary.startswith(b"\x7fELF")
@@ -31,6 +31,6 @@ def test_the_kernels_compile_without_a_gpu(compiler, arch, text):
     assert all(symbol.encode() in binary for symbol in symbols)
 
 
-def test_a_mistake_in_a_kernel_is_found(compiler):
+def test_reports_compile_error(compiler):
     with pytest.raises(nvrtc.CompileError, match="undefined"):
         nvrtc.compile_for(compiler, "__global__ void k() { no_such(); }", "sm_90", [])

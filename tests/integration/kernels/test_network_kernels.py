@@ -50,7 +50,7 @@ so that this does not happen.
 """
 
 
-class Emulated(Device):
+class EmulatedGpu(Device):
     """An emulated GPU whose kernels were compiled for the host."""
 
     kind = "emulated"
@@ -93,8 +93,8 @@ def emulated(request, library, monkeypatch):
     return patched
 
 
-def make(kind, dtype, device, **more):
-    settings: dict[str, Any] = {**NETWORKS[kind], **more}
+def make_problem(kind, dtype, device, **overrides):
+    settings: dict[str, Any] = {**NETWORKS[kind], **overrides}
     kind = kind.partition(",")[0]
     return PROBLEMS[kind](**settings, dtype=dtype, seed=1, device=device)
 
@@ -108,55 +108,57 @@ CASES = [
 
 
 @pytest.mark.parametrize(("kind", "dtype"), CASES)
-def test_a_network_of_kernels_has_the_gradient_of_numpys(emulated, kind, dtype):
-    here = make(kind, dtype, HOST)
-    x = here.initial()
+def test_gradient_matches_numpy(emulated, kind, dtype):
+    on_host = make_problem(kind, dtype, HOST)
+    x = on_host.initial()
     x += 0.02 * np.random.default_rng(2).standard_normal(x.size).astype(dtype)
     batch = np.array([3, 1, 4, 1, 5] if kind != "resnet20" else [3, 1])
-    expected, found = np.empty_like(x), np.full_like(x, np.nan)
-    loss = here.gradient(x, batch, expected)
+    expected, actual = np.empty_like(x), np.full_like(x, np.nan)
+    loss = on_host.gradient(x, batch, expected)
     with emulated():
-        there = make(kind, dtype, Emulated())
+        on_device = make_problem(kind, dtype, EmulatedGpu())
         for _ in range(2):  # the second pass reuses dirty memory
-            found_loss = there.gradient(x, batch, found)
-            assert found_loss == pytest.approx(loss, rel=TOLERANCES[dtype])
-            error = np.linalg.norm(found - expected)
+            actual_loss = on_device.gradient(x, batch, actual)
+            assert actual_loss == pytest.approx(loss, rel=TOLERANCES[dtype])
+            error = np.linalg.norm(actual - expected)
             assert error < TOLERANCES[dtype] * np.linalg.norm(expected)
 
 
 @pytest.mark.parametrize("kind", ["mlp", "lenet, colors"])
-def test_a_network_of_kernels_judges_as_numpys_does(emulated, kind):
-    here = make(kind, "float64", HOST)
-    x = here.initial()
+def test_evaluation_matches_numpy(emulated, kind):
+    on_host = make_problem(kind, "float64", HOST)
+    x = on_host.initial()
     with emulated():
-        found = make(kind, "float64", Emulated()).evaluate([x])[0]
-    expected = here.evaluate([x])[0]
-    assert found.loss == pytest.approx(expected.loss, rel=1e-10)
-    assert found.accuracy == expected.accuracy
+        actual = make_problem(kind, "float64", EmulatedGpu()).evaluate([x])[0]
+    expected = on_host.evaluate([x])[0]
+    assert actual.loss == pytest.approx(expected.loss, rel=1e-10)
+    assert actual.accuracy == expected.accuracy
 
 
-def test_judging_with_kernels_takes_statistics_too(emulated):
+def test_evaluation_estimates_batch_norm_statistics(emulated):
     settings: dict[str, Any] = {
         "data": "generated",
         "samples": 3,
         "classes": 2,
         "augmentation": False,
     }
-    here = make("resnet20", "float64", HOST, **settings)
-    x = here.initial()
+    on_host = make_problem("resnet20", "float64", HOST, **settings)
+    x = on_host.initial()
     with emulated():
-        found = make("resnet20", "float64", Emulated(), **settings).evaluate([x])[0]
-    assert found.loss == pytest.approx(here.evaluate([x])[0].loss, rel=1e-10)
+        actual = make_problem(
+            "resnet20", "float64", EmulatedGpu(), **settings
+        ).evaluate([x])[0]
+    assert actual.loss == pytest.approx(on_host.evaluate([x])[0].loss, rel=1e-10)
 
 
 @pytest.mark.parametrize("kind", ["lenet", "resnet20"])
-def test_rounded_products_go_through_columns(emulated, kind):
+def test_reduced_precision_uses_im2col(emulated, kind):
     """TF32 and bfloat16 use im2col and cuBLAS; the emulation does not round."""
-    here = make(kind, "float64", HOST)
-    x = here.initial()
-    expected, found = np.empty_like(x), np.full_like(x, np.nan)
-    here.gradient(x, np.arange(2), expected)
+    on_host = make_problem(kind, "float64", HOST)
+    x = on_host.initial()
+    expected, actual = np.empty_like(x), np.full_like(x, np.nan)
+    on_host.gradient(x, np.arange(2), expected)
     with emulated():
-        there = make(kind, "float64", Emulated("tf32"))
-        there.gradient(x, np.arange(2), found)
-    assert np.linalg.norm(found - expected) < 1e-12 * np.linalg.norm(expected)
+        on_device = make_problem(kind, "float64", EmulatedGpu("tf32"))
+        on_device.gradient(x, np.arange(2), actual)
+    assert np.linalg.norm(actual - expected) < 1e-12 * np.linalg.norm(expected)

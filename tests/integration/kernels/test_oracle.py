@@ -16,19 +16,19 @@ SIZES = (0, 1, 2, 3, 5, 33, 1000, 5003)
 MARGIN = 8
 """Number of guard elements around each array, which must stay unchanged."""
 
-HEAVY = SgdRule(0.3, 0.9, 0.01)
+HEAVY_BALL = SgdRule(0.3, 0.9, 0.01)
 NESTEROV = SgdRule(0.3, 0.9, 0.01, nesterov=True)
 PLAIN = SgdRule(0.3, 0.9)
 ADAM = AdamRule(0.3, 1.7, 0.9, 0.99, 1e-8)
 
 
-def with_scratch(function, *words):
+def with_scratch(function, *arguments):
     """Wrap `function` so that it gets a scratch buffer as its last argument."""
 
     def operate(*vectors):
         kept = function.__annotations__["scratch"]
         made = Scratch(vectors[0]) if kept is Scratch else ScratchPair.like(vectors[0])
-        function(*vectors, *words, scratch=made)
+        function(*vectors, *arguments, scratch=made)
 
     return operate
 
@@ -45,7 +45,7 @@ OPERATIONS = {
     "descend": (2, with_scratch(updates.descend, 0.3, 0.0)),
     "descend, decay": (2, with_scratch(updates.descend, 0.3, 0.1)),
     "update, plain": (3, with_scratch(updates.update, PLAIN)),
-    "update, heavy ball": (3, with_scratch(updates.update, HEAVY)),
+    "update, heavy ball": (3, with_scratch(updates.update, HEAVY_BALL)),
     "update, Nesterov": (3, with_scratch(updates.update, NESTEROV)),
     "update, clipped": (3, with_scratch(updates.update, PLAIN._replace(scale=0.7))),
     "update, clipped and Nesterov": (
@@ -82,24 +82,24 @@ def compare(place, operate, inputs, *, offsets=(), rtol=0.0):
     Each array starts `offset` elements past a 16-byte boundary, between guard margins.
     """
     offsets = offsets or (0,) * len(inputs)
-    here, frames, views = [], [], []
+    on_host, frames, views = [], [], []
     for x, offset in zip(inputs, offsets, strict=True):
         start = MARGIN + offset
         frame = np.full(x.size + 2 * MARGIN + offset, 42, x.dtype)
         frame[start : start + x.size] = x.ravel()
         frames.append(place.put(frame))
         views.append(frames[-1][start : start + x.size].reshape(x.shape))
-        here.append(x.copy())
-    operate(*here)
+        on_host.append(x.copy())
+    operate(*on_host)
     place.run(operate, *views)
-    for expected, frame, offset in zip(here, frames, offsets, strict=True):
-        found, start = place.get(frame), MARGIN + offset
+    for expected, frame, offset in zip(on_host, frames, offsets, strict=True):
+        actual, start = place.get(frame), MARGIN + offset
         end = start + expected.size
-        assert (found[:start] == 42).all()
-        assert (found[end:] == 42).all()
+        assert (actual[:start] == 42).all()
+        assert (actual[end:] == 42).all()
         scale = np.max(np.abs(expected), initial=0.0, where=np.isfinite(expected))
         np.testing.assert_allclose(
-            found[start:end].reshape(expected.shape),
+            actual[start:end].reshape(expected.shape),
             expected,
             rtol=0,
             atol=rtol * float(scale),
@@ -114,39 +114,39 @@ def random():
 @pytest.mark.parametrize("dtype", TYPES)
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_a_kernel_rounds_exactly_as_numpy_does(place, random, name, size, dtype):
+def test_kernel_matches_numpy_bit_for_bit(backend, random, name, size, dtype):
     number, operate = OPERATIONS[name]
     inputs = [random.standard_normal(size).astype(dtype) for _ in range(number)]
-    compare(place, operate, inputs)
+    compare(backend, operate, inputs)
 
 
 @pytest.mark.parametrize("dtype", TYPES)
 @pytest.mark.parametrize("shift", [(1, 1, 1, 1), (3, 3, 3, 3), (0, 1, 0, 1)])
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_a_slice_may_begin_anywhere(place, random, name, shift, dtype):
+def test_unaligned_slices(backend, random, name, shift, dtype):
     number, operate = OPERATIONS[name]
     for size in (1, 2, 77):
         inputs = [random.standard_normal(size).astype(dtype) for _ in range(number)]
-        compare(place, operate, inputs, offsets=shift[:number])
+        compare(backend, operate, inputs, offsets=shift[:number])
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
 @pytest.mark.filterwarnings("ignore:(invalid value|overflow)")
-def test_what_is_no_number_stays_none(place, name):
+def test_nan_is_preserved(backend, name):
     number, operate = OPERATIONS[name]
     x = np.array([np.nan, np.inf, -np.inf, 0.0, 1.0], np.float32)
-    compare(place, operate, [np.roll(x, k) for k in range(number)])
+    compare(backend, operate, [np.roll(x, k) for k in range(number)])
 
 
 @pytest.mark.parametrize("dtype", TYPES)
 @pytest.mark.parametrize("size", SIZES)
-def test_debiasing_divides_by_a_weight_in_the_same_memory(place, random, size, dtype):
+def test_debias_with_weight_in_same_buffer(backend, random, size, dtype):
     packet = random.random(size + 1).astype(dtype)
 
     def operate(packet, z):
         updates.debias(packet[:-1], packet[-1:], z)
 
-    compare(place, operate, [packet, np.empty(size, dtype)])
+    compare(backend, operate, [packet, np.empty(size, dtype)])
 
 
 # --- layers
@@ -158,34 +158,32 @@ SHAPES = ((1, 1), (3, 5), (64, 10), (37, 64), (5, 129), (300, 3), (3000, 16))
 @pytest.mark.parametrize("dtype", TYPES)
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("operate", [layers.add_bias, layers.bias_relu])
-def test_a_bias_is_added_to_every_row(place, random, operate, shape, dtype):
+def test_a_bias_is_added_to_every_row(backend, random, operate, shape, dtype):
     h = random.standard_normal(shape).astype(dtype)
     b = random.standard_normal(shape[1]).astype(dtype)
     for offset in (0, 1):
-        compare(place, operate, [h, b], offsets=(offset, 1))
+        compare(backend, operate, [h, b], offsets=(offset, 1))
 
 
 @pytest.mark.filterwarnings("ignore:(invalid value|overflow)")
-def test_rectifying_keeps_what_is_no_number(place):
+def test_relu_preserves_nan(backend):
     h = np.array([[np.nan, -np.inf, np.inf, -1.0, 0.0]], np.float32)
-    compare(place, layers.bias_relu, [h, np.zeros(5, np.float32)])
+    compare(backend, layers.bias_relu, [h, np.zeros(5, np.float32)])
 
 
 @pytest.mark.parametrize("dtype", TYPES)
 @pytest.mark.parametrize("shape", SHAPES)
-def test_the_gradient_of_a_bias_is_a_sum_over_rows(place, random, shape, dtype):
+def test_bias_gradient_is_row_sum(backend, random, shape, dtype):
     error = random.standard_normal(shape).astype(dtype)
     db = np.empty(shape[1], dtype)
     # rounding error of a sum of shape[0] terms in any order
     rtol = 4 * np.sqrt(shape[0]) * np.finfo(dtype).eps
-    compare(place, layers.bias_backward, [error, db], rtol=rtol)
+    compare(backend, layers.bias_backward, [error, db], rtol=rtol)
 
 
 @pytest.mark.parametrize("dtype", TYPES)
 @pytest.mark.parametrize("shape", SHAPES)
-def test_errors_flow_back_where_the_layer_put_something_out(
-    place, random, shape, dtype
-):
+def test_relu_backward_masks_inactive_units(backend, random, shape, dtype):
     error, h = random.standard_normal((2, *shape)).astype(dtype)
     np.maximum(h, 0, out=h)
     db = np.empty(shape[1], dtype)
@@ -196,38 +194,38 @@ def test_errors_flow_back_where_the_layer_put_something_out(
         h[...] = kept  # the operation leaves unspecified values in h
 
     rtol = 4 * np.sqrt(shape[0]) * np.finfo(dtype).eps  # as above
-    compare(place, operate, [error, h, db], rtol=rtol)
+    compare(backend, operate, [error, h, db], rtol=rtol)
 
 
-def test_a_sum_in_parts_repeats_bit_for_bit(place, random):
-    error = place.put(random.standard_normal((4000, 24)).astype(np.float32))
-    sums = [place.put(np.zeros(24, np.float32)) for _ in range(2)]
+def test_two_stage_sum_is_reproducible_bit_for_bit(backend, random):
+    error = backend.put(random.standard_normal((4000, 24)).astype(np.float32))
+    sums = [backend.put(np.zeros(24, np.float32)) for _ in range(2)]
     for db in sums:
-        place.run(layers.bias_backward, error, db)
-    np.testing.assert_array_equal(*map(place.get, sums))
+        backend.run(layers.bias_backward, error, db)
+    np.testing.assert_array_equal(*map(backend.get, sums))
 
 
 @pytest.mark.parametrize("dtype", TYPES)
 @pytest.mark.parametrize(
     "shape", [(1, 1), (1, 10), (7, 10), (32, 10), (33, 100), (300, 10), (2, 20_000)]
 )
-def test_cross_entropy_gives_loss_and_gradient(place, random, shape, dtype):
+def test_cross_entropy_gives_loss_and_gradient(backend, random, shape, dtype):
     scores = (5 * random.standard_normal(shape)).astype(dtype)
     labels = random.integers(shape[1], size=shape[0])
     loss = np.empty(shape[0] + 1)
     # a few ulps for exp and log, plus a sum of shape[1] terms
     rtol = (8 + np.sqrt(shape[1])) * np.finfo(dtype).eps
-    compare(place, layers.cross_entropy, [scores, labels, loss], rtol=rtol)
+    compare(backend, layers.cross_entropy, [scores, labels, loss], rtol=rtol)
 
 
-def test_the_gradient_of_cross_entropy_is_that_of_the_loss(place, random):
+def test_cross_entropy_gradient_matches_finite_differences(backend, random):
     scores = random.standard_normal((6, 5))
     labels = random.integers(5, size=6)
 
     def loss_at(scores):
-        x, loss = place.put(scores), place.put(np.empty(7))
-        place.run(layers.cross_entropy, x, place.put(labels), loss)
-        return place.get(loss)[0], place.get(x)
+        x, loss = backend.put(scores), backend.put(np.empty(7))
+        backend.run(layers.cross_entropy, x, backend.put(labels), loss)
+        return backend.get(loss)[0], backend.get(x)
 
     _, gradient = loss_at(scores)
     for row, column in [(0, 0), (3, 4), (5, 2)]:
@@ -239,52 +237,52 @@ def test_the_gradient_of_cross_entropy_is_that_of_the_loss(place, random):
         np.testing.assert_allclose(gradient[row, column], slope, rtol=0, atol=1e-9)
 
 
-def test_large_scores_do_not_overflow(place):
+def test_large_scores_do_not_overflow(backend):
     scores, labels = np.array([[3e4, -3e4, 0.0]], np.float32), np.zeros(1, np.int64)
-    compare(place, layers.cross_entropy, [scores, labels, np.empty(2)])
+    compare(backend, layers.cross_entropy, [scores, labels, np.empty(2)])
 
 
 @pytest.mark.filterwarnings("ignore:(invalid value|overflow)")
-def test_a_loss_of_diverged_scores_is_no_number(place):
+def test_diverged_logits_give_nan_loss(backend):
     scores = np.array([[np.nan, 0.0], [1.0, 2.0]], np.float32)
-    loss, x = place.put(np.zeros(3)), place.put(scores)
-    place.run(layers.cross_entropy, x, place.put(np.zeros(2, np.int64)), loss)
-    assert np.isnan(place.get(loss)[0])
+    loss, x = backend.put(np.zeros(3)), backend.put(scores)
+    backend.run(layers.cross_entropy, x, backend.put(np.zeros(2, np.int64)), loss)
+    assert np.isnan(backend.get(loss)[0])
 
 
 @pytest.mark.parametrize("dtype", ["float32", "float64", "uint8", "int64", "int16"])
 @pytest.mark.parametrize("shape", [(9,), (9, 1), (9, 3), (9, 16), (9, 3, 7), (9, 700)])
 @pytest.mark.parametrize("offset", [0, 1])
-def test_gathered_rows_are_those_of_the_indices(place, random, shape, dtype, offset):
+def test_gather_selects_indexed_rows(backend, random, shape, dtype, offset):
     rows = random.integers(100, size=shape).astype(dtype)
     for batch in (0, 1, 40):
         indices = random.integers(-2, len(rows) + 2, size=batch)
         out = np.zeros((batch, *shape[1:]), dtype)
         inputs = [rows, indices, out]
-        compare(place, layers.gather, inputs, offsets=(offset, 0, offset))
+        compare(backend, layers.gather, inputs, offsets=(offset, 0, offset))
 
 
-def test_bfloat16_is_rounded_to_the_nearest_and_ties_to_even(place):
+def test_bfloat16_rounds_to_nearest_even(backend):
     # with 8 bits of mantissa, the neighbors of 1 are 1 - 2^-8 and 1 + 2^-7
     values = [1, 1 + 2**-8, 1 + 3 * 2**-8, 1 + 2**-8 + 2**-20, -1 - 2**-9, 0.0, 1e-40]
     expected = [1, 1, 1 + 2**-6, 1 + 2**-7, -1, 0.0]
     x = np.array([*values, np.inf, -np.inf, np.nan, 3.4e38], np.float32)
-    out = place.put(np.zeros(x.size, np.uint16))
-    place.kernels.to_bfloat16(place.put(x), out)
-    back = (place.get(out).astype(np.uint32) << 16).view(np.float32)
+    out = backend.put(np.zeros(x.size, np.uint16))
+    backend.kernels.to_bfloat16(backend.put(x), out)
+    back = (backend.get(out).astype(np.uint32) << 16).view(np.float32)
     np.testing.assert_array_equal(back[:6], np.array(expected, np.float32))
     np.testing.assert_array_equal(back[7:10], [np.inf, -np.inf, np.nan])
     assert back[10] == np.inf, "3.4e38 is nearer to 2^128 than to the largest number"
 
 
-def test_memory_for_intermediate_sums_is_made_once(place):
-    kernels = place.kernels
+def test_scratch_is_allocated_once(backend):
+    kernels = backend.kernels
     first = kernels.scratch("sums", 100, np.float32)
     assert kernels.scratch("sums", 50, np.float32) is first
     assert kernels.scratch("sums", 101, np.float32) is not first
 
 
-def test_every_kernel_is_compiled_before_the_clock_starts(place):
-    place.kernels.compile_all()
-    called = partial(place.kernels._get)
+def test_compile_all_compiles_every_kernel(backend):
+    backend.kernels.compile_all()
+    called = partial(backend.kernels._get)
     assert called("mean_loss") is called("mean_loss")

@@ -9,10 +9,10 @@ import pytest
 from dsgd_bench.arrays.blas import CUDA_R_16BF, CUDA_R_32F, CUDA_R_64F, Blas
 from tests.integration.kernels import on_host
 
-REALS = {CUDA_R_32F: np.float32, CUDA_R_64F: np.float64, CUDA_R_16BF: np.uint16}
+CUDA_TYPES = {CUDA_R_32F: np.float32, CUDA_R_64F: np.float64, CUDA_R_16BF: np.uint16}
 
 
-def memory(place, count, dtype):
+def view_at(place, count, dtype):
     nbytes = count * np.dtype(dtype).itemsize
     return np.frombuffer((ctypes.c_char * nbytes).from_address(place), dtype)
 
@@ -22,22 +22,24 @@ def operand(place, kind, flip, lead, rows, columns):
     if flip:
         rows, columns = columns, rows
     assert lead >= rows
-    flat = memory(place, lead * columns, REALS[kind])
+    flat = view_at(place, lead * columns, CUDA_TYPES[kind])
     if kind == CUDA_R_16BF:
         flat = (flat.astype(np.uint32) << 16).view(np.float32)
     seen = flat.reshape(columns, lead).T[:rows].astype(np.float64)
     return seen.T if flip else seen
 
 
-def gemm_ex(*words):  # same argument order as cuBLAS
-    flip_a, flip_b, m, n, k, alpha, a, kind_a, lead_a, b, kind_b, lead_b = words[:12]
-    beta, c, kind_c, lead_c, sums, _ = words[12:]
+def gemm_ex(*arguments):  # same argument order as cuBLAS
+    flip_a, flip_b, m, n, k, alpha, a, kind_a, lead_a, b, kind_b, lead_b = arguments[
+        :12
+    ]
+    beta, c, kind_c, lead_c, sums, _ = arguments[12:]
     scalar = np.float64 if sums == 70 else np.float32
-    assert memory(alpha, 1, scalar)[0] == 1
-    assert memory(beta, 1, scalar)[0] == 0
+    assert view_at(alpha, 1, scalar)[0] == 1
+    assert view_at(beta, 1, scalar)[0] == 0
     left = operand(a, kind_a, flip_a, lead_a, m, k)
     right = operand(b, kind_b, flip_b, lead_b, k, n)
-    out = memory(c, lead_c * n, REALS[kind_c]).reshape(n, lead_c)
+    out = view_at(c, lead_c * n, CUDA_TYPES[kind_c]).reshape(n, lead_c)
     out[:, :m] = (left @ right).T
 
 
@@ -78,40 +80,36 @@ def product(request):
 
 
 SHAPES = [(1, 1, 1), (3, 5, 2), (1, 7, 4), (6, 1, 3), (5, 4, 1), (33, 65, 17)]
-FLIPS = [(False, False), (True, False), (False, True), (True, True)]
+TRANSPOSES = [(False, False), (True, False), (False, True), (True, True)]
 
 
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
-@pytest.mark.parametrize("flipped", FLIPS)
+@pytest.mark.parametrize("flipped", TRANSPOSES)
 @pytest.mark.parametrize("shape", SHAPES)
-def test_a_product_is_numpys_whichever_factor_is_transposed(
-    product, shape, flipped, dtype
-):
+def test_matmul_matches_numpy_for_all_transposes(product, shape, flipped, dtype):
     random = np.random.default_rng(1)
     m, k, n = shape
     a = random.standard_normal((m, k)).astype(dtype)
     b = random.standard_normal((k, n)).astype(dtype)
-    found = product(a, b, flipped=flipped)
+    actual = product(a, b, flipped=flipped)
     exact = a.astype(np.float64) @ b.astype(np.float64)
     # rounding error of sums of k products of order one
-    np.testing.assert_allclose(found, exact, rtol=0, atol=8 * k * np.finfo(dtype).eps)
+    np.testing.assert_allclose(actual, exact, rtol=0, atol=8 * k * np.finfo(dtype).eps)
 
 
 @pytest.mark.parametrize(("precision", "bits"), [("tf32", 10), ("bfloat16", 7)])
-def test_less_precise_products_lose_bits_of_their_factors_only(
-    product, precision, bits
-):
+def test_reduced_precision_rounds_only_the_inputs(product, precision, bits):
     random = np.random.default_rng(2)
     a = random.standard_normal((40, 64)).astype(np.float32)
     b = random.standard_normal((64, 30)).astype(np.float32)
-    for flipped in FLIPS:
-        found = product(a, b, precision, flipped)
+    for flipped in TRANSPOSES:
+        actual = product(a, b, precision, flipped)
         # both factors may be truncated to `bits` bits
         bound = 2 * 2**-bits * (np.abs(a) @ np.abs(b))
-        assert (np.abs(found - a.astype(float) @ b.astype(float)) <= bound).all()
+        assert (np.abs(actual - a.astype(float) @ b.astype(float)) <= bound).all()
 
 
-def test_float64_is_multiplied_as_it_is_whatever_the_precision(product):
+def test_float64_ignores_precision_setting(product):
     random = np.random.default_rng(3)
     a, b = random.standard_normal((2, 9, 9))
     # rounding error of sums of nine products

@@ -12,7 +12,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
 
-FLOOR = Roofline(bandwidth=1e10, flop_rate=1e11)
+ROOFLINE = Roofline(bandwidth=1e10, flop_rate=1e11)
 
 
 @pytest.fixture
@@ -20,13 +20,13 @@ def bench(monkeypatch, capsys):
     """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
         "dsgd_bench.bench.gradients.measure_roofline",
-        lambda device, options: FLOOR,
+        lambda device, options: ROOFLINE,
     )
 
     def run(**options):
         short = {"names": ("mlp",), "iterations": 2, "warm_up": 0, "compiled": False}
-        asked = ProblemOptions(**{**short, **options})
-        World(1).run(lambda fabric: benchmark_gradients(fabric, asked))
+        requested = ProblemOptions(**{**short, **options})
+        World(1).run(lambda fabric: benchmark_gradients(fabric, requested))
         return capsys.readouterr().out.splitlines()
 
     return run
@@ -43,7 +43,7 @@ def test_torch_computes_the_same_gradient(bench, name, dtype):
     assert float(row.split()[10]) < {"float64": 1e-10, "float32": 1e-2}[dtype]
 
 
-def test_another_gradient_than_ours_is_refused(bench, monkeypatch):
+def test_rejects_mismatching_gradient(bench, monkeypatch):
     from dsgd_bench.bench.torch_reference import TorchReference
 
     # keeps its initial model
@@ -52,7 +52,7 @@ def test_another_gradient_than_ours_is_refused(bench, monkeypatch):
         bench()
 
 
-def test_a_compiler_that_fails_leaves_a_dash_and_its_reason(bench, monkeypatch):
+def test_compiler_failure_shows_dash_and_reason(bench, monkeypatch):
     from dsgd_bench.bench.torch_reference import TorchReference
 
     def fail(self, positions):
@@ -60,8 +60,10 @@ def test_a_compiler_that_fails_leaves_a_dash_and_its_reason(bench, monkeypatch):
 
     monkeypatch.setattr(TorchReference, "compiled", fail)
     lines = bench(compiled=True)
-    said = "# No compiled mlp: RuntimeError: Failed to find C compiler. Please specify"
-    assert any(line.startswith(said) for line in lines)
+    message = (
+        "# No compiled mlp: RuntimeError: Failed to find C compiler. Please specify"
+    )
+    assert any(line.startswith(message) for line in lines)
     (row,) = [line for line in lines if line.startswith("mlp ")]
     assert row.split()[11:] == [MISSING_CELL] * 5
     assert MISSING_CELL not in row.split()[:11]

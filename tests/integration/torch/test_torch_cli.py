@@ -37,14 +37,14 @@ def Net(shape, classes):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # three launches, in which every rank imports PyTorch
-def test_a_module_in_a_file_is_trained_by_two_ranks(dsgd_bench):
+def test_trains_module_from_file_on_two_ranks(dsgd_bench):
     pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
     (dsgd_bench.folder / "net.py").write_text(NET)
     study = dsgd_bench.study(text=STUDY)
     planned = dsgd_bench("plan", study)
     assert planned.returncode == 0, planned.stderr
-    done = dsgd_bench("run", study)
-    assert done.returncode == 0, done.stderr
+    process = dsgd_bench("run", study)
+    assert process.returncode == 0, process.stderr
     traces = sorted((dsgd_bench.folder / "results" / "tiny").glob("*/trace.h5"))
     assert len(traces) == 3
     for path in traces:
@@ -57,32 +57,32 @@ def test_a_module_in_a_file_is_trained_by_two_ranks(dsgd_bench):
         assert loss[-1] < loss[0] / 2
 
 
-def test_a_module_that_cannot_be_made_is_refused_before_ranks_start(dsgd_bench):
+def test_rejects_invalid_module_before_launch(dsgd_bench):
     pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
     (dsgd_bench.folder / "net.py").write_text("Net = 7\n")
-    done = dsgd_bench("run", dsgd_bench.study(text=STUDY))
-    assert done.returncode == 2
-    assert "which is a int; name a function or class" in done.stderr
+    process = dsgd_bench("run", dsgd_bench.study(text=STUDY))
+    assert process.returncode == 2
+    assert "which is a int; name a function or class" in process.stderr
     assert not list(dsgd_bench.folder.glob("results/*/*/log.txt"))
 
 
-def test_without_torch_the_study_is_refused_and_the_extra_named(dsgd_bench):
+def test_missing_torch_names_the_extra(dsgd_bench):
     (dsgd_bench.folder / "net.py").write_text(NET)
     absent = dsgd_bench.folder / "absent"
     absent.mkdir()
     (absent / "torch.py").write_text("raise ImportError('No module named torch')\n")
-    done = dsgd_bench("run", dsgd_bench.study(text=STUDY), PYTHONPATH=str(absent))
-    assert done.returncode == 2
-    assert done.stderr.count("\n") == 1
-    assert "pip install 'dsgd-bench[torch]'" in done.stderr
+    process = dsgd_bench("run", dsgd_bench.study(text=STUDY), PYTHONPATH=str(absent))
+    assert process.returncode == 2
+    assert process.stderr.count("\n") == 1
+    assert "pip install 'dsgd-bench[torch]'" in process.stderr
 
 
-def test_the_benchmark_of_gradients_prints_the_documented_lines(dsgd_bench):
-    words = ["--problem", "mlp", "--no-compile", "--no-torch", "--threads", "2"]
-    words += ["-i", "2", "-x", "0"]
-    done = dsgd_bench("bench", "problems", *words)
-    assert done.returncode == 0, done.stderr
-    lines = done.stdout.splitlines()
+def test_gradient_benchmark_prints_documented_lines(dsgd_bench):
+    arguments = ["--problem", "mlp", "--no-compile", "--no-torch", "--threads", "2"]
+    arguments += ["-i", "2", "-x", "0"]
+    process = dsgd_bench("bench", "problems", *arguments)
+    assert process.returncode == 0, process.stderr
+    lines = process.stdout.splitlines()
     assert lines[0].startswith("# dsgd-bench problems")
     assert "# Device: cpu, 2 threads, float32" in lines
     assert "# No PyTorch: not asked for" in lines
@@ -92,12 +92,12 @@ def test_the_benchmark_of_gradients_prints_the_documented_lines(dsgd_bench):
         "gradient_over_floor_mlp_32",
     ]
     assert float(figures[1][2]) > 1, "nothing is faster than its floor"
-    assert lines[-1] == "dsgd-bench bench problems " + " ".join(words)
+    assert lines[-1] == "dsgd-bench bench problems " + " ".join(arguments)
 
 
 def test_other_problems_never_load_torch(dsgd_bench):
     trap = dsgd_bench.folder / "trap"
     trap.mkdir()
     (trap / "torch.py").write_text("raise SystemExit('torch was loaded')\n")
-    done = dsgd_bench("run", dsgd_bench.study(), PYTHONPATH=str(trap))
-    assert done.returncode == 0, done.stderr
+    process = dsgd_bench("run", dsgd_bench.study(), PYTHONPATH=str(trap))
+    assert process.returncode == 0, process.stderr

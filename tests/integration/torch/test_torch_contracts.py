@@ -10,10 +10,10 @@ pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here
 @pytest.mark.parametrize(
     "contract",
     [
-        contracts.test_models_are_evaluated_together_as_they_are_alone,
-        contracts.test_a_sample_estimates_the_loss_within_its_error,
-        contracts.test_neither_the_model_nor_the_batch_is_changed,
-        contracts.test_the_parameters_fill_the_model,
+        contracts.test_batched_evaluation_matches_separate_evaluation,
+        contracts.test_subsample_loss_is_within_standard_error,
+        contracts.test_gradient_does_not_modify_model_or_batch,
+        contracts.test_shapes_cover_the_model,
     ],
 )
 def test_contract(contract):
@@ -22,6 +22,4 @@ def test_contract(contract):
 
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
 def test_the_initial_model_is_reproducible(dtype):
-    contracts.test_the_first_model_is_the_same_on_every_rank_and_new_every_time(
-        "torch", dtype
-    )
+    contracts.test_initial_model_is_reproducible_and_a_copy("torch", dtype)

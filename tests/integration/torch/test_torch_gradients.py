@@ -37,7 +37,7 @@ class Weights:
         return self._next(n, m).T
 
 
-def lenet(x: Weights, h: Any, pooling: str) -> Any:
+def reference_lenet(x: Weights, h: Any, pooling: str) -> Any:
     c_in = h.shape[1]
     for c_out in (6, 16):
         w, b = x.convolution(c_out, c_in, 5), x.vector(c_out)
@@ -56,7 +56,7 @@ def lenet(x: Weights, h: Any, pooling: str) -> Any:
     return h
 
 
-def resnet20(x: Weights, h: Any) -> Any:
+def reference_resnet20(x: Weights, h: Any) -> Any:
     def layer(h: Any, c_out: int, stride: int = 1) -> Any:
         w = x.convolution(c_out, h.shape[1], 3)
         h = functional.conv2d(h, w, stride=stride, padding=1)
@@ -67,15 +67,15 @@ def resnet20(x: Weights, h: Any) -> Any:
     for c_out in (16, 32, 64):
         for _ in range(3):
             stride = c_out // h.shape[1]
-            way = h[:, :, ::stride, ::stride]
-            way = functional.pad(way, (0, 0, 0, 0, 0, c_out - h.shape[1]))
-            inside = functional.relu(layer(h, c_out, stride))
-            h = functional.relu(layer(inside, c_out) + way)
+            shortcut = h[:, :, ::stride, ::stride]
+            shortcut = functional.pad(shortcut, (0, 0, 0, 0, 0, c_out - h.shape[1]))
+            hidden = functional.relu(layer(h, c_out, stride))
+            h = functional.relu(layer(hidden, c_out) + shortcut)
     w, b = x.matrix(64, 10), x.vector(10)
     return functional.linear(h.mean(dim=(2, 3)), w, b)
 
 
-def mlp(x: Weights, h: Any) -> Any:
+def reference_mlp(x: Weights, h: Any) -> Any:
     for m in (30, 20, 10):
         w, b = x.matrix(h.shape[1], m), x.vector(m)
         h = functional.linear(h, w, b)
@@ -84,32 +84,38 @@ def mlp(x: Weights, h: Any) -> Any:
 
 
 CASES = [
-    pytest.param(MLP, {"hidden": (30, 20)}, mlp, (64,), id="mlp"),
+    pytest.param(MLP, {"hidden": (30, 20)}, reference_mlp, (64,), id="mlp"),
     pytest.param(
-        LeNet, {}, lambda x, h: lenet(x, h, "max"), (1, 8, 8), id="lenet, digits"
+        LeNet,
+        {},
+        lambda x, h: reference_lenet(x, h, "max"),
+        (1, 8, 8),
+        id="lenet, digits",
     ),
     pytest.param(
         LeNet,
         {"data": "generated", "samples": 100},
-        lambda x, h: lenet(x, h, "max"),
+        lambda x, h: reference_lenet(x, h, "max"),
         (3, 32, 32),
         id="lenet, colors",
     ),
     pytest.param(
         LeNet,
         {"pooling": "average"},
-        lambda x, h: lenet(x, h, "average"),
+        lambda x, h: reference_lenet(x, h, "average"),
         (1, 8, 8),
         id="lenet, average",
     ),
-    pytest.param(ResNet20, {"samples": 100}, resnet20, (3, 32, 32), id="resnet20"),
     pytest.param(
-        ResNet20, {"data": "digits"}, resnet20, (1, 8, 8), id="resnet, digits"
+        ResNet20, {"samples": 100}, reference_resnet20, (3, 32, 32), id="resnet20"
+    ),
+    pytest.param(
+        ResNet20, {"data": "digits"}, reference_resnet20, (1, 8, 8), id="resnet, digits"
     ),
 ]
 
 
-def errors(
+def relative_errors(
     build: Any, settings: dict[str, Any], model: Any, shape: Any, dtype: str, size: int
 ) -> list[float]:
     """Return the relative differences of the gradients of five batches."""
@@ -125,10 +131,10 @@ def errors(
         weights = Weights(x)
         inputs = torch.tensor(problem._data.inputs[batch].reshape(size, *shape))
         labels = torch.tensor(problem._data.labels[batch])
-        there = functional.cross_entropy(model(weights, inputs), labels)
-        there.backward()
+        torch_model = functional.cross_entropy(model(weights, inputs), labels)
+        torch_model.backward()
         assert weights._at == x.size
-        assert loss == pytest.approx(there.item(), rel=1e-5)
+        assert loss == pytest.approx(torch_model.item(), rel=1e-5)
         expected = weights.x.grad.numpy()
         error = np.linalg.norm(g - expected) / np.linalg.norm(expected)
         result.append(float(error))
@@ -136,14 +142,14 @@ def errors(
 
 
 @pytest.mark.parametrize(("build", "settings", "model", "shape"), CASES)
-def test_gradients_in_double_precision_are_pytorchs(
+def test_float64_gradients_match_pytorch(
     build: Any, settings: dict[str, Any], model: Any, shape: Any
 ) -> None:
-    assert max(errors(build, settings, model, shape, "float64", 16)) < 1e-8
+    assert max(relative_errors(build, settings, model, shape, "float64", 16)) < 1e-8
 
 
 @pytest.mark.parametrize(("build", "settings", "model", "shape"), CASES)
-def test_gradients_in_single_precision_are_pytorchs(
+def test_float32_gradients_match_pytorch(
     build: Any, settings: dict[str, Any], model: Any, shape: Any
 ) -> None:
     """Rounding moves some values across the kink of a ReLU, in either implementation.
@@ -152,6 +158,6 @@ def test_gradients_in_single_precision_are_pytorchs(
     single and double precision. Some of the five batches have no such value, whereas a
     bug would affect all of them.
     """
-    found = sorted(errors(build, settings, model, shape, "float32", 4))
-    assert found[0] < 1e-4
-    assert found[-1] < 0.05
+    actual = sorted(relative_errors(build, settings, model, shape, "float32", 4))
+    assert actual[0] < 1e-4
+    assert actual[-1] < 0.05

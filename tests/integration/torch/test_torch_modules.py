@@ -13,7 +13,7 @@ from dsgd_bench.problems import make
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.spec.trial import ProblemSpec
 
-WHY = "PyTorch is an extra of its own, [torch], and not installed here"
+SKIP_REASON = "PyTorch is an extra of its own, [torch], and not installed here"
 
 SMALL: dict[str, Any] = {
     "data": "generated",
@@ -134,16 +134,18 @@ def modules(tmp_path_factory: pytest.TempPathFactory) -> str:
 @pytest.fixture
 def problem(modules: str) -> Any:
     """Return a function that builds a problem from a module in the source above."""
-    pytest.importorskip("torch", reason=WHY)
+    pytest.importorskip("torch", reason=SKIP_REASON)
 
-    def build(name: str, dtype: str = "float64", seed: int = 3, **more: Any) -> Any:
+    def build(
+        name: str, dtype: str = "float64", seed: int = 3, **overrides: Any
+    ) -> Any:
         own = name if name in ("mlp", "resnet20") else f"{modules}:{name}"
-        return make(torch_spec({**SMALL, "module": own, **more}, dtype), seed)
+        return make(torch_spec({**SMALL, "module": own, **overrides}, dtype), seed)
 
     return build
 
 
-def test_the_gradient_is_the_slope_of_the_loss(problem: Any) -> None:
+def test_gradient_matches_finite_differences(problem: Any) -> None:
     smooth = problem("Smooth", shape=(1, 3, 4))
     random = np.random.default_rng(0)
     x = smooth.initial() + 0.1 * random.standard_normal(smooth.dimension)
@@ -156,8 +158,8 @@ def test_the_gradient_is_the_slope_of_the_loss(problem: Any) -> None:
         forward, backward = x.copy(), x.copy()
         forward[d] += h
         backward[d] -= h
-        rise = smooth.gradient(forward, batch, unused)
-        slope[d] = (rise - smooth.gradient(backward, batch, unused)) / (2 * h)
+        loss_change = smooth.gradient(forward, batch, unused)
+        slope[d] = (loss_change - smooth.gradient(backward, batch, unused)) / (2 * h)
     assert np.linalg.norm(g - slope) < 1e-7 * np.linalg.norm(slope)
     assert np.linalg.norm(slope) > 1e-3
 
@@ -165,26 +167,26 @@ def test_the_gradient_is_the_slope_of_the_loss(problem: Any) -> None:
 @pytest.mark.parametrize(
     ("dtype", "tolerance"), [("float64", 1e-12), ("float32", 1e-5)]
 )
-def test_the_module_mlp_is_the_problem_mlp(
+def test_mlp_module_matches_native_mlp(
     problem: Any, dtype: str, tolerance: float
 ) -> None:
     """Two independent implementations agree up to rounding error."""
-    theirs = problem("mlp", dtype)
-    ours = MLP(**SMALL, hidden=(64,), regularization=0.0, seed=3, dtype=dtype)
-    x = theirs.initial()
-    turned = in_order_of_ours(x)
+    pytorch = problem("mlp", dtype)
+    native = MLP(**SMALL, hidden=(64,), regularization=0.0, seed=3, dtype=dtype)
+    x = pytorch.initial()
+    transposed = to_native_layout(x)
     batch = np.arange(20)
     g, h = np.empty_like(x), np.empty_like(x)
-    loss = theirs.gradient(x, batch, g)
-    assert ours.gradient(turned, batch, h) == pytest.approx(loss, rel=tolerance)
-    difference = np.linalg.norm(in_order_of_ours(g) - h)
+    loss = pytorch.gradient(x, batch, g)
+    assert native.gradient(transposed, batch, h) == pytest.approx(loss, rel=tolerance)
+    difference = np.linalg.norm(to_native_layout(g) - h)
     assert difference < tolerance * np.linalg.norm(h)
-    evaluated, expected = theirs.evaluate([x])[0], ours.evaluate([turned])[0]
+    evaluated, expected = pytorch.evaluate([x])[0], native.evaluate([transposed])[0]
     assert evaluated.loss == pytest.approx(expected.loss, rel=tolerance)
     assert evaluated.accuracy == expected.accuracy
 
 
-def in_order_of_ours(x: Any) -> Any:
+def to_native_layout(x: Any) -> Any:
     """Return the PyTorch MLP's vector with its matrices transposed to (in, out)."""
     parts, start = [], 0
     for n, m in ((12, 64), (64, 4)):
@@ -195,7 +197,7 @@ def in_order_of_ours(x: Any) -> Any:
     return np.concatenate(parts)
 
 
-def test_parameters_and_gradients_are_the_flat_vectors_themselves(problem: Any) -> None:
+def test_parameters_and_gradients_alias_flat_vectors(problem: Any) -> None:
     mlp = problem("mlp")
     x, g = mlp.initial(), np.empty(mlp.dimension)
     mlp.gradient(x, np.arange(5), g)
@@ -213,7 +215,7 @@ def test_parameters_and_gradients_are_the_flat_vectors_themselves(problem: Any) 
     assert np.all(g[: trained[0].numel()] == 7.0)
 
 
-def test_any_of_several_vectors_may_take_turns(problem: Any) -> None:
+def test_alternating_vectors_are_rebound(problem: Any) -> None:
     """Use more vectors than the view cache holds, so evicted views are rebuilt."""
     mlp = problem("mlp")
     batch = np.arange(5)
@@ -223,13 +225,13 @@ def test_any_of_several_vectors_may_take_turns(problem: Any) -> None:
         expected.append(np.empty_like(x))
         mlp.gradient(x, batch, expected[-1])
     for _ in range(2):
-        for x, right in zip(models, expected, strict=True):
+        for x, correct in zip(models, expected, strict=True):
             g = np.full_like(x, np.nan)
             mlp.gradient(x, batch, g)
-            assert np.array_equal(g, right)
+            assert np.array_equal(g, correct)
 
 
-def test_the_model_may_be_for_reading_only(problem: Any) -> None:
+def test_accepts_read_only_model(problem: Any) -> None:
     mlp = problem("mlp")
     x, g = mlp.initial(), np.empty(mlp.dimension)
     loss = mlp.gradient(x, np.arange(5), g)
@@ -238,7 +240,7 @@ def test_the_model_may_be_for_reading_only(problem: Any) -> None:
     assert mlp.gradient(fixed, np.arange(5), g) == loss
 
 
-def test_shared_parameters_count_once_and_frozen_ones_not_at_all(problem: Any) -> None:
+def test_tied_parameters_count_once_and_frozen_are_excluded(problem: Any) -> None:
     tied = problem("tied")
     assert tied.dimension == 12 * 12 + 3
     g = np.full(tied.dimension, np.nan)
@@ -251,29 +253,33 @@ def test_shared_parameters_count_once_and_frozen_ones_not_at_all(problem: Any) -
     assert parts == [slice(3, 147), unused]
 
 
-def test_what_is_told_to_be_ready_is_final_and_the_last_layer_comes_first(
+def test_ready_slices_are_final_and_last_to_first(
     problem: Any,
 ) -> None:
     mlp = problem("mlp")
     x, g = mlp.initial(), np.full(mlp.dimension, np.nan)
-    told: list[tuple[slice, Any]] = []
+    reported: list[tuple[slice, Any]] = []
     mlp.gradient(
-        x, np.arange(9), g, ready=lambda part: told.append((part, g[part].copy()))
+        x, np.arange(9), g, ready=lambda part: reported.append((part, g[part].copy()))
     )
-    assert sum(part.stop - part.start for part, _ in told) == mlp.dimension
-    assert all(np.array_equal(values, g[part]) for part, values in told)
-    ends = [mlp.dimension, *(part.start for part, _ in told)]
-    assert ends == [*(part.stop for part, _ in told), 0], "from the end to the start"
-    assert told[0][0].start >= mlp.dimension - (64 * 4 + 4), "the last layer at first"
-    assert len(told) > 1
-    count = len(told)
+    assert sum(part.stop - part.start for part, _ in reported) == mlp.dimension
+    assert all(np.array_equal(values, g[part]) for part, values in reported)
+    ends = [mlp.dimension, *(part.start for part, _ in reported)]
+    assert ends == [*(part.stop for part, _ in reported), 0], (
+        "from the end to the start"
+    )
+    assert reported[0][0].start >= mlp.dimension - (64 * 4 + 4), (
+        "the last layer at first"
+    )
+    assert len(reported) > 1
+    count = len(reported)
     again = np.empty_like(g)
     mlp.gradient(x, np.arange(9), again)
     assert np.array_equal(again, g)
-    assert len(told) == count, "nobody asked this time"
+    assert len(reported) == count, "nobody asked this time"
 
 
-def test_a_module_that_draws_draws_the_same_for_the_same_batch(problem: Any) -> None:
+def test_random_module_is_deterministic_per_batch(problem: Any) -> None:
     dropped = problem("dropped")
     x = dropped.initial()
     first, other, again = (np.empty_like(x) for _ in range(3))
@@ -286,7 +292,7 @@ def test_a_module_that_draws_draws_the_same_for_the_same_batch(problem: Any) -> 
     assert (one.loss, one.accuracy) == (two.loss, two.accuracy)
 
 
-def test_a_judgment_does_not_depend_on_what_was_trained_before(problem: Any) -> None:
+def test_evaluation_is_independent_of_training_history(problem: Any) -> None:
     """Running statistics are re-estimated for the model being evaluated."""
     normed, fresh = problem("normed"), problem("normed")
     x = normed.initial() + 0.3
@@ -302,13 +308,13 @@ def test_a_judgment_does_not_depend_on_what_was_trained_before(problem: Any) -> 
 
 
 @pytest.mark.parametrize("name", ["mlp", "drawn_by_others"])
-def test_the_first_model_is_drawn_from_the_seed(problem: Any, name: str) -> None:
+def test_initial_model_depends_on_seed(problem: Any, name: str) -> None:
     one = problem(name, "float32").initial()
     np.testing.assert_array_equal(one, problem(name, "float32").initial())
     assert not np.array_equal(one, problem(name, "float32", seed=4).initial())
 
 
-def test_resnet20_has_the_parameters_of_its_paper(problem: Any) -> None:
+def test_resnet20_parameter_count_matches_paper(problem: Any) -> None:
     """ResNet-20 has 0.27 million parameters (He et al. 2016, table 6).
 
     For 32 x 32 x 3 inputs and ten classes, convolutions have 432 + 3 * 2 * (2304 + 9216
@@ -325,7 +331,7 @@ def test_resnet20_has_the_parameters_of_its_paper(problem: Any) -> None:
     assert np.all(np.isfinite(g))
 
 
-REFUSED = [
+INVALID_MODULES = [
     ("fails", {}, "RuntimeError: there is no such layer"),
     ("no_module", {}, "returns a int"),
     ("no_parameters", {}, "no parameters to train"),
@@ -342,17 +348,17 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("name", "more", "why"), REFUSED)
-def test_a_module_that_cannot_be_a_problem_is_refused_in_a_sentence(
-    problem: Any, name: str, more: dict[str, Any], why: str
+@pytest.mark.parametrize(("name", "overrides", "reason"), INVALID_MODULES)
+def test_rejects_unusable_module(
+    problem: Any, name: str, overrides: dict[str, Any], reason: str
 ) -> None:
-    with pytest.raises(ConfigError, match=why) as refused:
-        problem(name, **more)
-    assert "\n" not in str(refused.value)
+    with pytest.raises(ConfigError, match=reason) as raised:
+        problem(name, **overrides)
+    assert "\n" not in str(raised.value)
 
 
 @pytest.mark.parametrize(
-    ("module", "why"),
+    ("module", "reason"),
     [
         ("resnet", "use one of: mlp, lenet, resnet20"),
         ("nowhere.py:build", "there is no file nowhere.py in"),
@@ -360,48 +366,46 @@ def test_a_module_that_cannot_be_a_problem_is_refused_in_a_sentence(
         ("json.decoder:NaN", "which is a float"),
     ],
 )
-def test_a_module_that_cannot_be_found_is_refused_in_a_sentence(
-    module: str, why: str
-) -> None:
-    pytest.importorskip("torch", reason=WHY)
-    with pytest.raises(ConfigError, match=why):
+def test_rejects_unknown_module(module: str, reason: str) -> None:
+    pytest.importorskip("torch", reason=SKIP_REASON)
+    with pytest.raises(ConfigError, match=reason):
         make(torch_spec({**SMALL, "module": module}), seed=0)
 
 
-def test_a_file_that_fails_is_refused_with_what_it_says(tmp_path: Any) -> None:
-    pytest.importorskip("torch", reason=WHY)
+def test_reports_error_of_module_file(tmp_path: Any) -> None:
+    pytest.importorskip("torch", reason=SKIP_REASON)
     path = tmp_path / "broken.py"
     path.write_text("import torchvision_of_the_future\n")
     with pytest.raises(ConfigError, match="torchvision_of_the_future"):
         make(torch_spec({**SMALL, "module": f"{path}:net"}), seed=0)
 
 
-def python(code: str, **environment: str) -> str:
-    done = subprocess.run(
+def run_python(code: str, **environment: str) -> str:
+    process = subprocess.run(
         [sys.executable, "-W", "error", "-c", code],
         check=False,
         capture_output=True,
         text=True,
         env={**os.environ, **environment},
     )
-    assert not done.stderr
-    return done.stdout
+    assert not process.stderr
+    return process.stdout
 
 
-def test_without_torch_one_sentence_names_the_extra() -> None:
-    said = python(
+def test_missing_torch_names_the_extra() -> None:
+    message = run_python(
         "import sys; sys.modules['torch'] = None\n"
         "from dsgd_bench.errors import ConfigError\n"
         "from dsgd_bench.problems import PROBLEMS\n"
         "try: PROBLEMS['torch']()\n"
         "except ConfigError as error: print(error)\n"
     )
-    assert "pip install 'dsgd-bench[torch]'" in said
-    assert said.count("\n") == 1
+    assert "pip install 'dsgd-bench[torch]'" in message
+    assert message.count("\n") == 1
 
 
-def test_torch_takes_the_threads_that_the_rank_was_given() -> None:
-    pytest.importorskip("torch", reason=WHY)
+def test_torch_uses_the_ranks_thread_count() -> None:
+    pytest.importorskip("torch", reason=SKIP_REASON)
     code = (
         "from dsgd_bench.problems import PROBLEMS; import sys\n"
         "assert 'torch' not in sys.modules\n"
@@ -409,4 +413,4 @@ def test_torch_takes_the_threads_that_the_rank_was_given() -> None:
         "print(sys.modules['torch'].get_num_threads())\n"
     )
     threads = dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS"), "1")
-    assert python(code, **threads) == "1\n"
+    assert run_python(code, **threads) == "1\n"

@@ -41,21 +41,21 @@ class OneGuess(Pairs):
 @pytest.fixture
 def problem(tmp_path: Path) -> Any:
     """Return a function that builds a problem from a module above, or from a path."""
-    why = "PyTorch is an extra of its own, [torch], and not installed here"
-    pytest.importorskip("torch", reason=why)
+    reason = "PyTorch is an extra of its own, [torch], and not installed here"
+    pytest.importorskip("torch", reason=reason)
     (tmp_path / "modules.py").write_text(MODULES)
     (tmp_path / "text").write_text(TEXT)
 
-    def build(name: str, **more: Any) -> Any:
+    def build(name: str, **overrides: Any) -> Any:
         module = name if ":" in name else f"{tmp_path}/modules.py:{name}"
         file = {"data": "text", "file": str(tmp_path / "text"), "length": 6}
-        settings = {"module": module, **file, **more}
+        settings = {"module": module, **file, **overrides}
         return make(ProblemSpec("torch", dtype="float64", settings=settings), seed=3)
 
     return build
 
 
-def test_loss_gradient_and_accuracy_are_over_all_bytes(
+def test_loss_gradient_and_accuracy_cover_all_positions(
     problem: Any, tmp_path: Path
 ) -> None:
     pairs, data = problem("Pairs"), text.load(str(tmp_path / "text"), 6)
@@ -72,21 +72,21 @@ def test_loss_gradient_and_accuracy_are_over_all_bytes(
     expected = -np.log(shares[last, following]).mean()
     assert loss == pytest.approx(expected, rel=1e-12)
     np.testing.assert_allclose(g.reshape(n, n), slope, rtol=0, atol=1e-15)
-    [found] = pairs.evaluate([x])
-    assert found.loss == pytest.approx(
+    [actual] = pairs.evaluate([x])
+    assert actual.loss == pytest.approx(
         -np.log(shares[data.inputs, data.labels]).mean(), rel=1e-12
     )
-    guessed = table.argmax(axis=1)[data.held_inputs] == data.held_labels
-    assert found.accuracy == pytest.approx(guessed.mean(), rel=1e-12)
+    predicted = table.argmax(axis=1)[data.held_inputs] == data.held_labels
+    assert actual.accuracy == pytest.approx(predicted.mean(), rel=1e-12)
 
 
-def test_shards_are_by_chapter(problem: Any) -> None:
+def test_non_iid_shards_are_sections_of_the_text(problem: Any) -> None:
     pairs = problem("Pairs")
     assert pairs.labels.shape == (pairs.samples,)
     assert set(pairs.labels) == set(range(text.SECTIONS))
 
 
-def test_the_example_sees_nothing_of_what_it_predicts(problem: Any) -> None:
+def test_example_model_is_causal(problem: Any) -> None:
     """Also check that the initial model predicts all symbols about equally."""
     import torch
 
@@ -98,13 +98,13 @@ def test_the_example_sees_nothing_of_what_it_predicts(problem: Any) -> None:
     other = one.clone()
     other[0, 3] = 1
     with torch.no_grad():
-        moved = (language._module(one) - language._module(other)).abs().amax(dim=2)
-    assert moved[0, :3].max() < 1e-12
-    assert moved[0, 3:].min() > 1e-6
+        change = (language._module(one) - language._module(other)).abs().amax(dim=2)
+    assert change[0, :3].max() < 1e-12
+    assert change[0, 3:].min() > 1e-6
 
 
 @pytest.mark.parametrize(
-    ("name", "more", "said"),
+    ("name", "overrides", "message"),
     [
         ("OneGuess", {}, r"must return logits of shape \(2, 6, 15\)"),
         ("Pairs", {"samples": 60}, "only to generated data"),
@@ -112,8 +112,8 @@ def test_the_example_sees_nothing_of_what_it_predicts(problem: Any) -> None:
         ("Pairs", {"length": 10_000}, "fewer than two sequences"),
     ],
 )
-def test_what_cannot_be_is_refused(
-    problem: Any, name: str, more: dict[str, Any], said: str
+def test_rejects_invalid_settings(
+    problem: Any, name: str, overrides: dict[str, Any], message: str
 ) -> None:
-    with pytest.raises(ConfigError, match=said):
-        problem(name, **more)
+    with pytest.raises(ConfigError, match=message):
+        problem(name, **overrides)

@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench.arrays import convnet, kernels
 
-STUB = """
+CUPY_STUB = """
 from types import SimpleNamespace as Space
 
 
@@ -42,13 +42,15 @@ cuda = Space(
 """
 
 
-def stub(folder: Path, *, count: str = "no_device", driver: int = 13000) -> None:
-    text = STUB.replace("COUNT", count).replace("DRIVER", str(driver))
+def write_cupy_stub(
+    folder: Path, *, count: str = "no_device", driver: int = 13000
+) -> None:
+    text = CUPY_STUB.replace("COUNT", count).replace("DRIVER", str(driver))
     (folder / "cupy.py").write_text(text)
     (folder / "cupyx.py").write_text("")
 
 
-def said(folder: Path, code: str = "arrays.get_device('cuda')") -> str:
+def run_and_capture(folder: Path, code: str = "arrays.get_device('cuda')") -> str:
     """Return the error message that running `code` produces."""
     program = (
         f"import sys; sys.path.insert(0, {str(folder)!r})\n"
@@ -57,47 +59,47 @@ def said(folder: Path, code: str = "arrays.get_device('cuda')") -> str:
         f"try:\n    {code}\n"
         "except DsgdError as error:\n    print(error)"
     )
-    done = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-c", program], check=False, capture_output=True, text=True
     )
-    assert done.stderr == ""
-    return done.stdout.strip()
+    assert process.stderr == ""
+    return process.stdout.strip()
 
 
-def test_a_missing_cupy_is_named_with_the_extra_that_brings_it(tmp_path):
+def test_missing_cupy_names_the_extra(tmp_path):
     (tmp_path / "cupy.py").write_text("raise ImportError('No module named cupy')")
-    text = said(tmp_path)
+    text = run_and_capture(tmp_path)
     assert "CuPy cannot be imported" in text
     assert "dsgd-bench[cuda12]" in text
 
 
-def test_a_host_without_a_gpu_is_told_from_an_old_driver(tmp_path):
-    stub(tmp_path)
-    text = said(tmp_path)
+def test_reports_missing_gpu(tmp_path):
+    write_cupy_stub(tmp_path)
+    text = run_and_capture(tmp_path)
     assert "no GPU that this process can use (cudaErrorNoDevice" in text
     assert "compute.device = 'cpu'" in text
 
 
-def test_a_driver_that_is_too_old_is_told_which_cuda_it_serves(tmp_path):
-    stub(tmp_path, driver=12020)
-    text = said(tmp_path)
+def test_reports_old_driver_with_versions(tmp_path):
+    write_cupy_stub(tmp_path, driver=12020)
+    text = run_and_capture(tmp_path)
     assert "supports CUDA up to 12.2 and the installed CuPy needs 13.2" in text
 
 
-def test_two_cupy_packages_are_refused_by_name(tmp_path):
-    stub(tmp_path)
+def test_rejects_two_cupy_packages(tmp_path):
+    write_cupy_stub(tmp_path)
     for name in ("cupy-cuda12x", "cupy-cuda13x", "cupy-xarray"):
         info = tmp_path / f"{name.replace('-', '_')}-14.0.dist-info"
         info.mkdir()
         (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\n")
-    text = said(tmp_path)
+    text = run_and_capture(tmp_path)
     assert "cupy-cuda12x and cupy-cuda13x are installed side by side" in text
     assert "pip uninstall cupy-cuda12x cupy-cuda13x, then" in text
 
 
-def test_a_precision_that_a_gpu_lacks_is_refused(tmp_path):
-    stub(tmp_path, count="lambda: 1")
-    text = said(tmp_path, "arrays.get_device('cuda', 0, 'tf32')")
+def test_rejects_unsupported_precision(tmp_path):
+    write_cupy_stub(tmp_path, count="lambda: 1")
+    text = run_and_capture(tmp_path, "arrays.get_device('cuda', 0, 'tf32')")
     assert "compute capability 7.0, but tf32 needs" in text
 
 
@@ -108,20 +110,20 @@ def test_a_precision_that_a_gpu_lacks_is_refused(tmp_path):
         "cupy.cuda.runtime.CUDARuntimeError('cudaErrorMemoryAllocation: ...')",
     ],
 )
-def test_exhausted_memory_names_rank_and_free_memory(tmp_path, error):
-    stub(tmp_path, count="lambda: 1")
+def test_out_of_memory_error_names_rank_and_free_memory(tmp_path, error):
+    write_cupy_stub(tmp_path, count="lambda: 1")
     code = (
         "import cupy; GPU = arrays.get_device('cuda')\n"
         f"    with GPU.catch_out_of_memory(3):\n        raise {error}"
     )
-    text = said(tmp_path, code)
+    text = run_and_capture(tmp_path, code)
     assert text.startswith("rank 3 ran out of memory on GPU 0: ")
     assert "0.25 GiB of 8 GiB are free" in text
     assert "smaller batch" in text
 
 
-def test_other_errors_of_the_driver_are_not_taken_for_memory(tmp_path):
-    stub(tmp_path, count="lambda: 1")
+def test_other_driver_errors_pass_through(tmp_path):
+    write_cupy_stub(tmp_path, count="lambda: 1")
     code = (
         "import cupy; GPU = arrays.get_device('cuda')\n"
         "    wrong = cupy.cuda.runtime.CUDARuntimeError\n"
@@ -131,12 +133,12 @@ def test_other_errors_of_the_driver_are_not_taken_for_memory(tmp_path):
         "    except wrong as error:\n"
         "        print(error)"
     )
-    assert said(tmp_path, code) == "cudaErrorLaunch"
+    assert run_and_capture(tmp_path, code) == "cudaErrorLaunch"
 
 
-def test_a_peers_memory_is_attributed_to_the_current_device(tmp_path):
+def test_peer_memory_is_attributed_to_current_device(tmp_path):
     """CuPy's ufuncs warn about arrays of another device."""
-    stub(tmp_path)
+    write_cupy_stub(tmp_path)
     with (tmp_path / "cupy.py").open("a") as file:
         file.write(
             "import sys\n"
@@ -151,11 +153,11 @@ def test_a_peers_memory_is_attributed_to_the_current_device(tmp_path):
         "from dsgd_bench.arrays import memory\n"
         "    print(memory.PeerIpcVector(b'', 4, 'float32').vector)"
     )
-    assert said(tmp_path, code) == "3"
+    assert run_and_capture(tmp_path, code) == "3"
 
 
 def test_compile_all_compiles_every_source_file(tmp_path):
-    stub(tmp_path)
+    write_cupy_stub(tmp_path)
     with (tmp_path / "cupy.py").open("a") as file:
         file.write(
             "def RawModule(code, options, name_expressions):\n"
@@ -169,4 +171,4 @@ def test_compile_all_compiles_every_source_file(tmp_path):
         "    cuda.compile_all()"
     )
     expected = [*kernels.name_expressions(), *convnet.name_expressions()]
-    assert said(tmp_path, code).splitlines() == expected
+    assert run_and_capture(tmp_path, code).splitlines() == expected

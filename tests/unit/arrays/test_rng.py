@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.arrays.rng import BLOCK_STEPS, StepDraws, generator
 
-ADDRESSES = [
+STREAM_KEYS = [
     (0, "batches", 0, 0),
     (1, "batches", 0, 0),
     (0, "slowdown", 0, 0),
@@ -17,14 +17,14 @@ ADDRESSES = [
 ]
 
 
-def test_the_same_address_gives_the_same_numbers() -> None:
-    for address in ADDRESSES:
-        first, again = generator(*address), generator(*address)
+def test_same_key_gives_same_numbers() -> None:
+    for key in STREAM_KEYS:
+        first, again = generator(*key), generator(*key)
         np.testing.assert_array_equal(first.random(50), again.random(50))
 
 
-def test_other_addresses_give_other_numbers() -> None:
-    numbers = [generator(*address).random(1000) for address in ADDRESSES]
+def test_different_keys_give_different_numbers() -> None:
+    numbers = [generator(*key).random(1000) for key in STREAM_KEYS]
     for one, other in combinations(numbers, 2):
         assert not np.isin(one, other).any()
 
@@ -34,12 +34,12 @@ def test_neighboring_steps_do_not_overlap() -> None:
     assert not np.isin(second.random(1000), first.random(100_000)).any()
 
 
-def test_a_negative_seed_is_refused() -> None:
+def test_rejects_negative_seed() -> None:
     with pytest.raises(OverflowError):
         generator(-1, "batches")
 
 
-def test_draws_do_not_depend_on_the_order_of_asking() -> None:
+def test_draws_are_independent_of_access_order() -> None:
     draws = StepDraws(3, "neighbor", 1)
     steps = [0, BLOCK_STEPS - 1, BLOCK_STEPS, 5 * BLOCK_STEPS + 7, 1]
     forward = {step: StepDraws(3, "neighbor", 1)[step] for step in steps}
@@ -48,11 +48,11 @@ def test_draws_do_not_depend_on_the_order_of_asking() -> None:
 
 def test_draws_are_uniform_and_differ_between_ranks() -> None:
     draws, others = StepDraws(3, "neighbor", 1), StepDraws(3, "neighbor", 2)
-    mine = np.array([draws[step] for step in range(4000)])
-    theirs = np.array([others[step] for step in range(4000)])
-    assert mine.min() >= 0.0
-    assert mine.max() < 1.0
-    assert len(set(mine)) == 4000
+    this_rank = np.array([draws[step] for step in range(4000)])
+    other_rank = np.array([others[step] for step in range(4000)])
+    assert this_rank.min() >= 0.0
+    assert this_rank.max() < 1.0
+    assert len(set(this_rank)) == 4000
     # five standard deviations of a mean, and of a correlation, of 4000 numbers
-    assert abs(mine.mean() - 0.5) < 5 / np.sqrt(12 * 4000)
-    assert abs(np.corrcoef(mine, theirs)[0, 1]) < 5 / np.sqrt(4000)
+    assert abs(this_rank.mean() - 0.5) < 5 / np.sqrt(12 * 4000)
+    assert abs(np.corrcoef(this_rank, other_rank)[0, 1]) < 5 / np.sqrt(4000)

@@ -14,7 +14,7 @@ STAR_AND_AN_EDGE = "# a star\n0 1\n1 0\n0 2 # outward\n2 0\n\n1 2\n"
 
 
 @pytest.fixture
-def listed(tmp_path: Path) -> Callable[..., Graph]:
+def load_edge_list(tmp_path: Path) -> Callable[..., Graph]:
     """Return a function that writes text to a file and loads it as a graph."""
 
     def read(text: str, size: int) -> Graph:
@@ -24,24 +24,24 @@ def listed(tmp_path: Path) -> Callable[..., Graph]:
     return read
 
 
-def test_a_file_lists_edges(listed: Callable[..., Graph]) -> None:
-    graph = listed(STAR_AND_AN_EDGE, 3)
+def test_reads_directed_edges(load_edge_list: Callable[..., Graph]) -> None:
+    graph = load_edge_list(STAR_AND_AN_EDGE, 3)
     assert graph.phases == (((1, 2), (0, 2), (0,)),)
     assert graph.directed
     np.testing.assert_allclose(graph.shares()[:, 1], 1 / 3)
     np.testing.assert_array_equal(graph.shares()[:, 2], [1 / 2, 0, 1 / 2])
 
 
-def test_a_file_with_every_edge_both_ways_is_undirected(
-    listed: Callable[..., Graph],
+def test_symmetric_edge_list_is_undirected(
+    load_edge_list: Callable[..., Graph],
 ) -> None:
-    graph = listed("0 1\n1 0\n1 2\n2 1\n2 0\n0 2\n", 3)
+    graph = load_edge_list("0 1\n1 0\n1 2\n2 1\n2 0\n0 2\n", 3)
     assert not graph.directed
     assert graph.phases == graphs.make("complete", 3).phases
 
 
-def test_a_file_may_say_how_much_mass_goes_where(listed: Callable[..., Graph]) -> None:
-    graph = listed("0 2 0.25\n0 1 0.5\n1 0 0.75\n2 0 0.125\n", 3)
+def test_reads_explicit_shares(load_edge_list: Callable[..., Graph]) -> None:
+    graph = load_edge_list("0 2 0.25\n0 1 0.5\n1 0 0.75\n2 0 0.125\n", 3)
     expected = [[0.25, 0.75, 0.125], [0.5, 0.25, 0], [0.25, 0, 0.875]]
     np.testing.assert_array_equal(graph.shares(), expected)
     assert graph.directed, "unequal shares need push-sum although edges go both ways"
@@ -63,8 +63,8 @@ def test_a_file_may_say_how_much_mass_goes_where(listed: Callable[..., Graph]) -
         "A ring\nTo;From;Note\n1;0;a\n2;1;b\n0;2;c\n",
     ],
 )
-def test_exported_edge_lists_give_the_same_graph(listed, text):
-    graph = listed(text, 3)
+def test_exported_edge_lists_give_the_same_graph(load_edge_list, text):
+    graph = load_edge_list(text, 3)
     assert graph.phases == (((1,), (2,), (0,)),)
     np.testing.assert_array_equal(graph.shares()[:, 0], [0.5, 0.5, 0])
 
@@ -78,24 +78,26 @@ def test_exported_edge_lists_give_the_same_graph(listed, text):
         "source,target,weight\n0,1,0.25\n1,0,5E-01\n",
     ],
 )
-def test_exported_weights_are_shares(listed, text):
-    np.testing.assert_array_equal(listed(text, 2).shares(), [[0.75, 0.5], [0.25, 0.5]])
+def test_exported_weights_are_shares(load_edge_list, text):
+    np.testing.assert_array_equal(
+        load_edge_list(text, 2).shares(), [[0.75, 0.5], [0.25, 0.5]]
+    )
 
 
 @pytest.mark.parametrize(
     "text", ["0 1 {}\n0 3 {}\n1 2 {}\n2 3 {}\n", "undirected\n0 1\n1 0\n1 2\n2 3\n3 0"]
 )
-def test_an_undirected_graph_may_list_each_edge_once(listed, text):
-    assert listed(text, 4).phases == (((1, 3), (0, 2), (1, 3), (0, 2)),)
+def test_undirected_line_adds_reverse_edges(load_edge_list, text):
+    assert load_edge_list(text, 4).phases == (((1, 3), (0, 2), (1, 3), (0, 2)),)
 
 
-def test_a_path_may_have_colons(tmp_path: Path) -> None:
+def test_path_may_contain_colons(tmp_path: Path) -> None:
     path = tmp_path / "a:b.txt"
     path.write_text("0 1\n1 0\n")
     assert graphs.make(f"file:{path}", 2).size == 2
 
 
-WRONG_FILES = [
+INVALID_FILES = [
     ("0 1\n1\n", 2, ":2: '1' is not an edge: write FROM TO"),
     ("0 1\n1 x\n", 2, ":2: '1 x' is not an edge"),
     ("0 1 0.5 3\n", 2, ":1: '0 1 0.5 3' is not an edge"),
@@ -123,19 +125,19 @@ WRONG_FILES = [
 ]
 
 
-@pytest.mark.parametrize(("text", "size", "said"), WRONG_FILES)
-def test_a_wrong_file_is_refused_with_its_line(
-    listed: Callable[..., Graph], text: str, size: int, said: str
+@pytest.mark.parametrize(("text", "size", "expected_text"), INVALID_FILES)
+def test_invalid_file_error_names_the_line(
+    load_edge_list: Callable[..., Graph], text: str, size: int, expected_text: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
-        listed(text, size)
-    sentence = str(caught.value)
-    assert said in sentence
-    assert "edges.txt" in sentence
-    assert "\n" not in sentence
+        load_edge_list(text, size)
+    message = str(caught.value)
+    assert expected_text in message
+    assert "edges.txt" in message
+    assert "\n" not in message
 
 
-def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
+def test_reports_unreadable_file(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"gone\.txt' cannot be read: No such file"):
         graphs.make(f"file:{tmp_path / 'gone.txt'}", 2)
     (tmp_path / "binary").write_bytes(b"\xff\x00")

@@ -25,7 +25,7 @@ NAMES = (
     "erdos-renyi:0.3:1",
 )
 
-MAY_REFUSE = (
+SIZE_RESTRICTED = (
     "bipartite-exponential",
     "hypercube",
     "one-peer-bipartite",
@@ -33,40 +33,42 @@ MAY_REFUSE = (
 )
 
 
-def possible(name: str, sizes: Iterable[int] = SIZES) -> list[Graph]:
-    """Return the named graph for each size; only `MAY_REFUSE` may reject a size."""
-    found = []
+def graphs_of_sizes(name: str, sizes: Iterable[int] = SIZES) -> list[Graph]:
+    """Return the named graph for each size; only `SIZE_RESTRICTED` may reject a size."""
+    actual = []
     for size in sizes:
         try:
             graph = graphs.make(name, size)
         except ConfigError:
-            if name.partition(":")[0] not in MAY_REFUSE:
+            if name.partition(":")[0] not in SIZE_RESTRICTED:
                 raise
         else:
             assert (graph.name, graph.size) == (name, size)
-            found.append(graph)
-    assert len(found) > 2
-    return found
+            actual.append(graph)
+    assert len(actual) > 2
+    return actual
 
 
-MADE = {name: possible(name) for name in NAMES}
+ALL_GRAPHS = {name: graphs_of_sizes(name) for name in NAMES}
 
-on_all_sizes = pytest.mark.parametrize("made", MADE.values(), ids=MADE)
+on_all_sizes = pytest.mark.parametrize("made", ALL_GRAPHS.values(), ids=ALL_GRAPHS)
 
 DIRECTED = ("exponential", "one-peer-exponential", "epidemic")
 
 UNDIRECTED = {
-    name: made for name, made in MADE.items() if name.partition(":")[0] not in DIRECTED
+    name: made
+    for name, made in ALL_GRAPHS.items()
+    if name.partition(":")[0] not in DIRECTED
 }
 
-FIXED = {name: made for name, made in UNDIRECTED.items() if "one-peer" not in name}
+STATIC = {name: made for name, made in UNDIRECTED.items() if "one-peer" not in name}
 
 undirected = pytest.mark.parametrize("made", UNDIRECTED.values(), ids=UNDIRECTED)
 
-undirected_and_fixed = pytest.mark.parametrize("made", FIXED.values(), ids=FIXED)
+undirected_and_fixed = pytest.mark.parametrize("made", STATIC.values(), ids=STATIC)
 
 
-def distances(graph: Graph, start: int) -> dict[int, int]:
+def hop_counts(graph: Graph, start: int) -> dict[int, int]:
     """Return the hop count to every rank reachable in one or more schedule cycles."""
     reached, edge, hops = {start: 0}, [start], 0
     while edge:
@@ -80,15 +82,15 @@ def distances(graph: Graph, start: int) -> dict[int, int]:
 
 
 @on_all_sizes
-def test_nobody_is_its_own_neighbor_or_listed_twice(made: list[Graph]) -> None:
+def test_no_self_loops_or_duplicate_neighbors(made: list[Graph]) -> None:
     for graph in made:
         assert graph.period == len(graph.phases)
         for phase in (*graph.phases, graph.neighbors):
             assert len(phase) == graph.size
-            for rank, near in enumerate(phase):
-                assert rank not in near
-                assert list(near) == sorted(set(near))
-                assert set(near) <= set(range(graph.size))
+            for rank, neighbors in enumerate(phase):
+                assert rank not in neighbors
+                assert list(neighbors) == sorted(set(neighbors))
+                assert set(neighbors) <= set(range(graph.size))
 
 
 @on_all_sizes
@@ -106,29 +108,29 @@ def test_sources_are_the_inverse_of_targets(made: list[Graph]) -> None:
 
 
 @on_all_sizes
-def test_everybody_can_be_reached(made: list[Graph]) -> None:
+def test_is_strongly_connected(made: list[Graph]) -> None:
     for graph in made:
-        reached = [len(distances(graph, rank)) for rank in range(graph.size)]
+        reached = [len(hop_counts(graph, rank)) for rank in range(graph.size)]
         assert reached == [graph.size] * graph.size
 
 
 @on_all_sizes
-def test_a_single_rank_has_no_neighbors_and_others_have_some(made: list[Graph]) -> None:
+def test_only_a_single_rank_has_no_neighbors(made: list[Graph]) -> None:
     for graph in made:
         alone = graph.size % 2 if "one-peer-random" in graph.name else graph.size == 1
         for phase in graph.phases:
-            resting = sum(not near for near in phase)
+            idle = sum(not neighbors for neighbors in phase)
             if "one-peer-exact" in graph.name:  # some ranks may be idle, but not all
-                assert graph.size == 1 or resting < graph.size
+                assert graph.size == 1 or idle < graph.size
             else:
-                assert resting == alone
+                assert idle == alone
         assert (graph.messages_per_step() > 0) == (graph.size > 1)
         assert (graph.reach() > 0) == (graph.size > 1)
 
 
 @on_all_sizes
 @pytest.mark.slow
-def test_shares_hand_out_all_mass_and_only_along_edges(made: list[Graph]) -> None:
+def test_shares_are_column_stochastic_and_follow_edges(made: list[Graph]) -> None:
     for graph in made:
         for step, phase in enumerate(graph.phases):
             p = graph.shares(step)
@@ -142,20 +144,20 @@ def test_shares_hand_out_all_mass_and_only_along_edges(made: list[Graph]) -> Non
 
 
 @on_all_sizes
-def test_news_arrive_within_the_reach_and_not_before(made: list[Graph]) -> None:
+def test_reach_is_the_exact_dissemination_time(made: list[Graph]) -> None:
     for graph in made:
         arrived = []
         for start in range(graph.period):
-            heard, steps = np.eye(graph.size), 0
-            while not heard.all():
-                heard = graph.shares(start + steps) @ heard
+            reached_by, steps = np.eye(graph.size), 0
+            while not reached_by.all():
+                reached_by = graph.shares(start + steps) @ reached_by
                 steps += 1
             arrived.append(steps)
         assert graph.reach() == max(arrived)
 
 
 @on_all_sizes
-def test_a_name_and_a_number_of_ranks_give_one_graph(made: list[Graph]) -> None:
+def test_graph_is_determined_by_name_and_size(made: list[Graph]) -> None:
     for graph in made:
         assert graphs.make(graph.name, graph.size) == graph
 
@@ -164,15 +166,17 @@ def test_a_name_and_a_number_of_ranks_give_one_graph(made: list[Graph]) -> None:
 
 
 @undirected
-def test_neighbors_are_neighbors_of_each_other(made: list[Graph]) -> None:
+def test_undirected_neighbors_are_symmetric(made: list[Graph]) -> None:
     for graph in made:
         assert not graph.directed
-        for near in graph.phases:
-            assert all(i in near[j] for i in range(graph.size) for j in near[i])
+        for neighbors in graph.phases:
+            assert all(
+                i in neighbors[j] for i in range(graph.size) for j in neighbors[i]
+            )
 
 
 @undirected_and_fixed
-def test_the_neighbors_of_a_graph_that_stays_are_those_of_every_step(
+def test_static_graph_has_same_neighbors_in_every_step(
     made: list[Graph],
 ) -> None:
     for graph in made:
@@ -182,9 +186,9 @@ def test_the_neighbors_of_a_graph_that_stays_are_those_of_every_step(
 
 @undirected
 @pytest.mark.slow
-def test_weights_are_doubly_stochastic_and_never_negative(made: list[Graph]) -> None:
+def test_weights_are_doubly_stochastic(made: list[Graph]) -> None:
     for graph in made:
-        for step, near in enumerate(graph.phases):
+        for step, neighbors in enumerate(graph.phases):
             w = graph.weights(step)
             # rounding error of a sum of at most seventeen numbers below one
             np.testing.assert_allclose(w.sum(axis=0), 1.0, rtol=0, atol=1e-14)
@@ -192,7 +196,7 @@ def test_weights_are_doubly_stochastic_and_never_negative(made: list[Graph]) -> 
             np.testing.assert_array_equal(w, w.T)
             assert w.min() > -1e-14
             for i, j in zip(*np.nonzero(w), strict=True):
-                assert i == j or j in near[i]
+                assert i == j or j in neighbors[i]
             for rank in range(graph.size):
                 row = np.zeros(graph.size)
                 for j, weight in graph.weights_of(rank, step).items():
@@ -201,27 +205,31 @@ def test_weights_are_doubly_stochastic_and_never_negative(made: list[Graph]) -> 
 
 
 @undirected_and_fixed
-def test_the_reach_of_an_undirected_graph_is_its_diameter(made: list[Graph]) -> None:
+def test_reach_of_undirected_graph_is_its_diameter(made: list[Graph]) -> None:
     for graph in made:
-        far = [max(distances(graph, rank).values()) for rank in range(graph.size)]
+        far = [max(hop_counts(graph, rank).values()) for rank in range(graph.size)]
         assert graph.reach() == max(far)
 
 
 # --- spectral gaps known by formula
 
 
-def waves(size: int) -> np.ndarray:
+def fourier_angles(size: int) -> np.ndarray:
     return 2 * pi * np.arange(size) / size
 
 
-def gap_of(eigenvalues: np.ndarray) -> float:
+def gap_from_eigenvalues(eigenvalues: np.ndarray) -> float:
     """Return 1 - |second-largest eigenvalue|; the input includes the eigenvalue 1."""
     return float(1 - np.sort(np.abs(np.ravel(eigenvalues)))[-2])
 
 
 def ring_gap(size: int) -> float:
     """The eigenvalues are (1 + 2 cos(2 pi k / n)) / 3; two ranks mix in one step."""
-    return gap_of((1 + 2 * np.cos(waves(size))) / 3) if size > 2 else 1.0
+    return (
+        gap_from_eigenvalues((1 + 2 * np.cos(fourier_angles(size))) / 3)
+        if size > 2
+        else 1.0
+    )
 
 
 def hypercube_gap(size: int) -> float:
@@ -244,36 +252,36 @@ FORMULAS: dict[str, Callable[[int], float]] = {
 
 
 @pytest.mark.parametrize("name", FORMULAS)
-def test_the_spectral_gap_is_the_known_one(name: str) -> None:
-    for graph in MADE[name]:
+def test_gap_matches_closed_form(name: str) -> None:
+    for graph in ALL_GRAPHS[name]:
         # rounding error of the eigenvalues of a 17 x 17 matrix
         known = pytest.approx(FORMULAS[name](graph.size), abs=1e-13)
         assert graph.spectral_gap() == known, graph.size
 
 
 @pytest.mark.parametrize(("rows", "columns"), [(3, 3), (3, 4), (3, 5), (4, 4), (4, 5)])
-def test_the_spectral_gap_of_the_torus_is_the_known_one(
-    rows: int, columns: int
-) -> None:
+def test_torus_gap_matches_closed_form(rows: int, columns: int) -> None:
     """With weights of 1/5, the eigenvalues are (1 + 2 cos a + 2 cos b) / 5."""
-    a, b = np.meshgrid(np.cos(waves(rows)), np.cos(waves(columns)))
+    a, b = np.meshgrid(np.cos(fourier_angles(rows)), np.cos(fourier_angles(columns)))
     gap = graphs.make(f"torus:{rows}x{columns}", rows * columns).spectral_gap()
-    assert gap == pytest.approx(gap_of((1 + 2 * a + 2 * b) / 5), abs=1e-13)
+    assert gap == pytest.approx(
+        gap_from_eigenvalues((1 + 2 * a + 2 * b) / 5), abs=1e-13
+    )
 
 
 @pytest.mark.parametrize("size", [5, 6, 8, 12, 16])
-def test_the_spectral_gap_of_the_exponential_graph_is_the_known_one(size: int) -> None:
+def test_exponential_gap_matches_closed_form(size: int) -> None:
     """All ranks use the same hop distances, so the mixing matrix is circulant."""
     hops = [0] + [hop for hop in (1, 2, 4, 8) if hop < size]
-    means = np.mean([np.exp(1j * hop * waves(size)) for hop in hops], axis=0)
+    means = np.mean([np.exp(1j * hop * fourier_angles(size)) for hop in hops], axis=0)
     gap = graphs.make("exponential", size).spectral_gap()
-    assert gap == pytest.approx(gap_of(means), abs=1e-13)
+    assert gap == pytest.approx(gap_from_eigenvalues(means), abs=1e-13)
 
 
 @pytest.mark.parametrize("name", [*EXAMPLES, "one-peer-exponential:2"])
 @pytest.mark.slow
-def test_the_spectral_gap_is_that_of_the_whole_matrix(name: str) -> None:
-    for graph in possible(name, (2, 6, 16, 27, 64, 300, 512)):
+def test_gap_matches_dense_eigenvalues(name: str) -> None:
+    for graph in graphs_of_sizes(name, (2, 6, 16, 27, 64, 300, 512)):
         averaging = graph.shares if graph.directed else graph.weights
         cycle = np.eye(graph.size)
         for step in range(graph.period):
@@ -286,7 +294,7 @@ def test_the_spectral_gap_is_that_of_the_whole_matrix(name: str) -> None:
         assert graph.spectral_gap() == expected, graph.size
 
 
-def test_the_spectral_gap_of_a_directed_file_is_that_of_the_whole_matrix(
+def test_directed_edge_list_gap_matches_dense_eigenvalues(
     tmp_path: Path,
 ) -> None:
     random = np.random.default_rng(1)
@@ -300,7 +308,7 @@ def test_the_spectral_gap_of_a_directed_file_is_that_of_the_whole_matrix(
 
 
 @pytest.mark.parametrize(
-    ("name", "size", "said"),
+    ("name", "size", "expected_text"),
     [
         ("one-peer-exponential:999999999", 100_000, "the limit is 4,000,000"),
         (f"one-peer-exponential:{'9' * 5000}", 4, "of at most 18 digits"),
@@ -314,16 +322,16 @@ def test_the_spectral_gap_of_a_directed_file_is_that_of_the_whole_matrix(
         (f"torus:{'9' * 5000}x1", 4, "of at most 18 digits"),
     ],
 )
-def test_a_graph_that_would_never_be_made_is_refused_at_once(
-    name: str, size: int, said: str
+def test_rejects_infeasible_graph_quickly(
+    name: str, size: int, expected_text: str
 ) -> None:
-    began = time.process_time()
-    with pytest.raises(ConfigError, match=said):
+    started = time.process_time()
+    with pytest.raises(ConfigError, match=expected_text):
         graphs.make(name, size)
-    assert time.process_time() - began < 10
+    assert time.process_time() - started < 10
 
 
-def test_the_spectral_gap_of_a_changing_graph_is_per_step() -> None:
+def test_time_varying_gap_is_per_step() -> None:
     """For 3 ranks and hops 1 and 2, two steps give |1 + e^(ia)| |1 + e^(2ia)| / 4.
 
     This product is 1/4.
@@ -337,7 +345,7 @@ def test_the_spectral_gap_of_a_changing_graph_is_per_step() -> None:
 
 
 @pytest.mark.parametrize("q", [1, 2, 3, 4, 5])
-def test_one_peer_averages_two_to_the_q_ranks_exactly_in_q_steps(q: int) -> None:
+def test_one_peer_averages_powers_of_two_exactly(q: int) -> None:
     graph = graphs.make("one-peer-exponential", 2**q)
     product = np.eye(2**q)
     for step in range(q):
@@ -360,7 +368,7 @@ def test_two_peers_average_powers_of_three_exactly(size: int) -> None:
     assert graph.spectral_gap() == pytest.approx(1.0, abs=1e-13)
 
 
-def test_peers_are_those_of_the_published_schedule() -> None:
+def test_peers_match_published_schedule() -> None:
     """Hops j (p + 1)**i for j = 1 ... p, as long as (p + 1)**i is below n."""
     hops = [phase[0] for phase in graphs.make("one-peer-exponential", 17).phases]
     assert hops == [(1,), (2,), (4,), (8,), (16,)]
@@ -372,23 +380,25 @@ def test_peers_are_those_of_the_published_schedule() -> None:
 
 
 @pytest.mark.parametrize("size", [2, 4, 6, 8, 10, 12, 14, 16])
-def test_hops_of_the_bipartite_graph_join_even_with_odd_ranks(size: int) -> None:
-    for rank, near in enumerate(graphs.make("bipartite-exponential", size).neighbors):
-        assert all((rank - j) % 2 == 1 for j in near)
+def test_bipartite_graph_joins_even_and_odd_ranks(size: int) -> None:
+    for rank, neighbors in enumerate(
+        graphs.make("bipartite-exponential", size).neighbors
+    ):
+        assert all((rank - j) % 2 == 1 for j in neighbors)
 
 
-def test_hops_of_the_bipartite_graph_are_one_and_powers_of_two_plus_one() -> None:
-    near = graphs.make("bipartite-exponential", 16).neighbors[0]
-    assert near == (1, 3, 5, 11, 13, 15)
-    near = graphs.make("bipartite-exponential", 36).neighbors[0]
-    assert near == (1, 3, 5, 9, 17, 19, 27, 31, 33, 35)
+def test_bipartite_hops_are_one_and_powers_of_two_plus_one() -> None:
+    neighbors = graphs.make("bipartite-exponential", 16).neighbors[0]
+    assert neighbors == (1, 3, 5, 11, 13, 15)
+    neighbors = graphs.make("bipartite-exponential", 36).neighbors[0]
+    assert neighbors == (1, 3, 5, 9, 17, 19, 27, 31, 33, 35)
 
 
 # --- one peer at a time
 
 
 @pytest.mark.parametrize("name", ["one-peer-bipartite", "one-peer-random"])
-def test_all_ranks_exchange_in_pairs_and_with_others_in_the_next_step(
+def test_one_peer_matchings_change_in_every_step(
     name: str,
 ) -> None:
     graph = graphs.make(name, 16)
@@ -396,14 +406,14 @@ def test_all_ranks_exchange_in_pairs_and_with_others_in_the_next_step(
     assert len(set(graph.phases)) == graph.period > 1
 
 
-def test_the_peers_of_the_bipartite_graph_are_its_neighbors() -> None:
+def test_one_peer_bipartite_covers_bipartite_neighbors() -> None:
     one = graphs.make("one-peer-bipartite", 36)
     assert one.neighbors == graphs.make("bipartite-exponential", 36).neighbors
     assert [phase[0] for phase in one.phases][:5] == [(1,), (3,), (5,), (9,), (17,)]
 
 
 @pytest.mark.parametrize("peers", [1, 2, 3, 5])
-def test_a_cycle_of_the_exact_graph_averages_any_number_of_ranks(peers: int) -> None:
+def test_one_period_averages_any_number_of_ranks(peers: int) -> None:
     """The number of steps and the peers per step stay within the paper's bounds."""
     for size in range(2, 41):
         graph = graphs.make(f"one-peer-exact:{peers}", size)
@@ -413,30 +423,33 @@ def test_a_cycle_of_the_exact_graph_averages_any_number_of_ranks(peers: int) -> 
         # rounding error of a few products of numbers below one
         np.testing.assert_allclose(product, 1 / size, rtol=0, atol=1e-14)
         assert graph.period <= 2 * log(size, peers + 1) + 2
-        assert max(len(near) for phase in graph.phases for near in phase) <= peers
+        assert (
+            max(len(neighbors) for phase in graph.phases for neighbors in phase)
+            <= peers
+        )
 
 
 # --- other graphs
 
 
-def test_an_epidemic_graph_draws_so_many_others_alike_and_new_ones_each_time() -> None:
+def test_epidemic_samples_peers_uniformly_in_each_step() -> None:
     """Each of the 8 other ranks is drawn with probability 3/8."""
     graph = graphs.make("epidemic:3:800", 9)
-    assert {len(near) for phase in graph.phases for near in phase} == {3}
+    assert {len(neighbors) for phase in graph.phases for neighbors in phase} == {3}
     counts = np.zeros((9, 9))
     for phase in graph.phases:
-        for rank, near in enumerate(phase):
-            counts[rank, list(near)] += 1
+        for rank, neighbors in enumerate(phase):
+            counts[rank, list(neighbors)] += 1
     others = counts[~np.eye(9, dtype=bool)]
     # five standard deviations of a binomial distribution
     assert np.abs(others - 300).max() < 5 * (800 * 3 / 8 * 5 / 8) ** 0.5
-    heard = {len(graph.sources(0, step)) for step in range(graph.period)}
-    assert len(heard) > 3, "how many a rank hears from is left to chance"
+    reached_by = {len(graph.sources(0, step)) for step in range(graph.period)}
+    assert len(reached_by) > 3, "how many a rank hears from is left to chance"
 
 
-def test_news_spread_as_fast_as_expected() -> None:
-    found = {name: graphs.make(name, 64).reach() for name in EXAMPLES[:-2]}
-    assert found == {
+def test_reach_matches_known_values() -> None:
+    actual = {name: graphs.make(name, 64).reach() for name in EXAMPLES[:-2]}
+    assert actual == {
         "ring": 32,
         "torus": 8,
         "hypercube": 6,
@@ -453,27 +466,25 @@ def test_news_spread_as_fast_as_expected() -> None:
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_the_reach_of_the_ring_is_half_way_around(size: int) -> None:
+def test_ring_reach_is_half_the_size(size: int) -> None:
     assert graphs.make("ring", size).reach() == size // 2
 
 
-def test_the_torus_is_as_square_as_it_can_be_or_as_asked() -> None:
+def test_torus_is_near_square_unless_shape_is_given() -> None:
     assert graphs.make("torus", 12).phases == graphs.make("torus:3x4", 12).phases
     assert graphs.make("torus", 7).phases == graphs.make("ring", 7).phases
     assert graphs.make("torus:2x4", 8).neighbors[5] == (1, 4, 6)
     assert graphs.make("torus:1x8", 8).phases == graphs.make("ring", 8).phases
 
 
-def test_the_center_of_the_star_is_rank_zero() -> None:
+def test_star_center_is_rank_zero() -> None:
     assert graphs.make("star", 4).neighbors == ((1, 2, 3), (0,), (0,), (0,))
 
 
 @pytest.mark.parametrize(("degree", "size"), [(2, 9), (3, 16), (4, 9), (5, 6), (7, 16)])
-def test_every_rank_of_a_random_regular_graph_has_its_degree(
-    degree: int, size: int
-) -> None:
-    near = graphs.make(f"random-regular:{degree}", size).neighbors
-    assert {len(ranks) for ranks in near} == {degree}
+def test_random_regular_graph_has_uniform_degree(degree: int, size: int) -> None:
+    neighbors = graphs.make(f"random-regular:{degree}", size).neighbors
+    assert {len(ranks) for ranks in neighbors} == {degree}
 
 
 def test_random_regular_graphs_are_random() -> None:
@@ -484,7 +495,7 @@ def test_random_regular_graphs_are_random() -> None:
     assert len(drawn) == 70
 
 
-def test_edges_of_erdos_renyi_are_as_frequent_as_asked() -> None:
+def test_erdos_renyi_edge_frequency_matches_probability() -> None:
     """A graph with 40 ranks and p = 0.3 is almost always connected."""
     edges = [
         graphs.make(f"erdos-renyi:0.3:{seed}", 40).messages_per_step() * 20
@@ -498,7 +509,7 @@ def test_edges_of_erdos_renyi_are_as_frequent_as_asked() -> None:
 
 # --- invalid input
 
-REFUSED = [
+INVALID_GRAPHS = [
     ("bipartite-exponential", 3, "needs an even number of ranks, not 3"),
     ("bipartite-exponential", 17, "needs an even number of ranks, not 17"),
     ("hypercube", 6, "needs a power-of-two number of ranks, not 6: use 4 or 8"),
@@ -531,16 +542,16 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("name", "size", "said"), REFUSED)
-def test_an_impossible_graph_is_refused_with_the_way_out(
-    name: str, size: int, said: str
+@pytest.mark.parametrize(("name", "size", "expected_text"), INVALID_GRAPHS)
+def test_invalid_graph_error_gives_remedy(
+    name: str, size: int, expected_text: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
         graphs.make(name, size)
-    sentence = str(caught.value)
-    assert sentence.startswith(f"graph '{name}' ")
-    assert said in sentence
-    assert "\n" not in sentence
+    message = str(caught.value)
+    assert message.startswith(f"graph '{name}' ")
+    assert expected_text in message
+    assert "\n" not in message
 
 
 @pytest.mark.parametrize("name", ["exponential", "one-peer-exponential"])
@@ -553,6 +564,6 @@ def test_directed_graphs_have_no_symmetric_weights(name: str) -> None:
         graph.weights_of(0)
 
 
-def test_every_graph_that_needs_no_file_has_an_example() -> None:
+def test_every_built_in_graph_has_an_example() -> None:
     bases = [name.partition(":")[0] for name in EXAMPLES]
     assert sorted([*bases, "file"]) == sorted(GRAPHS)

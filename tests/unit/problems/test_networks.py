@@ -21,7 +21,7 @@ NETWORKS = [
 ]
 
 
-def disturbed(problem: Any, seed: int = 0, scale: float = 0.05) -> np.ndarray:
+def perturbed_model(problem: Any, seed: int = 0, scale: float = 0.05) -> np.ndarray:
     x = problem.initial()
     random = np.random.default_rng(seed)
     x += scale * random.standard_normal(x.size).astype(x.dtype)
@@ -29,11 +29,11 @@ def disturbed(problem: Any, seed: int = 0, scale: float = 0.05) -> np.ndarray:
 
 
 @pytest.mark.parametrize(("build", "settings"), NETWORKS)
-def test_the_gradient_is_the_slope_along_random_directions(
+def test_gradient_matches_directional_finite_differences(
     build: Any, settings: dict[str, Any]
 ) -> None:
     problem = build(dtype="float64", regularization=0.1, **settings)
-    x = disturbed(problem)
+    x = perturbed_model(problem)
     batch = np.array([3, 1, 4, 1, 5])
     g, unused = np.empty_like(x), np.empty_like(x)
     problem.gradient(x, batch, g)
@@ -43,43 +43,43 @@ def test_the_gradient_is_the_slope_along_random_directions(
         direction /= np.linalg.norm(direction)
         # The step is so small that almost no ReLU changes state.
         h = 1e-6
-        rise = problem.gradient(x + h * direction, batch, unused)
-        rise -= problem.gradient(x - h * direction, batch, unused)
-        assert rise / (2 * h) == pytest.approx(g @ direction, rel=1e-4, abs=1e-6)
+        loss_change = problem.gradient(x + h * direction, batch, unused)
+        loss_change -= problem.gradient(x - h * direction, batch, unused)
+        assert loss_change / (2 * h) == pytest.approx(g @ direction, rel=1e-4, abs=1e-6)
 
 
 @pytest.mark.parametrize(("build", "settings"), NETWORKS)
 @pytest.mark.slow
-def test_every_part_of_the_model_moves_the_loss(
+def test_gradient_of_every_layer_matches_finite_differences(
     build: Any, settings: dict[str, Any]
 ) -> None:
     problem = build(dtype="float64", regularization=0.0, **settings)
-    x = disturbed(problem)
+    x = perturbed_model(problem)
     batch = np.arange(8)
     g, unused = np.empty_like(x), np.empty_like(x)
     problem.gradient(x, batch, g)
-    for unit in problem._template_network.layers:
-        part = g[unit.part]
+    for layer in problem._template_network.layers:
+        part = g[layer.part]
         if not part.size:
             continue
-        largest = unit.part.start + int(np.abs(part).argmax())
+        largest = layer.part.start + int(np.abs(part).argmax())
         step = np.zeros_like(x)
         step[largest] = 1e-6
-        rise = problem.gradient(x + step, batch, unused)
-        rise -= problem.gradient(x - step, batch, unused)
-        assert rise / 2e-6 == pytest.approx(g[largest], rel=1e-3)
+        loss_change = problem.gradient(x + step, batch, unused)
+        loss_change -= problem.gradient(x - step, batch, unused)
+        assert loss_change / 2e-6 == pytest.approx(g[largest], rel=1e-3)
 
 
-def test_resnet20_has_as_many_weights_as_its_paper_says() -> None:
+def test_parameter_count_matches_paper() -> None:
     # He et al., Table 6: 0.27 million. Convolutions 432 + 6 * 2304 + 4608 + 5 * 9216 +
     # 18432 + 5 * 36864, scales and shifts 2 * (7 * 16 + 6 * 32 + 6 * 64), output 650
     assert ResNet20(samples=2).dimension == 267_696 + 2 * 688 + 650
 
 
-def test_a_network_uses_the_regularization_it_is_given() -> None:
+def test_applies_regularization() -> None:
     plain = LeNet(dtype="float64", regularization=0.0)
     heavy = LeNet(dtype="float64", regularization=0.5)
-    x = disturbed(plain)
+    x = perturbed_model(plain)
     g, h = np.empty_like(x), np.empty_like(x)
     loss = plain.gradient(x, np.arange(6), g)
     assert heavy.gradient(x, np.arange(6), h) == pytest.approx(loss + 0.25 * x @ x)
@@ -87,24 +87,24 @@ def test_a_network_uses_the_regularization_it_is_given() -> None:
 
 
 @pytest.mark.slow
-def test_statistics_are_those_of_training_data_when_a_model_is_judged() -> None:
+def test_evaluation_uses_training_set_batch_norm_statistics() -> None:
     """With all data in one batch, evaluation must reproduce that batch's loss."""
     problem = ResNet20(samples=30, dtype="float64")
-    x = disturbed(problem, scale=0.01)
+    x = perturbed_model(problem, scale=0.01)
     loss = problem.gradient(x, np.arange(30), np.empty_like(x))
     assert problem.evaluate([x])[0].loss == pytest.approx(loss, rel=1e-10)
 
 
-def test_judging_does_not_depend_on_the_last_gradient() -> None:
+def test_evaluation_is_independent_of_last_gradient() -> None:
     problem = ResNet20(samples=20, dtype="float64")
-    x = disturbed(problem, scale=0.01)
+    x = perturbed_model(problem, scale=0.01)
     before = problem.evaluate([x])[0]
     problem.gradient(2 * x, np.arange(5), np.empty_like(x))
     assert problem.evaluate([x])[0] == before
 
 
 @pytest.mark.slow
-def test_generated_pictures_can_be_learned() -> None:
+def test_generated_images_are_learnable() -> None:
     problem = LeNet(data="generated", samples=512, classes=4, augmentation=True)
     x = problem.initial()
     g = np.empty_like(x)
@@ -117,7 +117,7 @@ def test_generated_pictures_can_be_learned() -> None:
     assert last.loss < 0.8 * first.loss
 
 
-def test_crops_are_a_function_of_seed_and_batch() -> None:
+def test_transforms_depend_only_on_seed_and_batch() -> None:
     batch = np.array([4, 2, 9])
     draws = [np.zeros((3, 3), np.int64) for _ in range(4)]
     pictures.draw_transforms(1, batch, draws[0])
@@ -133,22 +133,22 @@ def test_crops_are_a_function_of_seed_and_batch() -> None:
     assert set(many[2]) == {0, 1}
 
 
-def test_a_moved_picture_is_a_window_on_the_padded_one() -> None:
+def test_shifted_image_is_a_crop_of_padded_image() -> None:
     random = np.random.default_rng(0)
     rows = random.random((2, 3 * 6 * 5))
     maps = np.full((3, 2, 6, 5), np.nan)
-    moved = np.array([[2, -4], [-1, 3], [0, 1]])
-    pictures.copy_to_maps(rows, maps, moved)
+    shifted = np.array([[2, -4], [-1, 3], [0, 1]])
+    pictures.copy_to_maps(rows, maps, shifted)
     images = rows.reshape(2, 3, 6, 5)
-    for k, (dy, dx, mirrored) in enumerate(moved.T):
-        image = images[k, :, :, ::-1] if mirrored else images[k]
+    for k, (dy, dx, flipped) in enumerate(shifted.T):
+        image = images[k, :, :, ::-1] if flipped else images[k]
         padded = np.pad(image, [(0, 0), (4, 4), (4, 4)])
         window = padded[:, 4 - dy : 10 - dy, 4 - dx : 9 - dx]
         np.testing.assert_array_equal(maps[:, k], window)
 
 
 @pytest.mark.parametrize(
-    ("build", "settings", "said"),
+    ("build", "settings", "message"),
     [
         (LeNet, {"pooling": "least"}, "pooling.*max, average"),
         (LeNet, {"data": "imagenet"}, "data.*digits, generated, mnist"),
@@ -157,16 +157,16 @@ def test_a_moved_picture_is_a_window_on_the_padded_one() -> None:
         (ResNet20, {"regularization": -1.0}, "regularization"),
     ],
 )
-def test_what_cannot_be_is_refused_by_name(
-    build: Any, settings: dict[str, Any], said: str
+def test_rejects_invalid_settings(
+    build: Any, settings: dict[str, Any], message: str
 ) -> None:
-    with pytest.raises(ConfigError, match=said):
+    with pytest.raises(ConfigError, match=message):
         build(**settings)
 
 
 @pytest.mark.parametrize("build", [LeNet, ResNet20])
 @pytest.mark.slow
-def test_a_gradient_allocates_nothing_of_the_size_of_model_or_batch(build: Any) -> None:
+def test_gradient_allocates_no_large_arrays(build: Any) -> None:
     problem = build(data="generated", samples=40)
     x = problem.initial()
     g = np.zeros_like(x)
@@ -182,11 +182,9 @@ def test_a_gradient_allocates_nothing_of_the_size_of_model_or_batch(build: Any) 
 
 
 @pytest.mark.parametrize(("build", "settings"), NETWORKS)
-def test_parts_are_ready_from_the_end_to_the_start(
-    build: Any, settings: dict[str, Any]
-) -> None:
+def test_reports_slices_last_to_first(build: Any, settings: dict[str, Any]) -> None:
     problem = build(dtype="float64", regularization=0.1, **settings)
-    x = disturbed(problem)
+    x = perturbed_model(problem)
     whole, g = np.empty_like(x), np.full_like(x, np.nan)
     loss = problem.gradient(x, np.arange(8), whole)
     parts: list[slice] = []

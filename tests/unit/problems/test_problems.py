@@ -42,15 +42,15 @@ KINDS = [kind for kind in PROBLEMS if kind != "torch"]
 
 
 @dataclass(frozen=True)
-class Spec:
+class RawProblemSpec:
     kind: str
     dtype: str = "float32"
     settings: dict[str, Any] = field(default_factory=dict)
 
 
-def small(kind: str, dtype: Any = "float64", **more: Any) -> Any:
+def small_problem(kind: str, dtype: Any = "float64", **overrides: Any) -> Any:
     return make(
-        ProblemSpec(kind, dtype=dtype, settings={**SIZES[kind], **more}), seed=3
+        ProblemSpec(kind, dtype=dtype, settings={**SIZES[kind], **overrides}), seed=3
     )
 
 
@@ -65,9 +65,11 @@ DIFFERENTIABLE = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "more"), DIFFERENTIABLE)
-def test_the_gradient_is_the_slope_of_the_loss(kind: str, more: dict[str, Any]) -> None:
-    problem = small(kind, **more)
+@pytest.mark.parametrize(("kind", "overrides"), DIFFERENTIABLE)
+def test_gradient_matches_finite_differences(
+    kind: str, overrides: dict[str, Any]
+) -> None:
+    problem = small_problem(kind, **overrides)
     random = np.random.default_rng(0)
     x = problem.initial() + 0.3 * random.standard_normal(problem.dimension)
     batch = random.integers(problem.samples, size=12)
@@ -80,18 +82,18 @@ def test_the_gradient_is_the_slope_of_the_loss(kind: str, more: dict[str, Any]) 
         forward, backward = x.copy(), x.copy()
         forward[d] += h
         backward[d] -= h
-        rise = problem.gradient(forward, batch, unused)
-        rise -= problem.gradient(backward, batch, unused)
-        slope[d] = rise / (2 * h)
+        loss_change = problem.gradient(forward, batch, unused)
+        loss_change -= problem.gradient(backward, batch, unused)
+        slope[d] = loss_change / (2 * h)
     assert np.linalg.norm(g - slope) < 1e-6 * np.linalg.norm(slope)
     assert np.linalg.norm(slope) > 1e-3
 
 
-@pytest.mark.parametrize(("kind", "more"), DIFFERENTIABLE)
-def test_the_gradient_of_a_batch_is_the_mean_over_its_parts(
-    kind: str, more: dict[str, Any]
+@pytest.mark.parametrize(("kind", "overrides"), DIFFERENTIABLE)
+def test_batch_gradient_is_mean_of_sub_batches(
+    kind: str, overrides: dict[str, Any]
 ) -> None:
-    problem = small(kind, **more)
+    problem = small_problem(kind, **overrides)
     x = problem.initial() + 0.1
     whole, part = np.empty_like(x), np.empty_like(x)
     loss = problem.gradient(x, np.arange(40), whole)
@@ -105,31 +107,31 @@ def test_the_gradient_of_a_batch_is_the_mean_over_its_parts(
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.slow
-def test_models_are_evaluated_together_as_they_are_alone(kind: str) -> None:
-    problem = small(kind)
+def test_batched_evaluation_matches_separate_evaluation(kind: str) -> None:
+    problem = small_problem(kind)
     first = problem.initial()
     models = [first, first + 0.1, first - 0.2]
     for sample in (0, 9):
-        together = problem.evaluate(models, sample)
-        alone = [problem.evaluate([x], sample)[0] for x in models]
-        assert str(together) == str(alone)  # equal, NaN included
+        batched = problem.evaluate(models, sample)
+        separate = [problem.evaluate([x], sample)[0] for x in models]
+        assert str(batched) == str(separate)  # equal, NaN included
 
 
 @pytest.mark.parametrize("kind", ["logistic", "softmax", "mlp"])
-def test_a_sample_estimates_the_loss_within_its_error(kind: str) -> None:
-    problem = small(kind, samples=3000)
+def test_subsample_loss_is_within_standard_error(kind: str) -> None:
+    problem = small_problem(kind, samples=3000)
     x = problem.initial() + np.random.default_rng(0).normal(size=problem.dimension)
-    (exact,), (found,) = problem.evaluate([x]), problem.evaluate([x], 1000)
+    (exact,), (actual,) = problem.evaluate([x]), problem.evaluate([x], 1000)
     assert exact.error == 0.0
-    assert 0.0 < abs(found.loss - exact.loss) < 4 * found.error < 0.5 * exact.loss
-    assert found.accuracy == exact.accuracy
+    assert 0.0 < abs(actual.loss - exact.loss) < 4 * actual.error < 0.5 * exact.loss
+    assert actual.accuracy == exact.accuracy
 
 
-@pytest.mark.parametrize(("kind", "more"), DIFFERENTIABLE)
-def test_judging_and_the_gradient_over_all_samples_report_the_same_loss(
-    kind: str, more: dict[str, Any]
+@pytest.mark.parametrize(("kind", "overrides"), DIFFERENTIABLE)
+def test_evaluation_and_full_gradient_agree_on_loss(
+    kind: str, overrides: dict[str, Any]
 ) -> None:
-    problem = small(kind, **more)
+    problem = small_problem(kind, **overrides)
     x = problem.initial() + 0.1
     loss = problem.gradient(x, np.arange(problem.samples), np.empty_like(x))
     assert problem.evaluate([x])[0].loss == pytest.approx(loss, rel=1e-12)
@@ -137,31 +139,29 @@ def test_judging_and_the_gradient_over_all_samples_report_the_same_loss(
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
-def test_the_first_model_is_the_same_on_every_rank_and_new_every_time(
-    kind: str, dtype: str
-) -> None:
-    one, other = small(kind, dtype), small(kind, dtype)
-    x, y = one.initial(), other.initial()
-    assert x.shape == (one.dimension,)
-    assert x.dtype == one.dtype == np.dtype(dtype)
+def test_initial_model_is_reproducible_and_a_copy(kind: str, dtype: str) -> None:
+    single, other = small_problem(kind, dtype), small_problem(kind, dtype)
+    x, y = single.initial(), other.initial()
+    assert x.shape == (single.dimension,)
+    assert x.dtype == single.dtype == np.dtype(dtype)
     np.testing.assert_array_equal(x, y)
     x += 1
-    np.testing.assert_array_equal(one.initial(), y)
+    np.testing.assert_array_equal(single.initial(), y)
 
 
-def test_the_seed_moves_the_first_model_of_a_network_but_not_the_digits() -> None:
-    one, other = MLP(hidden=(5,), seed=0), MLP(hidden=(5,), seed=1)
-    assert not np.array_equal(one.initial(), other.initial())
-    x, g, h = one.initial(), other.initial(), other.initial()
+def test_seed_changes_initial_model_but_not_digits() -> None:
+    single, other = MLP(hidden=(5,), seed=0), MLP(hidden=(5,), seed=1)
+    assert not np.array_equal(single.initial(), other.initial())
+    x, g, h = single.initial(), other.initial(), other.initial()
     batch = np.arange(20)
-    assert one.gradient(x, batch, g) == other.gradient(x, batch, h)
+    assert single.gradient(x, batch, g) == other.gradient(x, batch, h)
     np.testing.assert_array_equal(g, h)
 
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.slow
-def test_neither_the_model_nor_the_batch_is_changed(kind: str) -> None:
-    problem = small(kind)
+def test_gradient_does_not_modify_model_or_batch(kind: str) -> None:
+    problem = small_problem(kind)
     x = problem.initial() + 0.2
     batch = np.arange(5)
     x.setflags(write=False)
@@ -195,7 +195,7 @@ LARGE = [
 
 @pytest.mark.parametrize("build", LARGE)
 @pytest.mark.slow
-def test_a_gradient_allocates_nothing_of_the_size_of_model_or_batch(build: Any) -> None:
+def test_gradient_allocates_no_large_arrays(build: Any) -> None:
     problem = build()
     x = problem.initial()
     g = np.zeros_like(x)
@@ -212,19 +212,19 @@ def test_a_gradient_allocates_nothing_of_the_size_of_model_or_batch(build: Any) 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_parameters_fill_the_model(kind: str) -> None:
-    problem = small(kind)
+def test_shapes_cover_the_model(kind: str) -> None:
+    problem = small_problem(kind)
     assert sum(map(prod, problem.shapes)) == problem.dimension
 
 
-def test_networks_know_their_weights_and_biases() -> None:
-    assert small("mlp", hidden=(5,)).shapes == ((7, 5), (5,), (5, 4), (4,))
+def test_shapes_list_weights_and_biases() -> None:
+    assert small_problem("mlp", hidden=(5,)).shapes == ((7, 5), (5,), (5, 4), (4,))
     # each row is one output feature map of a convolution
-    assert small("lenet").shapes[:4] == ((6, 25), (6,), (16, 150), (16,))
+    assert small_problem("lenet").shapes[:4] == ((6, 25), (6,), (16, 150), (16,))
 
 
-def test_a_quadratic_is_lowest_at_its_solution() -> None:
-    problem = small("quadratic", spread=2.0)
+def test_minimum_is_at_solution() -> None:
+    problem = small_problem("quadratic", spread=2.0)
     solution = problem.solution()
     g = np.empty_like(solution)
     loss = problem.gradient(solution, np.arange(problem.samples), g)
@@ -234,8 +234,8 @@ def test_a_quadratic_is_lowest_at_its_solution() -> None:
     assert problem.evaluate([solution + 0.1])[0].loss > problem.optimum
 
 
-def test_a_quadratic_without_spread_has_no_gradient_noise_and_optimum_zero() -> None:
-    problem = small("quadratic", spread=0.0)
+def test_zero_spread_gives_exact_gradients_and_zero_optimum() -> None:
+    problem = small_problem("quadratic", spread=0.0)
     x = problem.initial()
     g, h = np.empty_like(x), np.empty_like(x)
     problem.gradient(x, np.array([0, 1]), g)
@@ -244,8 +244,8 @@ def test_a_quadratic_without_spread_has_no_gradient_noise_and_optimum_zero() -> 
     assert problem.optimum == pytest.approx(0.0, abs=1e-25)
 
 
-def test_the_curvatures_of_a_quadratic_span_its_conditioning() -> None:
-    problem = small("quadratic", conditioning=50.0)
+def test_curvatures_span_condition_number() -> None:
+    problem = small_problem("quadratic", conditioning=50.0)
     m = problem.solution()
     g = np.empty_like(m)
     problem.gradient(m + 1.0, np.arange(problem.samples), g)
@@ -253,7 +253,7 @@ def test_the_curvatures_of_a_quadratic_span_its_conditioning() -> None:
     assert g.max() / g.min() == pytest.approx(50.0)
 
 
-def test_softmax_is_judged_by_its_formula() -> None:
+def test_evaluation_matches_formula() -> None:
     problem = Softmax(dtype="float64", regularization=0.01)
     known = data.load_digits(np.dtype(np.float64))
     x = 0.1 * np.random.default_rng(1).standard_normal(problem.dimension)
@@ -261,18 +261,18 @@ def test_softmax_is_judged_by_its_formula() -> None:
     scores = known.inputs @ W + b
     log_p = scores - np.log(np.exp(scores).sum(axis=1, keepdims=True))
     loss = -log_p[np.arange(len(scores)), known.labels].mean() + 0.005 * x @ x
-    guesses = (known.held_inputs @ W + b).argmax(axis=1)
+    predictions = (known.held_inputs @ W + b).argmax(axis=1)
     evaluation = problem.evaluate([x])[0]
     assert evaluation.loss == pytest.approx(loss, rel=1e-12)
-    assert evaluation.accuracy == (guesses == known.held_labels).mean()
+    assert evaluation.accuracy == (predictions == known.held_labels).mean()
 
 
-def test_a_model_that_knows_nothing_loses_the_logarithm_of_the_classes() -> None:
+def test_zero_model_has_loss_log_classes() -> None:
     problem = Softmax()
     assert problem.evaluate([problem.initial()])[0].loss == pytest.approx(np.log(10))
 
 
-def test_judging_in_chunks_counts_every_sample_once() -> None:
+def test_chunked_evaluation_counts_every_sample_once() -> None:
     samples = 2 * EVALUATION_SAMPLES + 100
     problem = MLP(
         data="generated", samples=samples, features=3, hidden=(4,), dtype="float64"
@@ -293,14 +293,14 @@ def test_gradient_descent_learns_the_digits(
     problem = build()
     x = problem.initial()
     g = np.empty_like(x)
-    everything = np.arange(problem.samples)
+    all_indices = np.arange(problem.samples)
     for _ in range(steps):
-        problem.gradient(x, everything, g)
+        problem.gradient(x, all_indices, g)
         x -= lr * g
     assert problem.evaluate([x])[0].accuracy > accuracy
 
 
-def test_generated_data_can_be_learned_but_not_perfectly() -> None:
+def test_generated_data_is_learnable_but_not_separable() -> None:
     problem = Softmax(data="generated", samples=2000, features=50)
     x = problem.initial()
     g = np.empty_like(x)
@@ -310,7 +310,7 @@ def test_generated_data_can_be_learned_but_not_perfectly() -> None:
     assert 0.7 < problem.evaluate([x])[0].accuracy < 1.0
 
 
-def test_huge_scores_neither_overflow_nor_lose_the_answer() -> None:
+def test_large_logits_do_not_overflow() -> None:
     problem = Softmax(regularization=0.0)
     x = np.full(problem.dimension, 3e4, np.float32)
     g = np.empty_like(x)
@@ -323,10 +323,10 @@ def test_huge_scores_neither_overflow_nor_lose_the_answer() -> None:
     "kind", ["logistic", "softmax", "mlp", "transformer", "quadratic"]
 )
 @pytest.mark.parametrize("value", [3e38, -np.inf, np.nan])
-def test_a_diverged_model_has_no_finite_loss_and_evaluating_it_raises_no_warning(
+def test_diverged_model_has_non_finite_loss_without_warning(
     kind: str, value: float
 ) -> None:
-    problem = small(kind, "float32")
+    problem = small_problem(kind, "float32")
     x = np.full(problem.dimension, value, np.float32)
     with np.errstate(all="ignore"):
         loss = problem.gradient(x, np.arange(10), np.empty_like(x))
@@ -337,7 +337,7 @@ def test_a_diverged_model_has_no_finite_loss_and_evaluating_it_raises_no_warning
         assert not np.isfinite(evaluation.loss)
 
 
-def test_a_message_has_a_gradient_of_zero_that_nobody_writes() -> None:
+def test_gradient_leaves_output_untouched() -> None:
     problem = MessageProblem(dimension=10)
     g = np.zeros(10, np.float32)
     assert problem.gradient(problem.initial(), np.arange(4), g) == 0.0
@@ -349,10 +349,8 @@ def test_a_message_has_a_gradient_of_zero_that_nobody_writes() -> None:
 
 @pytest.mark.parametrize("batch", [1, 2, 7])
 @pytest.mark.parametrize("kind", ["logistic", "softmax", "mlp", "quadratic"])
-def test_the_loss_is_the_same_if_a_gradient_is_sent_as_soon_as_it_is_ready(
-    kind: str, batch: int
-) -> None:
-    problem = small(kind, "float64")
+def test_loss_is_unaffected_by_ready_callback(kind: str, batch: int) -> None:
+    problem = small_problem(kind, "float64")
     x = np.full(problem.dimension, 0.1)
     g, indices = np.empty_like(x), np.arange(batch)
 
@@ -364,7 +362,7 @@ def test_the_loss_is_the_same_if_a_gradient_is_sent_as_soon_as_it_is_ready(
     assert problem.gradient(x, indices, g, send) == expected
 
 
-def test_a_message_is_ready_layer_by_layer_from_its_end() -> None:
+def test_reports_layers_last_to_first() -> None:
     parts: list[slice] = []
     problem = MessageProblem(dimension=10, layers=3)
     g = np.zeros(10, np.float32)
@@ -384,7 +382,7 @@ def test_digits_are_split_without_overlap_and_scaled() -> None:
     assert counts.tolist() == [178, 182, 177, 183, 181, 182, 181, 179, 174, 180]
 
 
-def test_a_missing_scikit_learn_is_said_in_one_sentence(
+def test_reports_missing_scikit_learn(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(sys.modules, "sklearn.datasets", None)
@@ -393,7 +391,7 @@ def test_a_missing_scikit_learn_is_said_in_one_sentence(
 
 
 @pytest.mark.parametrize(
-    ("spec", "said"),
+    ("spec", "message"),
     [
         (
             ProblemSpec("sofmax"),
@@ -416,8 +414,8 @@ def test_a_missing_scikit_learn_is_said_in_one_sentence(
         (ProblemSpec("message", settings={"dimension": 0}), "dimension"),
     ],
 )
-def test_what_cannot_be_is_refused_by_name(spec: ProblemSpec, said: str) -> None:
-    with pytest.raises(ConfigError, match=said):
+def test_rejects_invalid_settings(spec: ProblemSpec, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         make(spec, seed=0)
 
 

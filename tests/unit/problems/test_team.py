@@ -28,7 +28,7 @@ def threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[Threads]:
     shared_pool.cache_clear()
 
 
-def gradient(build: Any, batch: int, dtype: str) -> tuple[float, np.ndarray]:
+def loss_and_gradient(build: Any, batch: int, dtype: str) -> tuple[float, np.ndarray]:
     problem = build(data="generated", samples=40, dtype=dtype)
     x = problem.initial()
     x += 0.05 * np.random.default_rng(0).standard_normal(x.size).astype(x.dtype)
@@ -41,33 +41,31 @@ def gradient(build: Any, batch: int, dtype: str) -> tuple[float, np.ndarray]:
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("build", [LeNet, ResNet20])
 @pytest.mark.slow
-def test_gradients_are_those_of_one_thread(
+def test_gradients_match_single_threaded(
     threads: Threads, build: Any, count: int, batch: int
 ) -> None:
     threads(1)
-    loss, g = gradient(build, batch, "float64")
+    loss, g = loss_and_gradient(build, batch, "float64")
     threads(count)
-    shared_loss, shared = gradient(build, batch, "float64")
+    shared_loss, shared = loss_and_gradient(build, batch, "float64")
     assert shared_loss == pytest.approx(loss, rel=1e-12)
     np.testing.assert_allclose(shared, g, rtol=1e-9, atol=1e-12)
 
 
 @pytest.mark.parametrize("build", [LeNet, ResNet20])
 @pytest.mark.slow
-def test_gradients_repeat_bit_for_bit(threads: Threads, build: Any) -> None:
+def test_gradients_are_reproducible_bit_for_bit(threads: Threads, build: Any) -> None:
     threads(3)
-    loss, g = gradient(build, 8, "float32")
+    loss, g = loss_and_gradient(build, 8, "float32")
     for _ in range(3):
-        again_loss, again = gradient(build, 8, "float32")
+        again_loss, again = loss_and_gradient(build, 8, "float32")
         assert again_loss == loss
         np.testing.assert_array_equal(again, g)
 
 
 @pytest.mark.parametrize("build", [LeNet, ResNet20])
 @pytest.mark.slow
-def test_threads_allocate_nothing_of_the_size_of_model_or_batch(
-    threads: Threads, build: Any
-) -> None:
+def test_threads_allocate_no_large_arrays(threads: Threads, build: Any) -> None:
     threads(2)
     problem = build(data="generated", samples=40)
     x = problem.initial()
@@ -82,7 +80,7 @@ def test_threads_allocate_nothing_of_the_size_of_model_or_batch(
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_model_that_diverges_is_no_warning_on_any_thread(threads: Threads) -> None:
+def test_divergence_warns_on_no_thread(threads: Threads) -> None:
     threads(2)
     problem = ResNet20(data="generated", samples=40)
     x = np.full_like(problem.initial(), 1e30)
@@ -91,24 +89,24 @@ def test_a_model_that_diverges_is_no_warning_on_any_thread(threads: Threads) -> 
         assert not np.isfinite(problem.gradient(x, np.arange(8), g))
 
 
-def test_things_are_dealt_in_order_and_to_as_many_as_get_some() -> None:
+def test_split_gives_contiguous_non_empty_chunks() -> None:
     assert ThreadPool(3).split(range(7)) == [range(2), range(2, 4), range(4, 7)]
     assert ThreadPool(3).split(range(2)) == [range(1), range(1, 2)]
     assert ThreadPool(1).split([5, 6]) == [[5, 6]]
 
 
-def test_parts_are_worked_on_at_the_same_time() -> None:
-    meeting = threading.Barrier(3, timeout=20)
+def test_parts_run_concurrently() -> None:
+    barrier = threading.Barrier(3, timeout=20)
 
     def meet(_: int, __: int) -> None:
-        meeting.wait()
+        barrier.wait()
 
     ThreadPool(3).run_parallel(meet, range(3))
-    assert not meeting.broken
+    assert not barrier.broken
 
 
 @pytest.mark.parametrize("failing", [0, 1])
-def test_an_error_is_raised_after_everybody_has_finished(failing: int) -> None:
+def test_error_is_raised_after_all_threads_finish(failing: int) -> None:
     done = threading.Event()
 
     def work(k: int, _: int) -> None:
@@ -122,10 +120,12 @@ def test_an_error_is_raised_after_everybody_has_finished(failing: int) -> None:
     assert done.is_set()
 
 
-def test_linear_algebra_starts_no_threads_beside_ours() -> None:
+def test_limits_blas_to_one_thread() -> None:
     def counts() -> set[int]:
-        found = threadpool_info()
-        return {one["num_threads"] for one in found if one["user_api"] == "blas"}
+        actual = threadpool_info()
+        return {
+            single["num_threads"] for single in actual if single["user_api"] == "blas"
+        }
 
     with threadpool_limits(2, "blas"):
         before = counts()

@@ -18,18 +18,20 @@ SMALL: dict[str, Any] = {"length": 6, "width": 4, "heads": 2, "dtype": "float64"
 
 
 @pytest.fixture
-def file(tmp_path: Path) -> str:
+def text_file(tmp_path: Path) -> str:
     path = tmp_path / "digits.txt"
     path.write_text(FIBONACCI)
     return str(path)
 
 
-def disturbed(problem: Transformer) -> np.ndarray:
+def perturbed_model(problem: Transformer) -> np.ndarray:
     random = np.random.default_rng(1)
     return problem.initial() + 0.1 * random.standard_normal(problem.dimension)
 
 
-def formula(x: np.ndarray, excerpt: np.ndarray, width: int, heads: int) -> np.ndarray:
+def reference_logits(
+    x: np.ndarray, sequence: np.ndarray, width: int, heads: int
+) -> np.ndarray:
     """Return the logits after each of five symbols, computed position by position."""
     at = 0
 
@@ -54,7 +56,7 @@ def formula(x: np.ndarray, excerpt: np.ndarray, width: int, heads: int) -> np.nd
                 out[t, first : first + size] = shares @ v[: t + 1] / shares.sum()
         return out
 
-    h = weights(5, width)[excerpt] + weights(len(excerpt), width)
+    h = weights(5, width)[sequence] + weights(len(sequence), width)
     for _ in range(2):
         h = h + dense(attention(dense(norm(h), 3 * width)), width)
         h = h + dense(np.maximum(dense(norm(h), 4 * width), 0), width)
@@ -63,23 +65,23 @@ def formula(x: np.ndarray, excerpt: np.ndarray, width: int, heads: int) -> np.nd
     return scores
 
 
-def test_the_loss_is_that_of_the_formula(file: str) -> None:
-    problem = Transformer(file=file, **SMALL)
-    x = disturbed(problem)
+def test_loss_matches_formula(text_file: str) -> None:
+    problem = Transformer(file=text_file, **SMALL)
+    x = perturbed_model(problem)
     digits = np.array([int(digit) for digit in FIBONACCI])
     losses = []
     for sample in (3, 7):
         at = np.arange(6 * sample, 6 * sample + 6)
-        scores = formula(x, digits[at], 4, 2)
-        right = scores[np.arange(6), digits[at + 1]]
-        losses.append(np.mean(np.log(np.exp(scores).sum(axis=1)) - right))
-    found = problem.gradient(x, np.array([3, 7]), np.empty_like(x))
-    assert found == pytest.approx(np.mean(losses), rel=1e-12)
+        scores = reference_logits(x, digits[at], 4, 2)
+        correct = scores[np.arange(6), digits[at + 1]]
+        losses.append(np.mean(np.log(np.exp(scores).sum(axis=1)) - correct))
+    actual = problem.gradient(x, np.array([3, 7]), np.empty_like(x))
+    assert actual == pytest.approx(np.mean(losses), rel=1e-12)
 
 
-def test_the_gradient_of_every_part_is_the_slope_of_the_loss(file: str) -> None:
-    problem = Transformer(file=file, **SMALL)
-    x, parts = disturbed(problem), list[slice]()
+def test_gradient_of_every_layer_matches_finite_differences(text_file: str) -> None:
+    problem = Transformer(file=text_file, **SMALL)
+    x, parts = perturbed_model(problem), list[slice]()
     batch, h = np.array([3, 1, 4, 1]), 2e-6
     g, unused = np.full_like(x, np.nan), np.empty_like(x)
     problem.gradient(x, batch, g, parts.append)
@@ -88,15 +90,15 @@ def test_the_gradient_of_every_part_is_the_slope_of_the_loss(file: str) -> None:
         step = np.zeros_like(x)
         step[part] = random.standard_normal(part.stop - part.start)
         step *= h / np.linalg.norm(step)
-        rise = problem.gradient(x + step, batch, unused)
-        rise -= problem.gradient(x - step, batch, unused)
-        error = abs(rise / 2 - g @ step)
+        loss_change = problem.gradient(x + step, batch, unused)
+        loss_change -= problem.gradient(x - step, batch, unused)
+        error = abs(loss_change / 2 - g @ step)
         assert error < 1e-7 * h * np.linalg.norm(g[part]), part
 
 
-def test_parts_are_ready_from_the_end_to_the_start(file: str) -> None:
-    problem = Transformer(file=file, **SMALL)
-    x, parts = disturbed(problem), list[slice]()
+def test_reports_slices_last_to_first(text_file: str) -> None:
+    problem = Transformer(file=text_file, **SMALL)
+    x, parts = perturbed_model(problem), list[slice]()
     whole, g = np.empty_like(x), np.full_like(x, np.nan)
     loss = problem.gradient(x, np.arange(8), whole)
 
@@ -111,8 +113,8 @@ def test_parts_are_ready_from_the_end_to_the_start(file: str) -> None:
     assert ends[-1] == 0
 
 
-def test_it_learns_what_only_the_byte_before_the_last_tells(file: str) -> None:
-    problem = Transformer(file=file, length=10, width=16, heads=2, layers=1)
+def test_learns_dependence_on_earlier_context(text_file: str) -> None:
+    problem = Transformer(file=text_file, length=10, width=16, heads=2, layers=1)
     x = problem.initial()
     g, mean, square = np.empty_like(x), np.zeros_like(x), np.zeros_like(x)
     random = np.random.default_rng(0)
@@ -125,22 +127,23 @@ def test_it_learns_what_only_the_byte_before_the_last_tells(file: str) -> None:
     assert problem.evaluate([x])[0].accuracy >= 0.9
 
 
-def test_evaluation_is_over_all_bytes_of_the_excerpts(file: str) -> None:
-    problem = Transformer(file=file, **SMALL)
-    x = disturbed(problem)
+def test_evaluation_covers_all_positions(text_file: str) -> None:
+    problem = Transformer(file=text_file, **SMALL)
+    x = perturbed_model(problem)
     loss = problem.gradient(x, np.arange(problem.samples), np.empty_like(x))
-    found = problem.evaluate([x])[0]
-    assert found.loss == pytest.approx(loss, rel=1e-12)
+    actual = problem.evaluate([x])[0]
+    assert actual.loss == pytest.approx(loss, rel=1e-12)
     digits = np.array([int(digit) for digit in FIBONACCI])
-    right = [
-        formula(x, digits[at : at + 6], 4, 2).argmax(axis=1) == digits[at + 1 : at + 7]
+    correct = [
+        reference_logits(x, digits[at : at + 6], 4, 2).argmax(axis=1)
+        == digits[at + 1 : at + 7]
         for at in range(6 * problem.samples, 6 * 333, 6)
     ]
-    assert len(right) == problem.held == 333 // 20
-    assert found.accuracy == pytest.approx(np.mean(right), rel=1e-12)
+    assert len(correct) == problem.held == 333 // 20
+    assert actual.accuracy == pytest.approx(np.mean(correct), rel=1e-12)
 
 
-def test_excerpts_are_the_text_and_its_end_is_held_out(tmp_path: Path) -> None:
+def test_sequences_cover_text_and_end_is_held_out(tmp_path: Path) -> None:
     path = tmp_path / "text"
     path.write_text("Grüße! " * 30)
     content = np.frombuffer(path.read_bytes(), np.uint8)
@@ -154,7 +157,7 @@ def test_excerpts_are_the_text_and_its_end_is_held_out(tmp_path: Path) -> None:
     assert (len(data.inputs), len(data.held_inputs)) == (32, 1)
 
 
-def test_uneven_shards_are_chapters_of_the_text() -> None:
+def test_non_iid_shards_are_sections_of_the_text() -> None:
     problem = Transformer()
     shards = [
         Batches(problem, ranks=4, rank=rank, batch=8, shards_by="dirichlet", alpha=0.01)
@@ -164,11 +167,11 @@ def test_uneven_shards_are_chapters_of_the_text() -> None:
     assert np.bincount(labels).min() >= problem.samples // 10
     seen = [labels[[batches.indices(step) for step in range(50)]] for batches in shards]
     # With such a small alpha, nearly all of a chapter is on one rank.
-    assert sum(len(np.unique(chapters)) for chapters in seen) < 20
+    assert sum(len(np.unique(sections)) for sections in seen) < 20
 
 
 @pytest.mark.parametrize(
-    ("settings", "said"),
+    ("settings", "message"),
     [
         ({"width": 10, "heads": 4}, "multiple of heads = 4"),
         ({"length": 10**6}, "length is 1000000, but the text has .* lower length"),
@@ -177,12 +180,12 @@ def test_uneven_shards_are_chapters_of_the_text() -> None:
         ({"device": SimpleNamespace(kind="cuda")}, "runs only on the CPU"),
     ],
 )
-def test_what_cannot_be_is_refused_by_name(settings: Any, said: str) -> None:
-    with pytest.raises(ConfigError, match=said):
+def test_rejects_invalid_settings(settings: Any, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         Transformer(**settings)
 
 
-def test_a_python_without_documentation_asks_for_a_file(
+def test_missing_pydoc_data_asks_for_a_file(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(__import__("sys").modules, "pydoc_data.topics", None)

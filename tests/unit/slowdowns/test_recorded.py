@@ -39,27 +39,27 @@ def trial(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Trial:
     monkeypatch.chdir(tmp_path)
     file = tmp_path / "speeds.csv"
     file.write_text(SPEEDS)
-    (found,) = read_study(STUDY).trials
+    (actual,) = read_study(STUDY).trials
     file.unlink()
-    return found
+    return actual
 
 
-def test_who_was_slow_when_is_in_the_trial(trial: Trial) -> None:
+def test_trial_stores_the_recorded_factors(trial: Trial) -> None:
     assert trial.slowdown.speeds == ("0,1,2", "0.5,1,4", "0.25,0,1", "1,1,1", "1,9,3")
     assert labels.slowdown_label(trial) == "up to 4x over time on ranks 1, 9"
     assert slow_ranks(trial.slowdown, 2) == (1,)
 
 
-def test_a_factor_holds_from_its_moment_to_the_next() -> None:
+def test_factor_holds_until_next_entry() -> None:
     spec = SlowdownSpec("recorded", speeds=("0.5,1,4", "0.2,1,2", "1,1,1"))
     slow, other = (Slowdown(spec, seed=0, rank=rank) for rank in (1, 0))
-    moments = [0.0, 0.2, 0.49, 0.5, 1.0, 99.0]
-    assert [slow.factor(7, at) for at in moments] == [1, 2, 2, 4, 1, 1]
-    assert {other.factor(7, at) for at in moments} == {1}
+    times = [0.0, 0.2, 0.49, 0.5, 1.0, 99.0]
+    assert [slow.factor(7, at) for at in times] == [1, 2, 2, 4, 1, 1]
+    assert {other.factor(7, at) for at in times} == {1}
     assert slow.factor(7) == 4, "a watchdog must bear the longest"
 
 
-def test_gradients_take_as_long_as_the_file_says(trial: Trial) -> None:
+def test_gradient_times_follow_the_file(trial: Trial) -> None:
     problem = make(trial.problem, trial.seed)
 
     def work(fabric: Fabric) -> list[float]:
@@ -76,7 +76,7 @@ def test_gradients_take_as_long_as_the_file_says(trial: Trial) -> None:
 
 
 @pytest.mark.parametrize(
-    ("speeds", "said"),
+    ("speeds", "message"),
     [
         ("none.csv", "slowdown.speeds: none.csv cannot be read"),
         ("other.csv", 'other.csv begins with "rank,factor"'),
@@ -86,12 +86,12 @@ def test_gradients_take_as_long_as_the_file_says(trial: Trial) -> None:
         ([], "slowdown.speeds is missing for kind recorded"),
     ],
 )
-def test_what_says_no_speeds_is_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, speeds: object, said: str
+def test_rejects_invalid_speeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, speeds: object, message: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "other.csv").write_text("rank,factor\n1,2\n")
     study = STUDY | {"slowdown": {"kind": "recorded", "speeds": speeds}}
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as raised:
         read_study(study)
-    assert said in str(refused.value)
+    assert message in str(raised.value)
