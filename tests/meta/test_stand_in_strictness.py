@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from tests.support import stand_in_gpu
-from tests.support.stand_in_gpu import Gpu, Kernels, finish
+from tests.support import mock_gpu
+from tests.support.mock_gpu import Gpu, Kernels, finish
 
 
 @pytest.fixture(autouse=True)
@@ -19,7 +19,7 @@ def ones(size=4, dtype=np.float32):
 
 @pytest.mark.parametrize(
     "operation",
-    [stand_in_gpu.start_copy, stand_in_gpu.copy, Kernels().average],
+    [mock_gpu.start_copy, mock_gpu.copy, Kernels().average],
     ids=["start_copy", "copy", "kernel"],
 )
 @pytest.mark.parametrize(

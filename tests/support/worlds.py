@@ -98,12 +98,12 @@ def create_device_fabric(fabric: Fabric) -> Any:
         return create_host_fabric(cast(Any, fabric), cast(Any, requested), 0)
     device, _, transport = setting.partition(":")
     if device == "stand-in":
-        from tests.support import stand_in_gpu
+        from tests.support import mock_gpu
 
-        stand_in_gpu.install()
-        gpu: Any = stand_in_gpu.Gpu()
+        mock_gpu.install()
+        gpu: Any = mock_gpu.Gpu()
         if transport == "gpu-aware":
-            stand_in_gpu.make_gpu_aware(fabric)
+            mock_gpu.make_gpu_aware(fabric)
     else:
         from dsgd_bench import arrays
 

@@ -7,14 +7,14 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
-from tests.support import stand_in_gpu
+from tests.support import mock_gpu
 
 pytestmark = pytest.mark.mpi
 
 
 @pytest.fixture
 def gpu_fabric_factory():
-    with stand_in_gpu.installed():
+    with mock_gpu.installed():
         from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
         yield create_gpu_fabric
@@ -32,8 +32,8 @@ def fabric():
 
 @pytest.mark.parametrize("asked", ["auto", "gpu-aware"])
 def test_iallreduce_gets_host_memory_only(gpu_fabric_factory, fabric, asked):
-    stand_in_gpu.make_gpu_aware(fabric)
-    device = gpu_fabric_factory(fabric, stand_in_gpu.Gpu(), asked)
+    mock_gpu.make_gpu_aware(fabric)
+    device = gpu_fabric_factory(fabric, mock_gpu.Gpu(), asked)
     assert device.transport.messages == "gpu-aware"
     x = device.gpu.put(np.full(11, float(fabric.rank)))
     with pytest.raises(TypeError), fabric.averaging(x):  # where Open MPI crashes
@@ -44,10 +44,7 @@ def test_iallreduce_gets_host_memory_only(gpu_fabric_factory, fabric, asked):
 
 
 def test_ipc_is_chosen_if_additions_are_atomic(gpu_fabric_factory, fabric):
-    assert (
-        gpu_fabric_factory(fabric, stand_in_gpu.Gpu(), "auto").transport.windows
-        == "ipc"
-    )
+    assert gpu_fabric_factory(fabric, mock_gpu.Gpu(), "auto").transport.windows == "ipc"
 
 
 @pytest.mark.mpi(min_size=2)
@@ -59,7 +56,7 @@ def test_two_ranks_detect_peer_additions_that_are_not_atomic(
 
     opened, stale, barrier = [], {}, fabric.barrier
 
-    class Peer(stand_in_gpu.PeerIpcVector):
+    class Peer(mock_gpu.PeerIpcVector):
         def __init__(self, *arguments):
             super().__init__(*arguments)
             opened.append(self.vector)
@@ -83,7 +80,7 @@ def test_two_ranks_detect_peer_additions_that_are_not_atomic(
     monkeypatch.setattr(module, "accumulate", accumulate)
     monkeypatch.setattr(module.cuda, "finish", end_round)
     monkeypatch.setattr(fabric, "barrier", start_round)
-    transport = gpu_fabric_factory(fabric, stand_in_gpu.Gpu(), "auto").transport
+    transport = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "auto").transport
     assert transport.windows == ("staged" if fabric.size > 1 else "ipc")
     assert ("not atomic" in transport.why) == (fabric.size > 1)
 
@@ -99,7 +96,7 @@ def test_all_ranks_fall_back_if_one_cannot_open_a_peer(
 
     if fabric.rank == 1:
         monkeypatch.setattr(memory, "PeerIpcVector", refuse)
-    transport = gpu_fabric_factory(fabric, stand_in_gpu.Gpu(), "auto").transport
+    transport = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "auto").transport
     assert ("no peer access" in transport.why) == (fabric.size > 1)
 
 
@@ -109,7 +106,7 @@ def test_the_progress_thread_selects_the_ranks_gpu(
 ):
     selected = threading.Event()
 
-    class Gpu(stand_in_gpu.Gpu):
+    class Gpu(mock_gpu.Gpu):
         def use(self):
             if threading.current_thread() is not threading.main_thread():
                 selected.set()

@@ -1,5 +1,6 @@
 """Data sharding: partitioning, sample order and determinism."""
 
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -7,7 +8,8 @@ import pytest
 
 from dsgd_bench.arrays import rng
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems import Batches
+from dsgd_bench.problems import Batches, catalog
+from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.message import MessageProblem
 from dsgd_bench.problems.shards import partition_dirichlet
 from dsgd_bench.problems.softmax import Softmax
@@ -164,3 +166,33 @@ def test_rejects_invalid_sharding(
 ) -> None:
     with pytest.raises(ConfigError, match=message):
         Batches(problem, **{"ranks": 4, "rank": 0, "batch": 16, **requested})
+
+
+@pytest.fixture(autouse=True)
+def no_system_data_sets(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Ignore data sets that are bundled with installed packages."""
+    monkeypatch.setattr(catalog, "SYSTEM_FOLDER", tmp_path / "shared")
+
+
+def shards_of(problem: Logistic, shards_by: str) -> list[Batches]:
+    """Return the batches of four ranks."""
+    return [
+        Batches(problem, ranks=4, rank=rank, batch=32, shards_by=shards_by, alpha=0.2)
+        for rank in range(4)
+    ]
+
+
+def test_iid_epoch_of_libsvm_data_has_every_sample_once() -> None:
+    problem = Logistic()
+    shards = shards_of(problem, "even")
+    seen = [s.indices(k) for s in shards for k in range(s.rounds)]
+    assert sorted(np.concatenate(seen)) == list(range(problem.samples))
+
+
+def test_non_iid_shards_partition_logistic_samples() -> None:
+    problem = Logistic()
+    parts = [s._shard for s in shards_of(problem, "dirichlet")]
+    assert sorted(np.concatenate(parts)) == list(range(problem.samples))
+    # an IID split gives about 0.5 per shard, with a standard deviation of 0.03
+    odd = [problem.labels[part].mean() for part in parts]
+    assert max(odd) - min(odd) > 0.3

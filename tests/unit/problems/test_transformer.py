@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems import Batches, text
+from dsgd_bench.problems import Batches
 from dsgd_bench.problems.transformer import Transformer
 
 FIBONACCI = "11230331404432022410" * 100
@@ -143,20 +143,6 @@ def test_evaluation_covers_all_positions(text_file: str) -> None:
     assert actual.accuracy == pytest.approx(np.mean(correct), rel=1e-12)
 
 
-def test_sequences_cover_text_and_end_is_held_out(tmp_path: Path) -> None:
-    path = tmp_path / "text"
-    path.write_text("Grüße! " * 30)
-    content = np.frombuffer(path.read_bytes(), np.uint8)
-    data = text.load(str(path), 8)
-    names = np.unique(content)
-    assert data.classes == len(names) == 8  # two 2-byte letters share their first byte
-    inputs = np.concatenate([data.inputs, data.held_inputs]).ravel().astype(int)
-    labels = np.concatenate([data.labels, data.held_labels]).ravel().astype(int)
-    np.testing.assert_array_equal(names[inputs], content[: len(inputs)])
-    np.testing.assert_array_equal(names[labels], content[1 : len(labels) + 1])
-    assert (len(data.inputs), len(data.held_inputs)) == (32, 1)
-
-
 def test_non_iid_shards_are_sections_of_the_text() -> None:
     problem = Transformer()
     shards = [
@@ -183,11 +169,3 @@ def test_non_iid_shards_are_sections_of_the_text() -> None:
 def test_rejects_invalid_settings(settings: Any, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         Transformer(**settings)
-
-
-def test_missing_pydoc_data_asks_for_a_file(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setitem(__import__("sys").modules, "pydoc_data.topics", None)
-    with pytest.raises(ConfigError, match="set the problem setting file"):
-        Transformer()

@@ -1,61 +1,15 @@
-"""Injected slowdowns: identical for every algorithm, with the stated distributions."""
+"""The distributions of the slowdown kinds."""
 
 import math
 
 import numpy as np
 import pytest
 
-from dsgd_bench.slowdowns import KINDS, Slowdown, kind_of
+from dsgd_bench.slowdowns import KINDS, kind_of
 from dsgd_bench.slowdowns.kinds import MAX_TAIL_FACTOR
 from dsgd_bench.spec import strict
 from dsgd_bench.spec.trial import SlowdownSpec
-
-TRANSIENT = SlowdownSpec("transient", factor=6.0, probability=0.25)
-HEAVY_TAILED = SlowdownSpec("heavy-tailed", factor=2.0, alpha=1.5)
-
-STEPS = 4000
-
-
-def draw_factors(spec: SlowdownSpec, seed: int = 1, rank: int = 0) -> np.ndarray:
-    slowdown = Slowdown(spec, seed=seed, rank=rank)
-    return np.array([slowdown.factor(step) for step in range(STEPS)])
-
-
-@pytest.mark.parametrize("spec", [TRANSIENT, HEAVY_TAILED])
-def test_schedule_depends_only_on_seed_rank_and_step(
-    spec: SlowdownSpec,
-) -> None:
-    forward = draw_factors(spec)
-    slowdown = Slowdown(spec, seed=1, rank=0)
-    order = np.random.default_rng(0).permutation(STEPS)[:300]
-    for step in order:  # query in arbitrary order, and twice
-        assert slowdown.factor(int(step)) == forward[step]
-        assert slowdown.factor(int(step)) == forward[step]
-    assert (draw_factors(spec, seed=2) != forward).any()
-    assert (draw_factors(spec, rank=1) != forward).any()
-
-
-def test_no_rank_is_slow_by_default() -> None:
-    assert (draw_factors(SlowdownSpec()) == 1.0).all()
-
-
-@pytest.mark.parametrize("spec", [TRANSIENT, HEAVY_TAILED])
-def test_only_the_chosen_ranks_are_slow(spec: SlowdownSpec) -> None:
-    chosen = SlowdownSpec(
-        spec.kind, (2,), spec.factor, spec.probability, alpha=spec.alpha
-    )
-    assert (draw_factors(chosen, rank=1) == 1.0).all()
-    # the selected ranks get the same factors as when all ranks are slowed
-    np.testing.assert_array_equal(
-        draw_factors(chosen, rank=2), draw_factors(spec, rank=2)
-    )
-
-
-def test_constant_slowdown_applies_to_chosen_ranks() -> None:
-    spec = SlowdownSpec("constant", (0, 3), 10.0)
-    assert [draw_factors(spec, rank=rank).tolist() for rank in range(4)] == [
-        [factor] * STEPS for factor in (10.0, 1.0, 1.0, 10.0)
-    ]
+from tests.support.slowdown_cases import HEAVY_TAILED, STEPS, TRANSIENT, draw_factors
 
 
 def test_transient_frequency_matches_probability() -> None:

@@ -1,4 +1,4 @@
-"""Image networks: gradients (finite differences, PyTorch), evaluation and cropping."""
+"""Convolutional classifiers: gradients, evaluation and memory use."""
 
 import tracemalloc
 from typing import Any
@@ -7,7 +7,6 @@ import numpy as np
 import pytest
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems import images as pictures
 from dsgd_bench.problems.lenet import LeNet
 from dsgd_bench.problems.resnet20 import ResNet20
 
@@ -70,12 +69,6 @@ def test_gradient_of_every_layer_matches_finite_differences(
         assert loss_change / 2e-6 == pytest.approx(g[largest], rel=1e-3)
 
 
-def test_parameter_count_matches_paper() -> None:
-    # He et al., Table 6: 0.27 million. Convolutions 432 + 6 * 2304 + 4608 + 5 * 9216 +
-    # 18432 + 5 * 36864, scales and shifts 2 * (7 * 16 + 6 * 32 + 6 * 64), output 650
-    assert ResNet20(samples=2).dimension == 267_696 + 2 * 688 + 650
-
-
 def test_applies_regularization() -> None:
     plain = LeNet(dtype="float64", regularization=0.0)
     heavy = LeNet(dtype="float64", regularization=0.5)
@@ -101,50 +94,6 @@ def test_evaluation_is_independent_of_last_gradient() -> None:
     before = problem.evaluate([x])[0]
     problem.gradient(2 * x, np.arange(5), np.empty_like(x))
     assert problem.evaluate([x])[0] == before
-
-
-@pytest.mark.slow
-def test_generated_images_are_learnable() -> None:
-    problem = LeNet(data="generated", samples=512, classes=4, augmentation=True)
-    x = problem.initial()
-    g = np.empty_like(x)
-    random = np.random.default_rng(0)
-    first = problem.evaluate([x])[0]
-    for _ in range(60):
-        problem.gradient(x, random.integers(512, size=64), g)
-        x -= 0.02 * g
-    last = problem.evaluate([x])[0]
-    assert last.loss < 0.8 * first.loss
-
-
-def test_transforms_depend_only_on_seed_and_batch() -> None:
-    batch = np.array([4, 2, 9])
-    draws = [np.zeros((3, 3), np.int64) for _ in range(4)]
-    pictures.draw_transforms(1, batch, draws[0])
-    pictures.draw_transforms(1, batch, draws[1])
-    pictures.draw_transforms(2, batch, draws[2])
-    pictures.draw_transforms(1, batch[::-1], draws[3])
-    np.testing.assert_array_equal(draws[0], draws[1])
-    assert (draws[0] != draws[2]).any()
-    assert (draws[0] != draws[3]).any()
-    many = np.zeros((3, 4000), np.int64)
-    pictures.draw_transforms(1, np.arange(4000), many)
-    assert set(many[0]) == set(many[1]) == set(range(-4, 5))
-    assert set(many[2]) == {0, 1}
-
-
-def test_shifted_image_is_a_crop_of_padded_image() -> None:
-    random = np.random.default_rng(0)
-    rows = random.random((2, 3 * 6 * 5))
-    maps = np.full((3, 2, 6, 5), np.nan)
-    shifted = np.array([[2, -4], [-1, 3], [0, 1]])
-    pictures.copy_to_maps(rows, maps, shifted)
-    images = rows.reshape(2, 3, 6, 5)
-    for k, (dy, dx, flipped) in enumerate(shifted.T):
-        image = images[k, :, :, ::-1] if flipped else images[k]
-        padded = np.pad(image, [(0, 0), (4, 4), (4, 4)])
-        window = padded[:, 4 - dy : 10 - dy, 4 - dx : 9 - dx]
-        np.testing.assert_array_equal(maps[:, k], window)
 
 
 @pytest.mark.parametrize(

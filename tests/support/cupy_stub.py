@@ -1,0 +1,62 @@
+"""Helpers shared by several test files."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+CUPY_STUB = """
+from types import SimpleNamespace as Space
+
+
+class CUDARuntimeError(RuntimeError):
+    pass
+
+
+class OutOfMemoryError(MemoryError):
+    pass
+
+
+def no_device():
+    raise CUDARuntimeError("cudaErrorNoDevice: no CUDA-capable device is detected")
+
+
+__version__ = "14.0"
+pool = Space(get_limit=lambda: 2**30, set_limit=lambda size: None)
+get_default_memory_pool = lambda: pool
+cuda = Space(
+    MemoryHook=object,
+    Device=lambda number: Space(use=lambda: None, compute_capability="70"),
+    memory=Space(OutOfMemoryError=OutOfMemoryError),
+    runtime=Space(
+        CUDARuntimeError=CUDARuntimeError,
+        getDeviceCount=COUNT,
+        driverGetVersion=lambda: DRIVER,
+        runtimeGetVersion=lambda: 13020,
+        memGetInfo=lambda: (2**28, 2**33),
+    ),
+)
+"""
+
+
+def write_cupy_stub(
+    folder: Path, *, count: str = "no_device", driver: int = 13000
+) -> None:
+    text = CUPY_STUB.replace("COUNT", count).replace("DRIVER", str(driver))
+    (folder / "cupy.py").write_text(text)
+    (folder / "cupyx.py").write_text("")
+
+
+def run_and_capture(folder: Path, code: str = "arrays.get_device('cuda')") -> str:
+    """Return the error message that running `code` produces."""
+    program = (
+        f"import sys; sys.path.insert(0, {str(folder)!r})\n"
+        "from dsgd_bench import arrays\n"
+        "from dsgd_bench.errors import DsgdError\n"
+        f"try:\n    {code}\n"
+        "except DsgdError as error:\n    print(error)"
+    )
+    process = subprocess.run(
+        [sys.executable, "-c", program], check=False, capture_output=True, text=True
+    )
+    assert process.stderr == ""
+    return process.stdout.strip()

@@ -1,0 +1,83 @@
+"""The CuPy adapter, with a CuPy stub: error messages and kernel compilation."""
+
+import pytest
+
+from dsgd_bench.arrays import convnet, kernels
+from tests.support.cupy_stub import run_and_capture, write_cupy_stub
+
+
+def test_missing_cupy_names_the_extra(tmp_path):
+    (tmp_path / "cupy.py").write_text("raise ImportError('No module named cupy')")
+    text = run_and_capture(tmp_path)
+    assert "CuPy cannot be imported" in text
+    assert "dsgd-bench[cuda12]" in text
+
+
+def test_reports_missing_gpu(tmp_path):
+    write_cupy_stub(tmp_path)
+    text = run_and_capture(tmp_path)
+    assert "no GPU that this process can use (cudaErrorNoDevice" in text
+    assert "compute.device = 'cpu'" in text
+
+
+def test_reports_old_driver_with_versions(tmp_path):
+    write_cupy_stub(tmp_path, driver=12020)
+    text = run_and_capture(tmp_path)
+    assert "supports CUDA up to 12.2 and the installed CuPy needs 13.2" in text
+
+
+def test_rejects_unsupported_precision(tmp_path):
+    write_cupy_stub(tmp_path, count="lambda: 1")
+    text = run_and_capture(tmp_path, "arrays.get_device('cuda', 0, 'tf32')")
+    assert "compute capability 7.0, but tf32 needs" in text
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        "cupy.cuda.memory.OutOfMemoryError('Out of memory allocating 5 bytes')",
+        "cupy.cuda.runtime.CUDARuntimeError('cudaErrorMemoryAllocation: ...')",
+    ],
+)
+def test_out_of_memory_error_names_rank_and_free_memory(tmp_path, error):
+    write_cupy_stub(tmp_path, count="lambda: 1")
+    code = (
+        "import cupy; GPU = arrays.get_device('cuda')\n"
+        f"    with GPU.catch_out_of_memory(3):\n        raise {error}"
+    )
+    text = run_and_capture(tmp_path, code)
+    assert text.startswith("rank 3 ran out of memory on GPU 0: ")
+    assert "0.25 GiB of 8 GiB are free" in text
+    assert "smaller batch" in text
+
+
+def test_other_driver_errors_pass_through(tmp_path):
+    write_cupy_stub(tmp_path, count="lambda: 1")
+    code = (
+        "import cupy; GPU = arrays.get_device('cuda')\n"
+        "    wrong = cupy.cuda.runtime.CUDARuntimeError\n"
+        "    try:\n"
+        "        with GPU.catch_out_of_memory(3):\n"
+        "            raise wrong('cudaErrorLaunch')\n"
+        "    except wrong as error:\n"
+        "        print(error)"
+    )
+    assert run_and_capture(tmp_path, code) == "cudaErrorLaunch"
+
+
+def test_compile_all_compiles_every_source_file(tmp_path):
+    write_cupy_stub(tmp_path)
+    with (tmp_path / "cupy.py").open("a") as file:
+        file.write(
+            "def RawModule(code, options, name_expressions):\n"
+            "    return Space(get_function=lambda name: Space(kernel=print(name)))\n"
+            "empty = empty_like = ones = lambda *arguments: None\n"
+        )
+    code = (
+        "from unittest.mock import Mock\n"
+        "    from dsgd_bench.arrays import cuda\n"
+        "    cuda.blas = cuda.finish = Mock()\n"
+        "    cuda.compile_all()"
+    )
+    expected = [*kernels.name_expressions(), *convnet.name_expressions()]
+    assert run_and_capture(tmp_path, code).splitlines() == expected
