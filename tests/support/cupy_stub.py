@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""A minimal CuPy stub, for testing the CuPy adapter in a subprocess."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Builders of small IDX, CIFAR-10 and LIBSVM files."""
 
 import gzip
 import hashlib

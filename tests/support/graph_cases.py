@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Every built-in graph at many sizes, for parametrized tests."""
 
 from collections.abc import Iterable
 
@@ -30,8 +30,8 @@ SIZE_RESTRICTED = (
 
 
 def graphs_of_sizes(name: str, sizes: Iterable[int] = SIZES) -> list[Graph]:
-    """Return the named graph for each size; only `SIZE_RESTRICTED` may reject a size."""
-    actual = []
+    """Return the named graph for each size; only `SIZE_RESTRICTED` may reject one."""
+    graphs = []
     for size in sizes:
         try:
             graph = graphs.make(name, size)
@@ -40,9 +40,9 @@ def graphs_of_sizes(name: str, sizes: Iterable[int] = SIZES) -> list[Graph]:
                 raise
         else:
             assert (graph.name, graph.size) == (name, size)
-            actual.append(graph)
-    assert len(actual) > 2
-    return actual
+            graphs.append(graph)
+    assert len(graphs) > 2
+    return graphs
 
 
 ALL_GRAPHS = {name: graphs_of_sizes(name) for name in NAMES}

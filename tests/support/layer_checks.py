@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Buffers and finite-difference checks for neural network layers."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Slowdown specifications, and sampling of their factors."""
 
 import numpy as np
 

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Small instances of every built-in problem."""
 
 from typing import Any
 

@@ -31,12 +31,6 @@ from tests.support.data_sets import (
 from tests.support.paths import ROOT
 
 
-@pytest.fixture(autouse=True)
-def no_system_data_sets(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Ignore data sets that are bundled with installed packages."""
-    monkeypatch.setattr(catalog, "SYSTEM_FOLDER", tmp_path / "shared")
-
-
 def assert_holds_images(
     problem: Any, training: list[np.ndarray], held: list[np.ndarray]
 ) -> None:

@@ -1,4 +1,4 @@
-"""Data set files: standard formats load, and errors name the corrupt file."""
+"""Data sources: digits, generated data, caching and conflicting settings."""
 
 from functools import partial
 from pathlib import Path
@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems import catalog, data
+from dsgd_bench.problems import data
 from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.problems.softmax import Softmax
@@ -20,12 +20,6 @@ from tests.support.data_sets import (
     write_files,
     write_libsvm,
 )
-
-
-@pytest.fixture(autouse=True)
-def no_system_data_sets(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Ignore data sets that are bundled with installed packages."""
-    monkeypatch.setattr(catalog, "SYSTEM_FOLDER", tmp_path / "shared")
 
 
 def test_data_bytes_matches_array_sizes(tmp_path: Path, publish: Publish) -> None:

@@ -28,12 +28,6 @@ from tests.support.data_sets import (
 )
 
 
-@pytest.fixture(autouse=True)
-def no_system_data_sets(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Ignore data sets that are bundled with installed packages."""
-    monkeypatch.setattr(catalog, "SYSTEM_FOLDER", tmp_path / "shared")
-
-
 class QuietHandler(SimpleHTTPRequestHandler):
     def log_message(self, *_: object) -> None:
         pass

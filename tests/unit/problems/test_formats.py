@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems import catalog, formats
+from dsgd_bench.problems import formats
 from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.softmax import Softmax
 from tests.support.data_sets import (
@@ -24,13 +24,6 @@ from tests.support.data_sets import (
     write_files,
     write_libsvm,
 )
-
-
-@pytest.fixture(autouse=True)
-def no_system_data_sets(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Ignore data sets that are bundled with installed packages."""
-    monkeypatch.setattr(catalog, "SYSTEM_FOLDER", tmp_path / "shared")
-
 
 PIXELS, LABELS = np.zeros((3, 4, 3)), np.array([0, 9, 1])
 

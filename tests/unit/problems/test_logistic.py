@@ -6,16 +6,10 @@ import numpy as np
 import pytest
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems import catalog, data
+from dsgd_bench.problems import data
 from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.softmax import Softmax
 from tests.support.data_sets import RANDOM, sparse_rows, write_libsvm
-
-
-@pytest.fixture(autouse=True)
-def no_system_data_sets(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Ignore data sets that are bundled with installed packages."""
-    monkeypatch.setattr(catalog, "SYSTEM_FOLDER", tmp_path / "shared")
 
 
 @pytest.mark.parametrize("pair", [(-1, 1), (0, 1), (1, 2), (3, 8)])

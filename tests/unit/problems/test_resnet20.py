@@ -1,4 +1,4 @@
-"""Tests of `dsgd_bench.problems.resnet20`."""
+"""The ResNet-20 architecture."""
 
 from dsgd_bench.problems.resnet20 import ResNet20
 

@@ -1,6 +1,5 @@
 """Data sharding: partitioning, sample order and determinism."""
 
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -8,7 +7,7 @@ import pytest
 
 from dsgd_bench.arrays import rng
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems import Batches, catalog
+from dsgd_bench.problems import Batches
 from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.message import MessageProblem
 from dsgd_bench.problems.shards import partition_dirichlet
@@ -166,12 +165,6 @@ def test_rejects_invalid_sharding(
 ) -> None:
     with pytest.raises(ConfigError, match=message):
         Batches(problem, **{"ranks": 4, "rank": 0, "batch": 16, **requested})
-
-
-@pytest.fixture(autouse=True)
-def no_system_data_sets(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Ignore data sets that are bundled with installed packages."""
-    monkeypatch.setattr(catalog, "SYSTEM_FOLDER", tmp_path / "shared")
 
 
 def shards_of(problem: Logistic, shards_by: str) -> list[Batches]:
