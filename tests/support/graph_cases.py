@@ -31,7 +31,7 @@ SIZE_RESTRICTED = (
 
 def graphs_of_sizes(name: str, sizes: Iterable[int] = SIZES) -> list[Graph]:
     """Return the named graph for each size; only `SIZE_RESTRICTED` may reject one."""
-    graphs = []
+    built = []
     for size in sizes:
         try:
             graph = graphs.make(name, size)
@@ -40,9 +40,9 @@ def graphs_of_sizes(name: str, sizes: Iterable[int] = SIZES) -> list[Graph]:
                 raise
         else:
             assert (graph.name, graph.size) == (name, size)
-            graphs.append(graph)
+            built.append(graph)
     assert len(graphs) > 2
-    return graphs
+    return built
 
 
 ALL_GRAPHS = {name: graphs_of_sizes(name) for name in NAMES}

@@ -12,17 +12,17 @@ from tests.integration.kernels import on_host
 CUDA_TYPES = {CUDA_R_32F: np.float32, CUDA_R_64F: np.float64, CUDA_R_16BF: np.uint16}
 
 
-def view_at(place, count, dtype):
+def view_at(address, count, dtype):
     nbytes = count * np.dtype(dtype).itemsize
-    return np.frombuffer((ctypes.c_char * nbytes).from_address(place), dtype)
+    return np.frombuffer((ctypes.c_char * nbytes).from_address(address), dtype)
 
 
-def operand(place, kind, flip, lead, rows, columns):
+def operand(address, kind, flip, lead, rows, columns):
     """Return the column-major matrix that cuBLAS would see, as float64."""
     if flip:
         rows, columns = columns, rows
     assert lead >= rows
-    flat = view_at(place, lead * columns, CUDA_TYPES[kind])
+    flat = view_at(address, lead * columns, CUDA_TYPES[kind])
     if kind == CUDA_R_16BF:
         flat = (flat.astype(np.uint32) << 16).view(np.float32)
     seen = flat.reshape(columns, lead).T[:rows].astype(np.float64)

@@ -44,9 +44,9 @@ def values_with_nan(size, dtype):
     return x
 
 
-def put_with_margins(place, x):
+def put_with_margins(backend, x):
     """Copy `x` to the backend at an offset of one element; also return the buffer."""
-    frame = place.put(np.concatenate([[42], x, [42]]).astype(x.dtype))
+    frame = backend.put(np.concatenate([[42], x, [42]]).astype(x.dtype))
     return frame[1:-1], frame
 
 

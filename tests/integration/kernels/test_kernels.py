@@ -76,7 +76,7 @@ OPERATIONS = {
 """Name -> number of vectors, and the operation on them."""
 
 
-def compare(place, operate, inputs, *, offsets=(), rtol=0.0):
+def compare(backend, operate, inputs, *, offsets=(), rtol=0.0):
     """Apply an operation with NumPy and on a backend, then compare all arrays.
 
     Each array starts `offset` elements past a 16-byte boundary, between guard margins.
@@ -87,13 +87,13 @@ def compare(place, operate, inputs, *, offsets=(), rtol=0.0):
         start = MARGIN + offset
         frame = np.full(x.size + 2 * MARGIN + offset, 42, x.dtype)
         frame[start : start + x.size] = x.ravel()
-        frames.append(place.put(frame))
+        frames.append(backend.put(frame))
         views.append(frames[-1][start : start + x.size].reshape(x.shape))
         on_host.append(x.copy())
     operate(*on_host)
-    place.run(operate, *views)
+    backend.run(operate, *views)
     for expected, frame, offset in zip(on_host, frames, offsets, strict=True):
-        actual, start = place.get(frame), MARGIN + offset
+        actual, start = backend.get(frame), MARGIN + offset
         end = start + expected.size
         assert (actual[:start] == 42).all()
         assert (actual[end:] == 42).all()
