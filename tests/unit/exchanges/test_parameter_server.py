@@ -1,0 +1,40 @@
+"""Asynchronous and synchronous parameter servers."""
+
+import numpy as np
+import pytest
+
+from dsgd_bench.exchanges.parameter_server import (
+    ParameterServer,
+    SynchronousParameterServer,
+)
+from dsgd_bench.fabric.virtual.fabric import World
+
+
+def add_message(shard, message, sender):
+    shard += message
+    return shard
+
+
+def exchange_once(server_class, servers):
+    """Return model and staleness of two workers that send 2 and 4, a second apart."""
+
+    def work(fabric):
+        x = np.zeros(3)
+        with server_class(fabric, x, add_message, servers) as server:
+            if fabric.rank >= server.workers:
+                return list(server.serve())
+            fabric.pause(fabric.rank)
+            server.exchange(np.full(3, 2.0 + 2 * fabric.rank), into=x)
+            return x.tolist(), fabric.ledger.staleness
+
+    return World(2 + servers).run(work)[:2]
+
+
+@pytest.mark.parametrize("servers", [1, 2])
+def test_asynchronous_server_replies_in_arrival_order(servers):
+    assert exchange_once(ParameterServer, servers) == [([2] * 3, 0), ([6] * 3, 1)]
+
+
+@pytest.mark.parametrize("servers", [1, 2])
+def test_synchronous_server_applies_the_mean_once(servers):
+    assert exchange_once(SynchronousParameterServer, servers) == [([3] * 3, 0)] * 2
