@@ -56,10 +56,7 @@ class GatedParameterServer(ParameterServer):
         self.present = np.ones(self.workers, np.bool_)
         self._held: dict[int, int] = {}  # worker -> staleness of its message
         # replies are sent one at a time from a copy, while further messages arrive
-        self._reply_buffer, self._copied_version = (
-            np.empty_like(self.part),
-            -1,
-        )  # copy, its version
+        self._reply_buffer, self._copied_version = np.empty_like(self.part), -1
         self._mutex, self._replying = fabric.mutex(), False
         self._reply_queue = deque[tuple[int, int, int]]()
 

@@ -96,9 +96,8 @@ class OverlappedPushSum(PushSumBase):
             sorted(targets),
             slots=SLOTS_PER_EDGE,
         )
-        resume_steps = fabric.gather(
-            state.step
-        )  # all pre-checkpoint messages were received
+        # all pre-checkpoint messages were received
+        resume_steps = fabric.gather(state.step)
         self._newest_stamp = {source: resume_steps[source] - 1 for source in sources}
         self._overlapped = CommunicationThread(fabric)
         self._unsent: list[tuple[Array, int]] = []  # to be sent

@@ -9,7 +9,7 @@ single rank acts as both worker and server, without sending messages.
 `SynchronousParameterServer`
     waits for all workers and sums their messages in rank order. It replies to one
     worker at a time, so the first workers can send again while others are answered.
-`GatedParameterServer`, in `holding_center.py`
+`GatedParameterServer`, in `gated_server.py`
     replies to a worker as soon as a predicate allows it to continue.
 """
 
@@ -93,10 +93,8 @@ class ParameterServer(CollectiveResource):
         self._versions = state.keep("versions", np.zeros(1, np.int64))
         # on a worker: the last model version received from each server
         self._known_versions = state.keep("known", np.zeros(fabric.size))
-        self._base_versions, self._next_base_versions = (
-            self._known_versions.copy(),
-            self._known_versions.copy(),
-        )
+        self._base_versions = self._known_versions.copy()
+        self._next_base_versions = self._known_versions.copy()
         self._outgoing = np.zeros((fabric.size, 4))
         self._incoming = np.zeros((fabric.size, 4))
         self._header = np.zeros(4)

@@ -258,10 +258,8 @@ class QuantizedReplicas(Replicas):
     def _publish(self) -> None:
         """Quantize the model and publish its remainders."""
         for _, (model, published, current) in self._parts:
-            scaled, integers = (
-                self._scaled[: current.size],
-                self._integers[: current.size],
-            )
+            scaled = self._scaled[: current.size]
+            integers = self._integers[: current.size]
             # reduce to [-theta, theta] first, or large values would overflow the cast
             np.multiply(model, 1 / self._width, out=scaled)
             np.rint(scaled, out=scaled)

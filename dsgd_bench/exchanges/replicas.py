@@ -16,8 +16,8 @@ The locking protocol has three properties:
   Otherwise it would always win if an exchange takes longer than a gradient, and its
   neighbors would starve.
 
-`lock_free.LockFreeReplicas` needs no locks, `accelerated.AcceleratedReplicas` adds a
-momentum variable, and `wait_free.WaitFreeReplicas` uses two threads per rank.
+`LockFreeReplicas` needs no locks, `AcceleratedReplicas` adds a momentum variable, and
+`WaitFreeReplicas` uses two threads per rank.
 """
 
 from collections import deque

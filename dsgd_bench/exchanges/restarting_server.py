@@ -48,9 +48,8 @@ class RestartingParameterServer(ParameterServer):
         self._notifications = fabric.notifications()
         self._acknowledgments = fabric.messages()
         self._acknowledgment = np.zeros_like(self._header)
-        self._announced = (
-            self._known_versions.copy()
-        )  # on a worker: newest version by server
+        # on a worker: newest version by server
+        self._announced = self._known_versions.copy()
         self._to_notify = set(range(self.workers))  # on a server
 
     # --- workers

@@ -5,8 +5,8 @@ puts a message into the next slot, flushes it, and only then increments the edge
 version counter. Each slot and each counter has a single writer, so a receiver that has
 read the version sees the complete message. The receiver's CPU is not involved.
 
-Subclasses define the behavior when an edge's slots are full: `inbox.Inbox` rejects the
-next message and loses none, while `newest.LatestMailbox` overwrites the oldest one.
+Subclasses define the behavior when an edge's slots are full: `Inbox` rejects the next
+message and loses none, while `LatestMailbox` overwrites the oldest one.
 """
 
 from collections.abc import Sequence

@@ -71,9 +71,8 @@ class SumReplicas(CollectiveResource):
         self._overlapped = CommunicationThread(fabric)
         copy(x, self._models.local)
         self._models.sync()
-        self._counters.memory[::2] = (
-            resume_steps  # gradient counts; message counts stay 0
-        )
+        # gradient counts; message counts stay 0
+        self._counters.memory[::2] = resume_steps
         self._counters.sync()
         fabric.barrier()  # no rank may accumulate into an uninitialized window
 

@@ -324,10 +324,8 @@ class SlowVectorWindow(SlowWindow):
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
         self._reserve_round_trip(rank, reply_bytes=out.nbytes)
-        completes_at, wait = (
-            self._completes_at.get(rank),
-            self._vectors.getting(rank, part, out),
-        )
+        completes_at = self._completes_at.get(rank)
+        wait = self._vectors.getting(rank, part, out)
 
         def wait_for_link() -> None:
             wait()

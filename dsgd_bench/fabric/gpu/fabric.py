@@ -169,9 +169,8 @@ def _add_concurrently(
         except RuntimeError as error:
             failure = f"the CUDA driver cannot map a peer's memory ({error})"
         else:
-            failure = _add_repeatedly(
-                0.0, ones, peers, 1
-            )  # the first launch compiles the kernel
+            # the first launch compiles the kernel
+            failure = _add_repeatedly(0.0, ones, peers, 1)
         for _ in range(IPC_TEST_ROUNDS):
             fabric.barrier()
             failure = failure or _add_repeatedly(1.0, ones, peers, ADDITIONS_PER_ROUND)

@@ -60,9 +60,8 @@ class StagedMessages:
             self._messages.send(values, rank)
             return
         host = self._staging[values]
-        if (
-            host.ctypes.data in self._buffers_in_flight
-        ):  # already staged for another rank
+        # skip the copy if the vector is already staged for another rank
+        if host.ctypes.data in self._buffers_in_flight:
             for part in memory.chunks(values):
                 self._messages.send(host[part], rank)
             return

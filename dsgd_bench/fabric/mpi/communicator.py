@@ -108,10 +108,8 @@ class Communicator:
         same_machine = [
             entry for entry in self.comm.allgather(local) if entry[0] == local[0]
         ]
-        allowed, quotas = (
-            [entry[1] for entry in same_machine],
-            [entry[2] for entry in same_machine],
-        )
+        allowed = [entry[1] for entry in same_machine]
+        quotas = [entry[2] for entry in same_machine]
         shared = placement.oversubscribed_ranks(allowed, quotas=quotas)
         emulated = placement.SHARED_CORES_VARIABLE in os.environ
         return placement.usable_cores(allowed, quotas), bool(shared) or emulated

@@ -10,10 +10,8 @@ class HelperThread:
     def __init__(self) -> None:
         self._work: Callable[[], None] | None = None
         self._error: BaseException | None = None
-        self._task_ready, self._task_done = (
-            threading.Semaphore(0),
-            threading.Semaphore(0),
-        )
+        self._task_ready = threading.Semaphore(0)
+        self._task_done = threading.Semaphore(0)
         self._thread: threading.Thread | None = None
 
     def start(self, work: Callable[[], None]) -> None:

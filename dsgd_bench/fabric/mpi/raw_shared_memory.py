@@ -86,10 +86,8 @@ class RawSharedMemory:
     def mix(self, ranks: tuple[int, ...], z: Array | None = None) -> None:
         """Average the vectors of `ranks` into the spare buffer x_i; z <- x_i / 1."""
         self.barrier()
-        old, new = (
-            self._buffers[self._mix_count % 2],
-            self._buffers[(self._mix_count + 1) % 2],
-        )
+        old = self._buffers[self._mix_count % 2]
+        new = self._buffers[(self._mix_count + 1) % 2]
         self._mix_count += 1
         out = new[self._rank]
         for part in blocks(out):

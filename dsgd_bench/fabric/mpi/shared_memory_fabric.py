@@ -103,10 +103,8 @@ def choose_transport(
 
 def _check_free_memory(fabric: Fabric, node: MPI.Intracomm, model_bytes: int) -> str:
     """Return a message if any node has too little shared memory, else ``""``."""
-    needed, available = (
-        MAX_SHARED_VECTORS * node.size * model_bytes,
-        shared_memory.free_bytes(),
-    )
+    needed = MAX_SHARED_VECTORS * node.size * model_bytes
+    available = shared_memory.free_bytes()
     shortage = ""
     if available is not None and available < needed:
         details = shared_memory.shortage_message(needed, available)

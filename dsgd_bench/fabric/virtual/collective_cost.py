@@ -196,9 +196,8 @@ def collective_seconds(
             after[targets] = np.maximum(after[targets], sent)
             durations = after - done
             done = after
-            if (
-                np.ptp(durations) <= RELATIVE_TOLERANCE * durations[0]
-            ):  # steady state: extrapolate
+            # extrapolate once the rounds reach a steady state
+            if np.ptp(durations) <= RELATIVE_TOLERANCE * durations[0]:
                 done += (repetitions - repetition - 1) * durations[0]
                 break
     return done

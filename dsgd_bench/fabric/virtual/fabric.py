@@ -103,9 +103,8 @@ class VirtualFabric(VirtualRank):
         self.reach = frozenset(range(self.size) if world.network.one_node else {rank})
         self._shared: dict[int, list[Array]] = {}
         self._channels = 0
-        self._codec_seconds = (
-            0.0  # seconds, batched: an event per block costs n^2 per step
-        )
+        # batched: an event per block costs n^2 per step
+        self._codec_seconds = 0.0
         self.pause = world.sleep  # a zero pause still lets others run
 
     def now(self) -> float:
@@ -296,7 +295,7 @@ class _CollectiveCall:
         """Start the collective's flows, once all ranks have entered."""
         fabric, network = self._fabric, self._fabric.world.network
         if fabric.size > 1 and isinstance(network, FlowInterconnect):
-            self.state.passage = network.start_collective(
+            self.state.pending_flows = network.start_collective(
                 self._kind, self.nbytes * network.scale, fabric.rank, fabric.now()
             )
 
@@ -309,9 +308,9 @@ class _CollectiveCall:
         seconds = latency = 0.0
         if fabric.size > 1:
             seconds, latency = self._cost(complete_at)
-            if state.passage is not None:
+            if state.pending_flows is not None:
                 with fabric.world.in_call(fabric.rank):
-                    state.complete_at, seconds = state.passage.end(), 0.0
+                    state.complete_at, seconds = state.pending_flows.end(), 0.0
         values = fabric.finish_collective(state, seconds, latency)
         if fabric.size > 1:
             fabric.ledger.met(entered, fabric.now())

@@ -204,9 +204,8 @@ class FlowInterconnect(Interconnect):
         )
         if not loads or not seconds:
             return None
-        flow = self.flow_driver.send(
-            (), 0.0, 0.0
-        )  # an empty flow starts the first round
+        # an empty flow starts the first round
+        flow = self.flow_driver.send((), 0.0, 0.0)
         for load in loads:
             flow.successor = Flow(load.messages, load.fraction * seconds / per_byte)
             flow = flow.successor

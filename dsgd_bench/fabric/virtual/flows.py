@@ -6,7 +6,7 @@ Networks", 2nd edition, section 6.5.2). This approximates long-lived TCP connect
 When a flow starts or ends, only the rates of flows that are connected to it through
 shared links, directly or indirectly, can change.
 
-This module is independent of ranks and the scheduler. The caller (see `carrier`) reads
+This module is independent of ranks and the scheduler. The caller, `FlowDriver`, reads
 the time of the next event from `FlowAllocator` and calls `advance` at that time.
 """
 
@@ -48,11 +48,9 @@ class Link:
         contention_factor: float = 1.0,
         available_fraction: BandwidthFraction | None = None,
     ) -> None:
-        self.rate, self.contention_factor, self.available_fraction = (
-            rate,
-            contention_factor,
-            available_fraction,
-        )
+        self.rate = rate
+        self.contention_factor = contention_factor
+        self.available_fraction = available_fraction
         self.flows: dict[Flow, int] = {}
         self.next_change_at = -inf
         self.completed_bytes = self.spare_rate = 0.0
@@ -166,9 +164,7 @@ class FlowAllocator:
                 _, number, subject = heappop(events)
                 if isinstance(subject, Link):
                     changed[subject] = 0
-                elif (
-                    number == subject.event_number
-                ):  # otherwise a rate change made it obsolete
+                elif number == subject.event_number:  # else superseded by a new rate
                     changed.update(subject.links)
                     if self._start_or_finish(subject, time):
                         ended.append(subject)

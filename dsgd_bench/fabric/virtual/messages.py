@@ -35,9 +35,8 @@ class VirtualMessages:
     def __init__(self, fabric: VirtualRank, channel: int) -> None:
         self._fabric, self._world = fabric, fabric.world
         mailboxes = fabric.world.mailboxes
-        if (
-            channel not in mailboxes
-        ):  # the first rank creates the mailboxes of all ranks
+        # the first rank creates the mailboxes of all ranks
+        if channel not in mailboxes:
             mailboxes[channel] = [MatchingQueues() for _ in range(fabric.size)]
         self._mailboxes = mailboxes[channel]
         self._mailbox = self._mailboxes[fabric.rank]
@@ -59,9 +58,8 @@ class VirtualMessages:
         message.may_complete = network.is_eager(size)
         if message.may_complete or not network.waits_for_receive:
             self._start_transfer(message)
-        last_arrival = (
-            mailbox.last_arrival
-        )  # messages from one sender are non-overtaking
+        # messages from one sender are non-overtaking
+        last_arrival = mailbox.last_arrival
         if isinstance(message.arrival, float):
             message.announced_at = message.arrival = max(
                 message.arrival, last_arrival[message.source]

@@ -16,7 +16,7 @@ thread, at its next MPI call.
 
 Arithmetic on the model also takes time, and is slower while the node communicates.
 
-See `shared_links` for concurrent bandwidth sharing and for links between switches.
+See `flow_network` for concurrent bandwidth sharing and for links between switches.
 """
 
 from dataclasses import dataclass
@@ -127,9 +127,8 @@ class Interconnect:
 
     jitter = 0.0
     pieces = 1
-    waits_for_receive = (
-        False  # large messages start at the send, not at the matching receive
-    )
+    # large messages start at the send, not at the matching receive
+    waits_for_receive = False
     one_node = False  # direct loads and stores would bypass the cost model
 
     def __init__(

@@ -51,7 +51,7 @@ def _raised_gc_threshold() -> Iterator[None]:
 class CollectiveState:
     """State of one collective: its kind, the contributions and the last arrival time.
 
-    The first rank to leave computes `result` for all ranks. `passage` tracks the
+    The first rank to leave computes `result` for all ranks. `pending_flows` tracks the
     collective's flows if the network uses the flow model.
     """
 
@@ -60,7 +60,7 @@ class CollectiveState:
     values: dict[int, Any] = field(default_factory=dict)
     waiting: list[Task] = field(default_factory=list)
     complete_at: float | None = None
-    passage: PendingCompletion | None = None
+    pending_flows: PendingCompletion | None = None
     result: Any = None
 
 
@@ -298,9 +298,8 @@ class Scheduler:
 
     def notify_word_changed(self, window: int, rank: int, index: int) -> None:
         """Wake the waiters on a changed word, each within its poll interval."""
-        self._livelock_check_at = (
-            self.events + self._spin_limit
-        )  # inlined `record_progress`
+        # inlined `record_progress`
+        self._livelock_check_at = self.events + self._spin_limit
         self._last_progress_at = self.time
         if self.resting:
             for task, seconds in self.resting.pop((window, rank, index), ()):

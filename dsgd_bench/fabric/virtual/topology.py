@@ -22,9 +22,8 @@ def _two_level(
 def _fat_tree(
     source_group: int, target_group: int, target: int, path_count: int
 ) -> list[LinkEnds]:
-    spine = (
-        f"spine {target % path_count}"  # all traffic to a target uses the same spine
-    )
+    # all traffic to a target uses the same spine
+    spine = f"spine {target % path_count}"
     return [(source_group, spine), (spine, target_group)]
 
 

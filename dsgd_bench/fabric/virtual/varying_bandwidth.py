@@ -132,10 +132,8 @@ def _multiply_fractions(
     first: BandwidthFraction, second: BandwidthFraction, time: float
 ) -> tuple[float, float]:
     """Return the product of two bandwidth fractions and the earlier expiry time."""
-    (first_fraction, first_expiry), (second_fraction, second_expiry) = (
-        first(time),
-        second(time),
-    )
+    first_fraction, first_expiry = first(time)
+    second_fraction, second_expiry = second(time)
     return first_fraction * second_fraction, min(first_expiry, second_expiry)
 
 
