@@ -129,7 +129,7 @@ def additional_trials(
         Maximum number of repeats per configuration.
     """
     trials_by_id = {trial_id(trial): trial for trial in trials}
-    wanted: dict[str, tuple[RunGroup, int]] = {}
+    repeats_by_config: dict[str, tuple[RunGroup, int]] = {}
     for summary in summaries:
         if (
             summary.relative_to_reference is None
@@ -146,9 +146,9 @@ def additional_trials(
         )
         for group in (summary.group, summary.reference):
             first = group.first.trial.id
-            _, planned = wanted.get(first, (group, 0))
-            wanted[first] = group, max(repeats, planned)
-    for first, (group, repeats) in wanted.items():
+            _, planned = repeats_by_config.get(first, (group, 0))
+            repeats_by_config[first] = group, max(repeats, planned)
+    for first, (group, repeats) in repeats_by_config.items():
         if (trial := trials_by_id.get(first)) is not None:
             done = {row.trial.repeat for row in group.rows}
             seed = trial.seed - trial.repeat

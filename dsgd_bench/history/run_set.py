@@ -66,8 +66,8 @@ def read_runs(folder: Path) -> RunSet:
     traces: dict[str, Path] = {}
     for study in collect(folder):
         valid = {trial.trial_id for trial in study.verified if not trial.failed}
-        ran = (row for row in study.rows if row.status != "crashed")
-        rows += [row for row in ran if row.trial.id in valid]
+        completed = (row for row in study.rows if row.status != "crashed")
+        rows += [row for row in completed if row.trial.id in valid]
         states += study.states.values()
         traces |= study.traces
     failed, finished = (

@@ -78,13 +78,13 @@ class Recommendation:
 
 
 def rank_algorithms(
-    asked: Conditions, repeats: int, simulate: Simulator
+    requested: Conditions, repeats: int, simulate: Simulator
 ) -> Recommendation:
     """Rank the algorithms by simulation, and test the winner under nearby conditions.
 
     Parameters
     ----------
-    asked : Conditions
+    requested : Conditions
         The machine and the workload.
     repeats : int
         Number of simulations per algorithm.
@@ -100,15 +100,15 @@ def rank_algorithms(
     TraceError
         If the results cannot be written, or no trial completed.
     """
-    study = conditions.study(asked, repeats)
+    study = conditions.study(requested, repeats)
     outcome = simulate(study)
     results = results_of(outcome, study)
     check_target(results)
     summaries = ranking.candidates(_summaries(results))
-    changes, failed_variations = _analyze_sensitivity(asked, summaries, simulate)
+    changes, failed_variations = _analyze_sensitivity(requested, summaries, simulate)
     kinds = {trial.algorithm.kind for trial in study.trials}
     return Recommendation(
-        asked,
+        requested,
         tuple(summary.algorithm for summary in sort_by_time(summaries)),
         ranking.describe_winner(summaries),
         changes,
@@ -157,29 +157,32 @@ def input_warnings(results: Results) -> list[str]:
     return [warning.text for warning in reported if warning.kind in kinds]
 
 
-def describe_conditions(asked: Conditions) -> str:
+def describe_conditions(requested: Conditions) -> str:
     """Describe the requested conditions in one line."""
-    overrides = (asked.latency, "s"), (asked.rate, "bit/s")
+    overrides = (requested.latency, "s"), (requested.rate, "bit/s")
     links = " and ".join(format_si(value, unit) for value, unit in overrides if value)
-    network = f"{asked.profile} with {links}" if links else asked.profile
-    machine = [f"{asked.ranks} ranks over {network}", _describe_stragglers(asked)]
-    if asked.link_rate:
-        bandwidth = format_si(asked.link_rate, "bit/s")
-        machine.append(f"{asked.slow_links} with a link of {bandwidth}")
+    network = f"{requested.profile} with {links}" if links else requested.profile
+    machine = [
+        f"{requested.ranks} ranks over {network}",
+        _describe_stragglers(requested),
+    ]
+    if requested.link_rate:
+        bandwidth = format_si(requested.link_rate, "bit/s")
+        machine.append(f"{requested.slow_links} with a link of {bandwidth}")
     workload = (
-        asked.study,
-        f"model size {asked.bytes / 1e6:g} MB" if asked.bytes else "",
-        f"gradient time {asked.gradient:g} s",
-        "" if asked.target is None else f"target loss {asked.target:g}",
+        requested.study,
+        f"model size {requested.bytes / 1e6:g} MB" if requested.bytes else "",
+        f"gradient time {requested.gradient:g} s",
+        "" if requested.target is None else f"target loss {requested.target:g}",
     )
     return f"{', '.join(machine)}: {', '.join(filter(None, workload))}"
 
 
-def _describe_stragglers(asked: Conditions) -> str:
-    if asked.speeds:
-        return f"speeds recorded in {asked.speeds}"
-    stragglers = f"{asked.slow_ranks} of them {asked.slow:g} times slower"
-    return stragglers if asked.slow > 1 else "all equally fast"
+def _describe_stragglers(requested: Conditions) -> str:
+    if requested.speeds:
+        return f"speeds recorded in {requested.speeds}"
+    stragglers = f"{requested.slow_ranks} of them {requested.slow:g} times slower"
+    return stragglers if requested.slow > 1 else "all equally fast"
 
 
 def _summaries(results: Results) -> tuple[ConfigSummary, ...]:
@@ -187,7 +190,7 @@ def _summaries(results: Results) -> tuple[ConfigSummary, ...]:
 
 
 def _analyze_sensitivity(
-    asked: Conditions, summaries: Sequence[ConfigSummary], simulate: Simulator
+    requested: Conditions, summaries: Sequence[ConfigSummary], simulate: Simulator
 ) -> tuple[str, tuple[str, ...]]:
     """Run the sensitivity analysis; return its summary and the failed trials.
 
@@ -206,11 +209,11 @@ def _analyze_sensitivity(
     if winner_seconds == inf:
         winner_seconds = median_seconds(winner)
     full_studies, limits = {}, {}
-    for variation in conditions.variations(asked):
-        label = _describe_variation(asked, variation)
+    for variation in conditions.variations(requested):
+        label = _describe_variation(requested, variation)
         full_studies[label] = conditions.without_control(conditions.study(variation, 1))
         limits[label] = (
-            TIME_LIMIT_FACTOR * winner_seconds * conditions.slower(asked, variation)
+            TIME_LIMIT_FACTOR * winner_seconds * conditions.slower(requested, variation)
         )
     limited = {
         label: conditions.ending(full_studies[label], limits[label])
@@ -243,8 +246,8 @@ def _simulate_together(
     return summaries, failure_messages(outcome)
 
 
-def _describe_variation(asked: Conditions, other: Conditions) -> str:
+def _describe_variation(requested: Conditions, other: Conditions) -> str:
     """Describe how the variation `other` differs from the requested conditions."""
-    if other.gradient != asked.gradient:
+    if other.gradient != requested.gradient:
         return f"a gradient time of {format_si(other.gradient, 's')}"
     return f"one worker {other.slow:g} times slower" if other.slows else "no straggler"

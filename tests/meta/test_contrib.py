@@ -36,10 +36,10 @@ def output(tmp_path_factory):
     """Return the suite's output for two trials, one of which reached its target."""
     folder = tmp_path_factory.mktemp("results")
     for trial in (
-        synthetic.trial("adpsgd", factor=10.0),
-        synthetic.trial("adpsgd", factor=20.0, target=0.49),
+        synthetic.make_trial("adpsgd", factor=10.0),
+        synthetic.make_trial("adpsgd", factor=20.0, target=0.49),
     ):
-        synthetic.save(synthetic.run(trial), folder / "toy")
+        synthetic.save(synthetic.make_trace(trial), folder / "toy")
     with pytest.MonkeyPatch.context() as patch:
         printed = []
         patch.setattr("builtins.print", lambda *words, **_: printed.extend(words))

@@ -9,7 +9,7 @@ from tests.support import synthetic
 
 
 def make_trial(repeat):
-    return synthetic.trial(repeat=repeat, target=None)
+    return synthetic.make_trial(repeat=repeat, target=None)
 
 
 def mark_failed(trial, reason="rank 1 was killed"):
@@ -26,7 +26,7 @@ def report_outcome(capsys, folder, outcome):
 
 def save_earlier_run(folder, machine, repeats=4):
     for repeat in range(repeats):
-        toy = synthetic.run(make_trial(repeat))
+        toy = synthetic.make_trace(make_trial(repeat))
         toy.provenance["time_utc"] = f"2025-01-0{repeat + 1}T00:00:00Z"
         place = synthetic.save(toy, folder)
         Job(folder.name, toy.trial, machine).write(place / trial_folder.JOB)

@@ -13,8 +13,10 @@ KINDS = ("allreduce", "adpsgd")
 
 
 def make_runs(kinds=KINDS, factors=(10.0,), **options):
-    trials = [synthetic.trial(k, factor=f, **options) for f in factors for k in kinds]
-    return [summarize(synthetic.run(trial, moments=200)) for trial in trials]
+    trials = [
+        synthetic.make_trial(k, factor=f, **options) for f in factors for k in kinds
+    ]
+    return [summarize(synthetic.make_trace(trial, moments=200)) for trial in trials]
 
 
 def make_study(of, name="toy"):

@@ -20,7 +20,7 @@ def placements(*cores: str) -> Any:
 
 def study_with_provenance(tmp_path, **provenance):
     """Return the report's only study, of one toy run with this provenance."""
-    toy = synthetic.run(synthetic.trial(ranks=4))
+    toy = synthetic.make_trace(synthetic.make_trial(ranks=4))
     toy.provenance = {**synthetic.PROVENANCE, **provenance}
     synthetic.save(toy, tmp_path / "toy")
     (result,) = report.read_report(tmp_path / "toy").studies

@@ -11,15 +11,17 @@ def save_study(folder, *, repeats=REPEATS, kinds=KINDS, **settings):
     for kind in kinds:
         for factor in FACTORS:
             for repeat in range(repeats):
-                of = synthetic.trial(kind, factor=factor, repeat=repeat, **settings)
-                toy = synthetic.run(of, noise=0.01 * repeat, moments=60)
+                of = synthetic.make_trial(
+                    kind, factor=factor, repeat=repeat, **settings
+                )
+                toy = synthetic.make_trace(of, noise=0.01 * repeat, moments=60)
                 synthetic.save(toy, folder)
     return folder
 
 
 def trial_folder_of(study, **settings):
     """Return the folder of one trial of the study."""
-    return study / trial_id(synthetic.trial(**settings))
+    return study / trial_id(synthetic.make_trial(**settings))
 
 
 def warning_kinds(result):

@@ -19,7 +19,7 @@ def make_runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fi
     """Return one row per time: seconds to the target, a miss, or a failed status."""
     rows = []
     for repeat, time in enumerate(times):
-        trial = synthetic.trial(kind, factor=factor, repeat=repeat, target=target)
+        trial = synthetic.make_trial(kind, factor=factor, repeat=repeat, target=target)
         if time == "crashed":
             rows.append(RunMetrics(trial_info(trial, "toy"), time, "", "mpi"))
             continue

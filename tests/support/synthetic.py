@@ -1,10 +1,11 @@
 """Synthetic traces whose values all follow from simple arithmetic.
 
-On the toy cluster, a gradient takes `COMPUTE` seconds, or s times as long on a slow
-rank (the excess is injected delay). Every step spends `MOVING` seconds transferring a
-model and `MIXING` seconds mixing. Synchronous algorithms wait for the slowest rank; the
-others never wait. The loss of the average model decays as exp(-samples / `FALL`).
-Staleness, traffic and weights have their theoretical values.
+On the toy cluster, a gradient takes `COMPUTE_SECONDS` seconds, or s times as long on a
+slow rank (the excess is injected delay). Every step spends `TRANSFER_SECONDS` seconds
+transferring a model and `UPDATE_SECONDS` seconds mixing. Synchronous algorithms wait
+for the slowest rank; the others never wait. The loss of the average model decays as
+exp(-samples / `LOSS_DECAY_SAMPLES`). Staleness, traffic and weights have their
+theoretical values.
 """
 
 import json
@@ -35,9 +36,14 @@ from dsgd_bench.spec.trial import (
 from dsgd_bench.trace.time_to_target import TimeToTarget
 from dsgd_bench.trace.variables import PER_STEP
 
-COMPUTE, MOVING, MIXING, OTHER = 0.02, 0.001, 0.0005, 0.0005
-BATCH, EPOCH, FALL = 32, 1440, 4000.0
-MESSAGE = 2600.0
+COMPUTE_SECONDS, TRANSFER_SECONDS, UPDATE_SECONDS, OTHER_SECONDS = (
+    0.02,
+    0.001,
+    0.0005,
+    0.0005,
+)
+BATCH, EPOCH_SAMPLES, LOSS_DECAY_SAMPLES = 32, 1440, 4000.0
+MODEL_BYTES = 2600.0
 """Size of one model in bytes."""
 
 PROVENANCE: dict[str, Any] = {
@@ -49,7 +55,7 @@ PROVENANCE: dict[str, Any] = {
 }
 
 
-def trial(
+def make_trial(
     kind: str = "allreduce",
     *,
     factor: float = 1.0,
@@ -66,7 +72,7 @@ def trial(
         repeat=repeat,
         algorithm=AlgorithmSpec(kind=kind, settings=settings or {}),
         problem=ProblemSpec(kind="softmax", batch=BATCH),
-        compute=ComputeSpec(mode="emulated", seconds=COMPUTE),
+        compute=ComputeSpec(mode="emulated", seconds=COMPUTE_SECONDS),
         slowdown=SlowdownSpec(kind="constant", ranks=(0,), factor=factor),
         budget=BudgetSpec(seconds=seconds),
         measure=MeasureSpec(target_loss=target, copies=20),
@@ -74,7 +80,7 @@ def trial(
 
 
 @dataclass
-class Toy:
+class SyntheticTrace:
     """An in-memory trace with only the parts of `Trace` that analysis uses."""
 
     trial: Trial
@@ -83,8 +89,8 @@ class Toy:
     reason: str = "the budget was used up"
     study: str = "toy"
     fabric: str = "mpi"
-    epoch_samples: int = EPOCH
-    model_bytes: int = int(MESSAGE)
+    epoch_samples: int = EPOCH_SAMPLES
+    model_bytes: int = int(MODEL_BYTES)
     staleness: str = "none"
     optimum: float | None = None
 
@@ -113,41 +119,43 @@ class Toy:
         return self.arrays[name]
 
 
-def run(of: Trial, *, noise: float = 0.0, moments: int = 20) -> Any:
-    """Return a `Toy` that serves as the trace of a trial on the toy cluster.
+def make_trace(spec: Trial, *, noise: float = 0.0, moments: int = 20) -> Any:
+    """Return a `SyntheticTrace` that serves as the trace of a trial on the toy cluster.
 
     `noise` scales all times of the run, so that repeats differ.
     """
-    algorithm = ALGORITHMS[of.algorithm.kind]
-    servers = algorithm.servers(of.algorithm.settings, of.ranks)
-    workers = of.ranks - servers
-    seconds = of.budget.seconds or 1.0
+    algorithm = ALGORITHMS[spec.algorithm.kind]
+    servers = algorithm.servers(spec.algorithm.settings, spec.ranks)
+    workers = spec.ranks - servers
+    seconds = spec.budget.seconds or 1.0
     stretch, waits = 1.0 + noise, bool(keeps_step(algorithm.name))
-    own = np.full(workers, COMPUTE)
-    slow = [rank for rank in of.slowdown.ranks if rank < workers]
-    own[slow] *= of.slowdown.factor
-    extra = MOVING + MIXING + OTHER
+    own = np.full(workers, COMPUTE_SECONDS)
+    slow = [rank for rank in spec.slowdown.ranks if rank < workers]
+    own[slow] *= spec.slowdown.factor
+    extra = TRANSFER_SECONDS + UPDATE_SECONDS + OTHER_SECONDS
     step = (np.full(workers, own.max()) if waits else own) + extra
     steps = np.maximum((seconds / (step * stretch)).astype(int), 1)
     others = np.setdiff1d(np.arange(workers), slow)
     late = waits & (own < own.max())
     spans = {
-        "compute": np.full(workers, COMPUTE),
-        "injected": own - COMPUTE,
+        "compute": np.full(workers, COMPUTE_SECONDS),
+        "injected": own - COMPUTE_SECONDS,
         "waiting": step - extra - own,
-        "transfer": np.full(workers, MOVING),
-        "update": np.full(workers, MIXING),
+        "transfer": np.full(workers, TRANSFER_SECONDS),
+        "update": np.full(workers, UPDATE_SECONDS),
         "snapshot": np.zeros(workers),
-        "other": np.full(workers, OTHER),
+        "other": np.full(workers, OTHER_SECONDS),
         "overlapped": np.zeros(workers),
         "flushing": np.zeros(workers),
         "duration": step,
     }
     counts = {
         "waited_for": np.where(late, own.argmax(), np.nan),
-        "staleness": _staleness(algorithm, of, others, workers),
+        "staleness": _staleness(algorithm, spec, others, workers),
         "weight": np.full(workers, 1.0 if "push-sum" in algorithm.traits else np.nan),
-        "bytes_out": np.full(workers, MESSAGE * _models(algorithm, of, workers)),
+        "bytes_out": np.full(
+            workers, MODEL_BYTES * _models_per_gradient(algorithm, spec, workers)
+        ),
         "messages_out": np.ones(workers),
         "samples": np.full(workers, float(BATCH)),
     }
@@ -173,20 +181,20 @@ def run(of: Trial, *, noise: float = 0.0, moments: int = 20) -> Any:
     rate = np.sum(BATCH / (step * stretch))
     arrays["moment_time"] = times
     arrays["moment_samples"] = times * rate
-    arrays["loss_of_mean"] = 2.3 * np.exp(-times * rate / FALL)
+    arrays["loss_of_mean"] = 2.3 * np.exp(-times * rate / LOSS_DECAY_SAMPLES)
     arrays["loss_error"] = np.zeros(moments)
     arrays["accuracy_of_mean"] = 1.0 - arrays["loss_of_mean"] / 2.4
     arrays["norm_of_mean"] = np.ones(moments)
     arrays["consensus_distance"] = np.zeros(moments) if waits else 0.1 + 0.0 * times
     arrays["consensus_distance"][-1] *= 1e-7 if settles else 1.0
-    _fill(arrays, of.ranks, moments)
+    _fill_missing(arrays, spec.ranks, moments)
     status = "exhausted"
-    if (arrays["loss_of_mean"] <= (of.measure.target_loss or 0.0)).any():
+    if (arrays["loss_of_mean"] <= (spec.measure.target_loss or 0.0)).any():
         status = "reached"
-    return Toy(of, arrays, status, staleness=algorithm.staleness)
+    return SyntheticTrace(spec, arrays, status, staleness=algorithm.staleness)
 
 
-def _fill(arrays: dict[str, Any], ranks: int, moments: int) -> None:
+def _fill_missing(arrays: dict[str, Any], ranks: int, moments: int) -> None:
     """Fill missing variables, and steps that a rank did not take, with NaN."""
     width = max(table.shape[1] for name, table in arrays.items() if _is_step(name))
     sizes = {"rank": ranks, "step": width, "moment": moments}
@@ -202,19 +210,19 @@ def _is_step(name: str) -> bool:
     return trace.VARIABLES[name][0] == PER_STEP
 
 
-def _models(algorithm: Algorithm, of: Trial, workers: int) -> float:
+def _models_per_gradient(algorithm: Algorithm, spec: Trial, workers: int) -> float:
     """Return the number of models that a worker sends per gradient, with "e" = 1."""
-    known = algorithm.sent(of.algorithm.settings, of.ranks)
+    known = algorithm.sent(spec.algorithm.settings, spec.ranks)
     if known is not None:
         return known
     return {"dasgd": workers - 1.0, "swift": 2.0}.get(algorithm.name, 1.0)
 
 
 def _staleness(
-    algorithm: Algorithm, of: Trial, others: np.ndarray, workers: int
+    algorithm: Algorithm, spec: Trial, others: np.ndarray, workers: int
 ) -> np.ndarray:
     """Return the theoretical staleness of each worker's gradients."""
-    factor = of.slowdown.factor
+    factor = spec.slowdown.factor
     if algorithm.staleness == "none":
         return np.full(workers, np.nan)
     if keeps_step(algorithm.name):
@@ -224,7 +232,7 @@ def _staleness(
     stale = np.full(workers, factor * (workers - 1.0))
     # a slow worker's gradients are rare, so the others miss hardly any of them
     stale[others] = workers - 1.0 - (0.5 if factor > 1.0 else 0.0)
-    _, most = algorithm.stale(algorithm.setup(of.algorithm.settings, of.ranks))
+    _, most = algorithm.stale(algorithm.setup(spec.algorithm.settings, spec.ranks))
     return np.minimum(stale, most)
 
 
@@ -243,38 +251,40 @@ def _with_servers(table: np.ndarray, servers: int, name: str) -> np.ndarray:
     return rows
 
 
-def save(toy: Toy, study: Path) -> Path:
+def save(synthetic_trace: SyntheticTrace, study: Path) -> Path:
     """Write the folder of a finished trial and return its path."""
-    folder = study / trial_id(toy.trial)
+    folder = study / trial_id(synthetic_trace.trial)
     folder.mkdir(parents=True)
-    Job(study.name, toy.trial, Machine()).write(folder / "job.json")
+    Job(study.name, synthetic_trace.trial, Machine()).write(folder / "job.json")
     with h5py.File(folder / "trace.h5", "w") as file:
-        for name, values in toy.arrays.items():
+        for name, values in synthetic_trace.arrays.items():
             file[name] = values
         file.attrs.update(
             dsgd_schema_version=trace.SCHEMA,
-            dsgd_trial=toy.trial.to_json(),
-            dsgd_trial_id=trial_id(toy.trial),
+            dsgd_trial=synthetic_trace.trial.to_json(),
+            dsgd_trial_id=trial_id(synthetic_trace.trial),
             dsgd_study=study.name,
-            dsgd_provenance=json.dumps(toy.provenance),
-            dsgd_progress=json.dumps(toy.progress),
-            dsgd_epoch_samples=toy.epoch_samples,
-            dsgd_model_bytes=toy.model_bytes,
-            dsgd_staleness=toy.staleness,
-            dsgd_fabric=toy.fabric,
-            dsgd_status=toy.status,
-            dsgd_reason=toy.reason,
-            dsgd_time_to_target=msgspec.json.encode(toy.time_to_target).decode(),
+            dsgd_provenance=json.dumps(synthetic_trace.provenance),
+            dsgd_progress=json.dumps(synthetic_trace.progress),
+            dsgd_epoch_samples=synthetic_trace.epoch_samples,
+            dsgd_model_bytes=synthetic_trace.model_bytes,
+            dsgd_staleness=synthetic_trace.staleness,
+            dsgd_fabric=synthetic_trace.fabric,
+            dsgd_status=synthetic_trace.status,
+            dsgd_reason=synthetic_trace.reason,
+            dsgd_time_to_target=msgspec.json.encode(
+                synthetic_trace.time_to_target
+            ).decode(),
             dsgd_counts="{}",
-            dsgd_interruptions=json.dumps(toy.interruptions),
+            dsgd_interruptions=json.dumps(synthetic_trace.interruptions),
         )
-        if toy.optimum is not None:
-            file.attrs["dsgd_optimum"] = toy.optimum
+        if synthetic_trace.optimum is not None:
+            file.attrs["dsgd_optimum"] = synthetic_trace.optimum
     (folder / "READY").touch()
     return folder
 
 
-def _padded(each: np.ndarray, steps: np.ndarray) -> np.ndarray:
+def _padded(per_rank: np.ndarray, steps: np.ndarray) -> np.ndarray:
     """Return one row per rank: its value in every step it took, then NaN."""
     taken = np.arange(steps.max()) < steps[:, None]
-    return np.where(taken, each[:, None], np.nan)
+    return np.where(taken, per_rank[:, None], np.nan)

@@ -124,7 +124,7 @@ class ReportComparison:
         header, *rows = csv.reader(io.StringIO(recomputed))
         required = header if self.same_code else REQUIRED_COLUMNS if name == CSV else []
         missing = [
-            each for each in required if each in header and each not in old_header
+            item for item in required if item in header and item not in old_header
         ]
         if missing or set(old_header).isdisjoint(header):
             self.add_difference(
@@ -176,7 +176,7 @@ class ReportComparison:
         try:
             old_points = [study["points"] for study in stored["studies"]]
             complete = all(
-                "time_per_epoch_s" in point for each in old_points for point in each
+                "time_per_epoch_s" in point for item in old_points for point in item
             )
         except (LookupError, TypeError):
             complete = False
@@ -231,7 +231,7 @@ class ReportComparison:
         self, location: str, candidates: list[PageTable], table: PageTable
     ) -> bool:
         """Compare `table` with the most similar candidate; return False if none is."""
-        stored = max(candidates, key=lambda each: _similarity(each, table), default=[])
+        stored = max(candidates, key=lambda item: _similarity(item, table), default=[])
         if not _similarity(stored, table):
             return False
         candidates.remove(stored)
@@ -246,7 +246,7 @@ class ReportComparison:
             if namesakes:
                 equal = [column for column in namesakes if column.cells == old.cells]
                 self._compare_column(location, old, (equal or namesakes)[0], table)
-            elif any(old.cells) and all(old.cells != each.cells for each in table):
+            elif any(old.cells) and all(old.cells != item.cells for item in table):
                 self._skip(f"column {_truncate(old.header)} of the pages")
         return True
 
@@ -257,7 +257,7 @@ class ReportComparison:
         for number, (old, new) in enumerate(pairs, 1):
             # A label that belongs to another row is misplaced, not reworded.
             same = old == new or (_same_numbers(old, new) and old not in column.cells)
-            row = [each.cells[number - 1] for each in table]
+            row = [item.cells[number - 1] for item in table]
             cell = f"{location}, row {number}, {column.header}"
             self._record_value(cell, old, new, same=same, row=row)
 
@@ -269,8 +269,8 @@ def _similarity(stored: PageTable, table: PageTable) -> int:
         for column in table
         if any(_NUMBER.search(cell) and not _WORD.search(cell) for cell in column.cells)
     ]
-    headers, cells = {each.header for each in stored}, {each.cells for each in stored}
-    return sum((each.header in headers) + (each.cells in cells) for each in numeric)
+    headers, cells = {item.header for item in stored}, {item.cells for item in stored}
+    return sum((item.header in headers) + (item.cells in cells) for item in numeric)
 
 
 def _first_changed_line(stored: str, recomputed: str) -> str:

@@ -62,19 +62,19 @@ def fom_lines(
         Whether a renamed setting appears under its ``"current"`` name, its ``"former"``
         name, or ``"both"`` on separate lines.
     """
-    ran = [row for row in rows if row.status not in NOT_RUN]
+    completed = [row for row in rows if row.status not in NOT_RUN]
     use_former = {"current": [False], "former": [True], "both": [False, True]}
     spellings = [
         trial_names(rows, former=former, rules=rules)
         for former in use_former[spelling]
         for rules in (True, False)
     ]
-    for row in ran:
+    for row in completed:
         key = row.trial.study, row.trial.id
         for label in dict.fromkeys(spelled[key] for spelled in spellings):
             for metric, value, unit in _metrics(row):
                 yield format_fom(f"{metric}[{label}]", value, unit)
-    with_target = [row for row in ran if row.trial.target]
+    with_target = [row for row in completed if row.trial.target]
     yield format_fom("trials", len(states), "count")
     for state, outcomes in COUNTED_OUTCOMES.items():
         count = sum(outcome in outcomes for outcome in states)

@@ -54,7 +54,7 @@ def to_markdown(
     parts = ["# dsgd-bench report"]
     for study in studies:
         parts += [f"## {safe(study.heading)}", safe(study.control_warning)]
-        parts += [safe(each.text) for each in study.verdicts]
+        parts += [safe(item.text) for item in study.verdicts]
         parts += [safe(study.verdict_note), renderers.render_markdown(study.results)]
         parts += ["\n".join(f"- {safe(note)}" for note in study.notes)]
         warnings = [c for c in study.warnings if c.kind != verdict.NO_COMMUNICATION]
@@ -87,13 +87,13 @@ def to_markdown(
 def to_csv(studies: Sequence[StudyReport]) -> str:
     """Return CSV text with one row per configuration and units in the headers."""
     summaries = [summary for study in studies for summary in study.configs]
-    points = []
-    for point, summary in zip(records.config_records(studies), summaries, strict=True):
+    extended = []
+    for record, summary in zip(records.config_records(studies), summaries, strict=True):
         # New columns go last, so that released columns keep their positions.
         details = records.added_columns(summary)
-        released = {name: point[name] for name in point if name not in details}
-        points.append(records.with_former_columns(released) | details)
-    return records.records_to_csv(points) if points else "study\n"
+        released = {name: record[name] for name in record if name not in details}
+        extended.append(records.with_former_columns(released) | details)
+    return records.records_to_csv(extended) if extended else "study\n"
 
 
 def _with_former_keys(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -113,7 +113,7 @@ def to_json(studies: Sequence[StudyReport], command: str) -> str:
             {
                 "name": study.name,
                 "heading": study.heading,
-                "winners": [each.record() for each in study.verdicts],
+                "winners": [item.record() for item in study.verdicts],
                 "points": [_config_json(summary) for summary in study.configs],
                 "warnings": [asdict(warning) for warning in study.warnings],
                 "expectations": [_expectation_json(result) for result in study.answers],

@@ -114,8 +114,10 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for kind in KINDS:
         for factor in FACTORS:
             for repeat in range(REPEATS):
-                trial = synthetic.trial(kind, factor=factor, ranks=8, repeat=repeat)
-                synthetic.save(synthetic.run(trial, moments=50), folder)
+                trial = synthetic.make_trial(
+                    kind, factor=factor, ranks=8, repeat=repeat
+                )
+                synthetic.save(synthetic.make_trace(trial, moments=50), folder)
     report.write_report(folder)
     return folder
 
@@ -327,9 +329,11 @@ def test_the_page_opens_with_the_winner_and_a_readable_loss_figure(visit, width)
 @pytest.mark.parametrize("target", [0.5, None])
 def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
     rows = [
-        summarize(synthetic.run(trial, noise=0.05 * trial.repeat, moments=200))
+        summarize(synthetic.make_trace(trial, noise=0.05 * trial.repeat, moments=200))
         for trial in (
-            synthetic.trial(kind, factor=10.0, ranks=ranks, repeat=i, target=target)
+            synthetic.make_trial(
+                kind, factor=10.0, ranks=ranks, repeat=i, target=target
+            )
             for kind in ("allreduce", "adpsgd-overlapped", "independent")
             for ranks in (4, 8)
             for i in range(6)

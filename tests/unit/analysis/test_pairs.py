@@ -22,62 +22,64 @@ SHARED = NOISE = 0.1
 """Standard deviations of the log time: per seed and per run."""
 
 
-def times(stream, runs, *, ratio=1.0):
+def correlated_times(rng, runs, *, ratio=1.0):
     """Return times of two algorithms that share half of their variance."""
-    seeds = stream.normal(0.0, SHARED, runs)
-    own, theirs = np.exp(seeds + stream.normal(0.0, NOISE, (2, runs)))
-    return own * ratio, theirs
+    seeds = rng.normal(0.0, SHARED, runs)
+    first, second = np.exp(seeds + rng.normal(0.0, NOISE, (2, runs)))
+    return first * ratio, second
 
 
-def pairs(own, theirs, end=inf):
+def censored_pairs(first, second, end=inf):
     """Return the runs as pairs, with times above `end` censored."""
     return [
         (CensoredTime(min(a, end), a <= end), CensoredTime(min(b, end), b <= end))
-        for a, b in zip(own.tolist(), theirs.tolist(), strict=True)
+        for a, b in zip(first.tolist(), second.tolist(), strict=True)
     ]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("runs", [6, 7, 10, 20])
 def test_intervals_contain_the_ratio_as_often_as_they_say(runs):
-    stream, inside = np.random.default_rng(runs), 0
+    rng, inside = np.random.default_rng(runs), 0
     for _ in range(STUDIES):
-        found = compare_pairs(pairs(*times(stream, runs, ratio=0.8)))
-        inside += found.ratio.low <= 0.8 <= found.ratio.high
+        result = compare_pairs(censored_pairs(*correlated_times(rng, runs, ratio=0.8)))
+        inside += result.ratio.low <= 0.8 <= result.ratio.high
     # with 6 runs, the only available interval has 96.9 % coverage
     assert 0.935 < inside / STUDIES < (0.98 if runs == 6 else 0.97)
 
 
 @pytest.mark.slow
 def test_intervals_hold_where_runs_were_stopped_before_they_were_done():
-    stream, inside, stopped = np.random.default_rng(3), 0, 0
+    rng, inside, stopped = np.random.default_rng(3), 0, 0
     for _ in range(STUDIES):
-        own, theirs = times(stream, 10, ratio=0.9)
-        found = compare_pairs(pairs(own, theirs, end=1.1))
-        inside += found.ratio.low <= 0.9 <= found.ratio.high
-        stopped += found.ratio.low == 0.0
+        first, second = correlated_times(rng, 10, ratio=0.9)
+        result = compare_pairs(censored_pairs(first, second, end=1.1))
+        inside += result.ratio.low <= 0.9 <= result.ratio.high
+        stopped += result.ratio.low == 0.0
     assert inside / STUDIES > CONFIDENCE - 0.015
     assert stopped > 0
 
 
 @pytest.mark.slow
 def test_of_twenty_equal_algorithms_hardly_ever_one_is_called_faster():
-    stream, wrong = np.random.default_rng(5), 0
+    rng, wrong = np.random.default_rng(5), 0
     for _ in range(STUDIES):
-        seeds = stream.normal(0.0, SHARED, 12)
-        theirs, *others = np.exp(seeds + stream.normal(0.0, NOISE, (21, 12)))
-        told = holm_significance([compare_pairs(pairs(own, theirs)) for own in others])
-        wrong += set(told) != {Significance.INCONCLUSIVE}
+        seeds = rng.normal(0.0, SHARED, 12)
+        second, *others = np.exp(seeds + rng.normal(0.0, NOISE, (21, 12)))
+        significant = holm_significance(
+            [compare_pairs(censored_pairs(first, second)) for first in others]
+        )
+        wrong += set(significant) != {Significance.INCONCLUSIVE}
     assert wrong / STUDIES < 1.0 - CONFIDENCE + 0.01
 
 
 def test_pairs_tell_more_than_two_heaps_of_runs():
     """In theory pairing scales the width by sqrt(1/2), and medians are wider still."""
-    stream, widths = np.random.default_rng(7), []
+    rng, widths = np.random.default_rng(7), []
     for _ in range(100):
-        own, theirs = times(stream, 20)
-        one = compare_pairs(pairs(own, theirs)).ratio
-        other = ratio_of_medians(own, theirs, resamples=500)
+        first, second = correlated_times(rng, 20)
+        one = compare_pairs(censored_pairs(first, second)).ratio
+        other = ratio_of_medians(first, second, resamples=500)
         widths.append((one.high - one.low) / (other.high - other.low))
     assert np.median(widths) < 0.65
 
@@ -95,33 +97,33 @@ def test_the_chance_is_that_of_all_signs(runs):
     all_signs = [np.array(signs) for signs in product((-1, 1), repeat=runs)]
     ranks = np.abs(logs).argsort().argsort() + 1
     middle = ranks.sum() / 2
-    own = abs(ranks[logs > 0].sum() - middle)
-    as_clear = sum(abs(ranks[s > 0].sum() - middle) >= own for s in all_signs)
+    first = abs(ranks[logs > 0].sum() - middle)
+    as_clear = sum(abs(ranks[s > 0].sum() - middle) >= first for s in all_signs)
     assert chance(logs) == pytest.approx(as_clear / 2**runs)
 
 
 def test_one_run_tells_nothing_and_says_how_many_would():
-    found = compare_pairs([(CensoredTime(1.0), CensoredTime(2.0))])
-    assert found.ratio.value == pytest.approx(0.5)
-    assert found.ratio.confidence is None
-    assert holm_significance([found]) == [Significance.INCONCLUSIVE]
-    assert pairs_needed(found) == 6
-    assert pairs_needed(found, comparisons=20) == 11
+    result = compare_pairs([(CensoredTime(1.0), CensoredTime(2.0))])
+    assert result.ratio.value == pytest.approx(0.5)
+    assert result.ratio.confidence is None
+    assert holm_significance([result]) == [Significance.INCONCLUSIVE]
+    assert pairs_needed(result) == 6
+    assert pairs_needed(result, comparisons=20) == 11
 
 
 def test_as_many_runs_as_were_wanted_tell():
-    stream, told = np.random.default_rng(11), 0
+    rng, significant = np.random.default_rng(11), 0
     number = pairs_needed(
         PairedComparison(Estimate(0.9, 0.8, 1.0, 6, 0.95), 0.1, 0.145)
     )
     for _ in range(200):
-        logs = stream.normal(np.log(0.9), 0.145, number)
-        found = compare_pairs(
+        logs = rng.normal(np.log(0.9), 0.145, number)
+        result = compare_pairs(
             [(CensoredTime(exp(value)), CensoredTime(1.0)) for value in logs]
         )
-        told += holm_significance([found]) == [Significance.FASTER]
+        significant += holm_significance([result]) == [Significance.FASTER]
     assert number == 30  # 29 are needed, rounded up to the next interim analysis
-    assert 0.7 < told / 200 < 0.9
+    assert 0.7 < significant / 200 < 0.9
 
 
 def test_equal_algorithms_are_never_told_apart():
@@ -134,14 +136,14 @@ def test_equal_algorithms_are_never_told_apart():
 
 def test_a_run_that_was_not_done_is_later_not_as_fast_as_its_end():
     late = [(CensoredTime(1.0, done=False), CensoredTime(3.0))] * 8
-    found = compare_pairs([*late, (CensoredTime(4.0), CensoredTime(3.0))])
-    assert found.ratio.value >= 1.0
-    assert found.ratio.high == inf
-    assert holm_significance([found]) == [
+    result = compare_pairs([*late, (CensoredTime(4.0), CensoredTime(3.0))])
+    assert result.ratio.value >= 1.0
+    assert result.ratio.high == inf
+    assert holm_significance([result]) == [
         Significance.INCONCLUSIVE
     ]  # the censored runs might have finished at 2
-    found = compare_pairs([(CensoredTime(5.0, done=False), CensoredTime(3.0))] * 8)
-    assert holm_significance([found]) == [Significance.SLOWER]
+    result = compare_pairs([(CensoredTime(5.0, done=False), CensoredTime(3.0))] * 8)
+    assert holm_significance([result]) == [Significance.SLOWER]
 
 
 def test_pairs_that_tell_nothing_are_left_out():
@@ -157,24 +159,24 @@ def test_pairs_that_tell_nothing_are_left_out():
 
 
 def test_a_difference_has_the_interval_of_its_pairs():
-    stream = np.random.default_rng(13)
-    seeds, apart = stream.normal(0.9, 0.2, 12), stream.normal(0.01, 0.002, 12)
-    found = estimate_difference([*zip(seeds + apart, seeds, strict=True)])
-    assert found.low < found.value < found.high
-    assert found.value == pytest.approx(0.01, abs=0.002)
-    assert found.high - found.low < 0.01  # excludes the variation between seeds
+    rng = np.random.default_rng(13)
+    seeds, apart = rng.normal(0.9, 0.2, 12), rng.normal(0.01, 0.002, 12)
+    result = estimate_difference([*zip(seeds + apart, seeds, strict=True)])
+    assert result.low < result.value < result.high
+    assert result.value == pytest.approx(0.01, abs=0.002)
+    assert result.high - result.low < 0.01  # excludes the variation between seeds
     assert estimate_difference([(0.9, 0.8)]).confidence is None
     assert estimate_difference([]) is None
 
 
 def test_times_of_a_damaged_trace_have_a_ratio():
-    found = compare_pairs(
+    result = compare_pairs(
         [
             (CensoredTime(1e-300), CensoredTime(1e300)),
             (CensoredTime(1e300), CensoredTime(1e-300)),
         ]
         * 4
     )
-    assert found.ratio.low < 1e-300
-    assert found.ratio.high > 1e300
-    assert pairs_needed(found) is None
+    assert result.ratio.low < 1e-300
+    assert result.ratio.high > 1e300
+    assert pairs_needed(result) is None

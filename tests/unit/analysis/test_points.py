@@ -19,35 +19,37 @@ from dsgd_bench.spec.strict import exact, nearly
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec, SlowLinksSpec, Study
 from tests.support import synthetic
 
-RATES = (0.12345678, 0.12345699)
+CLOSE_VALUES = (0.12345678, 0.12345699)
 """Values that are equal to six digits, the precision of much of the output."""
 
 
-def trial(lr=0.1, **more):
-    of = synthetic.trial("adpsgd", **more)
-    return msgspec.structs.replace(of, optimizer=OptimizerSpec(lr=lr))
+def trial_with_lr(lr=0.1, **more):
+    spec = synthetic.make_trial("adpsgd", **more)
+    return msgspec.structs.replace(spec, optimizer=OptimizerSpec(lr=lr))
 
 
-def row(of):
-    return row_without_trace(of, study="toy", status="exhausted", reason="")
+def row_of(spec):
+    return row_without_trace(spec, study="toy", status="exhausted", reason="")
 
 
 @pytest.mark.slow
 def test_six_digits_are_not_enough_to_make_two_settings_one_point(tmp_path, capsys):
-    trials = [trial(lr, repeat=repeat) for lr in RATES for repeat in range(2)]
+    trials = [
+        trial_with_lr(lr, repeat=repeat) for lr in CLOSE_VALUES for repeat in range(2)
+    ]
     for each in trials:
-        synthetic.save(synthetic.run(each, moments=60), tmp_path / "toy")
-    found = write_report(tmp_path / "toy")
-    assert [len(group.rows) for group in found.studies[0].groups] == [2, 2]
-    shown = found.terminal(columns=200)
+        synthetic.save(synthetic.make_trace(each, moments=60), tmp_path / "toy")
+    result = write_report(tmp_path / "toy")
+    assert [len(group.rows) for group in result.studies[0].groups] == [2, 2]
+    shown = result.terminal(columns=200)
     with (tmp_path / "toy" / "summary.csv").open() as file:
         algorithms = [record["algorithm"] for record in csv.DictReader(file)]
-    names = fom.trial_names(found.studies[0].rows)
+    names = fom.trial_names(result.studies[0].rows)
     commands_plan.print_plan(Study("toy", tmp_path / "toy.toml", tuple(trials)))
     plan = capsys.readouterr().out
-    svg = " ".join(path.name for path in found.files)
+    svg = " ".join(path.name for path in result.files)
     assert "loss.png" in svg
-    for place, lr in enumerate(RATES):
+    for place, lr in enumerate(CLOSE_VALUES):
         assert f"adpsgd, lr {lr} " in shown
         assert f"adpsgd, lr {lr} " in plan
         assert f"adpsgd, lr {lr}" == algorithms[place]
@@ -74,18 +76,18 @@ def test_two_rates_of_a_study_are_two_points_in_all_that_a_report_has(
         """
     )
     for each in config.read_study(path).trials:
-        like = msgspec.structs.replace(trial(), optimizer=each.optimizer)
-        synthetic.save(synthetic.run(like, moments=60), tmp_path / "toy")
+        like = msgspec.structs.replace(trial_with_lr(), optimizer=each.optimizer)
+        synthetic.save(synthetic.make_trace(like, moments=60), tmp_path / "toy")
     drawn = texts_drawn(monkeypatch)
-    found = write_report(tmp_path / "toy")
+    result = write_report(tmp_path / "toy")
     with (tmp_path / "toy" / "summary.csv").open() as file:
         points = [record["algorithm"] for record in csv.DictReader(file)]
     assert sorted(points) == ["adpsgd, lr 0.1234567", "adpsgd, lr 0.1234568"]
     naming = [texts for texts in drawn if any("adpsgd" in text for text in texts)]
     assert len(naming) >= 2, "the losses and the times, at least"
-    merits = "\n".join(found.status().fom_lines())
+    merits = "\n".join(result.status().fom_lines())
     for point in points:
-        assert f"{point} " in found.terminal(columns=200)
+        assert f"{point} " in result.terminal(columns=200)
         assert all(point in texts for texts in naming)
         rate = point.removeprefix("adpsgd, lr ")
         called = f"adpsgd,ranks=4,slowdown=none,optimizer.lr={rate},seed=0"
@@ -131,20 +133,26 @@ def texts_drawn(monkeypatch):
     ],
 )
 def test_slowdowns_that_differ_are_two_points_with_two_names(one, other):
-    rows = [row(msgspec.structs.replace(trial(), slowdown=s)) for s in (one, other)]
+    rows = [
+        row_of(msgspec.structs.replace(trial_with_lr(), slowdown=s))
+        for s in (one, other)
+    ]
     assert len(group_runs(rows)) == 2
     assert rows[0].trial.slowdown != rows[1].trial.slowdown
 
 
 def test_targets_that_differ_have_two_names():
-    rows = [row(trial(target=target)) for target in RATES]
+    rows = [row_of(trial_with_lr(target=target)) for target in CLOSE_VALUES]
     assert len({each.trial.target for each in rows}) == len(group_runs(rows)) == 2
 
 
 def test_points_are_told_apart_by_values_even_if_the_text_were_the_same(monkeypatch):
     monkeypatch.setattr(labels, "exact", lambda value: f"{value:.1g}")
-    assert len(group_runs([row(trial(lr)) for lr in RATES])) == 2
-    assert len(group_runs([row(trial(repeat=repeat)) for repeat in range(3)])) == 1
+    assert len(group_runs([row_of(trial_with_lr(lr)) for lr in CLOSE_VALUES])) == 2
+    assert (
+        len(group_runs([row_of(trial_with_lr(repeat=repeat)) for repeat in range(3)]))
+        == 1
+    )
 
 
 def test_links_whose_rates_differ_are_two_points():
@@ -153,7 +161,9 @@ def test_links_whose_rates_differ_are_two_points():
     links = [HostLinks(("a", "b"), rate, {}).label for rate in (12345678.0, 12345679.0)]
     rows = [
         replace(each, trial=replace(each.trial, factors={"links": label}))
-        for each, label in zip((row(trial()), row(trial())), links, strict=True)
+        for each, label in zip(
+            (row_of(trial_with_lr()), row_of(trial_with_lr())), links, strict=True
+        )
     ]
     assert len(group_runs(rows)) == 2
 

@@ -41,7 +41,7 @@ from tests.support import synthetic
 STUDIES = 2000
 FOLDER = Path("toy")
 
-trial = cache(synthetic.trial)
+trial = cache(synthetic.make_trial)
 
 
 @cache
@@ -49,7 +49,7 @@ def labels(kind, repeat):
     return trial_info(trial(kind, repeat=repeat), "toy")
 
 
-def run(kind, repeat, seconds, gap=0.0, end=inf, status="exhausted"):
+def timed_run(kind, repeat, seconds, gap=0.0, end=inf, status="exhausted"):
     """Return a run that needs `seconds`, and misses the target if it ends earlier."""
     if seconds <= end:
         target = TargetMetrics(seconds, epochs=seconds, resolution=gap)
@@ -59,11 +59,14 @@ def run(kind, repeat, seconds, gap=0.0, end=inf, status="exhausted"):
     )
 
 
-def runs(kind, times, **how):
-    return [run(kind, repeat, seconds, **how) for repeat, seconds in enumerate(times)]
+def timed_runs(kind, times, **options):
+    return [
+        timed_run(kind, repeat, seconds, **options)
+        for repeat, seconds in enumerate(times)
+    ]
 
 
-def table(*groups):
+def summarize_runs(*groups):
     return compare_configs(group_runs(row for group in groups for row in group))
 
 
@@ -73,7 +76,7 @@ def on_grid(seconds, gap):
 
 
 @pytest.fixture
-def until_told(monkeypatch):
+def run_sequentially(monkeypatch):
     """Return the loop of ``--until-told``, with results in memory instead of files."""
     rows = []
     studies = [SimpleNamespace(folder=FOLDER, simulated=False, rows=rows)]
@@ -97,19 +100,19 @@ def until_told(monkeypatch):
         sequential_testing.run_until_significant(
             Study("toy", FOLDER, trials), execute, most
         )
-        return table(rows)
+        return summarize_runs(rows)
 
     return loop
 
 
-def names_a_winner(lines):
+def claims_a_difference(lines):
     """Return whether the table or the verdict claims any difference."""
     leader = find_leader(lines)
-    told = any(
+    significant = any(
         line.significance in (Significance.FASTER, Significance.SLOWER)
         for line in lines
     )
-    return told or (leader is not None and leader.runner_up.significant)
+    return significant or (leader is not None and leader.runner_up.significant)
 
 
 GRIDS = {
@@ -121,44 +124,49 @@ GRIDS = {
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("scenario", GRIDS)
-def test_equal_algorithms_rarely_have_a_winner(scenario, until_told, record_property):
-    stream, gaps = np.random.default_rng(36), GRIDS[scenario]
+def test_equal_algorithms_rarely_have_a_winner(
+    scenario, run_sequentially, record_property
+):
+    rng, gaps = np.random.default_rng(36), GRIDS[scenario]
 
     def measure(kind, repeat):
-        seconds = float(np.exp(stream.normal(0.0, 0.1)))
-        return run(kind, repeat, on_grid(seconds, gaps[kind]), gaps[kind])
+        seconds = float(np.exp(rng.normal(0.0, 0.1)))
+        return timed_run(kind, repeat, on_grid(seconds, gaps[kind]), gaps[kind])
 
-    wrong = sum(names_a_winner(until_told(gaps, measure)) for _ in range(STUDIES))
+    wrong = sum(
+        claims_a_difference(run_sequentially(gaps, measure)) for _ in range(STUDIES)
+    )
     record_property("false_winners", wrong / STUDIES)
     assert wrong / STUDIES <= 0.055
 
 
 @pytest.mark.slow
-def test_a_real_difference_is_found_by_adding_repeats(until_told, record_property):
-    stream = np.random.default_rng(1)
+def test_a_real_difference_is_found_by_adding_repeats(
+    run_sequentially, record_property
+):
+    rng = np.random.default_rng(1)
 
     def measure(kind, repeat):
         mean = np.log(0.87) if kind == "adpsgd" else 0.0  # 1 sigma of the log ratio
-        return run(kind, repeat, float(np.exp(stream.normal(mean, 0.1))))
+        return timed_run(kind, repeat, float(np.exp(rng.normal(mean, 0.1))))
 
     kinds = ("allreduce", "adpsgd")
-    found = sum(
-        until_told(kinds, measure)[1].significance is Significance.FASTER
+    result = sum(
+        run_sequentially(kinds, measure)[1].significance is Significance.FASTER
         for _ in range(200)
     )
-    record_property("power", found / 200)
-    assert found / 200 > 0.9
+    record_property("power", result / 200)
+    assert result / 200 > 0.9
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_repeated_reports_keep_the_error_rate(record_property):
     looks = (6, 8, 10, 15, 20, 30)
-    stream, wrong = np.random.default_rng(2), 0
+    rng, wrong = np.random.default_rng(2), 0
     for _ in range(STUDIES):
         pairs = [
-            (CensoredTime(x), CensoredTime(1.0))
-            for x in np.exp(stream.normal(0, 0.1, 30))
+            (CensoredTime(x), CensoredTime(1.0)) for x in np.exp(rng.normal(0, 0.1, 30))
         ]
         wrong += any(
             holm_significance([compare_pairs(pairs[:n])]) != [Significance.INCONCLUSIVE]
@@ -188,7 +196,9 @@ def test_the_fewest_repeats_suffice_and_fewer_do_not(comparisons, repeats):
 
 
 def test_a_single_look_p_value_is_not_enough_for_a_later_report():
-    lines = table(runs("allreduce", [1.0] * 8), runs("adpsgd", [1.01] + [0.8] * 7))
+    lines = summarize_runs(
+        timed_runs("allreduce", [1.0] * 8), timed_runs("adpsgd", [1.01] + [0.8] * 7)
+    )
     pairs = [
         (CensoredTime(row.target.seconds), CensoredTime(1.0))
         for row in lines[1].group.rows
@@ -203,8 +213,8 @@ def test_a_single_look_p_value_is_not_enough_for_a_later_report():
 @pytest.mark.parametrize("gaps", [(0.2, 0.0), (0.0, 0.2), (0.1, 0.1)])
 @pytest.mark.parametrize("seconds", [0.9, 1.1])
 def test_a_difference_within_the_resolution_is_never_significant(seconds, gaps):
-    reference = runs("allreduce", [1.0] * 30, gap=gaps[0])
-    lines = table(reference, runs("adpsgd", [seconds] * 30, gap=gaps[1]))
+    reference = timed_runs("allreduce", [1.0] * 30, gap=gaps[0])
+    lines = summarize_runs(reference, timed_runs("adpsgd", [seconds] * 30, gap=gaps[1]))
     assert (lines[1].significance, lines[1].more_repeats) == (
         Significance.INCONCLUSIVE,
         None,
@@ -213,7 +223,9 @@ def test_a_difference_within_the_resolution_is_never_significant(seconds, gaps):
     lead = find_leader(lines).runner_up
     assert (lead.significant, lead.below_resolution) == (False, True)
     assert not winners.leads_every_repeat(*winners.sort_by_time(lines))
-    (change,) = compare_runs(reference, runs("allreduce", [seconds] * 30, gap=gaps[1]))
+    (change,) = compare_runs(
+        reference, timed_runs("allreduce", [seconds] * 30, gap=gaps[1])
+    )
     assert (change.significance, change.is_regression) == (
         Significance.INCONCLUSIVE,
         False,
@@ -221,22 +233,26 @@ def test_a_difference_within_the_resolution_is_never_significant(seconds, gaps):
 
 
 def test_a_difference_beyond_the_resolution_is_significant():
-    reference = runs("allreduce", [1.0] * 6, gap=0.1)
-    lines = table(reference, runs("adpsgd", [0.85] * 6, gap=0.1))
+    reference = timed_runs("allreduce", [1.0] * 6, gap=0.1)
+    lines = summarize_runs(reference, timed_runs("adpsgd", [0.85] * 6, gap=0.1))
     assert (lines[1].significance, lines[1].below_resolution) == (
         Significance.FASTER,
         False,
     )
     assert winners.leads_every_repeat(lines[1], lines[0])
-    assert compare_runs(reference, runs("allreduce", [1.15] * 6, gap=0.1))[
+    assert compare_runs(reference, timed_runs("allreduce", [1.15] * 6, gap=0.1))[
         0
     ].is_regression
 
 
 def test_misses_do_not_flatter_a_median_or_a_ratio():
     times = [1.6, 1.8, 1.9, 2.0, 2.0, 2.1, 2.2, 9.0, 9.0]
-    _, line = table(runs("allreduce", [1.0] * 9), runs("adpsgd", times, end=3.0))
-    _, whole = table(runs("allreduce", [1.0] * 9), runs("adpsgd", times))
+    _, line = summarize_runs(
+        timed_runs("allreduce", [1.0] * 9), timed_runs("adpsgd", times, end=3.0)
+    )
+    _, whole = summarize_runs(
+        timed_runs("allreduce", [1.0] * 9), timed_runs("adpsgd", times)
+    )
     assert line.group.time_to_target.value == winners.median_seconds(line) == 2.0
     assert line.group.median_to_target(lambda row: row.target.epochs) == 2.0
     assert line.relative_to_reference.value == whole.relative_to_reference.value
@@ -246,15 +262,15 @@ def test_misses_do_not_flatter_a_median_or_a_ratio():
     "times", [[1.0, 2.0, 9.0], [1.1, 1.5, 1.9, 2.0, 9.0, 9.0, 9.0]]
 )
 def test_a_ratio_is_finite_while_fewer_than_half_miss(times):
-    reference = runs("allreduce", [1.0] * len(times))
-    _, line = table(reference, runs("adpsgd", times, end=3.0))
+    reference = timed_runs("allreduce", [1.0] * len(times))
+    _, line = summarize_runs(reference, timed_runs("adpsgd", times, end=3.0))
     assert line.relative_to_reference.value == pytest.approx(2.0)
     assert line.relative_to_reference.high == inf
 
 
 def test_a_median_and_a_ratio_of_mostly_misses_are_bounds():
-    slow = runs("adpsgd", [1.5, 1.6, 4.0, 4.0, 4.0, 4.0, 4.0], end=3.0)
-    reference, line = table(runs("allreduce", [1.0] * 7), slow)
+    slow = timed_runs("adpsgd", [1.5, 1.6, 4.0, 4.0, 4.0, 4.0, 4.0], end=3.0)
+    reference, line = summarize_runs(timed_runs("allreduce", [1.0] * 7), slow)
     assert line.group.time_to_target.value == winners.median_seconds(line) == inf
     assert format_estimate(line.group.time_to_target) == "> 3.00"
     assert format_speedup(line.relative_to_reference) == f"> 3.00 {TIMES} slower"
@@ -267,15 +283,19 @@ def test_a_median_and_a_ratio_of_mostly_misses_are_bounds():
 
 
 def test_a_run_that_diverged_early_is_slower_and_a_crash_is_missing_data():
-    reference, times = runs("allreduce", [1.0] * 7), [0.05] + [9.0] * 6
-    _, line = table(reference, runs("adpsgd", times[::-1], end=0.1, status="diverged"))
+    reference, times = timed_runs("allreduce", [1.0] * 7), [0.05] + [9.0] * 6
+    _, line = summarize_runs(
+        reference, timed_runs("adpsgd", times[::-1], end=0.1, status="diverged")
+    )
     assert (line.significance, line.relative_to_reference.value) == (
         Significance.SLOWER,
         inf,
     )
     assert format_speedup(line.relative_to_reference) == "slower"
     assert format_estimate(line.group.time_to_target) == "inf [0.0500, inf]"
-    _, line = table(reference, runs("adpsgd", times, end=0.1, status="crashed"))
+    _, line = summarize_runs(
+        reference, timed_runs("adpsgd", times, end=0.1, status="crashed")
+    )
     assert (line.group.time_to_target.value, line.relative_to_reference.count) == (
         0.05,
         1,
@@ -287,19 +307,23 @@ def test_history_draws_medians_with_misses():
     rows = [
         replace(row, provenance={"time_utc": f"2026-01-0{day}T00:00:00Z"})
         for day, misses in enumerate((0, 1, 5), 1)
-        for row in runs("allreduce", [1.0] * (6 - misses) + [9.0] * misses, end=3.0)
+        for row in timed_runs(
+            "allreduce", [1.0] * (6 - misses) + [9.0] * misses, end=3.0
+        )
     ]
-    (found,) = trends.select_histories(SimpleNamespace(rows=rows))
-    shown = [format_estimate(entry.time) for entry in found.entries]
+    (result,) = trends.select_histories(SimpleNamespace(rows=rows))
+    shown = [format_estimate(entry.time) for entry in result.entries]
     assert shown == ["1.00 [1.00, 1.00]", "1.00 [1.00, inf]", "> 3.00"]
-    assert trend_chart.draw_history([found]).axes[0].get_ylim() == (0.0, 1.2)
+    assert trend_chart.draw_history([result]).axes[0].get_ylim() == (0.0, 1.2)
 
 
 @pytest.mark.slow
 def test_a_report_of_mostly_misses_has_valid_json(tmp_path):
     for repeat in range(3):
-        synthetic.save(synthetic.run(trial("allreduce", repeat=repeat)), tmp_path)
-        toy = synthetic.run(trial("adpsgd", repeat=repeat))
+        synthetic.save(
+            synthetic.make_trace(trial("allreduce", repeat=repeat)), tmp_path
+        )
+        toy = synthetic.make_trace(trial("adpsgd", repeat=repeat))
         toy.arrays["loss_of_mean"] += repeat  # all but the first miss the target
         synthetic.save(toy, tmp_path)
     text = summary_files.to_json(report.read_report(tmp_path).studies, "")
@@ -309,35 +333,37 @@ def test_a_report_of_mostly_misses_has_valid_json(tmp_path):
     assert median["bound"] > 3.0
 
 
-def test_repeats_in_which_both_missed_do_not_end_the_loop(until_told):
+def test_repeats_in_which_both_missed_do_not_end_the_loop(run_sequentially):
     def measure(kind, repeat):
         seconds = 9.0 if repeat < 4 else 1.0 if kind == "adpsgd" else 2.0
-        return run(kind, repeat, seconds, end=3.0)
+        return timed_run(kind, repeat, seconds, end=3.0)
 
-    _, line = until_told(("allreduce", "adpsgd"), measure)
+    _, line = run_sequentially(("allreduce", "adpsgd"), measure)
     assert (line.significance, len(line.group.rows)) == (Significance.FASTER, 10)
 
 
-def test_the_loop_does_not_wait_for_the_control(until_told):
+def test_the_loop_does_not_wait_for_the_control(run_sequentially):
     def measure(kind, repeat):
-        return run(kind, repeat, 0.5 if kind == "independent" else 1.0)
+        return timed_run(kind, repeat, 0.5 if kind == "independent" else 1.0)
 
-    lines = until_told(("allreduce", "independent"), measure, repeats=2)
+    lines = run_sequentially(("allreduce", "independent"), measure, repeats=2)
     assert [len(line.group.rows) for line in lines] == [2, 2]
     leader = find_leader(lines)
     assert (leader.best.algorithm, leader.runner_up) == ("allreduce", None)
 
 
 def test_a_control_that_misses_is_not_a_regression():
-    before = runs("independent", [1.0] * 6)
-    (change,) = compare_runs(before, runs("independent", [9.0] * 6, end=3.0))
+    before = timed_runs("independent", [1.0] * 6)
+    (change,) = compare_runs(before, timed_runs("independent", [9.0] * 6, end=3.0))
     assert (change.significance, change.is_regression) == (Significance.SLOWER, False)
 
 
 @pytest.mark.parametrize(("repeats", "significant"), [(6, False), (7, True)])
 def test_a_winner_of_three_needs_more_evidence_than_one_of_two(repeats, significant):
     times = {"adpsgd": 1.0, "dpsgd": 2.0, "allreduce": 3.0}
-    lines = table(*(runs(kind, [time] * repeats) for kind, time in times.items()))
+    lines = summarize_runs(
+        *(timed_runs(kind, [time] * repeats) for kind, time in times.items())
+    )
     leader = find_leader(lines)
     assert (leader.best.algorithm, leader.runner_up.over.algorithm) == (
         "adpsgd",
@@ -349,8 +375,12 @@ def test_a_winner_of_three_needs_more_evidence_than_one_of_two(repeats, signific
 
 
 def test_a_winner_must_beat_every_other_algorithm():
-    noisy = runs("sgp", [0.5, 0.5] + [4.0] * 6)
-    leader = find_leader(table(runs("adpsgd", [1] * 8), runs("dpsgd", [2] * 8), noisy))
+    noisy = timed_runs("sgp", [0.5, 0.5] + [4.0] * 6)
+    leader = find_leader(
+        summarize_runs(
+            timed_runs("adpsgd", [1] * 8), timed_runs("dpsgd", [2] * 8), noisy
+        )
+    )
     assert not leader.runner_up.significant
     assert [line.algorithm for line in leader.tied] == ["sgp"]
-    assert find_leader(table(runs("adpsgd", [9.0], end=3.0))) is None
+    assert find_leader(summarize_runs(timed_runs("adpsgd", [9.0], end=3.0))) is None

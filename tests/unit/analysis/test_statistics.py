@@ -6,7 +6,7 @@ import pytest
 from dsgd_bench.analysis.stats import medians
 
 # Exact binomial ranks, as tabulated by J.-Y. Le Boudec (2010), appendix A.
-TABLE = {
+PUBLISHED_RANKS = {
     **dict.fromkeys((6, 7, 8), 1),
     **dict.fromkeys((9, 10, 11), 2),
     **dict.fromkeys((12, 13, 14), 3),
@@ -21,7 +21,7 @@ TABLE = {
 }
 
 
-@pytest.mark.parametrize(("count", "j"), TABLE.items())
+@pytest.mark.parametrize(("count", "j"), PUBLISHED_RANKS.items())
 def test_the_ranks_around_the_median_are_those_of_the_published_table(count, j):
     assert medians.median_ranks(count) == (j, count + 1 - j)
 
@@ -52,8 +52,8 @@ def test_the_interval_of_ten_values_runs_from_the_second_to_the_ninth():
 
 
 def test_the_interval_covers_the_true_median_as_often_as_it_says():
-    stream = np.random.default_rng(1)
-    samples = stream.exponential(size=(2000, 10))
+    rng = np.random.default_rng(1)
+    samples = rng.exponential(size=(2000, 10))
     bounds = [medians.median_interval(sample) for sample in samples.tolist()]
     covered = np.mean([low <= np.log(2.0) <= high for low, high in bounds])
     # 97.9 % in theory; three standard errors of 2000 samples are 1 %.
@@ -61,9 +61,9 @@ def test_the_interval_covers_the_true_median_as_often_as_it_says():
 
 
 def test_an_estimate_of_few_runs_shows_their_range_and_claims_no_confidence():
-    found = medians.estimate([3.0, 1.0, 2.0])
-    assert (found.value, found.low, found.high) == (2.0, 1.0, 3.0)
-    assert found.confidence is None
+    result = medians.estimate([3.0, 1.0, 2.0])
+    assert (result.value, result.low, result.high) == (2.0, 1.0, 3.0)
+    assert result.confidence is None
     assert medians.estimate([]) is None
     assert medians.estimate([1.0] * 6).confidence == 0.95
 
@@ -76,9 +76,9 @@ def test_a_ratio_of_medians_takes_the_medians_first():
 
 
 def test_a_bootstrap_is_the_same_each_time_and_encloses_the_true_ratio():
-    stream = np.random.default_rng(2)
-    slow = (3.0 + 0.1 * stream.standard_normal(20)).tolist()
-    fast = (2.0 + 0.1 * stream.standard_normal(20)).tolist()
+    rng = np.random.default_rng(2)
+    slow = (3.0 + 0.1 * rng.standard_normal(20)).tolist()
+    fast = (2.0 + 0.1 * rng.standard_normal(20)).tolist()
     ratio = medians.ratio_of_medians(slow, fast)
     assert ratio == medians.ratio_of_medians(slow, fast)
     assert ratio.low < 1.5 < ratio.high

@@ -15,19 +15,21 @@ from dsgd_bench.trace import reader
 from dsgd_bench.trace.variables import PER_STEP, VARIABLES
 from tests.unit.analysis import test_verify
 
-each = pytest.mark.parametrize("name", VARIABLES)
-NEEDED = [name for name, rule in RULES.items() if rule.required]
+for_each_variable = pytest.mark.parametrize("name", VARIABLES)
+REQUIRED = [name for name, rule in RULES.items() if rule.required]
 BOUNDED = [name for name, rule in RULES.items() if rule.low > -np.inf]
 FINITE = [name for name, rule in RULES.items() if not rule.infinite]
-WHOLE = [name for name, rule in RULES.items() if rule.integer]
+INTEGER = [name for name, rule in RULES.items() if rule.integer]
 
 
 @pytest.fixture(scope="module")
 def path(tmp_path_factory):
-    return test_verify.make(tmp_path_factory.mktemp("trials") / "adpsgd", "adpsgd").path
+    return test_verify.simulate_trial(
+        tmp_path_factory.mktemp("trials") / "adpsgd", "adpsgd"
+    ).path
 
 
-class Changed:
+class PatchedTrace:
     """A trace with one variable replaced."""
 
     def __init__(self, path, name, value):
@@ -39,15 +41,15 @@ class Changed:
     def __getitem__(self, name):
         if name != self._name:
             return self._trace[name]
-        found = np.array(self._trace[name], float)
-        found[(0,) * found.ndim] = self._value
-        return found
+        result = np.array(self._trace[name], float)
+        result[(0,) * result.ndim] = self._value
+        return result
 
 
-def named(path, name, value):
-    changed: Any = Changed(path, name, value)
-    found = verify_trace(changed)
-    return {check.name for check in found.failed}
+def failed_checks_with(path, name, value):
+    changed: Any = PatchedTrace(path, name, value)
+    result = verify_trace(changed)
+    return {check.name for check in result.failed}
 
 
 def test_every_variable_has_a_rule():
@@ -57,25 +59,25 @@ def test_every_variable_has_a_rule():
 @pytest.mark.parametrize("name", BOUNDED)
 @pytest.mark.slow
 def test_a_number_below_what_can_be_is_named(path, name):
-    assert f"variable {name}" in named(path, name, -1.0)
+    assert f"variable {name}" in failed_checks_with(path, name, -1.0)
 
 
 @pytest.mark.parametrize("name", FINITE)
 def test_an_infinite_number_is_named(path, name):
-    assert f"variable {name}" in named(path, name, np.inf)
+    assert f"variable {name}" in failed_checks_with(path, name, np.inf)
 
 
-@pytest.mark.parametrize("name", NEEDED)
+@pytest.mark.parametrize("name", REQUIRED)
 def test_nothing_where_a_number_must_be_is_named(path, name):
-    assert f"variable {name}" in named(path, name, np.nan)
+    assert f"variable {name}" in failed_checks_with(path, name, np.nan)
 
 
-@pytest.mark.parametrize("name", WHOLE)
+@pytest.mark.parametrize("name", INTEGER)
 def test_half_a_count_is_named(path, name):
-    assert f"variable {name}" in named(path, name, 0.5)
+    assert f"variable {name}" in failed_checks_with(path, name, 0.5)
 
 
-@each
+@for_each_variable
 @pytest.mark.slow
 def test_a_variable_of_another_shape_is_refused_when_the_trace_is_opened(
     tmp_path, path, name
@@ -90,63 +92,63 @@ def test_a_variable_of_another_shape_is_refused_when_the_trace_is_opened(
         reader.open_trace(other)
 
 
-@each
+@for_each_variable
 @pytest.mark.slow
 def test_a_variable_that_is_missing_is_named(tmp_path, path, name):
     other = tmp_path / "trace.h5"
     other.write_bytes(path.read_bytes())
     with h5py.File(other, "r+") as file:
         del file[name]
-    found = [
+    result = [
         each[0] for each in value_ranges.find_invalid_values(reader.open_trace(other))
     ]
-    assert name in " ".join(found)
+    assert name in " ".join(result)
 
 
 @pytest.mark.parametrize("name", [n for n, v in VARIABLES.items() if v[0] == PER_STEP])
 def test_a_number_after_the_last_step_of_a_rank_is_named(path, name):
-    found = reader.open_trace(path)
-    found._arrays["steps_done"][1] -= 1
-    assert np.isfinite(found["duration"][1, -1])
-    found._arrays[name][1, -1] = 1.0
-    assert f"variable {name}" in {check.name for check in verify_trace(found).failed}
+    result = reader.open_trace(path)
+    result._arrays["steps_done"][1] -= 1
+    assert np.isfinite(result["duration"][1, -1])
+    result._arrays[name][1, -1] = 1.0
+    assert f"variable {name}" in {check.name for check in verify_trace(result).failed}
 
 
 def test_staleness_without_a_gradient_is_named(path):
-    found = reader.open_trace(path)
-    found._arrays["samples"][2, 3] = 0.0
-    assert "variable staleness" in {check.name for check in verify_trace(found).failed}
+    result = reader.open_trace(path)
+    result._arrays["samples"][2, 3] = 0.0
+    assert "variable staleness" in {check.name for check in verify_trace(result).failed}
 
 
 def test_more_steps_than_were_recorded_are_named(path):
-    assert "variable steps_done" in named(path, "steps_done", 1000.0)
+    assert "variable steps_done" in failed_checks_with(path, "steps_done", 1000.0)
 
 
 def test_moments_that_go_backwards_are_named(path):
-    found = reader.open_trace(path)
-    found._arrays["moment_time"][:] = found["moment_time"][::-1].copy()
+    result = reader.open_trace(path)
+    result._arrays["moment_time"][:] = result["moment_time"][::-1].copy()
     assert "variable moment_time" in {
-        check.name for check in verify_trace(found).failed
+        check.name for check in verify_trace(result).failed
     }
 
 
 def test_an_end_before_the_steps_is_named(path):
-    assert "variable elapsed" in named(path, "elapsed", 1e-4)
+    assert "variable elapsed" in failed_checks_with(path, "elapsed", 1e-4)
 
 
 @pytest.mark.parametrize("name", ["waited_for", "pair_rank", "pair_partner", "node"])
 def test_a_rank_that_does_not_exist_is_named(path, name):
-    assert f"variable {name}" in named(path, name, 1e6)
+    assert f"variable {name}" in failed_checks_with(path, name, 1e6)
 
 
 @pytest.mark.slow
 def test_the_report_names_the_variable(tmp_path):
-    place = test_verify.finished(tmp_path, "adpsgd")
+    place = test_verify.finished_trial(tmp_path, "adpsgd")
     with h5py.File(place, "r+") as file:
         file["waited_for"][0, 0] = 1e18  # not a plausible rank
-    found = report.write_report(tmp_path)
-    assert found.status().invalid
-    assert "variable waited_for" in " ".join(found.terminal(columns=200).split())
+    result = report.write_report(tmp_path)
+    assert result.status().invalid
+    assert "variable waited_for" in " ".join(result.terminal(columns=200).split())
 
 
 @pytest.mark.slow
@@ -158,13 +160,13 @@ def test_whatever_number_a_variable_has_a_report_is_printed(
     monkeypatch.setattr(
         "dsgd_bench.report.report.find_spec", lambda name: None
     )  # no figures
-    place = test_verify.finished(tmp_path, "adpsgd")
+    place = test_verify.finished_trial(tmp_path, "adpsgd")
     undamaged = place.read_bytes()
     for name in VARIABLES:
         place.write_bytes(undamaged)
         with h5py.File(place, "r+") as file:
             file[name][...] = value
-        found = report.write_report(tmp_path, out=tmp_path / "out")
-        assert "adpsgd" in found.terminal(columns=200), name
-        assert [*found.status().fom_lines()], name
-        list(found.status().mllog())
+        result = report.write_report(tmp_path, out=tmp_path / "out")
+        assert "adpsgd" in result.terminal(columns=200), name
+        assert [*result.status().fom_lines()], name
+        list(result.status().mllog())

@@ -34,10 +34,10 @@ BUDGETS = {
     "seconds": BudgetSpec(seconds=0.1),
     "both": BudgetSpec(seconds=0.1, epochs=2.0),
 }
-EACH = tuple(ALGORITHMS)
+ALL_KINDS = tuple(ALGORITHMS)
 
 
-def a_trial(kind, *, ranks=RANKS, budget="steps", **more):
+def straggler_trial(kind, *, ranks=RANKS, budget="steps", **more):
     """Return a trial in which rank 0 is slow."""
     return Trial(
         ranks=ranks,
@@ -51,10 +51,10 @@ def a_trial(kind, *, ranks=RANKS, budget="steps", **more):
     )
 
 
-def make(folder, kind, **more):
+def simulate_trial(folder, kind, **more):
     """Simulate such a trial and return its trace."""
     folder.mkdir(exist_ok=True)
-    return simulated(a_trial(kind, **more), folder, provenance=PROVENANCE)
+    return simulated(straggler_trial(kind, **more), folder, provenance=PROVENANCE)
 
 
 @pytest.fixture(scope="module")
@@ -63,57 +63,60 @@ def recorded(tmp_path_factory):
 
     @functools.cache
     def once(kind, **more):
-        return make(tmp_path_factory.mktemp("trials") / kind, kind, **more)
+        return simulate_trial(tmp_path_factory.mktemp("trials") / kind, kind, **more)
 
     def fresh(kind, **more):
-        found = once(kind, **more)
-        again = reader.open_trace(found.path)
+        result = once(kind, **more)
+        again = reader.open_trace(result.path)
         return again, again._arrays
 
     return fresh
 
 
-def failed(found):
-    return {check.name for check in verify_trace(found).failed}
+def failed_checks(result):
+    return {check.name for check in verify_trace(result).failed}
 
 
-@pytest.mark.parametrize("kind", EACH)
+@pytest.mark.parametrize("kind", ALL_KINDS)
 @pytest.mark.parametrize(("ranks", "budget"), [(1, "steps"), (4, "steps")])
 @pytest.mark.slow
 def test_no_check_fails_on_a_valid_trial(tmp_path, kind, ranks, budget):
-    found = verify_trace(make(tmp_path, kind, ranks=ranks, budget=budget))
-    assert found.failed == ()
-    assert len(found.checks) >= 10
-    assert len({check.name for check in found.checks}) == len(found.checks)
+    result = verify_trace(simulate_trial(tmp_path, kind, ranks=ranks, budget=budget))
+    assert result.failed == ()
+    assert len(result.checks) >= 10
+    assert len({check.name for check in result.checks}) == len(result.checks)
 
 
 @pytest.mark.parametrize("kind", ["allreduce", "adpsgd", "dasgd", "osgp", "asgd"])
 @pytest.mark.parametrize("budget", [b for b in BUDGETS if b != "steps"])
 @pytest.mark.slow
 def test_no_check_fails_whatever_the_budget_is(tmp_path, kind, budget):
-    assert verify_trace(make(tmp_path, kind, ranks=3, budget=budget)).failed == ()
+    assert (
+        verify_trace(simulate_trial(tmp_path, kind, ranks=3, budget=budget)).failed
+        == ()
+    )
 
 
 def test_a_diverged_trial_is_valid_but_its_models_are_not_compared(tmp_path):
-    found = make(tmp_path, "allreduce", lr=1e30)
-    assert found.status == "diverged"
-    assert failed(found) == set()
+    result = simulate_trial(tmp_path, "allreduce", lr=1e30)
+    assert result.status == "diverged"
+    assert failed_checks(result) == set()
     assert "identical replicas" not in {
-        check.name for check in verify_trace(found).checks
+        check.name for check in verify_trace(result).checks
     }
 
 
 def test_what_was_found_and_expected_is_said_in_words(recorded):
-    found, arrays = recorded("allreduce")
+    result, arrays = recorded("allreduce")
     arrays["steps_done"][1] -= 1
-    checks = {check.name: check for check in verify_trace(found).failed}
+    checks = {check.name: check for check in verify_trace(result).failed}
     check = checks["equal steps"]
     assert (check.found, check.expected) == ("1 steps apart", "<= 0")
     assert "synchronous" in check.why
-    assert verify_trace(found).label == "allreduce on 4 ranks, 3x on rank 0, seed 0"
+    assert verify_trace(result).label == "allreduce on 4 ranks, 3x on rank 0, seed 0"
 
 
-def negative_rest(arrays):
+def time_counted_twice(arrays):
     arrays["compute"][1, 2] += 0.001  # counted twice, so "other" becomes negative
     arrays["other"][1, 2] -= 0.001
 
@@ -148,7 +151,7 @@ def one_round_more(arrays):
         arrays[name] *= (STEPS + 1) / STEPS
 
 
-def many_more(arrays):
+def doubled_steps(arrays):
     arrays["steps_done"] *= 2
 
 
@@ -164,7 +167,7 @@ def lost_weight(arrays):
     arrays["weight"][1, 3] -= 1e-4
 
 
-def bytes_from_nowhere(arrays):
+def unsent_bytes_received(arrays):
     arrays["bytes_in"][1, 3] += 1e6
 
 
@@ -176,11 +179,11 @@ def wrong_clock(arrays):
     arrays["clock_offset_end"][2] = 1e-3
 
 
-def moments_in_disorder(arrays):
+def snapshots_out_of_order(arrays):
     arrays["copy_time"][1] = arrays["copy_time"][1, ::-1]
 
 
-def target_met_after_all(arrays):
+def final_loss_meets_target(arrays):
     arrays["loss_of_mean"][-1] = -1.0
 
 
@@ -188,19 +191,19 @@ def too_stale(arrays):
     arrays["staleness"][1, 3] = 9.0
 
 
-def stale_before_it_was_taken(arrays):
+def negative_staleness(arrays):
     arrays["staleness"][1, 3] = -1.0
 
 
-def begun_too_late(arrays):
+def step_after_time_limit(arrays):
     arrays["duration"][1, 0] += 1.0
     arrays["compute"][1, 0] += 1.0
     arrays["start"][1, 1:] += 1.0
     arrays["elapsed"][1] += 1.0
 
 
-BREAKS = [
-    ("allreduce", negative_rest, "no time counted twice"),
+CORRUPTIONS = [
+    ("allreduce", time_counted_twice, "no time counted twice"),
     ("allreduce", lost_time, "time categories add up"),
     ("adpsgd", overlapping_steps, "steps do not overlap"),
     ("adpsgd", lost_row, "every step recorded"),
@@ -208,7 +211,7 @@ BREAKS = [
     ("dpsgd", one_step_less, "equal steps"),
     ("allreduce", one_round_less, "budget used up"),
     ("allreduce", one_round_more, "within the budget"),
-    ("adpsgd", many_more, "within the budget"),
+    ("adpsgd", doubled_steps, "within the budget"),
     ("allreduce", replicas_apart, "identical replicas"),
     ("ssgd", replicas_apart, "identical replicas"),
     ("dasgd", replicas_apart, "equal final replicas"),
@@ -218,90 +221,92 @@ BREAKS = [
     ("adpsgd", lost_message, "bytes in and out"),
     ("dpsgd", lost_message, "bytes in and out"),
     ("osgp", lost_message, "bytes in and out"),
-    ("dasgd", bytes_from_nowhere, "received at most sent"),
-    ("swift", bytes_from_nowhere, "received at most sent"),
+    ("dasgd", unsent_bytes_received, "received at most sent"),
+    ("swift", unsent_bytes_received, "received at most sent"),
     ("asgd", lost_message, "bytes from servers"),
-    ("odsgd", bytes_from_nowhere, "bytes from servers"),
+    ("odsgd", unsent_bytes_received, "bytes from servers"),
     ("allreduce", wrong_clock, "same clock on one host"),
-    ("adpsgd", moments_in_disorder, "evaluation points in order"),
+    ("adpsgd", snapshots_out_of_order, "evaluation points in order"),
     ("osgp", too_stale, "staleness"),
     ("odsgd", too_stale, "staleness"),
-    ("adpsgd", stale_before_it_was_taken, "staleness"),
+    ("adpsgd", negative_staleness, "staleness"),
 ]
 
 
 @pytest.mark.parametrize(
-    ("kind", "how", "name"), BREAKS, ids=[f"{k}-{h.__name__}" for k, h, _ in BREAKS]
+    ("kind", "how", "name"),
+    CORRUPTIONS,
+    ids=[f"{k}-{h.__name__}" for k, h, _ in CORRUPTIONS],
 )
 @pytest.mark.slow
 def test_a_broken_trace_fails_its_check(recorded, kind, how, name):
-    found, arrays = recorded(kind)
-    assert failed(found) == set()
+    result, arrays = recorded(kind)
+    assert failed_checks(result) == set()
     how(arrays)
-    assert name in failed(found)
+    assert name in failed_checks(result)
 
 
 @pytest.mark.parametrize("kind", ["osgp", "dasgd", "asgd"])
 def test_bytes_of_a_model_that_stands_for_another_may_be_rounded(recorded, kind):
-    found, arrays = recorded(kind)
+    result, arrays = recorded(kind)
     arrays["bytes_in"][:, 3] = np.nextafter(arrays["bytes_in"][:, 3], np.inf)
-    assert failed(found) == set()
+    assert failed_checks(result) == set()
 
 
 def test_a_step_begun_after_the_time_was_up_is_found(recorded):
-    found, arrays = recorded("adpsgd", budget="seconds")
-    begun_too_late(arrays)
-    assert failed(found) == {"no step after the time limit", "causal gradients"}
+    result, arrays = recorded("adpsgd", budget="seconds")
+    step_after_time_limit(arrays)
+    assert failed_checks(result) == {"no step after the time limit", "causal gradients"}
 
 
 def test_a_status_that_the_losses_deny_is_found(recorded):
-    found, arrays = recorded("allreduce", target_loss=-0.5)
-    assert failed(found) == set()
-    target_met_after_all(arrays)
-    assert failed(found) == {"status", "time to target"}
+    result, arrays = recorded("allreduce", target_loss=-0.5)
+    assert failed_checks(result) == set()
+    final_loss_meets_target(arrays)
+    assert failed_checks(result) == {"status", "time to target"}
 
 
 def test_clocks_of_other_hosts_may_differ(recorded):
-    found, arrays = recorded("allreduce")
+    result, arrays = recorded("allreduce")
     wrong_clock(arrays)
-    found.provenance["hosts"] = ["node1", "node1", "node2", "node2"]
-    assert failed(found) == set()
+    result.provenance["hosts"] = ["node1", "node1", "node2", "node2"]
+    assert failed_checks(result) == set()
 
 
-def finished(folder, kind):
+def finished_trial(folder, kind):
     """Return the folder of a finished trial, as `run` leaves it."""
-    found = make(folder / kind, kind)
-    Job("toy", found.trial, Machine()).write(folder / kind / "job.json")
+    result = simulate_trial(folder / kind, kind)
+    Job("toy", result.trial, Machine()).write(folder / kind / "job.json")
     (folder / kind / "READY").touch()
-    return found.path
+    return result.path
 
 
 def test_the_report_says_in_a_line_that_all_trials_are_valid(tmp_path):
-    finished(tmp_path, "allreduce")
-    finished(tmp_path, "adpsgd")
-    found = report.write_report(tmp_path)
-    assert "checks of 2 finished trials, all pass" in found.terminal()
+    finished_trial(tmp_path, "allreduce")
+    finished_trial(tmp_path, "adpsgd")
+    result = report.write_report(tmp_path)
+    assert "checks of 2 finished trials, all pass" in result.terminal()
     for name in ("report.md", "report.html"):
         text = (tmp_path / name).read_text()
         assert "checks of 2 finished trials, all pass" in text
-    assert not found.status().invalid
+    assert not result.status().invalid
 
 
 @pytest.mark.parametrize("columns", [60, 200])
 def test_the_report_shows_a_table_of_the_checks_that_fail(tmp_path, columns):
-    with h5py.File(finished(tmp_path, "allreduce"), "r+") as file:
+    with h5py.File(finished_trial(tmp_path, "allreduce"), "r+") as file:
         file["samples_done"][1] = 7.0
-    finished(tmp_path, "adpsgd")
-    found = report.write_report(tmp_path)
-    text = " ".join(found.terminal(columns=columns).split())
+    finished_trial(tmp_path, "adpsgd")
+    result = report.write_report(tmp_path)
+    text = " ".join(result.terminal(columns=columns).split())
     assert "1 of 2 finished trials invalid" in text
     assert "! allreduce on 4 ranks" in text
     for name in ("report.md", "report.html"):
         text = (tmp_path / name).read_text()
         for word in ("every gradient counted", "samples", "32 samples per step"):
             assert word in text
-    standing = found.status()
+    standing = result.status()
     assert standing.invalid
     assert " FAIL " in standing.sentinel()
     other = {row.trial.id for row in standing.rows if row.trial.algorithm == "adpsgd"}
-    assert not found.status(other).invalid, "only the trials that were asked for"
+    assert not result.status(other).invalid, "only the trials that were asked for"

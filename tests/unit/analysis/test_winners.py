@@ -18,9 +18,11 @@ pytestmark = pytest.mark.usefixtures("few_figures")
 RANKS, FACTORS = (4, 8), (1.0, 4.0, 10.0)
 
 
-def lines(*kinds, ranks=RANKS, factors=FACTORS, target=0.5):
+def grid_summaries(*kinds, ranks=RANKS, factors=FACTORS, target=0.5):
     runs = [
-        synthetic.run(synthetic.trial(kind, ranks=n, factor=factor, target=target))
+        synthetic.make_trace(
+            synthetic.make_trial(kind, ranks=n, factor=factor, target=target)
+        )
         for kind in kinds
         for n in ranks
         for factor in factors
@@ -30,7 +32,7 @@ def lines(*kinds, ranks=RANKS, factors=FACTORS, target=0.5):
 
 @pytest.mark.parametrize("target", [0.5, None])
 def test_who_waits_for_nobody_is_first_where_a_worker_is_slow(target):
-    found = winners.winner_map(lines("allreduce", "adpsgd", target=target))
+    found = winners.winner_map(grid_summaries("allreduce", "adpsgd", target=target))
     assert found.keys == ("ranks", "slowdown.factor")
     assert (found.values(0), found.values(1)) == ([4, 8], [1, 4, 10])
     for (_, factor), cell in found.cells.items():
@@ -39,57 +41,64 @@ def test_who_waits_for_nobody_is_first_where_a_worker_is_slow(target):
 
 def test_the_gain_is_that_of_the_times_per_epoch():
     """Either all wait for the straggler, or the work is done by 3.1 workers."""
-    found = winners.winner_map(lines("allreduce", "adpsgd", target=None))
-    own = synthetic.MOVING + synthetic.MIXING + synthetic.OTHER
-    slow, fast = 10 * synthetic.COMPUTE + own, synthetic.COMPUTE + own
+    found = winners.winner_map(grid_summaries("allreduce", "adpsgd", target=None))
+    own = (
+        synthetic.TRANSFER_SECONDS + synthetic.UPDATE_SECONDS + synthetic.OTHER_SECONDS
+    )
+    slow, fast = 10 * synthetic.COMPUTE_SECONDS + own, synthetic.COMPUTE_SECONDS + own
     expected = (slow / 4) / (1 / (3 / fast + 1 / slow))
     assert found.cells[4, 10.0].speedup == pytest.approx(expected, rel=0.02)
 
 
 def test_the_nearest_border_is_the_smallest_change():
-    found = winners.winner_map(lines("allreduce", "adpsgd"))
+    found = winners.winner_map(grid_summaries("allreduce", "adpsgd"))
     assert found.nearest_change((4, 10.0)) == ("slowdown.factor", 1.0, "allreduce")
     assert winners_table.describe_border(found, (4, 10.0))[0].startswith(
         "With 4 ranks and a slow"
     )
     assert found.nearest_change((8, 1.0)) == ("slowdown.factor", 4.0, "adpsgd")
-    alone = winners.winner_map(lines("allreduce", "adpsgd", factors=(4.0, 10.0)))
+    alone = winners.winner_map(
+        grid_summaries("allreduce", "adpsgd", factors=(4.0, 10.0))
+    )
     assert alone.nearest_change((8, 4.0)) is None
 
 
 def test_what_would_change_the_verdict_is_another_algorithm_clearly_ahead():
-    alone = lines("allreduce", ranks=(4,), factors=(1.0,))
-    uneven = lines("allreduce", "adpsgd", ranks=(4,), factors=(10.0,))
+    alone = grid_summaries("allreduce", ranks=(4,), factors=(1.0,))
+    uneven = grid_summaries("allreduce", "adpsgd", ranks=(4,), factors=(10.0,))
     assert ranking.leaders(uneven) == ["adpsgd"]
-    said = ranking.describe_sensitivity(alone, {"a slow worker": uneven, "none": alone})
-    assert said == "The winner would be adpsgd with a slow worker."
-    said = ranking.describe_sensitivity(uneven, {"more of it": uneven})
-    assert said == "The winner is unchanged with more of it."
+    message = ranking.describe_sensitivity(
+        alone, {"a slow worker": uneven, "none": alone}
+    )
+    assert message == "The winner would be adpsgd with a slow worker."
+    message = ranking.describe_sensitivity(uneven, {"more of it": uneven})
+    assert message == "The winner is unchanged with more of it."
 
 
 def test_where_none_reaches_the_target_the_verdict_is_not_said_to_hold():
-    here = lines("allreduce", ranks=(4,), factors=(1.0,))
-    never = lines("allreduce", ranks=(4,), factors=(1.0,), target=1e-9)
-    said = ranking.describe_sensitivity(
+    here = grid_summaries("allreduce", ranks=(4,), factors=(1.0,))
+    never = grid_summaries("allreduce", ranks=(4,), factors=(1.0,), target=1e-9)
+    message = ranking.describe_sensitivity(
         here, {"this": here, "that": never, "failures": ()}
     )
-    assert said == (
+    assert message == (
         "The winner is unchanged with this. "
         "No algorithm reaches the target with that, or with failures."
     )
 
 
 def test_there_is_no_gain_where_the_start_has_reached_the_target():
-    found = winners.winner_map(lines("allreduce", "adpsgd", target=1e3))
+    found = winners.winner_map(grid_summaries("allreduce", "adpsgd", target=1e3))
     assert {cell.speedup for cell in found.cells.values()} == {None}
 
 
 @pytest.mark.parametrize(
     "found",
     [
-        lines("allreduce", "adpsgd", ranks=(4,)),
-        lines("adpsgd"),
-        lines("allreduce", "adpsgd") + lines("adpsgd", "allreduce", target=0.4),
+        grid_summaries("allreduce", "adpsgd", ranks=(4,)),
+        grid_summaries("adpsgd"),
+        grid_summaries("allreduce", "adpsgd")
+        + grid_summaries("adpsgd", "allreduce", target=0.4),
     ],
     ids=["one condition", "one algorithm", "another target"],
 )
@@ -102,8 +111,8 @@ def test_the_report_has_the_map_as_table_and_figure(tmp_path):
     for kind in ("allreduce", "adpsgd"):
         for n in RANKS:
             for factor in FACTORS:
-                trial = synthetic.trial(kind, ranks=n, factor=factor, seconds=20.0)
-                synthetic.save(synthetic.run(trial), tmp_path / "slow")
+                trial = synthetic.make_trial(kind, ranks=n, factor=factor, seconds=20.0)
+                synthetic.save(synthetic.make_trace(trial), tmp_path / "slow")
     found = report.write_report(tmp_path / "slow")
     assert "slow-winners.png" in {path.name for path in found.files}
     assert f"slow: {winners_table.TITLE}" in found.terminal(columns=200)
@@ -121,7 +130,7 @@ def test_the_report_has_the_map_as_table_and_figure(tmp_path):
 
 
 def test_the_figure_names_the_winner_in_every_cell_and_draws_the_border():
-    found = winners.winner_map(lines("allreduce", "adpsgd"))
+    found = winners.winner_map(grid_summaries("allreduce", "adpsgd"))
     figure: Any = winners_figure.plot_winner_map(found)
     (axes,) = figure.axes
     words = [text.get_text().split("\n")[0] for text in axes.texts]

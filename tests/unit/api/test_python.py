@@ -17,7 +17,7 @@ from dsgd_bench.recommender import api as recommender
 from dsgd_bench.study import loader
 from tests.support.paths import ROOT
 
-LOOSELY = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
+DOCTEST_FLAGS = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
 
 STUDY = {
     "study": {"ranks": 2, "budget": {"steps": 5}},
@@ -28,7 +28,7 @@ STUDY = {
 
 
 @pytest.fixture(autouse=True)
-def _elsewhere(tmp_path, monkeypatch):
+def _in_temporary_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("MPLBACKEND", "agg")
 
@@ -57,13 +57,13 @@ def test_the_examples_of_the_page_run():
     text = (ROOT / "docs" / "python.md").read_text()
     test = doctest.DocTestParser().get_doctest(text, {}, "python.md", None, 0)
     assert test.examples
-    assert not doctest.DocTestRunner(optionflags=LOOSELY).run(test).failed
+    assert not doctest.DocTestRunner(optionflags=DOCTEST_FLAGS).run(test).failed
 
 
 @pytest.mark.parametrize("module", [functions, recommender, loader])
 @pytest.mark.slow
 def test_the_examples_of_docstrings_run(module):
-    found = doctest.testmod(module, optionflags=LOOSELY)
+    found = doctest.testmod(module, optionflags=DOCTEST_FLAGS)
     assert found.attempted
     assert not found.failed
 

@@ -23,29 +23,31 @@ SEED = 5
 
 def trials(*kinds, repeats=1):
     return [
-        structs.replace(synthetic.trial(kind, repeat=repeat), seed=SEED + repeat)
+        structs.replace(synthetic.make_trial(kind, repeat=repeat), seed=SEED + repeat)
         for kind in kinds
         for repeat in range(repeats)
     ]
 
 
-def ran(trial, spread):
+def noisy_trace(trial, spread):
     """Return a trial's trace; AD-PSGD is faster by 5 %, give or take `spread`."""
-    toy = synthetic.run(trial, moments=400)
+    trace = synthetic.make_trace(trial, moments=400)
     if trial.algorithm.kind == "adpsgd":
-        toy.arrays["moment_time"] *= 0.95 * (1 + spread * (-1) ** trial.repeat)
-    return toy
+        trace.arrays["moment_time"] *= 0.95 * (1 + spread * (-1) ** trial.repeat)
+    return trace
 
 
-def lines(asked, spread):
+def summaries_of(requested, spread):
     return compare_configs(
-        group_runs([summarize(ran(trial, spread)) for trial in asked])
+        group_runs([summarize(noisy_trace(trial, spread)) for trial in requested])
     )
 
 
 def test_repeats_are_added_to_what_is_open_and_to_its_reference():
-    asked = trials("allreduce", "adpsgd")
-    added = list(additional_trials(asked, lines(asked, 0.1), max_repeats=30))
+    requested = trials("allreduce", "adpsgd")
+    added = list(
+        additional_trials(requested, summaries_of(requested, 0.1), max_repeats=30)
+    )
     for kind in ("allreduce", "adpsgd"):
         repeats = [each.repeat for each in added if each.algorithm.kind == kind]
         assert repeats == [1, 2, 3, 4, 5]  # significance needs at least six runs
@@ -53,19 +55,29 @@ def test_repeats_are_added_to_what_is_open_and_to_its_reference():
 
 
 def test_few_repeats_are_doubled_at_most_whatever_they_seem_to_need():
-    asked = trials("allreduce", "adpsgd", repeats=12)
-    table = lines(asked, 0.5)
+    requested = trials("allreduce", "adpsgd", repeats=12)
+    table = summaries_of(requested, 0.5)
     assert max(line.more_repeats or 0 for line in table) > 12
-    assert len(list(additional_trials(asked, table, max_repeats=100))) == 2 * 12
-    assert len(list(additional_trials(asked, table, max_repeats=15))) == 2 * 3
-    assert list(additional_trials(asked, table, max_repeats=UNCAPPED_REPEATS)) == []
+    assert len(list(additional_trials(requested, table, max_repeats=100))) == 2 * 12
+    assert len(list(additional_trials(requested, table, max_repeats=15))) == 2 * 3
+    assert list(additional_trials(requested, table, max_repeats=UNCAPPED_REPEATS)) == []
 
 
 def test_points_that_are_told_or_of_another_study_get_no_more():
-    asked = trials("allreduce", "adpsgd", repeats=6)
-    assert list(additional_trials(asked, lines(asked, 0.0), max_repeats=30)) == []
-    asked = trials("allreduce", "adpsgd")
-    assert list(additional_trials(asked[:0], lines(asked, 0.1), max_repeats=30)) == []
+    requested = trials("allreduce", "adpsgd", repeats=6)
+    assert (
+        list(additional_trials(requested, summaries_of(requested, 0.0), max_repeats=30))
+        == []
+    )
+    requested = trials("allreduce", "adpsgd")
+    assert (
+        list(
+            additional_trials(
+                requested[:0], summaries_of(requested, 0.1), max_repeats=30
+            )
+        )
+        == []
+    )
 
 
 @pytest.mark.parametrize("spread", [0.0, 0.9])
@@ -76,7 +88,7 @@ def test_a_study_is_repeated_until_it_is_told_or_has_enough(spread, tmp_path, ca
     def run(study):
         rounds.append(len(study.trials))
         for trial in study.trials:
-            synthetic.save(ran(trial, spread), tmp_path)
+            synthetic.save(noisy_trace(trial, spread), tmp_path)
         return StudyOutcome(tmp_path, 0.0, Machine(), finished=len(study.trials))
 
     study = Study("toy", tmp_path, tuple(trials("allreduce", "adpsgd")))
@@ -92,7 +104,7 @@ def test_the_same_trials_are_counted_again_and_after_a_kill(spread, tmp_path):
     def run(study):
         for trial in study.trials:
             if not (tmp_path / trial_id(trial)).exists():
-                synthetic.save(ran(trial, spread), tmp_path)
+                synthetic.save(noisy_trace(trial, spread), tmp_path)
         return StudyOutcome(tmp_path, 0.0, Machine(), finished=len(study.trials))
 
     study = Study("toy", tmp_path, tuple(trials("allreduce", "adpsgd")))

@@ -189,8 +189,8 @@ def hostile(tmp_path, monkeypatch):
     name = NASTY.replace("/", "_").replace("\udcff", "")[:80]
     settings = {"graph": drawn_by(tmp_path / NASTY.replace("\udcff", ""))}
     for repeat in range(2):
-        trial = synthetic.trial("dpsgd", settings=settings, repeat=repeat)
-        folder = synthetic.save(synthetic.run(trial), tmp_path / name)
+        trial = synthetic.make_trial("dpsgd", settings=settings, repeat=repeat)
+        folder = synthetic.save(synthetic.make_trace(trial), tmp_path / name)
     (folder / "READY").unlink()
     (folder / "ERROR").write_text(NASTY, encoding="utf-8", errors="replace")
     return tmp_path / name
@@ -228,8 +228,10 @@ def test_nothing_foreign_is_markup_in_a_file_of_the_report(hostile):
 def test_dollars_in_a_label_are_no_formula_of_a_figure(tmp_path):
     for repeat in range(2):
         settings = {"graph": drawn_by(tmp_path / r"$\frac$ and $x")}
-        trial = synthetic.trial("dpsgd", settings=settings, repeat=repeat, factor=4.0)
-        synthetic.save(synthetic.run(trial), tmp_path / "$cost$")
+        trial = synthetic.make_trial(
+            "dpsgd", settings=settings, repeat=repeat, factor=4.0
+        )
+        synthetic.save(synthetic.make_trace(trial), tmp_path / "$cost$")
     found = write_report(tmp_path / "$cost$")
     assert found.remarks == ()
     assert any(path.suffix == ".png" for path in found.files)
@@ -284,7 +286,7 @@ def test_an_error_is_one_line_whatever_the_user_wrote(capsys):
 def plain_study(tmp_path_factory):
     folder = tmp_path_factory.mktemp("results") / "toy"
     for kind, factor in itertools.product(("adpsgd", "allreduce"), (1.0, 4.0)):
-        toy = synthetic.run(synthetic.trial(kind, factor=factor))
+        toy = synthetic.make_trace(synthetic.make_trial(kind, factor=factor))
         for name in ("clock_offset_start", "clock_offset_end", "clock_error"):
             toy.arrays[name] = np.zeros(toy.trial.ranks)
         synthetic.save(toy, folder)

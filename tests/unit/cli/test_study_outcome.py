@@ -57,7 +57,7 @@ def test_counts_cover_only_the_requested_trials(tmp_path, capsys):
     mark_failed(folder / trial_id(make_trial(1)))
     (folder / trial_id(make_trial(1)) / trial_folder.JOB).write_text("{")
     (folder / trial_id(make_trial(2)) / trial_folder.TRACE).write_text("{")
-    other = synthetic.save(synthetic.run(synthetic.trial("adpsgd")), folder)
+    other = synthetic.save(synthetic.make_trace(synthetic.make_trial("adpsgd")), folder)
     outcome = make_outcome(folder, Machine(), (2, 3))
     outcome.failed = [(make_trial(1), "rank 1 was killed")]
     outcome.locked = 1

@@ -243,7 +243,7 @@ def test_a_folder_that_somebody_has_copied_is_nobodys_place(tmp_path):
 
 
 def test_an_earlier_folder_counts_as_its_trial_in_a_report(tmp_path):
-    toy = synthetic.run(synthetic.trial())
+    toy = synthetic.make_trace(synthetic.make_trial())
     home = synthetic.save(toy, tmp_path / "toy")
     home.rename(home.parent / "0123456789ab")
     found = report.read_report(tmp_path / "toy")
@@ -265,8 +265,8 @@ def test_a_setting_that_was_renamed_is_the_same_trial():
 
 
 def test_a_trace_with_a_renamed_setting_is_read_in_the_settings_of_today(tmp_path):
-    then = synthetic.trial("osgp", settings={"biased": True})
-    toy = replace(synthetic.run(synthetic.trial("osgp")), trial=then)
+    then = synthetic.make_trial("osgp", settings={"biased": True})
+    toy = replace(synthetic.make_trace(synthetic.make_trial("osgp")), trial=then)
     folder = synthetic.save(toy, tmp_path / "toy")
     found = Trace(folder / TRACE).trial.algorithm
     assert found == AlgorithmSpec("osgp", {"weights": False}, rule=found.rule)

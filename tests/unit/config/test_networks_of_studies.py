@@ -177,9 +177,9 @@ def test_recordings_that_end_before_a_trial_are_named(
     assert (f"{key}: the recording ends at {last} s" in plan) is short
     assert (f"{key}: has no effect before {last} s" in plan) is (last == 60)
 
-    asked, toy = study.trials[0], synthetic.trial(seconds=4.0)
+    asked, toy = study.trials[0], synthetic.make_trial(seconds=4.0)
     toy = structs.replace(toy, network=asked.network, slowdown=asked.slowdown)
-    synthetic.save(synthetic.run(toy), tmp_path / "toy")
+    synthetic.save(synthetic.make_trace(toy), tmp_path / "toy")
     (found,) = report.read_report(tmp_path / "toy").studies
     said = [each.text for each in found.warnings if each.kind == "short-recordings"]
     late = [text for text in said if text.startswith(f"{key} has no effect before 60")]

@@ -31,7 +31,7 @@ def released(tmp_path):
 
 @pytest.fixture
 def new_runs(tmp_path, any_trace_is_valid):
-    synthetic.save(synthetic.run(synthetic.trial()), tmp_path / "toy")
+    synthetic.save(synthetic.make_trace(synthetic.make_trial()), tmp_path / "toy")
     return run_set.read_runs(tmp_path / "toy")
 
 

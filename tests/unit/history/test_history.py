@@ -18,9 +18,9 @@ from tests.support import synthetic
 REPEATS = 10
 
 
-def measured(day, commit, seconds, kind="allreduce", host="node1"):
+def nightly_runs(day, commit, seconds, kind="allreduce", host="node1"):
     """Return one day's runs of a configuration, with times around a given value."""
-    row = summarize(synthetic.run(synthetic.trial(kind)))
+    row = summarize(synthetic.make_trace(synthetic.make_trial(kind)))
     stream = np.random.default_rng(day)
     for repeat, noise in enumerate(stream.normal(0.0, 0.01, REPEATS)):
         trial = replace(row.trial, id=f"{kind}{repeat}", repeat=repeat, seed=repeat)
@@ -33,39 +33,41 @@ def measured(day, commit, seconds, kind="allreduce", host="node1"):
         yield replace(row, trial=trial, provenance=origin, target=at)
 
 
-def over_time():
+def five_nights():
     """Return five nights of runs: two share a commit, and the last two are slower."""
     nights = [("a", 1.0), ("a", 1.0), ("b", 1.0), ("c", 1.2), ("d", 1.2)]
-    rows = [row for day, night in enumerate(nights, 1) for row in measured(day, *night)]
-    return RunSet("archive.db", (*rows, *measured(3, "b", 2.0, "adpsgd")))
+    rows = [
+        row for day, night in enumerate(nights, 1) for row in nightly_runs(day, *night)
+    ]
+    return RunSet("archive.db", (*rows, *nightly_runs(3, "b", 2.0, "adpsgd")))
 
 
 def test_a_line_per_night_and_a_mark_where_the_point_changed():
-    (found,) = trends.select_histories(over_time(), ["allreduce"])
-    assert [entry.started[:10] for entry in found.entries] == [
+    (result,) = trends.select_histories(five_nights(), ["allreduce"])
+    assert [entry.started[:10] for entry in result.entries] == [
         f"2026-12-0{day}" for day in range(1, 6)
     ]
-    assert [entry.is_significant for entry in found.entries] == [False] * 3 + [
+    assert [entry.is_significant for entry in result.entries] == [False] * 3 + [
         True,
         False,
     ]
-    cells = trends.history_table(found).cells
+    cells = trends.history_table(result).cells
     assert [row[1] for row in cells] == [c * 12 for c in "aabcd"]
     assert [row[5] for row in cells][3] == "slower"
     assert cells[3][4].startswith("1.2")
 
 
 def test_a_night_on_another_host_says_so():
-    rows = [*measured(1, "a", 1.0), *measured(2, "b", 1.0, host="node2")]
-    (found,) = trends.select_histories(RunSet("archive.db", tuple(rows)))
-    assert [row[-1] for row in trends.history_table(found).cells] == [
+    rows = [*nightly_runs(1, "a", 1.0), *nightly_runs(2, "b", 1.0, host="node2")]
+    (result,) = trends.select_histories(RunSet("archive.db", tuple(rows)))
+    assert [row[-1] for row in trends.history_table(result).cells] == [
         MISSING,
         "host.name",
     ]
 
 
 def test_points_are_chosen_by_parts_of_their_names():
-    runs = over_time()
+    runs = five_nights()
     assert len(trends.select_histories(runs)) == 2
     name = trends.select_histories(runs, ["adpsgd", "ranks=4"])[0].name
     assert [each.name for each in trends.select_histories(runs, [name])] == [name]
@@ -79,11 +81,11 @@ def test_the_command_prints_and_draws_it(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     assert dispatch.main(["history"]) == 2
     assert "archive.db cannot be opened" in capsys.readouterr().err
-    synthetic.save(synthetic.run(synthetic.trial()), tmp_path / "toy")
+    synthetic.save(synthetic.make_trace(synthetic.make_trial()), tmp_path / "toy")
     assert dispatch.main(["archive", "toy"]) == 0
     assert dispatch.main(["history", "allreduce", "--figure", "new/over.svg"]) == 0
-    said = capsys.readouterr().out
-    assert re.search(r"^allreduce,ranks=4,slowdown=none:$", said, re.M)
-    assert re.search(r"^2025-01-01T00:00 +\S +1 +[\d.]+ +\S ", said, re.M)
+    output = capsys.readouterr().out
+    assert re.search(r"^allreduce,ranks=4,slowdown=none:$", output, re.M)
+    assert re.search(r"^2025-01-01T00:00 +\S +1 +[\d.]+ +\S ", output, re.M)
     assert "<svg" in (tmp_path / "new" / "over.svg").read_text()
     assert archive.split_selectors("archive.db@2025-01")[1] == ["2025-01"]

@@ -169,7 +169,7 @@ def test_a_ledger_tells_what_was_used_since_the_clock_started():
 
 @pytest.mark.parametrize("target", [0.5, None])
 def test_every_host_counts_once_and_by_the_time_it_took(target):
-    toy = synthetic.run(synthetic.trial(ranks=4, target=target), moments=50)
+    toy = synthetic.make_trace(synthetic.make_trial(ranks=4, target=target), moments=50)
     assert summarize(toy).energy is None
     toy.arrays["node_rank"][:] = [0, 1, 0, 1]
     toy.arrays["energy"][:] = [300.0, 300.0, 500.0, 500.0]

@@ -18,7 +18,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.trial.run import TrialRun
 from tests.support import synthetic
-from tests.unit.analysis.test_validation import foretold, ran
+from tests.unit.analysis.test_validation import measured_trace, simulation_of
 from tests.unit.spec.test_profile import a_profile
 
 
@@ -26,7 +26,7 @@ from tests.unit.spec.test_profile import a_profile
 def finished(tmp_path_factory):
     """Return the folder of one trial, its shards and its trace."""
     folder = tmp_path_factory.mktemp("finished")
-    of = synthetic.trial("adpsgd", seconds=0.2, target=None)
+    of = synthetic.make_trial("adpsgd", seconds=0.2, target=None)
     World(4).run(TrialRun(of, folder, "toy", "auto", {}))
     return folder
 
@@ -36,7 +36,7 @@ def profile(path, _):
 
 
 def job(path, _):
-    Job("toy", synthetic.trial(), Machine()).write(path)
+    Job("toy", synthetic.make_trial(), Machine()).write(path)
 
 
 def replay_json(path, finished):
@@ -117,7 +117,7 @@ def test_every_writer_writes_through_a_link_to_a_file(tmp_path, finished, name):
 )
 @pytest.mark.slow
 def test_a_report_replaces_no_folder_or_fifo(tmp_path, name):
-    synthetic.save(synthetic.run(synthetic.trial()), tmp_path / "toy")
+    synthetic.save(synthetic.make_trace(synthetic.make_trial()), tmp_path / "toy")
     out = tmp_path / "out"
     (out / name).parent.mkdir(parents=True)
     os.mkfifo(out / name)
@@ -163,8 +163,8 @@ def test_a_report_replaces_the_one_before_and_empty_files(tmp_path, few_figures)
 
 def everything(folder):
     """Return a report with every kind of file, including servers and simulations."""
-    measured = ran("asgd")
-    for each in (measured, foretold(measured)):
+    measured = measured_trace("asgd")
+    for each in (measured, simulation_of(measured)):
         synthetic.save(each, folder / "toy")
     return report.read_report(folder)
 

@@ -27,7 +27,7 @@ from dsgd_bench.study import plan
 from dsgd_bench.study.plan import model_bytes
 from tests.support.paths import ROOT
 
-TWO = """
+TWO_ALGORITHMS_STUDY = """
 [study]
 ranks = 2
 budget = { steps = 10 }
@@ -48,16 +48,16 @@ kind = "constant"
 @pytest.fixture
 def two_algorithms(tmp_path, monkeypatch):
     path = tmp_path / "two.toml"
-    path.write_text(TWO)
+    path.write_text(TWO_ALGORITHMS_STUDY)
     monkeypatch.setattr(conditions, "STUDY", path)
     monkeypatch.chdir(tmp_path)
 
 
 def test_latency_and_rate_take_the_place_of_those_of_the_profile():
-    found = Conditions(ranks=4, profile="ethernet-25", latency=5e-3).network()
+    result = Conditions(ranks=4, profile="ethernet-25", latency=5e-3).network()
     preset = PRESETS["ethernet-25"]
-    assert (found.far.latency, found.far.rate) == (5e-3, preset.far.rate)
-    assert found.near == preset.near
+    assert (result.far.latency, result.far.rate) == (5e-3, preset.far.rate)
+    assert result.near == preset.near
 
 
 @pytest.mark.parametrize(
@@ -75,37 +75,37 @@ def test_what_a_profile_has_measured_follows_latency_and_rate(
     far = LinkSpec(1e-5, 1e-5, 1e10, {"get": OperationSpec(1e-4, 8e9)})
     probed = NetworkSpec(far=far, allreduce=AllReduceSpec(seconds=1e-3, rate=1e9))
     monkeypatch.setattr(conditions.networks, "named", lambda *_: probed)
-    found = Conditions(4, latency=latency, rate=rate).network()
-    moved = found.far.operations["get"]
+    result = Conditions(4, latency=latency, rate=rate).network()
+    moved = result.far.operations["get"]
     assert (moved.seconds, moved.rate) == pytest.approx(get)
-    assert (found.allreduce.seconds, found.allreduce.rate) == pytest.approx(allreduce)
+    assert (result.allreduce.seconds, result.allreduce.rate) == pytest.approx(allreduce)
 
 
 def test_a_map_has_all_combinations_and_what_was_asked(two_algorithms):
-    asked = Conditions(ranks=4, profile="ethernet-25", slow=3.0)
-    found = conditions.map_of(asked, {"slow": (), "rate": (1e9, 1e10)}, 1)
-    cells = {(t.slowdown.factor, t.network.far.rate) for t in found.trials}
+    requested = Conditions(ranks=4, profile="ethernet-25", slow=3.0)
+    result = conditions.map_of(requested, {"slow": (), "rate": (1e9, 1e10)}, 1)
+    cells = {(t.slowdown.factor, t.network.far.rate) for t in result.trials}
     assert cells == {(slow, r) for slow in (1, 2, 3, 4, 10) for r in (1e9, 1e10)}
-    assert len(found.trials) == 2 * len(cells)
-    assert found.name == "two-slow-rate"
+    assert len(result.trials) == 2 * len(cells)
+    assert result.name == "two-slow-rate"
 
 
 def test_ranks_that_vary_share_one_problem(two_algorithms):
-    found = conditions.map_of(Conditions(4), {"ranks": (4, 400), "slow": (1, 2)}, 1)
-    assert len({str(trial.problem) for trial in found.trials}) == 1
+    result = conditions.map_of(Conditions(4), {"ranks": (4, 400), "slow": (1, 2)}, 1)
+    assert len({str(trial.problem) for trial in result.trials}) == 1
 
 
 @pytest.mark.slow
 def test_who_is_first_changes_with_the_slow_worker(two_algorithms, tmp_path, capsys):
-    words = (
+    arguments = (
         "recommend --ranks 4 --model-bytes 1M -j 1 --map slow=1:20,latency=1e-5:1e-4"
     )
-    assert dispatch.main(words.split()) == 0
+    assert dispatch.main(arguments.split()) == 0
     said = capsys.readouterr().out.splitlines()
     rows = [line for line in said if re.match(r"(1|20) ", line)]
     assert rows[0].count("adpsgd") == 2
     assert (tmp_path / said[-1].removeprefix("figure: ")).is_file()
-    assert dispatch.main(words.split()) == 0
+    assert dispatch.main(arguments.split()) == 0
     assert capsys.readouterr() == ("\n".join([*said, ""]), "")  # nothing is run again
 
 
@@ -128,20 +128,20 @@ def test_a_map_that_cannot_be_is_one_sentence(axes, said, capsys):
 
 def test_a_file_says_who_is_slow_when(two_algorithms, tmp_path):
     (tmp_path / "speeds.csv").write_text("seconds,rank,factor\n0,0,8\n60,0,1\n")
-    asked = Conditions(ranks=4, speeds=tmp_path / "speeds.csv")
-    for trial in conditions.study(asked, 1).trials:
+    requested = Conditions(ranks=4, speeds=tmp_path / "speeds.csv")
+    for trial in conditions.study(requested, 1).trials:
         assert trial.slowdown.kind == "recorded"
         assert trial.slowdown.speeds == ("0,0,8", "60,0,1")
     with pytest.raises(ConfigError, match="a map cannot vary it"):
-        conditions.map_of(asked, {"slow": (1, 2), "rate": (1e9, 1e10)}, 1)
+        conditions.map_of(requested, {"slow": (1, 2), "rate": (1e9, 1e10)}, 1)
 
 
 @pytest.mark.parametrize("more", [[], ["--map", "rate=1G:10G,latency=1e-5:1e-3"]])
 @pytest.mark.slow
 def test_speeds_that_end_too_early_are_named(more, two_algorithms, tmp_path, capsys):
     (tmp_path / "speeds.csv").write_text("seconds,rank,factor\n0,0,1\n0.5,0,4\n")
-    words = ["recommend", "--ranks", "4", "--slow", "speeds.csv", "--repeats", "1"]
-    assert dispatch.main([*words, "-j", "1", *more]) == 0
+    arguments = ["recommend", "--ranks", "4", "--slow", "speeds.csv", "--repeats", "1"]
+    assert dispatch.main([*arguments, "-j", "1", *more]) == 0
     assert "The entries of slowdown.speeds end at 0.500 s" in capsys.readouterr().out
 
 
@@ -160,9 +160,9 @@ def test_a_file_of_speeds_that_cannot_be_is_one_sentence(
 ):
     if text is not None:
         (tmp_path / "speeds.csv").write_text(text)
-    words = ["recommend", "--ranks", "4", "--slow", "speeds.csv"]
+    arguments = ["recommend", "--ranks", "4", "--slow", "speeds.csv"]
     with pytest.raises(SystemExit, match="2"):
-        sys.exit(dispatch.main(words))
+        sys.exit(dispatch.main(arguments))
     [*_, last] = capsys.readouterr().err.splitlines()
     assert "speeds.csv" in last
     assert re.search(said, last)
@@ -178,24 +178,24 @@ def test_more_workers_than_memory_are_refused_with_both_figures(
 
 
 @pytest.mark.parametrize(
-    ("asked", "said"),
+    ("requested", "said"),
     [
         ({"ranks": 0}, "ranks is 0 but must be an integer"),
         ({"ranks": 4, "slow": 0.5}, "slow is 0.5 but must be a number at least 1"),
         ({"ranks": 4, "profile": 3}, "profile is 3 but must be a string"),
     ],
 )
-def test_what_no_machine_can_be_is_refused_by_name(asked, said):
+def test_what_no_machine_can_be_is_refused_by_name(requested, said):
     with pytest.raises(ConfigError, match=re.escape(said)):
-        Conditions(**asked)
+        Conditions(**requested)
 
 
 def test_conditions_beside_end_when_the_first_should_have_been_there():
-    asked = Conditions(ranks=4, gradient=0.1)
-    quicker, slower, uneven = conditions.variations(asked)
-    assert conditions.slower(asked, quicker) == 1
-    assert conditions.slower(asked, slower) == conditions.VARIATION
-    assert conditions.slower(asked, uneven) == conditions.VARIATION
+    requested = Conditions(ranks=4, gradient=0.1)
+    quicker, slower, uneven = conditions.variations(requested)
+    assert conditions.slower(requested, quicker) == 1
+    assert conditions.slower(requested, slower) == conditions.VARIATION
+    assert conditions.slower(requested, uneven) == conditions.VARIATION
     [*_, calm] = conditions.variations(uneven)
     assert not calm.slows
     assert conditions.slower(uneven, calm) == 1
@@ -210,9 +210,11 @@ def test_the_first_three_on_links_of_200_mbit_are_those_that_were_measured(tmp_p
             for row in csv.DictReader(file)
             if row["links"] == "200 Mbit/s"
         }
-    asked = Conditions(ranks=4, rate=200e6, bytes=2**22, gradient=0.168)
-    found = db.simulate(conditions.study(asked, 1), results=tmp_path, progress=False)
-    points = found.points
+    requested = Conditions(ranks=4, rate=200e6, bytes=2**22, gradient=0.168)
+    result = db.simulate(
+        conditions.study(requested, 1), results=tmp_path, progress=False
+    )
+    points = result.points
     taken = dict(zip(points["algorithm"], points["time_per_epoch"], strict=True))
     both = measured.keys() & taken.keys()
     assert len(both) == 9
@@ -234,7 +236,7 @@ def test_a_model_need_not_fit_into_the_memory_here(monkeypatch):
         options.parse_allocatable_size("2M")
 
 
-OWN = """
+CUSTOM_STUDY = """
 [study]
 ranks = [2, 8]
 budget = { epochs = 1.0 }
@@ -260,24 +262,24 @@ preset = ["ethernet-10", "ethernet-100"]
 
 def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
     path = tmp_path / "mine.toml"
-    path.write_text(OWN + "[measure]\ntarget = { accuracy = 0.9 }")
-    asked = Conditions(3, "ethernet-25", study=path, target=0.7, link_rate=1e8)
-    found = conditions.study(asked, 1)
-    assert found.name == "recommend-mine"
-    kinds = sorted(t.algorithm.kind for t in found.trials)
+    path.write_text(CUSTOM_STUDY + "[measure]\ntarget = { accuracy = 0.9 }")
+    requested = Conditions(3, "ethernet-25", study=path, target=0.7, link_rate=1e8)
+    result = conditions.study(requested, 1)
+    assert result.name == "recommend-mine"
+    kinds = sorted(t.algorithm.kind for t in result.trials)
     assert kinds == ["allreduce", "independent", "localsgd"]
-    for trial in found.trials:
+    for trial in result.trials:
         assert (trial.ranks, trial.slowdown.factor, trial.budget.epochs) == (3, 1, 1)
         assert trial.network == PRESETS["ethernet-25"]  # the model has its own size
         assert (trial.slowdown.links.ranks, trial.slowdown.links.rate) == ((0,), 1e8)
         assert (trial.measure.target_loss, trial.measure.target_accuracy) == (0.7, None)
-    cells = conditions.map_of(asked, {"bytes": (), "slow": (1, 2)}, 1).trials
-    own = model_bytes(found.trials[0])
+    cells = conditions.map_of(requested, {"bytes": (), "slow": (1, 2)}, 1).trials
+    own = model_bytes(result.trials[0])
     assert {t.network.wire_bytes for t in cells} == {*conditions.VALUES["bytes"], own}
 
 
 @pytest.mark.parametrize(
-    ("batch", "words", "status", "said"),
+    ("batch", "arguments", "status", "said"),
     [
         ("16", "--target 2.2 --links 1:100K", 0, "localsgd reaches the target first"),
         ("16", "--target 0", 0, "Missed the target within the budget"),
@@ -293,9 +295,11 @@ def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
 )
 @pytest.mark.usefixtures("two_algorithms")
 @pytest.mark.slow
-def test_a_study_of_ones_own_is_ranked_or_refused(batch, words, status, said, capsys):
-    Path("mine.toml").write_text(OWN.replace("16", batch))
-    command = f"recommend --ranks 2 -j 1 --repeats 1 --study mine.toml {words}"
+def test_a_study_of_ones_own_is_ranked_or_refused(
+    batch, arguments, status, said, capsys
+):
+    Path("mine.toml").write_text(CUSTOM_STUDY.replace("16", batch))
+    command = f"recommend --ranks 2 -j 1 --repeats 1 --study mine.toml {arguments}"
     with pytest.raises(SystemExit, match=str(status)):
         sys.exit(dispatch.main(command.split()))
     assert said in "".join(capsys.readouterr())
@@ -303,7 +307,9 @@ def test_a_study_of_ones_own_is_ranked_or_refused(batch, words, status, said, ca
 
 @pytest.mark.parametrize(("own", "ends"), [("steps = 9", 20), ("seconds = 5", 5)])
 def test_a_study_that_is_cut_short_never_gets_more_than_its_budget(own, ends, tmp_path):
-    (tmp_path / "two.toml").write_text(TWO.replace("steps = 10", own) + "factor = 2")
+    (tmp_path / "two.toml").write_text(
+        TWO_ALGORITHMS_STUDY.replace("steps = 10", own) + "factor = 2"
+    )
     short = conditions.ending(read_study(tmp_path / "two.toml"), 20.0)
     assert {trial.budget.seconds for trial in short.trials} == {ends}
 
@@ -311,18 +317,18 @@ def test_a_study_that_is_cut_short_never_gets_more_than_its_budget(own, ends, tm
 @pytest.mark.slow
 def test_a_target_that_one_repeat_of_three_starts_at_is_refused(tmp_path, capsys):
     study = tmp_path / "mine.toml"
-    study.write_text(LATER.replace("softmax", "mlp").replace("20 }", "1 }"))
+    study.write_text(SOFTMAX_STUDY.replace("softmax", "mlp").replace("20 }", "1 }"))
     losses = []
     for trial in conditions.study(Conditions(ranks=2, study=str(study)), 3).trials:
         problem = problems.make(trial.problem, trial.seed)
         losses.append(problem.evaluate([problem.initial()])[0].loss)
     target = sum(sorted(set(losses))[:2]) / 2
-    words = f"recommend --ranks 2 -j 1 --target {target}".split()
-    assert dispatch.main([*words, f"--study={study}", f"--results={tmp_path}"]) == 2
+    arguments = f"recommend --ranks 2 -j 1 --target {target}".split()
+    assert dispatch.main([*arguments, f"--study={study}", f"--results={tmp_path}"]) == 2
     assert "the initial model already meets the target" in capsys.readouterr().err
 
 
-LATER = """
+SOFTMAX_STUDY = """
 [study]
 ranks = 4
 budget = { steps = 20 }
@@ -345,7 +351,7 @@ target = { loss = 0.9 }
 def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
     """The slowdown starts at a time that only runs with slow gradients reach."""
     study, speeds = tmp_path / "mine.toml", tmp_path / "speeds.csv"
-    study.write_text(LATER)
+    study.write_text(SOFTMAX_STUDY)
     speeds.write_text("seconds,rank,factor\n3,0,100\n3,1,10\n3,2,10\n")
     here, there = (
         db.recommend(
@@ -363,20 +369,20 @@ def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
 @pytest.mark.slow
 def test_a_competitive_control_is_reported_first_and_not_recommended(tmp_path):
     study = tmp_path / "mine.toml"
-    study.write_text(LATER)
-    asked = Conditions(4, bytes=10**8, rate=1e8, study=study)
-    found = db.recommend(asked, repeats=1, results=tmp_path, progress=False)
-    times = found.results.points
+    study.write_text(SOFTMAX_STUDY)
+    requested = Conditions(4, bytes=10**8, rate=1e8, study=study)
+    result = db.recommend(requested, repeats=1, results=tmp_path, progress=False)
+    times = result.results.points
     assert times["algorithm"][times["time_to_target"].argmin()] == "independent"
-    assert repr(found).startswith("This workload does not need communication")
-    assert "independent (control)" in repr(found)
-    assert sorted(found.order) == ["asgd", "sgp"]
-    assert "independent" not in found.verdict + found.changes
+    assert repr(result).startswith("This workload does not need communication")
+    assert "independent (control)" in repr(result)
+    assert sorted(result.order) == ["asgd", "sgp"]
+    assert "independent" not in result.verdict + result.changes
 
 
 def test_a_study_with_only_the_control_is_rejected(tmp_path):
     study = tmp_path / "mine.toml"
-    study.write_text(LATER.replace('["sgp", "asgd"]', '"independent"'))
+    study.write_text(SOFTMAX_STUDY.replace('["sgp", "asgd"]', '"independent"'))
     with pytest.raises(ConfigError, match="has only the control"):
         conditions.study(Conditions(4, study=study), 1)
 

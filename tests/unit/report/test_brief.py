@@ -43,8 +43,8 @@ def _no_figures(monkeypatch):
 
 
 def save(folder, kind, noise=0.0, **settings):
-    trial = synthetic.trial(kind, seconds=20.0, **settings)
-    return synthetic.save(synthetic.run(trial, noise=noise, moments=200), folder)
+    trial = synthetic.make_trial(kind, seconds=20.0, **settings)
+    return synthetic.save(synthetic.make_trace(trial, noise=noise, moments=200), folder)
 
 
 @pytest.fixture(scope="module")

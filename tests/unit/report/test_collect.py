@@ -26,7 +26,7 @@ STATES = ("finished", "failed", "unreadable", "missing")
 def save_trials(folder, repeats=3):
     """Write a study of finished trials; return their folders."""
     return [
-        synthetic.save(synthetic.run(make_trial(repeat)), folder)
+        synthetic.save(synthetic.make_trace(make_trial(repeat)), folder)
         for repeat in range(repeats)
     ]
 
@@ -189,7 +189,7 @@ def test_rejects_folder_with_only_unfinished_trials(tmp_path):
 @pytest.mark.slow
 def test_malformed_provenance_makes_only_that_trace_unreadable(tmp_path, name, value):
     for repeat, odd in enumerate(({}, {name: value})):
-        toy = synthetic.run(synthetic.trial(repeat=repeat))
+        toy = synthetic.make_trace(synthetic.make_trial(repeat=repeat))
         toy.provenance = {**synthetic.PROVENANCE, **odd}
         synthetic.save(toy, tmp_path / "toy")
     (result,) = report.read_report(tmp_path / "toy").studies

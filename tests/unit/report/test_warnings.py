@@ -59,8 +59,8 @@ def test_lists_differences_between_machine_files(tmp_path):
 def test_divergence_advice_depends_on_compression(
     tmp_path, kind, settings, first_advice
 ):
-    toy = synthetic.run(synthetic.trial())
-    toy.trial, toy.status = synthetic.trial(kind, settings=settings), "diverged"
+    toy = synthetic.make_trace(synthetic.make_trial())
+    toy.trial, toy.status = synthetic.make_trial(kind, settings=settings), "diverged"
     synthetic.save(toy, tmp_path / "study")
     (study,) = report.read_report(tmp_path / "study").studies
     (text,) = [each.text for each in study.warnings if each.kind == "diverged"]
@@ -103,8 +103,8 @@ def test_known_mpi_bug_is_listed_once_with_its_run_count(tmp_path):
 def test_warns_that_a_miss_counts_as_infinite(tmp_path):
     folder = tmp_path / "some"
     for repeat, target in enumerate((0.5, 0.5, 0.5)):
-        of = synthetic.trial(repeat=repeat, target=target)
-        toy = synthetic.run(of)
+        of = synthetic.make_trial(repeat=repeat, target=target)
+        toy = synthetic.make_trace(of)
         if repeat == 2:
             toy.arrays["loss_of_mean"] += 1.0
             toy.status = "exhausted"
@@ -117,7 +117,7 @@ def test_warns_that_a_miss_counts_as_infinite(tmp_path):
 def test_warns_about_two_mpi_libraries_in_one_table(study):
     folder = trial_folder_of(study, kind="adpsgd", factor=10.0)
     shutil.rmtree(folder)
-    toy = synthetic.run(synthetic.trial("adpsgd", factor=10.0))
+    toy = synthetic.make_trace(synthetic.make_trial("adpsgd", factor=10.0))
     toy.provenance = {**synthetic.PROVENANCE, "mpi": {"library": "Open MPI 5.0.11"}}
     synthetic.save(toy, study)
     result = report.read_report(study)
@@ -126,7 +126,7 @@ def test_warns_about_two_mpi_libraries_in_one_table(study):
 
 def test_more_hosts_for_more_ranks_cause_no_warning(tmp_path):
     for ranks in (2, 4):
-        toy = synthetic.run(synthetic.trial(ranks=ranks))
+        toy = synthetic.make_trace(synthetic.make_trial(ranks=ranks))
         hosts = [f"node{rank // 2}" for rank in range(ranks)]
         toy.provenance = {**synthetic.PROVENANCE, "hosts": hosts}
         synthetic.save(toy, tmp_path / "scaling")
@@ -140,7 +140,7 @@ def test_more_hosts_for_more_ranks_cause_no_warning(tmp_path):
 def test_warns_about_missing_rma_progress(study, verdict):
     folder = trial_folder_of(study, kind="adpsgd", factor=10.0)
     shutil.rmtree(folder)
-    toy = synthetic.run(synthetic.trial("adpsgd", factor=10.0))
+    toy = synthetic.make_trace(synthetic.make_trial("adpsgd", factor=10.0))
     operations = {"put": {"verdict": "passive"}, "get": {"verdict": verdict}}
     toy.progress = {"thread": True, "pairs": {"same_node": {"operations": operations}}}
     synthetic.save(toy, study)
@@ -150,7 +150,7 @@ def test_warns_about_missing_rma_progress(study, verdict):
 
 
 def test_warns_about_oversubscription_and_divergence(tmp_path):
-    toy = synthetic.run(synthetic.trial())
+    toy = synthetic.make_trace(synthetic.make_trial())
     toy.status = "diverged"
     toy.provenance = {**synthetic.PROVENANCE, "oversubscribed": True}
     synthetic.save(toy, tmp_path / "hot")
@@ -159,7 +159,7 @@ def test_warns_about_oversubscription_and_divergence(tmp_path):
 
 
 def test_warns_about_resumed_runs(tmp_path):
-    toy = synthetic.run(synthetic.trial())
+    toy = synthetic.make_trace(synthetic.make_trial())
     toy.interruptions = [{"seconds": 3.0, "host": "node1"}] * 2
     synthetic.save(toy, tmp_path / "resumed")
     result = report.read_report(tmp_path / "resumed")
@@ -168,13 +168,15 @@ def test_warns_about_resumed_runs(tmp_path):
 
 
 def test_warns_about_coarse_snapshots(tmp_path):
-    synthetic.save(synthetic.run(synthetic.trial(), moments=4), tmp_path / "coarse")
+    synthetic.save(
+        synthetic.make_trace(synthetic.make_trial(), moments=4), tmp_path / "coarse"
+    )
     assert "coarse-copies" in warning_kinds(report.read_report(tmp_path / "coarse"))
 
 
 @pytest.mark.parametrize(("error", "doubt"), [(0.0, False), (0.05, False), (0.2, True)])
 def test_warns_if_target_is_within_sampling_error(tmp_path, error, doubt):
-    toy = synthetic.run(synthetic.trial())
+    toy = synthetic.make_trace(synthetic.make_trial())
     nearest = toy["loss_of_mean"].min() - toy.trial.measure.target_loss
     toy.arrays["loss_error"][:] = error
     toy.arrays["loss_of_mean"] += 0.15 - nearest  # 0.15 above the target
@@ -187,7 +189,7 @@ def test_warns_if_target_is_within_sampling_error(tmp_path, error, doubt):
 
 def test_warns_about_mixed_sampled_and_exact_losses(tmp_path):
     for repeat in range(2):
-        toy = synthetic.run(synthetic.trial(repeat=repeat))
+        toy = synthetic.make_trace(synthetic.make_trial(repeat=repeat))
         toy.arrays["loss_error"][:] = 0.01 * repeat
         synthetic.save(toy, tmp_path / "mixed")
     result = report.read_report(tmp_path / "mixed")
@@ -199,7 +201,7 @@ def test_warns_about_mixed_sampled_and_exact_losses(tmp_path):
 def test_six_valid_repeats_cause_no_warning(tmp_path):
     folder = tmp_path / "fine"
     for repeat in range(6):
-        toy = synthetic.run(synthetic.trial(repeat=repeat), moments=200)
+        toy = synthetic.make_trace(synthetic.make_trial(repeat=repeat), moments=200)
         synthetic.save(toy, folder)
     result = report.read_report(folder)
     assert warning_kinds(result) == set()

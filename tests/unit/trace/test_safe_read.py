@@ -22,7 +22,7 @@ TRIES = 60
 def run(kind, folder):
     """Run a two-rank trial that keeps its shards next to the trace."""
     folder.mkdir()
-    trial = test_verify.a_trial(kind, ranks=2)
+    trial = test_verify.straggler_trial(kind, ranks=2)
     World(2).run(TrialRun(trial, folder, "toy", "auto", {}))
     return folder
 

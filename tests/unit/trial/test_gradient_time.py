@@ -56,7 +56,9 @@ def test_constant_time_needs_no_random_draw():
 @pytest.fixture
 def measured(tmp_path):
     """Return a trace's path: rank r took (1 + step / 1000) (r + 1) seconds."""
-    folder = synthetic.save(synthetic.run(synthetic.trial("allreduce")), tmp_path)
+    folder = synthetic.save(
+        synthetic.make_trace(synthetic.make_trial("allreduce")), tmp_path
+    )
     path = folder / "trace.h5"
     with h5py.File(path, "r+") as file:
         compute = file["compute"]

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from dsgd_bench.trial.preflight_reuse import MATCHING_KEYS, reuse_preflight
-from tests.support.synthetic import run, save, trial
+from tests.support.synthetic import make_trace, make_trial, save
 
 PROVENANCE = {
     "mpi_library": "MPICH 5",
@@ -18,7 +18,7 @@ PROVENANCE = {
 @pytest.fixture
 def earlier_trace(tmp_path):
     """Return the trace of a trial whose progress thread ran."""
-    toy = run(trial())
+    toy = make_trace(make_trial())
     toy.provenance |= PROVENANCE
     toy.progress = {"thread": True, "busy_s": 0.06, "pairs": {}}
     return save(toy, tmp_path) / "trace.h5"
@@ -35,7 +35,7 @@ def single_rank() -> Any:
 def test_same_placement_reuses_result_and_progress_thread(earlier_trace):
     fabric, here = single_rank(), {"placement": ({"cpus": "0"},), "time_utc": "later"}
     result = reuse_preflight(
-        fabric, earlier_trace, run(trial()).provenance | PROVENANCE | here
+        fabric, earlier_trace, make_trace(make_trial()).provenance | PROVENANCE | here
     )
     assert result is not None
     assert (result.thread, result.trial) == (True, earlier_trace.parent.name)
@@ -44,12 +44,12 @@ def test_same_placement_reuses_result_and_progress_thread(earlier_trace):
 
 @pytest.mark.parametrize("name", MATCHING_KEYS)
 def test_different_library_core_or_transport_repeats_preflight(earlier_trace, name):
-    here = run(trial()).provenance | PROVENANCE | {name: "another"}
+    here = make_trace(make_trial()).provenance | PROVENANCE | {name: "another"}
     assert reuse_preflight(single_rank(), earlier_trace, here) is None
 
 
 def test_unreadable_trace_repeats_preflight(earlier_trace):
-    here = run(trial()).provenance | PROVENANCE
+    here = make_trace(make_trial()).provenance | PROVENANCE
     assert reuse_preflight(single_rank(), None, here) is None
     earlier_trace.write_bytes(b"")
     assert reuse_preflight(single_rank(), earlier_trace, here) is None

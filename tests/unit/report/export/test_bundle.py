@@ -20,13 +20,15 @@ def results(tmp_path_factory):
     home = tmp_path_factory.mktemp("results")
     for place, factor in (("first", 1.0), ("second", 10.0)):
         for kind in ("allreduce", "adpsgd"):
-            trial = synthetic.trial(kind, factor=factor)
-            synthetic.save(synthetic.run(trial, moments=30), home / place / "papers")
+            trial = synthetic.make_trial(kind, factor=factor)
+            synthetic.save(
+                synthetic.make_trace(trial, moments=30), home / place / "papers"
+            )
     return home
 
 
 @pytest.fixture(scope="module")
-def whole(results, tmp_path_factory):
+def bundle_path(results, tmp_path_factory):
     out = tmp_path_factory.mktemp("bundle") / "papers.tar.gz"
     bundle.write_bundle([results], out)
     return out
@@ -37,7 +39,7 @@ def contents(path):
         return {m.name: archive.extractfile(m).read() for m in archive}
 
 
-def packed(files, path):
+def pack(files, path):
     with tarfile.open(path, "w:gz") as archive:
         for name, content in files.items():
             member = tarfile.TarInfo(name)
@@ -47,24 +49,24 @@ def packed(files, path):
 
 
 @pytest.mark.slow
-def test_a_bundle_gives_the_same_tables_elsewhere(whole):
-    found = bundle.check_bundle(whole)
-    assert found.differences == ()
-    assert found.files == len(contents(whole)) - 1
-    names = [study.name for study in found.report.studies]
+def test_a_bundle_gives_the_same_tables_elsewhere(bundle_path):
+    result = bundle.check_bundle(bundle_path)
+    assert result.differences == ()
+    assert result.files == len(contents(bundle_path)) - 1
+    names = [study.name for study in result.report.studies]
     assert names == ["papers in first", "papers in second"]
 
 
-def test_it_says_what_it_holds_and_how_to_repeat_it(whole):
-    about = contents(whole)["papers/README.md"].decode()
+def test_it_says_what_it_holds_and_how_to_repeat_it(bundle_path):
+    about = contents(bundle_path)["papers/README.md"].decode()
     assert "for trace in results/second/papers/*/trace.h5" in about
     assert "host.cpu: a CPU" in about
     assert "| adpsgd |" in about
 
 
 @pytest.mark.parametrize("change", ["another", "missing", "more"])
-def test_what_was_changed_is_named(whole, tmp_path, change):
-    files = contents(whole)
+def test_what_was_changed_is_named(bundle_path, tmp_path, change):
+    files = contents(bundle_path)
     name = next(each for each in files if each.endswith("trace.h5"))
     if change == "another":
         files[name] = files[name][:-1] + b"x"
@@ -74,21 +76,19 @@ def test_what_was_changed_is_named(whole, tmp_path, change):
         name = "papers/results/more.txt"
         files[name] = b"more"
     with pytest.raises(TraceError, match=name.partition("/")[2]):
-        bundle.check_bundle(packed(files, tmp_path / "papers.tar.gz"))
+        bundle.check_bundle(pack(files, tmp_path / "papers.tar.gz"))
 
 
-def test_a_table_that_its_traces_do_not_give_is_named(whole, tmp_path):
-    files = contents(whole)
+def test_a_table_that_its_traces_do_not_give_is_named(bundle_path, tmp_path):
+    files = contents(bundle_path)
     table, sums = "papers/report/summary.csv", "papers/SHA256SUMS"
     before = hashlib.sha256(files[table]).hexdigest()
     files[table] = files[table].replace(b"allreduce", b"allreduced", 1)
     after = hashlib.sha256(files[table]).hexdigest()
     files[sums] = files[sums].replace(before.encode(), after.encode())
-    (found,) = bundle.check_bundle(
-        packed(files, tmp_path / "papers.tar.gz")
-    ).differences
+    (result,) = bundle.check_bundle(pack(files, tmp_path / "papers.tar.gz")).differences
     assert (
-        found == "configuration 1, algorithm: stored allreduced, recomputed allreduce"
+        result == "configuration 1, algorithm: stored allreduced, recomputed allreduce"
     )
 
 
@@ -101,16 +101,16 @@ def test_other_files_are_refused(tmp_path, kind):
         bundle.check_bundle(path)
 
 
-def test_half_a_bundle_is_refused(whole, tmp_path):
+def test_half_a_bundle_is_refused(bundle_path, tmp_path):
     path = tmp_path / "half.tar.gz"
-    path.write_bytes(whole.read_bytes()[: whole.stat().st_size // 2])
+    path.write_bytes(bundle_path.read_bytes()[: bundle_path.stat().st_size // 2])
     with pytest.raises(TraceError, match="not a complete bundle"):
         bundle.check_bundle(path)
 
 
 @pytest.mark.parametrize("name", ["papers/../../out", "/out", "out"])
 def test_nothing_is_written_outside_of_the_folder(tmp_path, name):
-    path = packed({name: b"x"}, tmp_path / "papers.tar.gz")
+    path = pack({name: b"x"}, tmp_path / "papers.tar.gz")
     with pytest.raises(TraceError, match="not a regular file in the bundle"):
         bundle.check_bundle(path)
     assert [*tmp_path.iterdir()] == [path]

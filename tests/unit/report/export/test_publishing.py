@@ -80,11 +80,11 @@ def _no_figures(monkeypatch):
 
 def save(study, *, machine=MACHINE, settings=SETTINGS, repeat=0, reason=None):
     trial = msgspec.structs.replace(
-        synthetic.trial(repeat=repeat),
+        synthetic.make_trial(repeat=repeat),
         problem=ProblemSpec(kind="softmax", settings=settings),
         sources=SOURCES,
     )
-    toy = synthetic.run(trial, moments=10)
+    toy = synthetic.make_trace(trial, moments=10)
     toy.provenance = PROVENANCE
     if reason:
         toy.status, toy.reason = "crashed", reason
@@ -115,7 +115,7 @@ def results(tmp_path, any_trace_is_valid):
     return study
 
 
-def private(*contents):
+def private_markers(*contents):
     return set(re.findall(rb"(?:SECRET|NAME|ERROR)[a-z]+", b"\n".join(contents)))
 
 
@@ -123,7 +123,7 @@ def private(*contents):
 def test_no_member_of_a_bundle_has_a_secret_or_a_name(results, tmp_path, command):
     assert command("bundle", results) == (0, "")
     members = read_members(tmp_path / "toy.tar.gz")
-    assert private(*members.values(), *map(str.encode, members)) == set()
+    assert private_markers(*members.values(), *map(str.encode, members)) == set()
     assert not [name for name in members if bytes(tmp_path) in members[name]]
     checked = bundle.check_bundle(tmp_path / "toy.tar.gz")
     assert checked.differences == ()
@@ -137,11 +137,16 @@ def test_names_and_errors_are_published_on_request(results, tmp_path, command):
     assert command("bundle", results, "--include-names") == (0, "")
     assert command("archive", results, "--include-names") == (0, "")
     members = read_members(tmp_path / "toy.tar.gz").values()
-    for words in (private(*members), private((tmp_path / "archive.db").read_bytes())):
+    for words in (
+        private_markers(*members),
+        private_markers((tmp_path / "archive.db").read_bytes()),
+    ):
         assert {b"NAMEaccount", b"NAMEm"} <= words
         assert all(word.startswith(b"NAME") for word in words)
     assert command("bundle", results, "--include-errors") == (0, "")
-    assert private(*read_members(tmp_path / "toy.tar.gz").values()) == {b"ERRORtext"}
+    assert private_markers(*read_members(tmp_path / "toy.tar.gz").values()) == {
+        b"ERRORtext"
+    }
 
 
 @pytest.mark.slow
@@ -159,7 +164,7 @@ def test_the_command_lists_the_contents(results, tmp_path, capsys):
 def test_an_archive_has_no_secret_and_still_matches_its_results(results, tmp_path):
     path, original = tmp_path / "archive.db", run_set.read_runs(results)
     assert archive.add_runs(path, original) == 3
-    assert private(path.read_bytes()) == set()
+    assert private_markers(path.read_bytes()) == set()
     assert archive.count_unfiltered(path) == 0
     assert archive.add_runs(path, original, PublishingPolicy(names=True)) == 0
     stored = archive.read_archive(path).rows
@@ -195,7 +200,7 @@ def test_files_of_one_name_and_studies_of_one_path_stay_distinct(
             save(study, settings={"file": f"/home/{user}/train.csv"})
     bundle.write_bundle([tmp_path / "a", tmp_path / "b"], tmp_path / "b.tar.gz")
     members = read_members(tmp_path / "b.tar.gz")
-    assert private(*members.values()) == set()
+    assert private_markers(*members.values()) == set()
     checked = bundle.check_bundle(tmp_path / "b.tar.gz")
     assert [len(study.configs) for study in checked.report.studies] == [2, 2]
 
@@ -241,7 +246,7 @@ def test_a_trace_of_an_earlier_format_is_copied_whole(packed, tmp_path):
 
 
 def test_plugin_source_code_is_not_altered():
-    trial = json.loads(synthetic.trial().to_json())
+    trial = json.loads(synthetic.make_trial().to_json())
     trial["sources"] = {"0": {"place": "/home/a/mine.py", "text": "/home/a"}}
     source = publishing.DEFAULT_POLICY.trial(trial)["sources"]["0"]
     assert source["text"] == "/home/a"

@@ -13,24 +13,26 @@ STEPS, MICRO = 10, 1e6
 
 
 @pytest.fixture(scope="module")
-def toy():
-    return synthetic.run(synthetic.trial("allreduce", factor=10.0), moments=20)
+def straggler_trace():
+    return synthetic.make_trace(
+        synthetic.make_trial("allreduce", factor=10.0), moments=20
+    )
 
 
 @pytest.fixture(scope="module")
-def events(toy):
-    return json.loads(timeline_json(toy, STEPS))["traceEvents"]
+def events(straggler_trace):
+    return json.loads(timeline_json(straggler_trace, STEPS))["traceEvents"]
 
 
-def lasting(events, rank):
+def slices_of(events, rank):
     return [e for e in events if e["ph"] == "X" and e["tid"] == rank]
 
 
-def test_the_parts_of_a_step_fill_it_one_after_the_other(toy, events):
-    for rank in range(toy.trial.ranks):
+def test_the_parts_of_a_step_fill_it_one_after_the_other(straggler_trace, events):
+    for rank in range(straggler_trace.trial.ranks):
         parts = dict.fromkeys(SPANS, 0.0)
         inside = []
-        for event in lasting(events, rank):
+        for event in slices_of(events, rank):
             if event["name"].startswith("step"):
                 inside = [event["ts"], event["ts"] + event["dur"]]
                 continue
@@ -39,19 +41,23 @@ def test_the_parts_of_a_step_fill_it_one_after_the_other(toy, events):
             inside[0] = event["ts"] + event["dur"]
             parts[event["name"]] += event["dur"]
         for name, spent in parts.items():
-            assert spent == pytest.approx(toy[name][rank, :STEPS].sum() * MICRO, abs=1)
+            assert spent == pytest.approx(
+                straggler_trace[name][rank, :STEPS].sum() * MICRO, abs=1
+            )
 
 
 @pytest.mark.parametrize("offset", [0.0, -0.3, 86400.0])
 @pytest.mark.parametrize("drift", [0.0, 1e-4])
 def test_slices_nest_exactly_in_nanoseconds(offset, drift):
     """Perfetto drops unnested slices; clock corrections can make steps overlap."""
-    toy = synthetic.run(synthetic.trial("allreduce", factor=3.0), noise=np.pi / 10)
+    toy = synthetic.make_trace(
+        synthetic.make_trial("allreduce", factor=3.0), noise=np.pi / 10
+    )
     toy.arrays["start"] = toy["start"] * (1 - drift) + offset
     events = json.loads(timeline_json(toy, 1000))["traceEvents"]
     for rank in range(toy.trial.ranks):
         step_end = part_end = -np.inf
-        for event in lasting(events, rank):
+        for event in slices_of(events, rank):
             begin = round(event["ts"] * 1000)
             end = begin + round(event["dur"] * 1000)
             if event["name"].startswith("step"):
@@ -64,11 +70,11 @@ def test_slices_nest_exactly_in_nanoseconds(offset, drift):
 
 
 def test_only_the_first_steps_are_written(events):
-    names = [e["name"] for e in lasting(events, 0) if e["name"].startswith("step")]
+    names = [e["name"] for e in slices_of(events, 0) if e["name"].startswith("step")]
     assert names == [f"step {number}" for number in range(STEPS)]
 
 
-def test_arrows_come_from_the_rank_that_was_waited_for(toy, events):
+def test_arrows_come_from_the_rank_that_was_waited_for(straggler_trace, events):
     begins = {e["id"]: e for e in events if e["ph"] == "s"}
     ends = {e["id"]: e for e in events if e["ph"] == "f"}
     assert begins.keys() == ends.keys()
@@ -84,9 +90,9 @@ def test_the_loss_falls_beside_the_steps(events):
 
 
 def test_the_command_writes_it_and_says_what_is_left_out(
-    toy, tmp_path, command, capsys
+    straggler_trace, tmp_path, command, capsys
 ):
-    folder = synthetic.save(toy, tmp_path / "study")
+    folder = synthetic.save(straggler_trace, tmp_path / "study")
     out = tmp_path / "new" / "timeline.json"
     status, errors = command(
         "timeline", folder / "trace.h5", "--steps", 3, "--out", out

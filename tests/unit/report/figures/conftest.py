@@ -13,6 +13,8 @@ def studies(tmp_path_factory):
     folder = tmp_path_factory.mktemp("results") / "toy"
     for kind in KINDS:
         for factor in (1.0, FACTOR):
-            toy = synthetic.run(synthetic.trial(kind, factor=factor), moments=10)
+            toy = synthetic.make_trace(
+                synthetic.make_trial(kind, factor=factor), moments=10
+            )
             synthetic.save(toy, folder)
     return report.read_report(folder).studies

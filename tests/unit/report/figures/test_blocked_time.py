@@ -12,11 +12,14 @@ from tests.support.report_figures import FACTOR, KINDS
 
 
 def test_blocked_time_equals_waiting_plus_transfer():
-    toy = synthetic.run(synthetic.trial("allreduce", factor=FACTOR))
+    toy = synthetic.make_trace(synthetic.make_trial("allreduce", factor=FACTOR))
     result = BlockedMap.of(toy)
     step = float(toy["duration"][0, 0])
-    waits = (FACTOR - 1.0) * synthetic.COMPUTE
-    slow, fast = synthetic.MOVING / step, (waits + synthetic.MOVING) / step
+    waits = (FACTOR - 1.0) * synthetic.COMPUTE_SECONDS
+    slow, fast = (
+        synthetic.TRANSFER_SECONDS / step,
+        (waits + synthetic.TRANSFER_SECONDS) / step,
+    )
     assert result.shares.shape == (4, TIME_SLICES)
     assert result.until == pytest.approx(step * toy["steps_done"][0])
     assert result.shares[0] == pytest.approx(slow)
@@ -24,7 +27,7 @@ def test_blocked_time_equals_waiting_plus_transfer():
 
 
 def test_finished_worker_is_not_counted_as_blocked():
-    toy = synthetic.run(synthetic.trial("adpsgd"))
+    toy = synthetic.make_trace(synthetic.make_trial("adpsgd"))
     half = toy["start"].shape[1] // 2
     toy.arrays["duration"][1, half:] = np.nan
     shares = BlockedMap.of(toy).shares
@@ -34,7 +37,7 @@ def test_finished_worker_is_not_counted_as_blocked():
 
 
 def test_run_without_steps_has_no_time_slices():
-    toy = synthetic.run(synthetic.trial())
+    toy = synthetic.make_trace(synthetic.make_trial())
     toy.arrays["duration"][:] = np.nan
     assert BlockedMap.of(toy).shares.size == 0
 

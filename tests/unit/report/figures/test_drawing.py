@@ -15,7 +15,9 @@ def test_long_legend_leaves_room_for_the_panel(tmp_path):
     slowmo = {"every": 8, "outer_lr": 1.0, "outer_momentum": 0.5, "nesterov": False}
     for name in list(ALGORITHMS)[:20]:
         settings = slowmo if name == "diloco" else None
-        toy = synthetic.run(synthetic.trial(name, settings=settings), moments=10)
+        toy = synthetic.make_trace(
+            synthetic.make_trial(name, settings=settings), moments=10
+        )
         synthetic.save(toy, tmp_path / "toy")
     studies = report.read_report(tmp_path / "toy").studies
     assert "outer_momentum 0.5" in str([line.algorithm for line in studies[0].configs])

@@ -19,8 +19,8 @@ TARGET = 0.5
 
 def make_run(kind, crossing, *, budget=4.0, repeat=0, factor=1.0, **fields):
     """Return a run whose average model meets the target at `crossing`, or never."""
-    trial = synthetic.trial(kind, repeat=repeat, factor=factor, target=TARGET)
-    row = summarize(synthetic.run(trial))
+    trial = synthetic.make_trial(kind, repeat=repeat, factor=factor, target=TARGET)
+    row = summarize(synthetic.make_trace(trial))
     times = np.concatenate([[0.0], np.geomspace(budget / 1e5, budget, 200)])
     losses = 2.0 / (1.0 + 3.0 * times / (crossing or 2.0 * budget))
     target = TargetMetrics()

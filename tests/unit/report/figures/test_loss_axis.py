@@ -26,7 +26,7 @@ CONVERGING = {
 
 
 def run_with_curve(kind, losses, repeat=0):
-    toy = synthetic.run(synthetic.trial(kind, repeat=repeat, target=None))
+    toy = synthetic.make_trace(synthetic.make_trial(kind, repeat=repeat, target=None))
     toy.arrays["loss_of_mean"] = losses
     toy.status = "exhausted" if np.isfinite(losses[-1]) else "diverged"
     return summarize(toy)

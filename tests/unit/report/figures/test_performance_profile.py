@@ -14,8 +14,10 @@ from tests.support.report_curves import make_study
 
 
 def test_no_profile_if_the_initial_model_meets_the_target():
-    trials = [synthetic.trial(kind, target=1e3) for kind in ("allreduce", "adpsgd")]
-    rows = [summarize(synthetic.run(trial)) for trial in trials]
+    trials = [
+        synthetic.make_trial(kind, target=1e3) for kind in ("allreduce", "adpsgd")
+    ]
+    rows = [summarize(synthetic.make_trace(trial)) for trial in trials]
     assert {row.target.seconds for row in rows} == {0.0}
     assert performance_profile.time_ratios(make_study(rows)) == {}
 
@@ -26,8 +28,8 @@ FACTORS = (1.0, 2.0, 5.0, 10.0)
 def simulate_study(folder, kinds=("allreduce", "adpsgd"), factors=FACTORS, **settings):
     for kind in kinds:
         for factor in factors:
-            trial = synthetic.trial(kind, factor=factor, target=None, **settings)
-            synthetic.save(synthetic.run(trial, moments=20), folder)
+            trial = synthetic.make_trial(kind, factor=factor, target=None, **settings)
+            synthetic.save(synthetic.make_trace(trial, moments=20), folder)
     (result,) = report.read_report(folder).studies
     return result
 

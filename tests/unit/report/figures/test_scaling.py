@@ -6,7 +6,7 @@ from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.report.figures import scaling
 from tests.support.report_curves import make_study
 from tests.unit.analysis.test_scaling_report import GRADIENTS, WORKERS
-from tests.unit.analysis.test_scaling_report import run as scaling_run
+from tests.unit.analysis.test_scaling_report import scaling_trace as scaling_run
 
 
 def test_omits_diverging_runs():

@@ -11,7 +11,9 @@ from tests.support.report_figures import FACTOR
 
 
 def test_limits_dots_but_keeps_the_slowest_rank(tmp_path):
-    toy = synthetic.run(synthetic.trial("adpsgd", factor=FACTOR, ranks=2000))
+    toy = synthetic.make_trace(
+        synthetic.make_trial("adpsgd", factor=FACTOR, ranks=2000)
+    )
     synthetic.save(toy, tmp_path / "toy")
     (study,) = report.read_report(tmp_path / "toy").studies
     drawn: Any = time_breakdown.plot_time_breakdown(study.configs)

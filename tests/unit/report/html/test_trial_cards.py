@@ -61,7 +61,7 @@ def test_settings_form_a_study_file_of_the_same_trial(name):
 
 
 def test_default_settings_are_omitted():
-    text = to_toml.text(synthetic.trial().flat())
+    text = to_toml.text(synthetic.make_trial().flat())
     assert 'kind = "allreduce"' in text
     assert "momentum" not in text
 
@@ -71,7 +71,9 @@ def cards(tmp_path_factory):
     """Return the cards of a trial with a slow worker, and of one that crashed."""
     folder = tmp_path_factory.mktemp("results") / "toy"
     for kind in ("asgd", "adpsgd"):
-        toy = synthetic.run(synthetic.trial(kind, factor=FACTOR), moments=10)
+        toy = synthetic.make_trace(
+            synthetic.make_trial(kind, factor=FACTOR), moments=10
+        )
         home = synthetic.save(toy, folder)
     (home / "READY").unlink()
     (home / "trace.h5").unlink()
