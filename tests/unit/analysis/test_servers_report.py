@@ -26,7 +26,7 @@ SERVICE_SECONDS = 0.005
 
 
 def server_trace(kind="asgd", *, workers, servers=1, repeat=0):
-    """Return a trace in which each server takes `SERVICE_SECONDS` / servers per gradient.
+    """Return a trace in which each server takes `SERVICE_SECONDS` / servers.
 
     A worker's step takes `COMPUTE_SECONDS` plus the service time. Once the servers are
     saturated, workers queue. The service time is half transfer and half update.

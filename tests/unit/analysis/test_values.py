@@ -13,7 +13,7 @@ from dsgd_bench.analysis.verification.value_ranges import RULES
 from dsgd_bench.errors import TraceError
 from dsgd_bench.trace import reader
 from dsgd_bench.trace.variables import PER_STEP, VARIABLES
-from tests.unit.analysis import test_verify
+from tests.unit.analysis.test_verify import finished_trial, simulate_trial
 
 for_each_variable = pytest.mark.parametrize("name", VARIABLES)
 REQUIRED = [name for name, rule in RULES.items() if rule.required]
@@ -24,9 +24,7 @@ INTEGER = [name for name, rule in RULES.items() if rule.integer]
 
 @pytest.fixture(scope="module")
 def path(tmp_path_factory):
-    return test_verify.simulate_trial(
-        tmp_path_factory.mktemp("trials") / "adpsgd", "adpsgd"
-    ).path
+    return simulate_trial(tmp_path_factory.mktemp("trials") / "adpsgd", "adpsgd").path
 
 
 class PatchedTrace:
@@ -143,7 +141,7 @@ def test_a_rank_that_does_not_exist_is_named(path, name):
 
 @pytest.mark.slow
 def test_the_report_names_the_variable(tmp_path):
-    place = test_verify.finished_trial(tmp_path, "adpsgd")
+    place = finished_trial(tmp_path, "adpsgd")
     with h5py.File(place, "r+") as file:
         file["waited_for"][0, 0] = 1e18  # not a plausible rank
     result = report.write_report(tmp_path)
@@ -160,7 +158,7 @@ def test_whatever_number_a_variable_has_a_report_is_printed(
     monkeypatch.setattr(
         "dsgd_bench.report.report.find_spec", lambda name: None
     )  # no figures
-    place = test_verify.finished_trial(tmp_path, "adpsgd")
+    place = finished_trial(tmp_path, "adpsgd")
     undamaged = place.read_bytes()
     for name in VARIABLES:
         place.write_bytes(undamaged)

@@ -14,7 +14,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.trace import inspector, reader, safe_read
 from dsgd_bench.trace.shard import Shard
 from dsgd_bench.trial.run import TrialRun
-from tests.unit.analysis import test_verify
+from tests.unit.analysis.test_verify import straggler_trial
 
 TRIES = 60
 
@@ -22,7 +22,7 @@ TRIES = 60
 def run(kind, folder):
     """Run a two-rank trial that keeps its shards next to the trace."""
     folder.mkdir()
-    trial = test_verify.straggler_trial(kind, ranks=2)
+    trial = straggler_trial(kind, ranks=2)
     World(2).run(TrialRun(trial, folder, "toy", "auto", {}))
     return folder
 
