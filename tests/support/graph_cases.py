@@ -41,7 +41,7 @@ def graphs_of_sizes(name: str, sizes: Iterable[int] = SIZES) -> list[Graph]:
         else:
             assert (graph.name, graph.size) == (name, size)
             built.append(graph)
-    assert len(graphs) > 2
+    assert len(built) > 2
     return built
 
 
