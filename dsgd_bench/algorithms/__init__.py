@@ -1,6 +1,7 @@
 """Registry of the built-in algorithms, maintained by hand; one module per algorithm."""
 
 from dsgd_bench.algorithms.base import Algorithm, from_plugin
+from dsgd_bench.compat.renamed_settings import ALGORITHM_NAMES
 from dsgd_bench.plugins.registry import Offers
 
 ALGORITHMS = Offers[Algorithm](
@@ -8,7 +9,7 @@ ALGORITHMS = Offers[Algorithm](
     {
         "allreduce": "allreduce.allreduce",
         "allreduce-bucketed": "allreduce_bucketed.allreduce_bucketed",
-        "allreduce-coded": "allreduce_compressed.allreduce_compressed",
+        "allreduce-compressed": "allreduce_compressed.allreduce_compressed",
         "ef21": "ef21.ef21",
         "powersgd": "powersgd.powersgd",
         "dpsgd": "dpsgd.dpsgd",
@@ -38,18 +39,19 @@ ALGORITHMS = Offers[Algorithm](
         "eamsgd": "eamsgd.eamsgd",
         "odsgd": "odsgd.odsgd",
         "sgp": "sgp.sgp",
-        "sgp-coded": "sgp_compressed.sgp_compressed",
+        "sgp-compressed": "sgp_compressed.sgp_compressed",
         "osgp": "osgp.osgp",
         "adpsgd": "adpsgd.adpsgd",
         "adpsgd-overlapped": "adpsgd_overlapped.adpsgd_overlapped",
         "adpsgd-waitfree": "adpsgd_waitfree.adpsgd_waitfree",
         "adpsgd-delta": "adpsgd_delta.adpsgd_delta",
-        "adpsgd-coded": "adpsgd_quantized.adpsgd_quantized",
+        "adpsgd-quantized": "adpsgd_quantized.adpsgd_quantized",
         "swift": "swift.swift",
         "acid": "acid.acid",
         "dasgd": "dasgd.dasgd",
         "independent": "independent.independent",
     },
     from_plugin,
+    ALGORITHM_NAMES,
 )
 """Algorithm name -> "module.function". A module is imported on first lookup."""

@@ -64,7 +64,7 @@ def lower_bound(case: BoundInputs) -> Bound:
 
 
 @algorithm(
-    "adpsgd-coded",
+    "adpsgd-quantized",
     Facts(
         paper="arXiv:2002.11787",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},

@@ -12,13 +12,13 @@ aggregator keeps the compression error e of the mean:
 No information is lost permanently: x reflects the sum of all gradients, except for the
 residuals in e and the e_i. `codec` is one of
 
-    bfloat16, half    16 bits per element, the baseline for any compression
+    bfloat16, fp16    16 bits per element, the baseline for any compression
     sign              1 bit per element and the mean magnitude (1-bit SGD, Seide 2014)
-    top               top-k: the fraction `share` of largest elements, with indices
-    stride            every m-th element for `share` = 1/m, with a rotating offset
-    whole             no compression: the same updates as `allreduce`
+    topk              top-k: the fraction `density` of largest elements, with indices
+    stride            every m-th element for `density` = 1/m, with a rotating offset
+    none              no compression: the same updates as `allreduce`
 
-Without `feedback` the errors are discarded, and `sign` and `top` may fail to converge.
+Without `feedback` the errors are discarded, and `sign` and `topk` may fail to converge.
 
 Traffic      2 (n - 1)/n compressed gradients in every step
 Memory       seven vectors (model, gradient, e_i, chunks to be summed, send buffer,
@@ -30,7 +30,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CodecName, compressed_fraction
+from dsgd_bench.exchanges.codecs import CodecName, codec_settings, compressed_fraction
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 from dsgd_bench.spec.ranges import Share
 
@@ -38,13 +38,13 @@ from dsgd_bench.spec.ranges import Share
 def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for a gradient followed by a compressed all-reduce."""
     settings = case.setup.settings
-    share = compressed_fraction(settings["codec"], settings["share"], case.dtype)
-    seconds = case.compute.max() + share * bounds.ring_seconds(case).max()
+    ratio = compressed_fraction(*codec_settings(settings), case.dtype)
+    seconds = case.compute.max() + ratio * bounds.ring_seconds(case).max()
     return Bound(seconds, "t + 2(n-1)/n·c·M/B")
 
 
 @algorithm(
-    "allreduce-coded",
+    "allreduce-compressed",
     Facts(
         paper="arXiv:1905.05957, Algorithm 1",
         traits={"synchronous", "identical"},
@@ -55,7 +55,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         models_sent=(0.0, 2.0),  # up to two models, depending on the codec
         traffic="all-reduce",
         bound=lower_bound,
-        checked_with={"codec": "whole"},
+        checked_with={"codec": "none"},
     ),
 )
 def allreduce_compressed(
@@ -63,7 +63,7 @@ def allreduce_compressed(
     worker: Worker,
     *,
     codec: CodecName = "bfloat16",
-    share: Share = 0.01,
+    density: Share = 0.01,
     feedback: bool = True,
 ) -> Steps:
     """Yield the model before the first step and after every step.
@@ -76,15 +76,15 @@ def allreduce_compressed(
         Provides this rank's gradients, optimizer and fabric.
     codec : str
         Gradient compression method; see the module docstring.
-    share : float
-        Fraction of the elements that the sparsifying codecs `top` and `stride` send.
+    density : float
+        Fraction of the elements that the sparsifying codecs `topk` and `stride` send.
     feedback : bool
         Whether to add the compression error to the next gradient (error feedback).
     """
     g = x.copy()
     state = worker.state
     mean = CompressedAllReduce(
-        worker.fabric, g, codec, share, feedback=feedback, state=state
+        worker.fabric, g, codec, density, feedback=feedback, state=state
     )
     while True:
         yield x

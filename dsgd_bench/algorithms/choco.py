@@ -12,7 +12,7 @@ neighbors' estimate xh_j of x_j, every step computes
     x_i   <-  x_i + gamma (s_i - xh_i)
 
 The compression error remains in the next difference, so it is not lost. The codecs are
-the same as in `allreduce-coded`. With `whole` and gamma = 1 this is `dpsgd-atc`.
+the same as in `allreduce-compressed`. With `none` and gamma = 1 this is `dpsgd-atc`.
 
 Traffic      one compressed difference to every neighbor in every step
 Memory       six vectors (model, gradient, xh_i, s_i, difference, initial model), one
@@ -33,33 +33,33 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CodecName, compressed_fraction
+from dsgd_bench.exchanges.codecs import CodecName, codec_settings, compressed_fraction
 from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
 from dsgd_bench.spec.ranges import GraphName, Share
 
 
-def default_gamma(codec: CodecName, share: float) -> float:
+def default_gamma(codec: CodecName, density: float) -> float:
     """Return a consensus step size gamma that converges; 1 for dense codecs.
 
     With `stride`, an element is sent once in m steps but is pulled toward the same sum
-    in each of them, so gamma = 1/m amounts to one averaging. With `top`, gamma = 2 *
-    `share` reached consensus for 8 ranks on a ring, a star and a complete graph, while
-    5 * `share` diverged on some of them.
+    in each of them, so gamma = 1/m amounts to one averaging. With `topk`, gamma = 2 *
+    `density` reached consensus for 8 ranks on a ring, a star and a complete graph,
+    while 5 * `density` diverged on some of them.
     """
-    return min(1.0, {"top": 2 * share, "stride": share}.get(codec, 1.0))
+    return min(1.0, {"topk": 2 * density, "stride": density}.get(codec, 1.0))
 
 
 def models_sent(setup: Setup) -> float | tuple[float, float]:
     """Return the models sent per step: one per neighbor, or a range if compressed."""
     models = to_neighbors(setup)
-    return models if setup.settings["codec"] == "whole" else (0.0, 2 * models)
+    return models if codec_settings(setup.settings)[0] == "none" else (0.0, 2 * models)
 
 
 def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for a gradient followed by a compressed neighbor exchange."""
     settings = case.setup.settings
-    share = compressed_fraction(settings["codec"], settings["share"], case.dtype)
-    seconds = (case.compute + share * bounds.gossip_seconds(case)).max()
+    ratio = compressed_fraction(*codec_settings(settings), case.dtype)
+    seconds = (case.compute + ratio * bounds.gossip_seconds(case)).max()
     return Bound(seconds, f"t + {bounds.degree_factor(case)}c·M/B")
 
 
@@ -74,7 +74,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         traffic="neighbors",
         bound=lower_bound,
         max_skew=dissemination_time,
-        checked_with={"codec": "whole"},
+        checked_with={"codec": "none"},
     ),
 )
 def choco(
@@ -82,7 +82,7 @@ def choco(
     worker: Worker,
     *,
     codec: CodecName = "bfloat16",
-    share: Share = 0.01,
+    density: Share = 0.01,
     gamma: Share | None = None,
     graph: GraphName = "ring",
 ) -> Steps:
@@ -96,18 +96,18 @@ def choco(
         Provides this rank's gradients, optimizer and fabric.
     codec : str
         Compression method for the differences; see `allreduce_coded`.
-    share : float
-        Fraction of the elements that the sparsifying codecs `top` and `stride` send.
+    density : float
+        Fraction of the elements that the sparsifying codecs `topk` and `stride` send.
     gamma : float, optional
-        Consensus step size. The default is `share` for `stride`, twice `share` for
-        `top`, and 1 otherwise. Too large a value makes the models diverge.
+        Consensus step size. The default is `density` for `stride`, twice `density` for
+        `topk`, and 1 otherwise. Too large a value makes the models diverge.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     """
     g, state, fabric = np.zeros_like(x), worker.state, worker.fabric
     weights = worker.graph(graph).weights_of(fabric.rank)
-    step = default_gamma(codec, share) if gamma is None else gamma
-    with CompressedGossip(fabric, x, weights, codec, share, state) as gossip:
+    step = default_gamma(codec, density) if gamma is None else gamma
+    with CompressedGossip(fabric, x, weights, codec, density, state) as gossip:
         while True:
             yield x
             worker.gradient(x, out=g)

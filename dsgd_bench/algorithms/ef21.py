@@ -10,18 +10,18 @@ compressed difference between its gradient and that estimate:
     x   <-   x - lr h
 
 As the gradients converge, h converges to their mean. The method therefore reaches the
-exact optimum even on non-IID data, where `allreduce-coded` keeps sending alternating
-parts of large local gradients.
+exact optimum even on non-IID data, where `allreduce-compressed` keeps sending
+alternating parts of large local gradients.
 
 The mean of the c_i is also compressed for the broadcast, and its compression error is
 added to the next mean (EF21-BC, arXiv:2110.03294).
 
 With e_i = g_i - h_i after a step, the next step compresses g_i - (previous g_i) + e_i.
-This is the error feedback of `allreduce-coded` applied to gradient differences, and it
-is implemented that way.
+This is the error feedback of `allreduce-compressed` applied to gradient differences,
+and it is implemented that way.
 
 Traffic      2 (n - 1)/n compressed differences in every step
-Memory       nine vectors: seven as in `allreduce-coded`, the previous gradient, and h
+Memory       nine vectors: seven as in `allreduce-compressed`, the last gradient, and h
 Fixed point  same as `allreduce`
 """
 
@@ -48,11 +48,11 @@ from dsgd_bench.spec.ranges import Share
         models_sent=(0.0, 2.0),  # up to two models, depending on the codec
         traffic="all-reduce",
         bound=lower_bound,
-        checked_with={"codec": "whole"},
+        checked_with={"codec": "none"},
     ),
 )
 def ef21(
-    x: Array, worker: Worker, *, codec: CodecName = "bfloat16", share: Share = 0.01
+    x: Array, worker: Worker, *, codec: CodecName = "bfloat16", density: Share = 0.01
 ) -> Steps:
     """Yield the model before the first step and after every step.
 
@@ -64,14 +64,14 @@ def ef21(
         Provides this rank's gradients, optimizer and fabric.
     codec : str
         Compression method for the differences; see `allreduce_coded`.
-    share : float
-        Fraction of the elements that the sparsifying codecs `top` and `stride` send.
+    density : float
+        Fraction of the elements that the sparsifying codecs `topk` and `stride` send.
     """
     state, difference = worker.state, np.zeros_like(x)
     g = state.keep("last gradient", np.zeros_like(x))
     h = state.keep("known mean", np.zeros_like(x))
     mean = CompressedAllReduce(
-        worker.fabric, difference, codec, share, feedback=True, state=state
+        worker.fabric, difference, codec, density, feedback=True, state=state
     )
     while True:
         yield x

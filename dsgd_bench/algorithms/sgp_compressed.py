@@ -19,7 +19,7 @@ The paper uses gamma = 1 and a codec with a small error. As in `choco`, a smalle
 allows sparsifying codecs. `sign` is not offered because, even without gradients, the
 models diverged on directed graphs for every gamma tested. The paper's graph is static.
 Here it may be time-varying, as in `sgp`; each step of its cycle then has a separate
-xh_i, because different workers receive q_i. With `whole` and gamma = 1 this is `sgp`.
+xh_i, because different workers receive q_i. With `none` and gamma = 1 this is `sgp`.
 
 Traffic      one compressed difference and a weight to each of the step's out-neighbors
 Memory       five vectors (model, numerator, gradient, difference, initial model), two
@@ -37,17 +37,17 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.compressed_push_sum import CompressedPushSum
 from dsgd_bench.spec.ranges import GraphName, Share
 
-Codec = Literal["whole", "bfloat16", "half", "top", "stride"]
+Codec = Literal["none", "bfloat16", "fp16", "topk", "stride"]
 
 
-def default_gamma(codec: Codec, share: float, period: int) -> float:
+def default_gamma(codec: Codec, density: float, period: int) -> float:
     """Return a consensus step size gamma that converges; 1 for dense codecs.
 
-    For `top` it is half the default of `choco`, with which 16 ranks diverged on a
+    For `topk` it is half the default of `choco`, with which 16 ranks diverged on a
     directed graph. With `stride`, an element is pulled toward the sums of every step of
     the graph's cycle until it is sent again, so gamma is divided by the period.
     """
-    return {"top": share, "stride": share / period}.get(codec, 1.0)
+    return {"topk": density, "stride": density / period}.get(codec, 1.0)
 
 
 def worker_vectors(setup: Setup) -> int:
@@ -56,7 +56,7 @@ def worker_vectors(setup: Setup) -> int:
 
 
 @algorithm(
-    "sgp-coded",
+    "sgp-compressed",
     Facts(
         paper="arXiv:2002.09964",
         traits={"synchronous", "push-sum", "mean-preserving"},
@@ -66,7 +66,7 @@ def worker_vectors(setup: Setup) -> int:
         traffic="ring",
         bound=lower_bound,
         max_skew=dissemination_time,
-        checked_with={"codec": "whole"},
+        checked_with={"codec": "none"},
     ),
 )
 def sgp_compressed(
@@ -74,7 +74,7 @@ def sgp_compressed(
     worker: Worker,
     *,
     codec: Codec = "bfloat16",
-    share: Share = 0.01,
+    density: Share = 0.01,
     gamma: Share | None = None,
     graph: GraphName = "one-peer-exponential",
 ) -> Steps:
@@ -88,19 +88,19 @@ def sgp_compressed(
         Provides this rank's gradients, optimizer and fabric.
     codec : str
         Compression method for the differences; see `allreduce_coded`.
-    share : float
-        Fraction of the elements that the sparsifying codecs `top` and `stride` send.
+    density : float
+        Fraction of the elements that the sparsifying codecs `topk` and `stride` send.
     gamma : float, optional
-        Consensus step size for numerators and weights. The default is `share` for
-        `top`, `share` divided by the graph's period for `stride`, and 1 otherwise. Too
-        large a value makes the models diverge.
+        Consensus step size for numerators and weights. The default is `density` for
+        `topk`, `density` divided by the graph's period for `stride`, and 1 otherwise.
+        Too large a value makes the models diverge.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     """
     g, state = worker.fabric.zeros_like(z), worker.state
     topology = worker.graph(graph)
-    step = default_gamma(codec, share, topology.period) if gamma is None else gamma
-    with CompressedPushSum(worker.fabric, z, topology, codec, share, state) as push:
+    step = default_gamma(codec, density, topology.period) if gamma is None else gamma
+    with CompressedPushSum(worker.fabric, z, topology, codec, density, state) as push:
         while True:
             yield z
             worker.gradient(z, out=g)

@@ -2,7 +2,7 @@
 
 Sparse parameter averaging is a strategy of EXO Gym (exo-explore/gym), which selects the
 elements at random. This implementation uses strided slices, so that all elements are
-averaged equally often. With `share` = 1/m, step k computes
+averaged equally often. With `density` = 1/m, step k computes
 
     x_i      <-  x_i - lr g_i(x_i)
     x_i[e]   <-  (1/n) sum_j x_j[e]      for every element e = k mod m
@@ -27,12 +27,12 @@ from dsgd_bench.spec.ranges import Share
 
 def models_sent(setup: Setup) -> float:
     """Return the fraction of a model that is sent in each step."""
-    return 1.0 / stride(setup.settings["share"])
+    return 1.0 / stride(setup.settings["density"])
 
 
-def stride(share: float) -> int:
+def stride(density: float) -> int:
     """Return the stride m between the elements that are averaged in one step."""
-    return max(1, round(1 / max(share, 1e-9)))
+    return max(1, round(1 / max(density, 1e-9)))
 
 
 def lower_bound(case: BoundInputs) -> Bound:
@@ -55,10 +55,10 @@ def lower_bound(case: BoundInputs) -> Bound:
         traffic="all-reduce",
         bound=lower_bound,
         all_reduced=1.0,
-        checked_with={"share": 0.5},
+        checked_with={"density": 0.5},
     ),
 )
-def sparta(x: Array, worker: Worker, *, share: Share = 0.01) -> Steps:
+def sparta(x: Array, worker: Worker, *, density: Share = 0.01) -> Steps:
     """Yield this worker's model before the first step and after every step.
 
     Parameters
@@ -67,10 +67,10 @@ def sparta(x: Array, worker: Worker, *, share: Share = 0.01) -> Steps:
         Initial model. The algorithm takes ownership of the array.
     worker : Worker
         Provides this rank's gradients, optimizer and fabric.
-    share : float
+    density : float
         Fraction of the elements averaged per step; 1 is `localsgd` with H = 1.
     """
-    g, m = np.zeros_like(x), stride(share)
+    g, m = np.zeros_like(x), stride(density)
     buffer = worker.fabric.zeros_like(np.zeros_like(x, shape=-(-x.size // m)))
     for k in count(worker.state.step):
         yield x

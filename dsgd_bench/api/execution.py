@@ -37,7 +37,8 @@ def results_of(outcome: StudyOutcome, study: Study) -> Results:
     from dsgd_bench.study import unhashed_results
 
     study = unhashed_results.match(study, outcome.folder)
-    return Results(outcome.folder, ids={trial_id(trial) for trial in study.trials})
+    ids = {trial_id(trial) for trial in study.trials}
+    return Results(outcome.folder, ids=ids, former_names=study.former_names)
 
 
 def positive_int(value: int, name: str) -> int:

@@ -71,6 +71,8 @@ class Results:
         Results folders, each containing one trial, one study, or several studies.
     ids : collection of str, optional
         Include only the trials with these ids.
+    former_names : bool, optional
+        Whether labels use the former names of renamed settings; see `read_report`.
 
     Raises
     ------
@@ -78,8 +80,13 @@ class Results:
         If there is no finished or failed trial.
     """
 
-    def __init__(self, *folders: Path, ids: Collection[str] | None = None) -> None:
-        self._folders = folders
+    def __init__(
+        self,
+        *folders: Path,
+        ids: Collection[str] | None = None,
+        former_names: bool | None = None,
+    ) -> None:
+        self._folders, self._former_names = folders, former_names
         listed = [
             (trials.stored_trial_id(trial), trial)
             for root in folders
@@ -95,7 +102,9 @@ class Results:
     @cached_property
     def report(self) -> Report:
         """The underlying `Report`; `report.write(folder)` writes tables and figures."""
-        return read_report(*self._folders, ids=self._trials)
+        return read_report(
+            *self._folders, ids=self._trials, former_names=self._former_names
+        )
 
     @cached_property
     def points(self) -> ResultTable:

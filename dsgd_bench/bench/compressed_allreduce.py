@@ -12,6 +12,7 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.bench.options import BenchmarkOptions
 from dsgd_bench.bench.output import OutputRow, fom, format_table, spread_columns
 from dsgd_bench.bench.timing import TimedCall, time_interleaved
+from dsgd_bench.compat.renamed_settings import CODEC_NAMES, former_name
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import CODECS, CodecName
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
@@ -95,6 +96,7 @@ def format_results(
             "Compressed", timing.compressed, options.percentiles, full=options.full
         )
         rows.append(row)
-        name = f"mean_times_faster_{timing.codec}_{format_exact_size(timing.nbytes)}"
+        fom_codec = former_name(timing.codec, CODEC_NAMES)  # FOM names do not change
+        name = f"mean_times_faster_{fom_codec}_{format_exact_size(timing.nbytes)}"
         lines.append(fom(name, speedup, "1"))
     return [*format_table(rows), *lines]

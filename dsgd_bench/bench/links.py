@@ -101,9 +101,11 @@ def benchmark_links(fabric: "MpiFabric", options: LinkOptions) -> None:
         "Sizes": ", ".join(map(format_exact_size, options.sizes)),
         "Iterations": f"{options.iterations} per pattern, interleaved; warm-up "
         f"{options.warm_up}; the slowest rank is reported",
-        "Links": HostLinks(tuple(hosts), machine.links.rate, machine.links.hosts).label
+        "Links": HostLinks(
+            tuple(hosts), machine.links.bandwidth, machine.links.hosts
+        ).label
         + " per direction, from the machine file"
-        if machine.links.rate
+        if machine.links.bandwidth
         else "bandwidth measured with one message, per direction and rank",
         **{name: pattern.summary for name, pattern in TRAFFIC_PATTERNS.items()},
     }
@@ -184,8 +186,8 @@ def _resolve_links(
     hosts: Sequence[str], spec: LinksSpec, nbytes: int, message_seconds: float
 ) -> HostLinks:
     """Return the specified links, or else one per rank at the measured bandwidth."""
-    if spec.rate:
-        return HostLinks(tuple(hosts), spec.rate, spec.hosts)
+    if spec.bandwidth:
+        return HostLinks(tuple(hosts), spec.bandwidth, spec.hosts)
     return HostLinks(
         tuple(map(str, range(len(hosts)))), BITS_PER_BYTE * nbytes / message_seconds, {}
     )

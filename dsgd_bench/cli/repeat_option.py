@@ -2,13 +2,15 @@
 
 import argparse
 
+from dsgd_bench.compat.renamed_flags import add_renamed_option
 from dsgd_bench.spec import argument_types
 
 
 def add_until_told(command: argparse.ArgumentParser) -> None:
     """Add the option to a command that runs a study."""
-    command.add_argument(
-        "--until-told",
+    add_renamed_option(
+        command,
+        "--until-significant",
         type=argument_types.parse_count,
         metavar="N",
         help="add repeats, up to N per configuration, until the differences from "

@@ -33,14 +33,16 @@ def report_outcome(
     """Report the available results and the failures; return the exit status."""
     from dsgd_bench import report
     from dsgd_bench.cli import skipped_trials
-    from dsgd_bench.config import former_settings
+    from dsgd_bench.config import former_settings, shipped
     from dsgd_bench.config.identity import trial_id
 
     ids = {trial_id(trial) for trial in study.trials}
     _print_unfinished(outcome)
     has_results = bool(outcome.finished or outcome.skipped)
     study_report = (
-        report.read_report(outcome.folder) if has_results else report.Report((), "")
+        report.read_report(outcome.folder, former_names=study.former_names)
+        if has_results
+        else report.Report((), "")
     )
     failed = {trial_id(trial) for trial, _ in outcome.failed}
     study_status = study_report.status(ids, failed, outcome.folder)
@@ -50,7 +52,11 @@ def report_outcome(
     spelling: Spelling = (
         "former" if former_settings.are_used(study.tables) else "current"
     )
-    print_machine_readable(study_status, spelling, mllog=mllog, fom=output.fom)
+    # The bundled studies use the current names, but their FOM names must not vanish.
+    bundled = study.path.resolve().parent == shipped.STUDIES.resolve()
+    print_machine_readable(
+        study_status, spelling, mllog=mllog, fom=output.fom, both_names=bundled
+    )
     fully_written = True
     if has_results:
         written = study_report.write(outcome.folder)
@@ -88,12 +94,13 @@ def print_machine_readable(
     study_status: "StudyStatus",
     spelling: "Spelling" = "both",
     *,
+    both_names: bool = True,
     mllog: bool,
     fom: bool = True,
 ) -> None:
     """Print the machine-readable lines; called before figures and files are written."""
     if fom:
-        printing.print_lines(study_status.fom_lines(spelling))
+        printing.print_lines(study_status.fom_lines(spelling, both_names=both_names))
     if mllog:
         printing.print_lines(study_status.mllog())
 

@@ -266,9 +266,9 @@ def _links(trial: Trial) -> Iterator[tuple[object, str]]:
         "slowdown.links contains a rank or a pair twice: remove the duplicate",
     )
     yield (
-        named and not links.seconds and not links.rate,
-        "slowdown.links has neither seconds nor rate: set at least one, such as "
-        "rate = 20e6 for 20 Mbit/s",
+        named and not links.seconds and not links.bandwidth,
+        "slowdown.links has neither seconds nor bandwidth: set at least one, such as "
+        "bandwidth = 20e6 for 20 Mbit/s",
     )
 
 

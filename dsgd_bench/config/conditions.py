@@ -3,13 +3,19 @@
 import itertools
 import math
 from collections.abc import Container, Mapping, Sequence
+from dataclasses import dataclass, fields, replace
 from os import PathLike, fspath
 from typing import Any
 
-from msgspec import Struct, structs
+from msgspec import structs
 
 from dsgd_bench import problems, slowdowns
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.compat.renamed_settings import (
+    CONDITIONS,
+    former_attributes,
+    former_name,
+)
 from dsgd_bench.config import from_dict, networks, pinning, sweep
 from dsgd_bench.config.machine import load
 from dsgd_bench.config.shipped import study_file
@@ -26,7 +32,7 @@ from dsgd_bench.spec.ranges import (
     Seconds,
     Slower,
 )
-from dsgd_bench.spec.strict import keys_of, read_value
+from dsgd_bench.spec.strict import read_value
 from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Study, Trial
 
 STUDY = "recommend"
@@ -52,11 +58,11 @@ STEP_SAMPLES = 8
 
 VALUES: dict[str, tuple[float, ...]] = {
     "latency": (1e-5, 1e-4, 1e-3, 1e-2),
-    "rate": (1e8, 1e9, 1e10, 1e11),
+    "bandwidth": (1e8, 1e9, 1e10, 1e11),
     "slow": (1.0, 2.0, 4.0, 10.0),
     "ranks": (4, 8, 16, 32),
     "bytes": (10**6, 10**7, 10**8, 10**9),
-    "gradient": (0.01, 0.1, 1.0),
+    "gradient_time": (0.01, 0.1, 1.0),
 }
 """Conditions that a map can vary, with the default values of each axis."""
 
@@ -65,7 +71,9 @@ VARIATION = 4.0
 """Factor by which `variations` scales a condition up or down."""
 
 
-class Conditions(Struct, frozen=True, repr_omit_defaults=True):
+@former_attributes(CONDITIONS)
+@dataclass(frozen=True, repr=False)
+class Conditions:
     """A summary of the machine and the workload for which to recommend an algorithm.
 
     Parameters
@@ -76,7 +84,7 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
         Name of a network preset, or path of a machine profile.
     bytes : int, optional
         Model size in bytes. Defaults to 100 MB, or to the size of the model in `study`.
-    gradient : float
+    gradient_time : float
         Time per gradient in seconds.
     slow : float
         Slowdown factor of the first `slow_ranks` workers.
@@ -84,9 +92,9 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
         Number of stragglers.
     speeds : str or path-like
         File of slowdown factors by time and rank; replaces `slow` and `slow_ranks`.
-    latency, rate : float, optional
+    latency, bandwidth : float, optional
         Inter-node latency in seconds and bandwidth in bit/s, overriding the profile.
-    link_rate : float, optional
+    link_bandwidth : float, optional
         Bandwidth in bit/s of the links of the first `slow_links` ranks.
     slow_links : int
         Number of ranks with a slow link.
@@ -105,25 +113,31 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
     ranks: Ranks
     profile: str = DEFAULT
     bytes: Many | None = None
-    gradient: Duration = 0.3
+    gradient_time: Duration = 0.3
     slow: Slower = 1.0
     slow_ranks: Count = 1
     speeds: str = ""
     latency: Seconds | None = None
-    rate: KnownRate | None = None
-    link_rate: KnownRate | None = None
+    bandwidth: KnownRate | None = None
+    link_bandwidth: KnownRate | None = None
     slow_links: Count = 1
     study: str = ""
     target: AnyNumber | None = None
 
     def __post_init__(self) -> None:
-        for name, (kind, _) in keys_of(Conditions).items():
+        for field in fields(self):
+            name, kind = field.name, field.type
             value = getattr(self, name)
             plain = fspath(value) if isinstance(value, PathLike) else value
             read = read_value(from_dict.builtin(plain), kind, name)
-            structs.force_setattr(self, name, read)
+            object.__setattr__(self, name, read)
         if self.bytes is None and not self.study:
-            structs.force_setattr(self, "bytes", MODEL_BYTES)
+            object.__setattr__(self, "bytes", MODEL_BYTES)
+
+    def __repr__(self) -> str:
+        values = ((field, getattr(self, field.name)) for field in fields(self))
+        shown = [f"{field.name}={x!r}" for field, x in values if x != field.default]
+        return f"Conditions({', '.join(shown)})"
 
     @property
     def slows(self) -> bool:
@@ -137,10 +151,10 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
         ------
         ConfigError
             If the profile does not exist or does not fit the number of ranks, or if
-            `latency` or `rate` is given although all ranks are on one node.
+            `latency` or `bandwidth` is given although all ranks are on one node.
         """
         found = networks.named(self.profile, self.ranks)
-        changes = {"latency": self.latency, "rate": self.rate}
+        changes = {"latency": self.latency, "bandwidth": self.bandwidth}
         given = {name: value for name, value in changes.items() if value is not None}
         if given and self.ranks <= found.ranks_per_node:
             raise ConfigError(
@@ -149,7 +163,7 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
                 f"remove the option, or use more than {found.ranks_per_node} ranks"
             )
         if given:
-            found = _with_far(found, structs.replace(found.far, **given))
+            found = _with_far(found, structs.replace(found.inter_node, **given))
         return structs.replace(found, wire_bytes=self.bytes or 0)
 
 
@@ -161,19 +175,21 @@ def _with_far(network: NetworkSpec, far: LinkSpec) -> NetworkSpec:
     minimum all-reduce time is only ever reduced, because the simulated rounds already
     account for a higher latency.
     """
-    old, measured = network.far, network.allreduce
-    times = far.rate / old.rate if old.rate else 1.0
+    old, measured = network.inter_node, network.allreduce
+    times = far.bandwidth / old.bandwidth if old.bandwidth else 1.0
     later = far.latency - old.latency
     operations = {
-        kind: OperationSpec(max(0.0, cost.seconds + 2 * later), cost.rate * times)
+        kind: OperationSpec(max(0.0, cost.seconds + 2 * later), cost.bandwidth * times)
         for kind, cost in old.operations.items()
     }
     share = 1 + later / (old.latency + old.overhead) if later < 0 else 1.0
     return structs.replace(
         network,
-        far=structs.replace(far, operations=operations),
+        inter_node=structs.replace(far, operations=operations),
         allreduce=structs.replace(
-            measured, seconds=measured.seconds * share, rate=measured.rate * times
+            measured,
+            seconds=measured.seconds * share,
+            bandwidth=measured.bandwidth * times,
         ),
     )
 
@@ -205,18 +221,19 @@ def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
     changes = {
         "study.ranks": asked.ranks,
         "study.repeats": repeats,
-        "compute.seconds": asked.gradient,
+        "compute.seconds": asked.gradient_time,
         **_slowdown(asked),
     }
-    if asked.link_rate is not None:
+    if asked.link_bandwidth is not None:
         ranks = list(range(asked.slow_links))
-        changes["slowdown.links"] = {"ranks": ranks, "rate": asked.link_rate}
+        changes["slowdown.links"] = {"ranks": ranks, "bandwidth": asked.link_bandwidth}
     if asked.target is not None:
         changes["measure.target.loss"] = asked.target
     if asked.study:
         found = _with_control(_own_study(asked, changes))
     else:
         found = read_study(STUDY, _stand_in(asked, samples) | changes)
+    found = structs.replace(found, former_names=False)  # the ranking is not parsed
     return networks.over(found, lambda _: network)
 
 
@@ -340,9 +357,9 @@ def variations(asked: Conditions) -> list[Conditions]:
     """
     slow = 1.0 if asked.slows else VARIATION
     return [
-        structs.replace(asked, gradient=asked.gradient / VARIATION),
-        structs.replace(asked, gradient=asked.gradient * VARIATION),
-        structs.replace(asked, slow=slow, slow_ranks=1, speeds=""),
+        replace(asked, gradient_time=asked.gradient_time / VARIATION),
+        replace(asked, gradient_time=asked.gradient_time * VARIATION),
+        replace(asked, slow=slow, slow_ranks=1, speeds=""),
     ]
 
 
@@ -352,7 +369,7 @@ def slower(asked: Conditions, other: Conditions) -> float:
     The result is at least 1.
     """
     slow = 1.0 if asked.slows else other.slow
-    return max(1.0, slow * other.gradient / asked.gradient)
+    return max(1.0, slow * other.gradient_time / asked.gradient_time)
 
 
 def ending(study: Study, seconds: float) -> Study:
@@ -396,14 +413,15 @@ def map_of(
     samples = SAMPLES * int(max(values.get("ranks", [0])))
     cells = [
         study(
-            structs.replace(asked, **dict(zip(values, each, strict=True))),
+            replace(asked, **dict[str, Any](zip(values, each, strict=True))),
             repeats,
             samples,
         )
         for each in itertools.product(*values.values())
     ]
     trials = tuple(trial for cell in cells for trial in cell.trials)
-    name = "-".join((cells[0].name, *axes))
+    # The results folder is named as in earlier versions, so that its trials are found.
+    name = "-".join((cells[0].name, *(former_name(axis, CONDITIONS) for axis in axes)))
     return structs.replace(cells[0], name=name, trials=trials, tables={})
 
 
@@ -413,12 +431,12 @@ def on_map(asked: Conditions, axes: Container[str]) -> Conditions:
         return asked
     trial = study(asked, 1).trials[0]
     problem = problems.make(trial.problem, trial.seed)
-    return structs.replace(asked, bytes=problem.dimension * problem.dtype.itemsize)
+    return replace(asked, bytes=problem.dimension * problem.dtype.itemsize)
 
 
 def _around(asked: Conditions, name: str) -> Sequence[float]:
     """Return the default values of an axis, including the value in `asked`."""
     own = getattr(asked, name)
     if own is None:  # not overridden, so use the profile's value
-        own = getattr(asked.network().far, name)
+        own = getattr(asked.network().inter_node, name)
     return sorted({*VALUES[name], own})

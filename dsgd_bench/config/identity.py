@@ -17,6 +17,7 @@ from msgspec import Struct, structs
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.compat import renamed_settings
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.input_file import identifying
 from dsgd_bench.spec.strict import Keys, keys_of
@@ -31,7 +32,13 @@ def trial_id(trial: Trial) -> str:
         plugin_facts=None,
         inputs=identifying(trial.inputs),
     )
-    content = msgspec.json.encode(asked(today(trial)), order="sorted")
+    table = asked(today(trial))
+    kind, algorithm = renamed_settings.former_algorithm(
+        trial.algorithm.kind, table["algorithm"]
+    )
+    table["algorithm"] = algorithm | {"kind": kind}
+    renamed_settings.store_codec_costs(table)
+    content = msgspec.json.encode(table, order="sorted")
     return hashlib.sha256(content).hexdigest()[:12]
 
 
@@ -69,7 +76,8 @@ def runnable(trial: Trial) -> Trial:
 def asked(value: Any) -> Any:
     """Return the non-default values of a trial, or of a part of it, as nested dicts.
 
-    Algorithm and problem settings that are unknown to this version are always kept.
+    Fields have the names under which they are stored. Algorithm and problem settings
+    that are unknown to this version are always kept.
     """
     if isinstance(value, Struct):
         fields = keys_of(type(value))
@@ -77,7 +85,11 @@ def asked(value: Any) -> Any:
         settings = table.pop("settings", {})
         tag = value.__struct_config__
         own = {str(tag.tag_field): tag.tag} if tag.tag is not None else {}
-        return own | _unusual(table, fields) | _unusual(settings, _settings(value))
+        stored = dict(
+            zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True)
+        )
+        own |= {stored[name]: item for name, item in _unusual(table, fields).items()}
+        return own | _unusual(settings, _settings(value))
     if isinstance(value, Mapping):
         return {key: asked(item) for key, item in value.items()}
     if isinstance(value, list | tuple):

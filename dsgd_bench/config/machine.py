@@ -5,6 +5,7 @@ from pathlib import Path
 
 from msgspec import structs
 
+from dsgd_bench.compat.renamed_settings import MACHINE_KEYS, current_tables
 from dsgd_bench.config.shipped import MACHINES, machine_file
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
@@ -24,7 +25,8 @@ def read_machine(path: str | PathLike[str]) -> Machine:
     """
     path = machine_file(path)
     try:
-        machine = Machine(**strict.read_table(load(path), strict.keys_of(Machine), ""))
+        tables = current_tables(load(path), MACHINE_KEYS)
+        machine = Machine(**strict.read_table(tables, strict.keys_of(Machine), ""))
         _check_names(machine)
         if not any("{ranks}" in word for word in machine.launcher):
             raise ConfigError(

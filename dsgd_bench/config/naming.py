@@ -3,16 +3,18 @@
 from collections.abc import Container
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.compat.renamed_settings import former_algorithm
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.trial import AlgorithmSpec, Trial
 
 
-def label(algorithm: AlgorithmSpec) -> str:
+def label(algorithm: AlgorithmSpec, *, former_names: bool = False) -> str:
     """Return the algorithm's name followed by its non-default settings.
 
     An algorithm unknown to this version is labeled with all its settings. The `rule`
-    is included if it is not the current one.
+    is included if it is not the current one. With `former_names`, renamed algorithms,
+    settings and codecs appear under their former names.
     """
     known = ALGORITHMS.get(algorithm.kind)
     if known is None:
@@ -22,7 +24,8 @@ def label(algorithm: AlgorithmSpec) -> str:
         for key, (_, default) in known.settings.items()
         if key in algorithm.settings and algorithm.settings[key] == default
     ]
-    return _label(algorithm, defaults, old_rule=algorithm.rule != known.rule)
+    old_rule = algorithm.rule != known.rule
+    return _label(algorithm, defaults, old_rule=old_rule, former_names=former_names)
 
 
 def algorithm_label(trial: Trial) -> str:
@@ -34,12 +37,19 @@ def algorithm_label(trial: Trial) -> str:
 
 
 def _label(
-    algorithm: AlgorithmSpec, omitted: Container[str], *, old_rule: bool = False
+    algorithm: AlgorithmSpec,
+    omitted: Container[str],
+    *,
+    old_rule: bool = False,
+    former_names: bool = False,
 ) -> str:
-    words = [algorithm.kind, *[f"rule {algorithm.rule}"] * old_rule]
-    for key, value in sorted(algorithm.settings.items()):
-        if key not in omitted:
-            words.append(value if isinstance(value, str) else f"{key} {value}")
+    kind = algorithm.kind
+    shown = {k: v for k, v in algorithm.settings.items() if k not in omitted}
+    if former_names:
+        kind, shown = former_algorithm(kind, shown)
+    words = [kind, *[f"rule {algorithm.rule}"] * old_rule]
+    for key, value in sorted(shown.items()):
+        words.append(value if isinstance(value, str) else f"{key} {value}")
     return ", ".join(words)
 
 

@@ -44,8 +44,10 @@ def _simulated(trial: Trial) -> Iterator[tuple[object, str]]:
         "network.model to flows, or remove the key",
     )
     yield (
-        n.model == "flows" and not n.far.rate and n.topology.kind != "switch",
-        "network.topology needs the NIC bandwidth: set network.far.rate",
+        n.model == "flows"
+        and not n.inter_node.bandwidth
+        and n.topology.kind != "switch",
+        "network.topology needs the NIC bandwidth: set network.inter_node.bandwidth",
     )
     yield (
         n.update.busy_rate and not n.update.rate,
@@ -88,15 +90,15 @@ def _ports(trial: Trial) -> Iterator[tuple[object, str]]:
         n.rails > n.ranks_per_node,
         f"network.rails is {n.rails} but network.ranks_per_node is "
         f"{n.ranks_per_node}, and each rank uses one NIC: use at least one rank per "
-        "rail, or fewer rails and a higher network.far.rate",
+        "rail, or fewer rails and a higher network.inter_node.bandwidth",
     )
     yield (
-        n.rates and not n.far.rate,
-        "network.rates needs the NIC bandwidth: set network.far.rate",
+        n.rates and not n.inter_node.bandwidth,
+        "network.rates needs the NIC bandwidth: set network.inter_node.bandwidth",
     )
     yield (
-        n.cpu_rate and not n.far.rate,
-        "network.cpu_rate needs the NIC bandwidth: set network.far.rate",
+        n.cpu_rate and not n.inter_node.bandwidth,
+        "network.cpu_rate needs the NIC bandwidth: set network.inter_node.bandwidth",
     )
     RecordedBandwidths(n.rates)  # the constructors validate their input
     if n.topology.kind == "cables":

@@ -66,7 +66,7 @@ def offered(table: Offers[Any] | None, name: str, folder: Path | None = None) ->
     """Return the name that trials use for a user-supplied component name.
 
     Plug-ins get their pinned name, whether they are given by location or by a name that
-    an installed package registers. All other names are returned unchanged.
+    an installed package registers. A former name becomes the current one.
 
     Raises
     ------
@@ -78,5 +78,5 @@ def offered(table: Offers[Any] | None, name: str, folder: Path | None = None) ->
     if table is not None and base and base not in table:
         place = table.installed().get(base, "")
     if not (place or loader.is_reference(name)):
-        return name
+        return name if table is None else table.current_name(name)
     return loader.pin(f"{place}{colon}{more}" if place else name, folder)

@@ -16,7 +16,9 @@ from msgspec import Meta, Struct, structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import rng
+from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import (
+    former_names,
     former_settings,
     from_dict,
     replaced_settings,
@@ -135,23 +137,28 @@ def read_study(
                 "the study name, which names its results folder, is not valid UTF-8: "
                 "rename the file"
             )
-        tables = _overridden(_tables(source), changes, path.parent)
+        written = _tables(source)
+        tables = _overridden(written, changes, path.parent)
+        former = any(map(former_names.are_used, (written, sweep.override({}, changes))))
         kept, excluded, seed = _trials(tables)
         trials = with_inputs(kept)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
     order = rng.generator(seed, "order").permutation(len(trials))
     shuffled = tuple(trials[i] for i in order)
-    return Study(name, path, shuffled, tuple(excluded), tables)
+    former = former or (isinstance(source, Study) and source.former_names)
+    return Study(name, path, shuffled, tuple(excluded), tables, former)
 
 
 def _overridden(
     tables: Table, changes: Sequence[str] | Mapping[str, Any], folder: Path
 ) -> Table:
     """Return the pinned tables of a study in `folder`, with the changes applied."""
-    overrides = sweep.override({}, changes)
+    overrides = former_names.convert(sweep.override({}, changes))
+    tables = former_names.convert(tables)
+    tables = former_names.without_overridden_settings(tables, overrides)
     tables = replaced_settings.without_replaced_control(tables, overrides)
-    tables = pinned(sweep.override(tables, changes), folder)
+    tables = pinned(sweep.override(tables, changes, former_names.convert), folder)
     return replaced_settings.without_replaced_problem(tables, overrides)
 
 
@@ -240,6 +247,7 @@ def _trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
             values = trial.flat() if exclusions else {}
             if exclusions:
                 spec = trial.algorithm
+                values = renamed_settings.former_trial_values(values) | values
                 values |= former_settings.flat(spec.kind, spec.settings)
             reasons = [e.reason for e in exclusions if e.covers(values)]
             if reasons:
@@ -262,18 +270,23 @@ def _exclusions(tables: Any) -> list[Exclusion]:
     if not isinstance(tables, list):
         raise ConfigError("exclude must be a list of tables: write [[exclude]]")
     known = study_keys.known() | former_settings.keys()
+    for old, new in renamed_settings.ALGORITHM_SETTINGS.items():
+        known[f"algorithm.{old}"] = known[f"algorithm.{new}"]
     found = []
     for table in tables:
         read = strict.read_table(table, strict.keys_of(Exclusion), "exclude")
         when = {}
         for path, value in sweep.leaves(read["when"]):
-            name = ".".join(path).removeprefix("study.")
+            name = renamed_settings.current_key(".".join(path).removeprefix("study."))
             strict.choose(name, known, f"exclude.when: the key {name}")
             type_ = known[name][0]
             several = sweep.is_swept(value, strict.is_list(type_))
+            values = former_names.exclusion_values(name, value if several else [value])
+            if name in when:
+                raise ConfigError(f"exclude.when gives {name} twice: remove one")
             when[name] = tuple(
                 strict.read_value(item, type_, f"exclude.when: {name}")
-                for item in (value if several else [value])
+                for item in values
             )
         found.append(Exclusion(when, read["reason"]))
     return found
@@ -283,11 +296,15 @@ def _combinations(
     table: Table, zips: Sequence[Sequence[str]], repeats: int
 ) -> Iterator[Table]:
     """Yield one table per configuration, with all alternatives and sweeps expanded."""
-    groups = [[_path(name) for name in names] for names in zips]
     sweep.check_count(sweep.how_many(table), "its lists of tables")
     choices = [_with_own_optimizer(choice) for choice in sweep.alternatives(table)]
     swept = [sweep.axes(choice, _takes_list) for choice in choices]
-    sweep.check_zips(groups, {path for axes in swept for path in axes})
+    paths = {path for axes in swept for path in axes}
+    groups = [
+        [former_names.zipped_path(_path(name), paths) for name in names]
+        for names in zips
+    ]
+    sweep.check_zips(groups, paths)
     columns = [sweep.columns(axes, groups) for axes in swept]
     counted = sum(math.prod(map(len, each)) for each in columns)
     names = sorted({".".join(path) for axes in swept for path in axes})
@@ -365,7 +382,8 @@ def _network(table: Any) -> NetworkSpec:
     """Read a [network] table, whose keys override the preset that it names."""
     if isinstance(table, dict) and "preset" in table:
         name = strict.read_value(table["preset"], str, "network.preset")
-        base = msgspec.to_builtins(preset(name))
+        stored = msgspec.to_builtins(preset(name))
+        base = renamed_settings.current_tables(stored, prefix=f"{NETWORK}.")
         given = {key: value for key, value in table.items() if key != "preset"}
         table = sweep.merged(base, given)
     keys = strict.keys_of(NetworkSpec)
@@ -381,6 +399,7 @@ def _section(name: str, table: Any) -> dict[str, Any]:
         "kind"
     ]
     if name == "algorithm":
+        _, table = renamed_settings.current_algorithm(kind, table)
         table = former_settings.converted(kind, table)
     return strict.read_table(
         table, study_keys.keys(name, [kind]), name, kind=kind, home=home

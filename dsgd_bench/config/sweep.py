@@ -39,12 +39,17 @@ WORD = re.compile(r"(^[^=]+=\s*)(?!(?:true|false|inf|nan)$)([A-Za-z~./][\w~./:@-
 """An assignment of an unquoted name or path that is not a TOML literal."""
 
 
-def override(table: Table, changes: Sequence[str] | Mapping[str, Any]) -> Table:
+def override(
+    table: Table,
+    changes: Sequence[str] | Mapping[str, Any],
+    convert: Callable[[Table], Table] = dict,
+) -> Table:
     """Return `table` with overrides applied, such as ``"optimizer.lr=[0.1, 0.2]"``.
 
     An override of a list of alternative tables applies to each of them. A single word
     needs no quotes, since a shell would strip them: ``compute.device=cuda``. Overrides
     can also be a mapping from dotted names to values: ``{"optimizer.lr": [0.1, 0.2]}``.
+    Each override passes through `convert`, as nested tables, before it is merged.
 
     Raises
     ------
@@ -54,16 +59,18 @@ def override(table: Table, changes: Sequence[str] | Mapping[str, Any]) -> Table:
     if isinstance(changes, Mapping):
         for name, value in from_dict.tables(changes).items():
             keys = reversed(name.split("."))
-            table = merged(table, reduce(lambda inner, key: {key: inner}, keys, value))
+            nested = reduce(lambda inner, key: {key: inner}, keys, value)
+            table = merged(table, convert(nested))
         return table
     for change in map(str, [changes] if isinstance(changes, str) else changes):
         try:
-            table = merged(table, user_text.parse_toml(WORD.sub(r'\1"\2"', change)))
+            nested = user_text.parse_toml(WORD.sub(r'\1"\2"', change))
         except ConfigError as error:
             raise ConfigError(
                 f"the override {change[:SHOWN]} {error}; write TABLE.KEY=VALUE with a "
                 "TOML value, and put strings in double quotes"
             ) from None
+        table = merged(table, convert(nested))
     return table
 
 

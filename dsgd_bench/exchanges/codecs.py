@@ -13,19 +13,28 @@ Vectors are decoded and summed in their original precision, because most encodin
 cannot be added, and MPI libraries differ in how they reduce 16-bit floats.
 """
 
-from collections.abc import Callable
-from typing import Literal, Protocol
+from collections.abc import Callable, Mapping
+from typing import Any, Literal, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, blocks, gpu_kernels, on_gpu
+from dsgd_bench.compat.renamed_settings import (
+    ALGORITHM_SETTINGS,
+    CODEC_NAMES,
+    CodecTable,
+    FormerCodecName,
+    former_keywords,
+)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.step_timers import StepTimers
 
 Bytes = NDArray[np.uint8]
 
-CodecName = Literal["whole", "bfloat16", "half", "sign", "top", "stride"]
+CodecName = Literal[
+    "none", "bfloat16", "fp16", "sign", "topk", "stride", FormerCodecName
+]
 
 INDEX_VALUE_BYTES = 8
 """Bytes of one (index, value) pair."""
@@ -61,8 +70,8 @@ class Codec(Protocol):
 class IdentityCodec:
     """The identity codec: no compression."""
 
-    def __init__(self, like: Array, share: float) -> None:
-        del share
+    def __init__(self, like: Array, density: float) -> None:
+        del density
         self.nbytes = like.nbytes
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
@@ -79,8 +88,8 @@ class IdentityCodec:
 class Float16Codec:
     """IEEE half precision (fp16): 11 significant bits, largest value 65,504."""
 
-    def __init__(self, like: Array, share: float) -> None:
-        del share
+    def __init__(self, like: Array, density: float) -> None:
+        del density
         self.nbytes = 2 * like.size
 
     @np.errstate(over="ignore")
@@ -104,8 +113,8 @@ class Float16Codec:
 class BFloat16Codec:
     """The upper 16 bits of a float32: 8 significant bits, with the full range."""
 
-    def __init__(self, like: Array, share: float) -> None:
-        del share
+    def __init__(self, like: Array, density: float) -> None:
+        del density
         self.nbytes = 2 * like.size
         self._parts = blocks(like)
         self._words = np.empty(0 if on_gpu(like) else self._parts[0].stop, np.uint32)
@@ -141,8 +150,8 @@ class BFloat16Codec:
 class SignCodec:
     """Scaled sign compression: one bit per element, plus the mean absolute value."""
 
-    def __init__(self, like: Array, share: float) -> None:
-        del share
+    def __init__(self, like: Array, density: float) -> None:
+        del density
         self.nbytes = FLOAT32_BYTES + -(-like.size // 8)
         self._parts = blocks(like)  # all but the last block pack into whole bytes
 
@@ -188,18 +197,19 @@ class SignCodec:
 class TopKCodec:
     """Top-k sparsification: the largest-magnitude elements, with their indices.
 
-    k is the fraction `share` of all elements. Magnitudes are compared as bit patterns,
-    which preserves their order. NaN sorts above infinity and is therefore sent.
+    k is the fraction `density` of all elements. Magnitudes are compared as bit
+    patterns, which preserves their order. NaN sorts above infinity and is therefore
+    sent.
     """
 
-    def __init__(self, like: Array, share: float) -> None:
+    def __init__(self, like: Array, density: float) -> None:
         if like.size > MAX_TOPK_ELEMENTS:
             raise ConfigError(
-                f"the codec 'top' sends 32-bit indices and cannot encode {like.size:,} "
+                f"codec 'topk' sends 32-bit indices and cannot encode {like.size:,} "
                 f"elements (at most {MAX_TOPK_ELEMENTS:,}): use a smaller model or "
                 "another algorithm.codec"
             )
-        self._count = min(like.size, max(1, round(share * like.size)))
+        self._count = min(like.size, max(1, round(density * like.size)))
         self.nbytes = INDEX_VALUE_BYTES * self._count
         self._parts = blocks(like)
         self._keys = np.empty(0 if on_gpu(like) else like.size, f"u{like.itemsize}")
@@ -262,13 +272,13 @@ class TopKCodec:
 
 
 class StrideCodec:
-    """Strided sparsification: every m-th element for `share` = 1/m.
+    """Strided sparsification: every m-th element for `density` = 1/m.
 
     The offset rotates with `turn`, which all ranks know, so no indices are sent.
     """
 
-    def __init__(self, like: Array, share: float) -> None:
-        self._stride = max(1, round(1 / share)) if share else max(like.size, 1)
+    def __init__(self, like: Array, density: float) -> None:
+        self._stride = max(1, round(1 / density)) if density else max(like.size, 1)
         self.nbytes = FLOAT32_BYTES * -(-like.size // self._stride)
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
@@ -285,14 +295,16 @@ class StrideCodec:
         selected[:] = encoded.view(np.float32)[: selected.size]
 
 
-CODECS: dict[CodecName, Callable[[Array, float], Codec]] = {
-    "whole": IdentityCodec,
-    "bfloat16": BFloat16Codec,
-    "half": Float16Codec,
-    "sign": SignCodec,
-    "top": TopKCodec,
-    "stride": StrideCodec,
-}
+CODECS: dict[CodecName, Callable[[Array, float], Codec]] = CodecTable(
+    {
+        "none": IdentityCodec,
+        "bfloat16": BFloat16Codec,
+        "fp16": Float16Codec,
+        "sign": SignCodec,
+        "topk": TopKCodec,
+        "stride": StrideCodec,
+    }
+)
 """Codec name -> constructor, which takes a template vector and the fraction to send."""
 
 
@@ -305,7 +317,11 @@ class TimedCodec:
         name: CodecName,
         report_work: Callable[[str, int, int], None],
     ) -> None:
-        self._codec, self._name, self._report_work = codec, name, report_work
+        self._codec, self._name, self._report_work = (
+            codec,
+            CODEC_NAMES.get(name, name),
+            report_work,
+        )
         self.nbytes = codec.nbytes
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
@@ -327,10 +343,20 @@ def with_simulated_cost(codec: Codec, name: CodecName, ledger: StepTimers) -> Co
     return codec if ledger.coded is None else TimedCodec(codec, name, ledger.coded)
 
 
-def compressed_fraction(name: CodecName, share: float, dtype: str = "float32") -> float:
+def codec_settings(settings: Mapping[str, Any]) -> tuple[CodecName, float]:
+    """Return the codec and density of an algorithm, which may use the former names."""
+    current = {ALGORITHM_SETTINGS.get(key, key): x for key, x in settings.items()}
+    codec: Any = CODEC_NAMES.get(current["codec"], current["codec"])
+    return codec, current.get("density", 1.0)
+
+
+@former_keywords(ALGORITHM_SETTINGS)
+def compressed_fraction(
+    name: CodecName, density: float, dtype: str = "float32"
+) -> float:
     """Return the ratio of compressed to uncompressed size for a long vector."""
     like = np.empty(1 << 16, dtype)
-    return CODECS[name](like, share).nbytes / like.nbytes
+    return CODECS[name](like, density).nbytes / like.nbytes
 
 
 def allocate_encoded(codec: Codec, like: Array) -> Bytes:

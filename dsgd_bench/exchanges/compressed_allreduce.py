@@ -12,6 +12,7 @@ import numpy as np
 
 from dsgd_bench.arrays import Array, finish, on_gpu
 from dsgd_bench.arrays.updates import pairwise_sum
+from dsgd_bench.compat.renamed_settings import ALGORITHM_SETTINGS, former_keywords
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import (
     CODECS,
@@ -33,7 +34,7 @@ class CompressedAllReduce:
         Template for length, dtype and device. GPU vectors are encoded on the GPU.
     codec : str
         Name in `dsgd_bench.exchanges.codecs.CODECS`.
-    share : float
+    density : float
         Fraction of the elements that a sparsifying codec sends.
     feedback : bool
         Whether to add the compression error to the next vector.
@@ -41,12 +42,13 @@ class CompressedAllReduce:
         This rank's checkpoint state, in which the compression errors are saved.
     """
 
+    @former_keywords(ALGORITHM_SETTINGS)
     def __init__(
         self,
         fabric: Fabric,
         like: Array,
         codec: CodecName,
-        share: float,
+        density: float,
         *,
         feedback: bool,
         state: CheckpointState,
@@ -56,7 +58,9 @@ class CompressedAllReduce:
         ends = [like.size * k // n for k in range(n + 1)]
         self._parts = [slice(ends[k], ends[k + 1]) for k in range(n)]
         self._codecs = [
-            with_simulated_cost(CODECS[codec](like[part], share), codec, fabric.ledger)
+            with_simulated_cost(
+                CODECS[codec](like[part], density), codec, fabric.ledger
+            )
             for part in self._parts
         ]
         local_chunk = like[self._parts[rank]]

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from dsgd_bench.arrays import Array, Scratch, axpy, finish
+from dsgd_bench.compat.renamed_settings import ALGORITHM_SETTINGS, former_keywords
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import (
     CODECS,
@@ -139,23 +140,24 @@ class CompressedGossip(DifferenceGossip):
         This rank's row of the mixing matrix W.
     codec : str
         Name in `dsgd_bench.exchanges.codecs.CODECS`.
-    share : float
+    density : float
         Fraction of the elements that a sparsifying codec sends.
     state : CheckpointState
         This rank's checkpoint state, in which the estimates are saved.
     """
 
+    @former_keywords(ALGORITHM_SETTINGS)
     def __init__(
         self,
         fabric: Fabric,
         like: Array,
         weights: MixingWeights,
         codec: CodecName,
-        share: float,
+        density: float,
         state: CheckpointState,
     ) -> None:
         neighbors = sorted(weights.keys() - {fabric.rank})
         wrapped_codec = with_simulated_cost(
-            CODECS[codec](like, share), codec, fabric.ledger
+            CODECS[codec](like, density), codec, fabric.ledger
         )
         super().__init__(fabric, like, [(weights, neighbors)], wrapped_codec, state)

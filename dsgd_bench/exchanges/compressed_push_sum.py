@@ -5,6 +5,7 @@ for any codec, because a sender subtracts exactly the values that its receivers 
 """
 
 from dsgd_bench.arrays import Array
+from dsgd_bench.compat.renamed_settings import ALGORITHM_SETTINGS, former_keywords
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import CODECS, Bytes, CodecName, with_simulated_cost
 from dsgd_bench.exchanges.compressed_gossip import DifferenceGossip
@@ -16,8 +17,8 @@ from dsgd_bench.graphs import Graph
 class PushSumCodec:
     """A codec for push-sum packets: the uncompressed weight, then the numerator."""
 
-    def __init__(self, packet: Array, codec: CodecName, share: float) -> None:
-        self._codec = CODECS[codec](packet[:-1], share)
+    def __init__(self, packet: Array, codec: CodecName, density: float) -> None:
+        self._codec = CODECS[codec](packet[:-1], density)
         self._start = packet.itemsize
         self.nbytes = self._start + self._codec.nbytes
 
@@ -45,7 +46,7 @@ class CompressedPushSum(PushSumBase):
         Communication graph, with its column-stochastic weights.
     codec : str
         Name in `dsgd_bench.exchanges.codecs.CODECS`.
-    share : float
+    density : float
         Fraction of the elements that a sparsifying codec sends.
     state : CheckpointState
         This rank's checkpoint state.
@@ -56,19 +57,20 @@ class CompressedPushSum(PushSumBase):
         The numerator, to which the caller applies gradients.
     """
 
+    @former_keywords(ALGORITHM_SETTINGS)
     def __init__(
         self,
         fabric: Fabric,
         z: Array,
         graph: Graph,
         codec: CodecName,
-        share: float,
+        density: float,
         state: CheckpointState,
     ) -> None:
         super().__init__(fabric, z, (), True, state)
         packet = self._sum.packet
         wrapped_codec = with_simulated_cost(
-            PushSumCodec(packet, codec, share), codec, fabric.ledger
+            PushSumCodec(packet, codec, density), codec, fabric.ledger
         )
         cycle = incoming_weights(graph, fabric.rank)
         self._differences = DifferenceGossip(

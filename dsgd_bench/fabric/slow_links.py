@@ -55,7 +55,7 @@ def with_slow_links(fabric: Fabric, settings: SlowLinksSpec) -> Fabric:
         The slow links with their latency and bandwidth. If it lists neither ranks nor
         pairs, all links are slow.
     """
-    if fabric.size == 1 or not (settings.seconds or settings.rate):
+    if fabric.size == 1 or not (settings.seconds or settings.bandwidth):
         return fabric
     return SlowLinkFabric(fabric, settings)
 
@@ -160,7 +160,9 @@ class SlowPorts:
         self._fabric, self._rank = fabric, fabric.rank
         self.now = fabric.now
         self.seconds = settings.seconds
-        self.per_byte = BITS_PER_BYTE / settings.rate if settings.rate else 0.0
+        self.per_byte = (
+            BITS_PER_BYTE / settings.bandwidth if settings.bandwidth else 0.0
+        )
         self._ranks = frozenset(settings.ranks)
         self._pairs = frozenset(
             frozenset(map(int, pair.split("-"))) for pair in settings.pairs

@@ -95,10 +95,11 @@ class RunComparison:
         """Yield FOM lines: each configuration's time ratio, and counts of changes."""
         for change in (row.change for _, study in self._studies for row in study):
             if change.comparison:
-                name, ratio = self._name(change.after), change.comparison.ratio
-                yield format_fom(f"after_over_before[{name}]", ratio.value, "1")
-                yield format_fom(f"after_over_before_low[{name}]", ratio.low, "1")
-                yield format_fom(f"after_over_before_high[{name}]", ratio.high, "1")
+                ratio = change.comparison.ratio
+                for name in self._names[config_key(change.after.first)]:
+                    yield format_fom(f"after_over_before[{name}]", ratio.value, "1")
+                    yield format_fom(f"after_over_before_low[{name}]", ratio.low, "1")
+                    yield format_fom(f"after_over_before_high[{name}]", ratio.high, "1")
         results = [change.significance for change in self.changes]
         yield format_fom("points", len(results), "count")
         yield format_fom("points_faster", results.count(Significance.FASTER), "count")
@@ -194,15 +195,18 @@ class RunComparison:
 
     def _name(self, group: RunGroup) -> str:
         """Return a configuration's name, as used in both FOM lines and messages."""
-        return self._names[config_key(group.first)]
+        return self._names[config_key(group.first)][0]
 
     @cached_property
-    def _names(self) -> dict[ConfigKey, str]:
+    def _names(self) -> dict[ConfigKey, list[str]]:
+        """The name of each configuration, followed by its former name if any."""
         groups = group_by_config(self.before.rows) | group_by_config(self.after.rows)
         rows = {name: group.first for name, group in groups.items()}
-        names = fom.trial_names(list(rows.values()), seeds=False)
+        both = fom.with_both_names(list(rows.values()))
+        names = [fom.trial_names(each, seeds=False) for each in both]
         return {
-            name: names[row.trial.study, row.trial.id] for name, row in rows.items()
+            key: list(dict.fromkeys(n[row.trial.study, row.trial.id] for n in names))
+            for key, row in rows.items()
         }
 
 

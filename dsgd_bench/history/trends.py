@@ -21,7 +21,7 @@ from dsgd_bench.history import provenance_diff
 from dsgd_bench.history.archive import commit_hash
 from dsgd_bench.history.run_set import RunSet
 from dsgd_bench.io.escape import token
-from dsgd_bench.report import warnings
+from dsgd_bench.report import former_names, warnings
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
@@ -129,9 +129,11 @@ def _name_configs(
 
 def _matching_filters(name: str, row: RunMetrics) -> set[str]:
     """Return the filters that match a configuration: name components and settings."""
-    settings = row.trial.factors.items()
+    former = former_names.respell(row, former=True)
+    settings = [*row.trial.factors.items(), *former.trial.factors.items()]
+    (former_name,) = fom.trial_names([former], seeds=False).values()
     return {
-        *name.split(","),
+        *f"{name},{former_name}".split(","),
         *(token(f"{k}={labels.format_short(v)}") for k, v in settings),
     }
 

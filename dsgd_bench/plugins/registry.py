@@ -30,6 +30,8 @@ class Offers(MutableMapping[str, Offer]):
     adopt : callable, optional
         Called as ``adopt(name, found)`` to convert a plug-in object into a registry
         entry. It raises `ConfigError` if the object is unsuitable.
+    former_names : mapping of str to str, optional
+        Former name -> current name. Lookups accept both; iteration lists the latter.
     """
 
     def __init__(
@@ -37,8 +39,10 @@ class Offers(MutableMapping[str, Offer]):
         package: str,
         places: Mapping[str, str],
         adopt: Callable[[str, Any], Offer] | None = None,
+        former_names: Mapping[str, str] | None = None,
     ) -> None:
         self.package = package
+        self._former_names = former_names or {}
         self._get = {
             name: partial(_load, package, place) for name, place in places.items()
         }
@@ -46,6 +50,7 @@ class Offers(MutableMapping[str, Offer]):
         self._adopted: dict[str, Offer] = {}
 
     def __getitem__(self, name: str) -> Offer:
+        name = self.current_name(name)
         if name in self._get:
             offer: Offer = self._get[name]()
             return offer
@@ -63,13 +68,19 @@ class Offers(MutableMapping[str, Offer]):
 
     def __contains__(self, name: object) -> bool:
         # The inherited method would import the component.
-        return name in self._get or (isinstance(name, str) and loader.is_known(name))
+        return isinstance(name, str) and (
+            self.current_name(name) in self._get or loader.is_known(name)
+        )
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._get)
 
     def __len__(self) -> int:
         return len(self._get)
+
+    def current_name(self, name: str) -> str:
+        """Return the current name of a component that may have been renamed."""
+        return self._former_names.get(name, name)
 
     def installed(self) -> dict[str, str]:
         """Return the plug-in references registered by other packages, by name.

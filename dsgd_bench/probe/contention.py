@@ -205,7 +205,9 @@ def _simulate_patterns(
     nodes: int, patterns: Sequence[Pattern], duplex: float, crowded: float
 ) -> list[float]:
     """Return the simulated time of each pattern, relative to a single message."""
-    spec = NetworkSpec(far=LinkSpec(rate=BITS_PER_BYTE), duplex=duplex, crowded=crowded)
+    spec = NetworkSpec(
+        inter_node=LinkSpec(bandwidth=BITS_PER_BYTE), duplex=duplex, crowded=crowded
+    )
     network, times = FlowInterconnect(spec, nodes), []
     for pattern in patterns:
         flows = FlowAllocator()

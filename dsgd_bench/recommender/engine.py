@@ -159,20 +159,20 @@ def input_warnings(results: Results) -> list[str]:
 
 def describe_conditions(requested: Conditions) -> str:
     """Describe the requested conditions in one line."""
-    overrides = (requested.latency, "s"), (requested.rate, "bit/s")
+    overrides = (requested.latency, "s"), (requested.bandwidth, "bit/s")
     links = " and ".join(format_si(value, unit) for value, unit in overrides if value)
     network = f"{requested.profile} with {links}" if links else requested.profile
     machine = [
         f"{requested.ranks} ranks over {network}",
         _describe_stragglers(requested),
     ]
-    if requested.link_rate:
-        bandwidth = format_si(requested.link_rate, "bit/s")
+    if requested.link_bandwidth:
+        bandwidth = format_si(requested.link_bandwidth, "bit/s")
         machine.append(f"{requested.slow_links} with a link of {bandwidth}")
     workload = (
         requested.study,
         f"model size {requested.bytes / 1e6:g} MB" if requested.bytes else "",
-        f"gradient time {requested.gradient:g} s",
+        f"gradient time {requested.gradient_time:g} s",
         "" if requested.target is None else f"target loss {requested.target:g}",
     )
     return f"{', '.join(machine)}: {', '.join(filter(None, workload))}"
@@ -248,6 +248,6 @@ def _simulate_together(
 
 def _describe_variation(requested: Conditions, other: Conditions) -> str:
     """Describe how the variation `other` differs from the requested conditions."""
-    if other.gradient != requested.gradient:
-        return f"a gradient time of {format_si(other.gradient, 's')}"
+    if other.gradient_time != requested.gradient_time:
+        return f"a gradient time of {format_si(other.gradient_time, 's')}"
     return f"one worker {other.slow:g} times slower" if other.slows else "no straggler"

@@ -77,9 +77,9 @@ def _build_trial(
     }
     links = trial.slowdown.links
     if scenario.network != 1.0:
-        rate = _scale_bandwidth(links.rate, scenario.network)
+        rate = _scale_bandwidth(links.bandwidth, scenario.network)
         links = structs.replace(
-            links, rate=rate, seconds=links.seconds / scenario.network
+            links, bandwidth=rate, seconds=links.seconds / scenario.network
         )
     return structs.replace(
         trial,
@@ -89,7 +89,7 @@ def _build_trial(
         compute=ComputeSpec("emulated"),
         slowdown=SlowdownSpec(links=links) if scenario.links else SlowdownSpec(),
         budget=BudgetSpec(samples=int(measured["samples_done"].sum())),
-        measure=MeasureSpec(copies=3),
+        measure=MeasureSpec(snapshots=3),
         network=structs.replace(network, wire_bytes=measured.model_bytes),
     )
 
@@ -102,14 +102,17 @@ def scale_network(network: NetworkSpec, factor: float) -> NetworkSpec:
     allreduce = structs.replace(
         original,
         seconds=original.seconds / factor,
-        rate=_scale_bandwidth(original.rate, factor),
+        bandwidth=_scale_bandwidth(original.bandwidth, factor),
     )
-    near, far = _scale_link(network.near, factor), _scale_link(network.far, factor)
+    near, far = (
+        _scale_link(network.intra_node, factor),
+        _scale_link(network.inter_node, factor),
+    )
     cables = tuple(_scale_table_line(line, factor) for line in network.topology.cables)
     return structs.replace(
         network,
-        near=near,
-        far=far,
+        intra_node=near,
+        inter_node=far,
         allreduce=allreduce,
         topology=structs.replace(network.topology, cables=cables),
         rates=tuple(_scale_table_line(line, factor) for line in network.rates),
@@ -118,14 +121,16 @@ def scale_network(network: NetworkSpec, factor: float) -> NetworkSpec:
 
 def _scale_link(link: LinkSpec, factor: float) -> LinkSpec:
     operations = {
-        kind: OperationSpec(cost.seconds / factor, _scale_bandwidth(cost.rate, factor))
+        kind: OperationSpec(
+            cost.seconds / factor, _scale_bandwidth(cost.bandwidth, factor)
+        )
         for kind, cost in link.operations.items()
     }
     return structs.replace(
         link,
         latency=link.latency / factor,
         overhead=link.overhead / factor,
-        rate=_scale_bandwidth(link.rate, factor),
+        bandwidth=_scale_bandwidth(link.bandwidth, factor),
         operations=operations,
     )
 

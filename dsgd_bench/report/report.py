@@ -31,6 +31,7 @@ from dsgd_bench.report.file_names import (
     VALIDATION,
     is_unrelated_file,
 )
+from dsgd_bench.report.former_names import respell, were_used
 from dsgd_bench.report.html import page
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
@@ -285,10 +286,14 @@ class StudyStatus:
             if not (run.trial.facts and run.trial.facts.control)
         )
 
-    def fom_lines(self, spelling: fom.Spelling = "both") -> Iterator[str]:
+    def fom_lines(
+        self, spelling: fom.Spelling = "both", *, both_names: bool = True
+    ) -> Iterator[str]:
         """Yield the figures of merit, see `fom.fom_lines`."""
         states = [state for _, state in self.states]
-        return fom.fom_lines(self.rows, self.verified, states, spelling)
+        return fom.fom_lines(
+            self.rows, self.verified, states, spelling, both_names=both_names
+        )
 
     def mllog(self) -> Iterator[str]:
         """Yield the MLPerf log lines of every trial that passes verification."""
@@ -305,7 +310,9 @@ class StudyStatus:
 
 
 @np.errstate(all="ignore")  # damaged traces can contain infinities
-def read_report(*folders: Path, ids: Collection[str] | None = None) -> Report:
+def read_report(
+    *folders: Path, ids: Collection[str] | None = None, former_names: bool | None = None
+) -> Report:
     """Read every finished or failed trial under `folders`, without writing files.
 
     Parameters
@@ -314,6 +321,9 @@ def read_report(*folders: Path, ids: Collection[str] | None = None) -> Report:
         Results folders, each containing one or more studies.
     ids : collection of str, optional
         Read only the trials with these ids.
+    former_names : bool, optional
+        Whether to label trials with the former names of renamed settings. By default,
+        they are used if the last report in each study folder used them.
 
     Raises
     ------
@@ -321,9 +331,12 @@ def read_report(*folders: Path, ids: Collection[str] | None = None) -> Report:
         If a folder has no finished or failed trial.
     """
     outermost = _outermost_folders(folders)
-    unsorted = [
-        StudyReport.of(each) for folder in outermost for each in collect(folder, ids)
-    ]
+    collected = [each for folder in outermost for each in collect(folder, ids)]
+    if former_names is None:
+        former_names = all(were_used(each.folder) for each in collected)
+    for each in collected:
+        each.rows = [respell(row, former=former_names) for row in each.rows]
+    unsorted = [StudyReport.of(each) for each in collected]
     studies = sorted(unsorted, key=lambda study: study.name)
     command = shlex.join(["dsgd-bench", "report", *map(str, folders)])
     return Report(tuple(_disambiguate_names(studies)), command)

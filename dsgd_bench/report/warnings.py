@@ -49,7 +49,7 @@ LEGACY_REMEDY = (
 )
 NO_TRAFFIC = "no-traffic"
 LOWER_LR = "optimizer.lr for all algorithms."
-SPARSE_OR_SIGN_CODECS = ("sign", "top", "stride")
+SPARSE_OR_SIGN_CODECS = ("sign", "topk", "stride")
 
 
 @dataclass(frozen=True)
@@ -418,7 +418,7 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
             f" ({format_number(run.target.seconds)} s) has a resolution of only"
             f" {format_number(run.target.resolution)} s, because snapshots were far"
             " apart at the crossing. Smaller differences are not significant. Raise"
-            " measure.copies, or lower study.budget."
+            " measure.snapshots, or lower study.budget."
         )
 
 
@@ -577,9 +577,9 @@ def _sent_nothing(config: ConfigSummary) -> bool:
 def _compression_cause(settings: Mapping[str, Any]) -> str:
     """Return advice if compression can explain the divergence, otherwise ``""``."""
     codec = settings.get("codec")
-    if codec == "half":
+    if codec == "fp16":
         return (
-            "The codec half (fp16) overflows above 65,504, whatever the learning rate:"
+            "The codec fp16 overflows above 65,504, whatever the learning rate:"
             ' set algorithm.codec = "bfloat16", or normalize the data.'
         )
     if "gamma" in settings and codec in SPARSE_OR_SIGN_CODECS:

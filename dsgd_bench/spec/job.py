@@ -46,7 +46,8 @@ class Job(Struct, frozen=True, forbid_unknown_fields=True):
         TraceError
             If the file cannot be written.
         """
-        text = msgspec.json.format(msgspec.json.encode(self), indent=2)
+        table = msgspec.structs.asdict(self) | {"trial": self.trial.to_stored()}
+        text = msgspec.json.format(msgspec.json.encode(table), indent=2)
         try:
             files.write_bytes(path, text)
         except OSError as error:

@@ -2,14 +2,16 @@
 
 from typing import Annotated, Literal
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
+from dsgd_bench.compat.renamed_settings import LINK_FIELDS, former_attributes
 from dsgd_bench.spec.batch import LocalSpec, SlurmSpec
 from dsgd_bench.spec.ranges import Duration, Few, KnownRate, PacketBytes, Rate
 
 ETHERNET_MTU = 1500
 
 
+@former_attributes(LINK_FIELDS)
 class LinksSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """Bandwidth of the hosts' network links, in bit/s per direction; 0 means unknown.
 
@@ -23,7 +25,7 @@ class LinksSpec(Struct, frozen=True, forbid_unknown_fields=True):
     counters of the network devices.
     """
 
-    rate: Rate = 0.0
+    bandwidth: Rate = field(default=0.0, name="rate")
     hosts: dict[str, KnownRate] = {}
     mtu: PacketBytes = ETHERNET_MTU
 

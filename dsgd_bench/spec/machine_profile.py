@@ -10,6 +10,11 @@ from typing import Any, Literal, TypeAlias
 import msgspec
 from msgspec import Struct, structs
 
+from dsgd_bench.compat.renamed_settings import (
+    CODEC_NAMES,
+    with_current_keys,
+    with_former_keys,
+)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, user_text
 from dsgd_bench.io.escape import valid_utf8
@@ -213,6 +218,11 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
     codecs: dict[str, CodecSpec] = {}
     name: str = ""
 
+    def __post_init__(self) -> None:
+        structs.force_setattr(
+            self, "codecs", with_current_keys(self.codecs, CODEC_NAMES)
+        )
+
     def network(self, ranks: int, ranks_per_node: int | None = None) -> NetworkSpec:
         """Return the network model of this machine for `ranks` ranks.
 
@@ -245,8 +255,8 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         near, far = self.pairs.get(NEAR, {}), self.pairs.get(FAR, {})
         return NetworkSpec(
             name=self.name,
-            near=_link(near),
-            far=_link(far or near),
+            intra_node=_link(near),
+            inter_node=_link(far or near),
             ranks_per_node=per_node,
             allreduce=self._allreduce(ranks),
             progress=self._progress(),
@@ -301,7 +311,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         counts = sorted(self.allreduce)
         nearest = max((n for n in counts if n <= ranks), default=counts[0])
         found = self.allreduce[nearest]
-        return AllReduceSpec(seconds=found.seconds, rate=found.rate)
+        return AllReduceSpec(seconds=found.seconds, bandwidth=found.rate)
 
     def _progress(self) -> Literal["hardware", "thread", "none"]:
         """Return the source of inter-node RMA progress, if a thread may be started."""
@@ -320,6 +330,8 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
             If it cannot be written.
         """
         content = valid_utf8(msgspec.to_builtins(self))
+        if self.codecs:
+            content["codecs"] = with_former_keys(content["codecs"], CODEC_NAMES)
         text = msgspec.json.format(msgspec.json.encode(content), indent=1)
         try:
             files.write_bytes(path, text + b"\n")

@@ -1,14 +1,24 @@
 """LogGP parameters of simulated networks, and named presets.
 
 A message occupies its sender for `overhead` seconds (o), passes through the node's NIC
-at `rate` bit/s (8 / G), and arrives `latency` seconds later (L). An RMA operation is a
-request and a reply, so a zero-byte one takes 2 (L + o) unless a measured cost is given.
+at `bandwidth` bit/s (8 / G), and arrives `latency` seconds later (L). An RMA operation
+is a request and a reply, so a zero-byte one takes 2 (L + o) unless a measured cost is
+given.
+
+A field with a different `name` is stored in JSON under that name.
 """
 
 from typing import Literal
 
-from msgspec import Struct
+from msgspec import Struct, field, structs
 
+from dsgd_bench.compat.renamed_settings import (
+    CODEC_NAMES,
+    LINK_FIELDS,
+    NETWORK_FIELDS,
+    former_attributes,
+    with_current_keys,
+)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.ranges import (
     Bytes,
@@ -31,13 +41,15 @@ Operation = Literal["get", "put", "fetch", "accumulate", "word"]
 """RMA operations; ``word`` is an atomic operation on a single word."""
 
 
+@former_attributes(LINK_FIELDS)
 class OperationSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """Measured cost of an RMA operation: zero-byte time and bandwidth in bit/s."""
 
     seconds: Seconds = 0.0
-    rate: Rate = 0.0
+    bandwidth: Rate = field(default=0.0, name="rate")
 
 
+@former_attributes(LINK_FIELDS)
 class LinkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """Cost model of a link.
 
@@ -47,7 +59,7 @@ class LinkSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Seconds from leaving the sender's NIC to arriving at the receiver's NIC.
     overhead : float
         Seconds for which a message or RMA operation occupies the initiating rank.
-    rate : float
+    bandwidth : float
         Bandwidth of a NIC in bit/s per direction; 0 means unlimited.
     operations : dict
         Measured costs of RMA operations, by name.
@@ -55,21 +67,22 @@ class LinkSpec(Struct, frozen=True, forbid_unknown_fields=True):
 
     latency: Seconds = 0.0
     overhead: Seconds = 0.0
-    rate: Rate = 0.0
+    bandwidth: Rate = field(default=0.0, name="rate")
     operations: dict[Operation, OperationSpec] = {}
 
 
+@former_attributes(LINK_FIELDS)
 class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """Algorithm and performance limits of the all-reduce.
 
     ``auto`` selects the fastest of the three algorithms for each size. A zero-byte
-    all-reduce takes at least `seconds`. `rate` caps the algorithm bandwidth (model size
-    divided by all-reduce time) in bit/s; with 0, only the links limit it.
+    all-reduce takes at least `seconds`. `bandwidth` caps the algorithm bandwidth (model
+    size divided by all-reduce time) in bit/s; with 0, only the links limit it.
     """
 
     algorithm: Literal["auto", "ring", "recursive-doubling", "rabenseifner"] = "auto"
     seconds: Seconds = 0.0
-    rate: Rate = 0.0
+    bandwidth: Rate = field(default=0.0, name="rate")
 
 
 class BackgroundSpec(Struct, frozen=True, forbid_unknown_fields=True):
@@ -101,7 +114,7 @@ class TopologySpec(Struct, frozen=True, forbid_unknown_fields=True):
     spines : int
         Number of spine switches in a fat tree.
     cables : tuple of str
-        Lines "from,to,rate" for the kind ``cables``; see `fabric.virtual.link_graph`.
+        Lines "from,to,bandwidth" for kind ``cables``; see `fabric.virtual.link_graph`.
     """
 
     kind: Literal["switch", "two-level", "fat-tree", "dragonfly", "cables"] = "switch"
@@ -136,7 +149,13 @@ class UpdateSpec(Struct, frozen=True, forbid_unknown_fields=True):
     busy_rate: Rate = 0.0
     codecs: dict[str, CodecSpec] = {}
 
+    def __post_init__(self) -> None:
+        structs.force_setattr(
+            self, "codecs", with_current_keys(self.codecs, CODEC_NAMES)
+        )
 
+
+@former_attributes(NETWORK_FIELDS)
 class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """A simulated network.
 
@@ -144,7 +163,7 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     ----------
     name : str
         Name of the preset or machine profile that it is based on, shown in tables.
-    far, near : LinkSpec
+    inter_node, intra_node : LinkSpec
         The inter-node link, which uses a NIC of each node, and the intra-node link.
     ranks_per_node : int
         Number of ranks per node, assigned in blocks of consecutive ranks.
@@ -165,8 +184,8 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     background : BackgroundSpec
         Background traffic from other users.
     rates : tuple of str
-        Lines "seconds,node,rate", each setting the bandwidth of a node's NICs from that
-        time on.
+        Lines "seconds,node,bandwidth", each setting the bandwidth of a node's NICs from
+        that time on.
     wire_bytes : int
         Size of the model on the wire; 0 means its actual size.
     seed : int
@@ -190,8 +209,8 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     name: str = ""
-    far: LinkSpec = LinkSpec()
-    near: LinkSpec = LinkSpec()
+    inter_node: LinkSpec = field(default=LinkSpec(), name="far")
+    intra_node: LinkSpec = field(default=LinkSpec(), name="near")
     ranks_per_node: Ranks = 1
     allreduce: AllReduceSpec = AllReduceSpec()
     eager: Bytes = 65_536
@@ -210,12 +229,16 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     cpu_rate: Rate = 0.0
 
 
-_SHARED_MEMORY = LinkSpec(latency=5e-7, overhead=2e-7, rate=80e9)
+_SHARED_MEMORY = LinkSpec(latency=5e-7, overhead=2e-7, bandwidth=80e9)
 
 
-def _preset(name: str, rate: float, latency: float, overhead: float) -> NetworkSpec:
-    far = LinkSpec(latency=latency, overhead=overhead, rate=rate)
-    return NetworkSpec(name=name, far=far, near=_SHARED_MEMORY, model="flows")
+def _preset(
+    name: str, bandwidth: float, latency: float, overhead: float
+) -> NetworkSpec:
+    link = LinkSpec(latency=latency, overhead=overhead, bandwidth=bandwidth)
+    return NetworkSpec(
+        name=name, inter_node=link, intra_node=_SHARED_MEMORY, model="flows"
+    )
 
 
 PRESETS = {

@@ -16,6 +16,7 @@ from typing import Annotated, Any, Literal, get_args, get_origin
 import msgspec
 from msgspec import inspect
 
+from dsgd_bench.compat.renamed_settings import CODEC_NAMES
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.ranges import LEAST, TINY
 from dsgd_bench.spec.source import PINNED
@@ -318,7 +319,10 @@ def show(value: Any) -> str:
 def _names(info: inspect.Type) -> tuple[Any, ...]:
     """Return the names that a type is restricted to; empty for other types."""
     if isinstance(info, inspect.LiteralType):
-        return tuple(info.values)
+        values = info.values  # former names are accepted, but not advertised
+        return tuple(
+            each for each in values if CODEC_NAMES.get(str(each)) not in values
+        )
     if isinstance(info, inspect.Metadata):
         return tuple((info.extra or {}).get(NAMES, ()))
     return ()

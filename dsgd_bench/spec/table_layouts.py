@@ -25,9 +25,15 @@ FACTOR = InputColumn(
 )
 
 _BIT_RATE = f"bit/s from {SLOWEST:g} to {FASTEST:g}"
-RATE = InputColumn(("rate",), minimum=SLOWEST, maximum=FASTEST, expected=_BIT_RATE)
+RATE = InputColumn(
+    ("bandwidth", "rate"), minimum=SLOWEST, maximum=FASTEST, expected=_BIT_RATE
+)
 CABLE_RATE = InputColumn(
-    ("rate",), minimum=SLOWEST, maximum=FASTEST, expected=_BIT_RATE, optional=True
+    ("bandwidth", "rate"),
+    minimum=SLOWEST,
+    maximum=FASTEST,
+    expected=_BIT_RATE,
+    optional=True,
 )
 
 _END = "the number of a node or the name of a switch"

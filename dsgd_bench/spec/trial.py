@@ -10,8 +10,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
+from dsgd_bench.compat import renamed_settings
+from dsgd_bench.compat.renamed_settings import (
+    LINK_FIELDS,
+    MEASURE_FIELDS,
+    former_attributes,
+)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.network import NetworkSpec
@@ -67,7 +73,9 @@ class AlgorithmSpec(
     rule: Count = 1
 
     def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(self, "settings", _tupled(self.settings))
+        kind, settings = renamed_settings.current_algorithm(self.kind, self.settings)
+        msgspec.structs.force_setattr(self, "kind", kind)
+        msgspec.structs.force_setattr(self, "settings", _tupled(settings))
 
 
 class ScheduleSpec(
@@ -160,24 +168,25 @@ class ComputeSpec(
     precision: Literal["float32", "tf32", "bfloat16"] = "float32"
 
 
+@former_attributes(LINK_FIELDS)
 class SlowLinksSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
     """Slow links emulated in software; all links if `ranks` and `pairs` are empty.
 
-    `rate` limits the bandwidth in bit/s per direction, and `seconds` is latency added
+    `bandwidth` is the limit in bit/s per direction, and `seconds` is latency added
     after transmission. A value of 0 disables the limit or the latency.
     """
 
     ranks: tuple[Rank, ...] = ()
     pairs: tuple[Pair, ...] = ()
     seconds: Pause = 0.0
-    rate: Rate = 0.0
+    bandwidth: Rate = field(default=0.0, name="rate")
 
     @property
     def label(self) -> str:
         """A short description of the slow links for tables; empty if there are none."""
-        words = [_bits(self.rate)] if self.rate else []
+        words = [_bits(self.bandwidth)] if self.bandwidth else []
         if self.seconds:
             words.append(f"{nearly(self.seconds * 1e3)} ms later")
         if not words:
@@ -225,12 +234,13 @@ class BudgetSpec(
     epochs: Positive | None = None
 
 
+@former_attributes(MEASURE_FIELDS)
 class MeasureSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
     """Target loss or accuracy, and evaluation settings.
 
-    The loss curve has at most `copies` intervals. If the training set has more than
+    The loss curve has at most `snapshots` intervals. If the training set has more than
     `sample` samples, the loss is estimated from that many; with 0 it is always exact.
     `final_average` affects the time to target: "charged" includes the time to form the
     average model if no rank holds it, and "free" excludes it, as most papers do.
@@ -238,7 +248,7 @@ class MeasureSpec(
 
     target_loss: AnyNumber | None = None
     target_accuracy: Share | None = None
-    copies: Copies = 40
+    snapshots: Copies = field(default=40, name="copies")
     sample: Sample = 8192
     final_average: Literal["charged", "free"] = "charged"
 
@@ -299,9 +309,19 @@ class Trial(
     plugin_facts: PluginFacts | None = None
     inputs: tuple[InputFile, ...] = ()
 
+    def to_stored(self) -> dict[str, Any]:
+        """Return the trial as built-in types, under the names that files store."""
+        table: dict[str, Any] = msgspec.to_builtins(self, order="deterministic")
+        algorithm = table["algorithm"]
+        algorithm["kind"], algorithm["settings"] = renamed_settings.former_algorithm(
+            algorithm["kind"], algorithm["settings"]
+        )
+        renamed_settings.store_codec_costs(table)
+        return table
+
     def to_json(self) -> str:
         """Return the trial as JSON with sorted keys."""
-        return msgspec.json.encode(self, order="sorted").decode()
+        return msgspec.json.encode(self.to_stored(), order="sorted").decode()
 
     @classmethod
     def from_json(cls, text: str | bytes) -> "Trial":
@@ -342,6 +362,8 @@ class Study(Struct, frozen=True):
         Trials that the study excludes, each with the reason.
     tables : dict
         The TOML tables from which the study was built.
+    former_names : bool
+        Whether the study is written with former names, which its report then uses too.
     """
 
     name: str
@@ -349,6 +371,7 @@ class Study(Struct, frozen=True):
     trials: tuple[Trial, ...]
     excluded: tuple[tuple[Trial, str], ...] = ()
     tables: dict[str, Any] = {}
+    former_names: bool = False
 
     def __repr__(self) -> str:
         ranks = sorted({trial.ranks for trial in self.trials})

@@ -24,6 +24,9 @@ from dsgd_bench.spec.trial import Study, Trial
 SNAPSHOT_FILE = "trials.jsonl"
 """File in a job's folder with one resolved trial per line."""
 
+FORMER_NAMES = "former-names"
+"""Empty file in a job's folder that records `Study.former_names`."""
+
 MAX_COPIED_BYTES = 256 * 2**20
 """Larger inputs are not copied; a job refuses to run if such an input has changed."""
 
@@ -33,7 +36,9 @@ def input_store(study_folder: Path) -> Path:
     return study_folder / JOBS_FOLDER / "inputs"
 
 
-def write(job_folder: Path, trials: Sequence[Trial]) -> None:
+def write(
+    job_folder: Path, trials: Sequence[Trial], *, former_names: bool = False
+) -> None:
     """Write the trials of a job into its folder, and copy their inputs.
 
     Raises
@@ -45,6 +50,8 @@ def write(job_folder: Path, trials: Sequence[Trial]) -> None:
     """
     lines = "".join(f"{trial.to_json()}\n" for trial in trials)
     files.write_text(job_folder / SNAPSHOT_FILE, lines)
+    if former_names:
+        files.write_text(job_folder / FORMER_NAMES, "")
     store = input_store(job_folder.parents[1])
     for file, trial in {file: t for t in trials for file in t.inputs}.items():
         inputs.verify(trial, store)
@@ -79,7 +86,8 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
         copies |= inputs.verify(trial, input_store(job_folder.parents[1]))
         _check_rule(trial, path)
     input_files.redirect(copies)
-    return Study(study_file.stem, study_file, tuple(trials))
+    former_names = (job_folder / FORMER_NAMES).exists()
+    return Study(study_file.stem, study_file, tuple(trials), former_names=former_names)
 
 
 def _check_rule(trial: Trial, path: Path) -> None:

@@ -227,11 +227,13 @@ def _max_server_steps(
         return 0.0
     messages_per_worker = steps / setup.every
     messages = setup.workers * messages_per_worker
-    if not seconds or not network.far.rate:
+    if not seconds or not network.inter_node.bandwidth:
         return messages
     # NIC bandwidth limits all but each worker's last message and intra-node messages.
     shard_bytes = wire_bytes / setup.servers
-    nic_limit = seconds * network.far.rate / (8 * shard_bytes) + setup.workers
+    nic_limit = (
+        seconds * network.inter_node.bandwidth / (8 * shard_bytes) + setup.workers
+    )
     return min(messages, nic_limit + (network.ranks_per_node - 1) * messages_per_worker)
 
 

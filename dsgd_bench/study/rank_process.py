@@ -239,7 +239,7 @@ def run_trial(
     machine = job.machine
     with stopping.StopMonitor(machine.stop_margin) as stop_monitor:
         description = fabric.describe()
-        description["links"] = msgspec.structs.asdict(machine.links)
+        description["links"] = msgspec.to_builtins(machine.links)
         if fabric.rank == 0:
             description |= provenance.collect() | {
                 "libmpi_path": environment.libmpi_path()

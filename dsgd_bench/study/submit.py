@@ -260,7 +260,9 @@ def _create_job_folder(
         folder.mkdir(parents=True)
         created = True
         _write_job_files(folder, submission, group, text)
-        job_snapshot.write(folder, group.trials)
+        job_snapshot.write(
+            folder, group.trials, former_names=submission.study.former_names
+        )
         record.write(folder)
     except ConfigError:
         _remove_job_folder(folder)

@@ -51,7 +51,7 @@ class EvaluationLimits(Struct, frozen=True):
 
     def intervals(self, measure: MeasureSpec) -> int:
         """Return the number of equal intervals between the points of the loss curve."""
-        return int(min(measure.copies, self.points - 1))
+        return int(min(measure.snapshots, self.points - 1))
 
     def includes_workers(self, interval: int, intervals: int) -> bool:
         """Return whether local models are evaluated at the end of an interval."""

@@ -31,7 +31,7 @@ from dsgd_bench.trial.evaluation_limits import choose_limits
 from dsgd_bench.trial.target_search import BLOCK_RATIO, EvaluationPoint, TargetSearch
 
 FRAMES_BYTES = 256 * 2**20
-"""Memory limit up to which the search may keep more than `measure.copies` frames."""
+"""Memory limit up to which the search may keep more than `measure.snapshots` frames."""
 
 
 @dataclass
@@ -55,7 +55,7 @@ def frame_capacity(trial: Trial, problem: Problem) -> int:
     else:  # a block is an interval of the loss curve
         needed = 2 * grid.TIMES_PER_OCTAVE
     nbytes = trial.ranks * problem.dimension * problem.dtype.itemsize
-    return min(needed, max(4, trial.measure.copies, FRAMES_BYTES // nbytes))
+    return min(needed, max(4, trial.measure.snapshots, FRAMES_BYTES // nbytes))
 
 
 class LiveEvaluation:

@@ -28,7 +28,7 @@ from dsgd_bench.spec.trial import MeasureSpec
 from dsgd_bench.trace import grid
 
 EXTRA_BYTES, EXTRA_COUNT = 32 * 2**20, 1024
-"""Limits up to which a trial with a target keeps more than `measure.copies`."""
+"""Limits up to which a trial with a target keeps more than `measure.snapshots`."""
 
 NEAR_TARGET_BOOST = 8.0
 """Priority multiplier for snapshots near the target."""
@@ -59,8 +59,8 @@ class Snapshot:
 def snapshot_capacity(measure: MeasureSpec, model_bytes: int) -> int:
     """Return the maximum number of snapshots that a rank keeps."""
     if not measure.has_target:
-        return measure.copies
-    return max(measure.copies, min(EXTRA_COUNT, EXTRA_BYTES // model_bytes))
+        return measure.snapshots
+    return max(measure.snapshots, min(EXTRA_COUNT, EXTRA_BYTES // model_bytes))
 
 
 class Snapshots:

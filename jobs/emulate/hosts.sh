@@ -5,7 +5,7 @@ set -euo pipefail
 usage() {
     cat <<'END'
 usage: hosts.sh [--prefix P] COMMAND
-  up [-n HOSTS] [--rate RATE] [--slow HOST=RATE]...
+  up [-n HOSTS] [--bandwidth RATE] [--slow HOST=RATE]...
                        create host1, host2, ... (default: 4, at 200mbit) and ctl, which
                        runs mpiexec; if they exist, only set their bandwidths
   shape HOST RATE      set the bandwidth of a host's link in both directions
@@ -181,7 +181,7 @@ up() {
     while (($#)); do
         case $1 in
             -n) count=${2-} ;;
-            --rate) rate=${2-} ;;
+            --bandwidth | --rate) rate=${2-} ;;
             --slow) slow+=("${2-}") ;;
             *) fail "unknown option '$1' for up: see hosts.sh -h" ;;
         esac

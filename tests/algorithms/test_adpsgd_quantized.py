@@ -37,7 +37,7 @@ def run(size: int, kind: str, **settings: Any) -> list[RankRecord]:
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
 def test_full_width_words_match_adpsgd(size: int) -> None:
-    ours = run(size, "adpsgd-coded", word="whole", theta=16.0)
+    ours = run(size, "adpsgd-quantized", word="whole", theta=16.0)
     for one, other in zip(ours, run(size, "adpsgd"), strict=True):
         # the quantization step is 2^-59
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
@@ -46,7 +46,7 @@ def test_full_width_words_match_adpsgd(size: int) -> None:
 @short
 def test_traffic_is_one_word_per_element(word: str) -> None:
     for one, other in zip(
-        run(3, "adpsgd-coded", word=word, theta=4.0), run(3, "adpsgd"), strict=True
+        run(3, "adpsgd-quantized", word=word, theta=4.0), run(3, "adpsgd"), strict=True
     ):
         assert (
             one.bytes_submitted * 8 == other.bytes_submitted * np.dtype(word).itemsize
@@ -141,8 +141,8 @@ def test_pending_changes_do_not_overflow_while_owner_computes(
     expected, whole = average_with_idle_rank(world, Replicas)
     np.testing.assert_allclose(models, expected, rtol=0, atol=2.0**-6)
     np.testing.assert_allclose(models.sum(axis=0), 6.0, rtol=0, atol=1e-12)
-    low, high = ALGORITHMS["adpsgd-coded"].models(
-        ALGORITHMS["adpsgd-coded"].setup({"word": word}, 2)
+    low, high = ALGORITHMS["adpsgd-quantized"].models(
+        ALGORITHMS["adpsgd-quantized"].setup({"word": word}, 2)
     )
     assert low * whole < sent <= high * whole
 

@@ -31,7 +31,9 @@ def run(
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 8])
 def test_uncompressed_matches_allreduce_bit_for_bit(size: int) -> None:
     ours = World(size).run(
-        lambda fabric: run_rank(fabric, "allreduce-coded", settings={"codec": "whole"})
+        lambda fabric: run_rank(
+            fabric, "allreduce-compressed", settings={"codec": "whole"}
+        )
     )
     theirs = World(size).run(lambda fabric: run_rank(fabric, "allreduce"))
     for one, other in zip(ours, theirs, strict=True):
@@ -44,7 +46,7 @@ def test_model_reflects_all_gradients_except_residuals(
 ) -> None:
     """x_T = x_0 - lr (sum of mean gradients - mean e_i - e)."""
     settings = {"codec": name, "share": 0.3}
-    records = run(world, size, "allreduce-coded", settings=settings)
+    records = run(world, size, "allreduce-compressed", settings=settings)
     spent = np.mean([w.gradient_sum for w in records], axis=0)
     kept = [w.state.arrays for w in records if w.state.arrays.get("lost") is not None]
     if size > 1:
@@ -69,7 +71,7 @@ def distance_from_optimum(feedback: bool) -> float:
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(
             fabric,
-            "allreduce-coded",
+            "allreduce-compressed",
             steps=1500,
             compute=0.0,
             settings=settings,

@@ -52,7 +52,7 @@ def test_models_follow_paper_recursion(
 ) -> None:
     """Q = C(X - Xh); Xh <- Xh + Q; X <- X + gamma (W - I) Xh."""
     gamma = 0.4
-    records = run(world, size, codec=codec, share=SHARE, gamma=gamma, graph="star")
+    records = run(world, size, codec=codec, density=SHARE, gamma=gamma, graph="star")
     weights = graphs.make("star", size).weights()
     x = np.array([w.models[0] for w in records])
     known = np.zeros_like(x)
@@ -70,7 +70,7 @@ def test_sender_and_receiver_keep_same_estimate(
     world: Ranks, size: int, codec: CodecName
 ) -> None:
     """s_i = sum_j w_ij xh_j, so sum_i x_i moves by exactly -lr sum_i g_i."""
-    records = run(world, size, codec=codec, share=SHARE)
+    records = run(world, size, codec=codec, density=SHARE)
     known = np.array([w.state.arrays["sent"] for w in records])
     around = [w.state.arrays["sent around"] for w in records]
     expected = graphs.make("ring", size).weights() @ known
@@ -84,7 +84,7 @@ def test_sender_and_receiver_keep_same_estimate(
 def test_uncompressed_matches_adapt_then_combine(
     world: Ranks, size: int, graph: str
 ) -> None:
-    ours = run(world, size, codec="whole", gamma=1.0, graph=graph)
+    ours = run(world, size, codec="none", gamma=1.0, graph=graph)
     theirs = run(world, size, "dpsgd-atc", graph=graph)
     for one, other in zip(ours, theirs, strict=True):
         # rounding error from summing differences instead of models
@@ -106,6 +106,6 @@ def remaining_disagreement(**settings: Any) -> float:
 
 
 def test_reaches_consensus_unless_gamma_is_too_large() -> None:
-    assert remaining_disagreement(codec="top", share=0.1) < 0.1
-    assert remaining_disagreement(codec="stride", share=0.1) < 0.1
-    assert remaining_disagreement(codec="top", share=0.1, gamma=1.0) > 1
+    assert remaining_disagreement(codec="topk", density=0.1) < 0.1
+    assert remaining_disagreement(codec="stride", density=0.1) < 0.1
+    assert remaining_disagreement(codec="topk", density=0.1, gamma=1.0) > 1

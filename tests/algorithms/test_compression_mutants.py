@@ -42,13 +42,16 @@ def test_detects_estimate_updated_with_uncompressed_difference(
 
     monkeypatch.setattr(DifferenceGossip, "_update_estimates", exact)
     assert_fails(
-        test_choco.test_sender_and_receiver_keep_same_estimate, VirtualRanks(), 3, "top"
+        test_choco.test_sender_and_receiver_keep_same_estimate,
+        VirtualRanks(),
+        3,
+        "topk",
     )
     assert_fails(
         test_sgp_compressed.test_sender_and_receiver_keep_same_estimate,
         VirtualRanks(),
         3,
-        "top",
+        "topk",
     )
 
 

@@ -28,7 +28,7 @@ def test_models_follow_paper_recursion(
     """
 
     def work(fabric: Fabric) -> RankRecord:
-        settings = {"codec": codec, "share": SHARE}
+        settings = {"codec": codec, "density": SHARE}
         return run_rank(fabric, "ef21", steps=STEPS, settings=settings)
 
     records = world.together(size, work)
@@ -62,7 +62,7 @@ def distance_from_optimum(kind: str) -> float:
 
     def work(fabric: Fabric) -> RankRecord:
         more: dict[str, Any] = {"slope": slope, "optimizer": OptimizerSpec(lr=0.2)}
-        settings = {"codec": "top", "share": 0.4}
+        settings = {"codec": "topk", "density": 0.4}
         return run_rank(fabric, kind, steps=150, compute=0.0, settings=settings, **more)
 
     final = World(3).run(work)[0].final
@@ -72,4 +72,4 @@ def distance_from_optimum(kind: str) -> float:
 def test_topk_converges_on_non_iid_data() -> None:
     """Classic error feedback oscillates, because the local gradients do not vanish."""
     assert distance_from_optimum("ef21") < 1e-5
-    assert distance_from_optimum("allreduce-coded") > 1e-2
+    assert distance_from_optimum("allreduce-compressed") > 1e-2

@@ -59,7 +59,7 @@ def make_trial(kind: str, slowdown: SlowdownSpec | None = None) -> Trial:
         compute=ComputeSpec("emulated", 0.01),
         slowdown=slowdown or SlowdownSpec(),
         budget=BudgetSpec(seconds=SECONDS),
-        measure=MeasureSpec(copies=12),  # fewer than steps, so they are thinned out
+        measure=MeasureSpec(snapshots=12),  # fewer than steps, so they are thinned out
     )
 
 

@@ -31,7 +31,7 @@ NETWORKS = {
     "adpsgd": (2e-5, 8e6),
     "adpsgd-overlapped": (2e-5, 8e6),
     "adpsgd-waitfree": (2e-5, 8e6),
-    "adpsgd-coded": (2e-5, 8e6),
+    "adpsgd-quantized": (2e-5, 8e6),
     "acid": (2e-5, 8e6),
     "swift": (2e-5, 1e9),
     "osgp": (2e-5, 1e9),
@@ -86,8 +86,8 @@ def test_cost_model_matches_protocol_staleness(
     kind: str, size: int, slowdown: SlowdownSpec
 ) -> None:
     latency, rate = NETWORKS[kind]
-    far = LinkSpec(latency=latency / 2, rate=8 * rate)  # an operation is a round trip
-    priced = Interconnect(NetworkSpec(far=far), size)
+    far = LinkSpec(latency=latency / 2, bandwidth=8 * rate)  # RMA is a round trip
+    priced = Interconnect(NetworkSpec(inter_node=far), size)
     protocol = AdversarialNetwork(latency=latency, bandwidth=rate)
     result, seconds = simulate_staleness(kind, priced, size, slowdown)
     expected, whole = simulate_staleness(kind, protocol, size, slowdown)

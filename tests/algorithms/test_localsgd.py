@@ -25,7 +25,7 @@ def test_averaging_every_step_matches_allreduce(world: Ranks, size: int) -> None
 
 def test_sparta_at_full_density_averages_every_step(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
-        ours = run_rank(fabric, "sparta", steps=8, settings={"share": 1.0})
+        ours = run_rank(fabric, "sparta", steps=8, settings={"density": 1.0})
         return ours, run_rank(fabric, "localsgd", steps=8, settings={"every": 1})
 
     for ours, theirs in world.together(size, work):
@@ -35,7 +35,7 @@ def test_sparta_at_full_density_averages_every_step(world: Ranks, size: int) -> 
 def test_sparta_averages_every_element_in_turn(world: Ranks, size: int) -> None:
     records = world.together(
         size,
-        lambda fabric: run_rank(fabric, "sparta", steps=9, settings={"share": 0.3}),
+        lambda fabric: run_rank(fabric, "sparta", steps=9, settings={"density": 0.3}),
     )
     models = np.array([w.models for w in records])
     for step in range(1, 10):

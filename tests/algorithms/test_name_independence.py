@@ -68,7 +68,7 @@ def simulate_cached(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., T
             compute=ComputeSpec("emulated", 0.01),
             slowdown=SlowdownSpec("constant", (0,), factor),
             budget=BudgetSpec(steps=12),
-            measure=MeasureSpec(target_loss=1e-3, copies=8),
+            measure=MeasureSpec(target_loss=1e-3, snapshots=8),
         )
         folder = tmp_path_factory.mktemp(kind)
         return simulated(trial, folder, World(RANKS, NETWORK))

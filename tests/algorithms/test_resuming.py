@@ -59,9 +59,9 @@ SETTINGS: dict[str, dict[str, Any]] = {
     "odsgd": {"warmup": 9},  # one stop during the warm-up, one after it
     "asgd-adaptive": {"allowed": 1e9},  # no gradient is scaled down
     "ringmaster": {"limit": 10**9},
-    "allreduce-coded": {"codec": "top", "share": 0.3},  # has error-feedback state
-    "choco": {"codec": "top", "share": 0.3},
-    "ef21": {"codec": "top", "share": 0.3},
+    "allreduce-compressed": {"codec": "topk", "density": 0.3},  # error-feedback state
+    "choco": {"codec": "topk", "density": 0.3},
+    "ef21": {"codec": "topk", "density": 0.3},
     "powersgd": {"r": 1},
     "diloco": {"every": 2, "tau": 1, "fragments": 2},  # a mean is always in flight
     "overlap-localsgd": {"every": 2},  # likewise
@@ -70,8 +70,8 @@ SETTINGS: dict[str, dict[str, Any]] = {
     "localsgd": {"every": 4},  # a stop between two averagings
     "postlocal": {"every": 4, "after": 0.8},  # 400 samples: after 10 steps of 4 x 8
     "sgp": {"graph": "one-peer-exponential"},
-    "adpsgd-coded": {"word": "whole", "theta": 16.0},  # models differ by more than 1
-    "sgp-coded": {"codec": "top", "share": 0.3},
+    "adpsgd-quantized": {"word": "none", "theta": 16.0},  # models differ by more than 1
+    "sgp-compressed": {"codec": "topk", "density": 0.3},
 }
 STATEFUL = OptimizerSpec(
     lr=0.3,
@@ -113,7 +113,7 @@ def make_trial(kind: str, ranks: int, **more: Any) -> Trial:
         algorithm=AlgorithmSpec(kind, SETTINGS.get(kind, {})),
         problem=ProblemSpec("softmax", batch=8, dtype="float64", settings=CLASSES),
         compute=ComputeSpec("emulated", 0.01),
-        measure=MeasureSpec(copies=12),  # fewer than steps, so they are thinned out
+        measure=MeasureSpec(snapshots=12),  # fewer than steps, so they are thinned out
         **options,
     )
 

@@ -37,7 +37,7 @@ on_graphs = pytest.mark.parametrize(
 def run(
     world: Ranks,
     size: int,
-    kind: str = "sgp-coded",
+    kind: str = "sgp-compressed",
     steps: int = STEPS,
     **settings: Any,
 ) -> list[RankRecord]:
@@ -58,7 +58,7 @@ def test_models_follow_the_recursion(
 ) -> None:
     """Q = C(X - Xh); Xh <- Xh + Q; X <- X + gamma (P - I) Xh; w alike; Z = X / w."""
     gamma = 0.4
-    records = run(world, size, codec=codec, share=SHARE, gamma=gamma, graph=graph)
+    records = run(world, size, codec=codec, density=SHARE, gamma=gamma, graph=graph)
     edges = graphs.make(graph, size)
     x, w = np.array([each.models[0] for each in records]), np.ones(size)
     known = np.zeros((edges.period, *x.shape))
@@ -78,7 +78,7 @@ def test_sender_and_receiver_keep_same_estimate(
     world: Ranks, size: int, codec: Codec
 ) -> None:
     """So only gradients change the sum of the numerators, and weights sum to n."""
-    records = run(world, size, codec=codec, share=SHARE, graph="star")
+    records = run(world, size, codec=codec, density=SHARE, graph="star")
     known = np.array([each.state.arrays["sent"] for each in records])
     around = [each.state.arrays["sent around"] for each in records]
     expected = graphs.make("star", size).shares() @ known
@@ -92,7 +92,7 @@ def test_sender_and_receiver_keep_same_estimate(
 
 @on_graphs
 def test_uncompressed_matches_sgp(world: Ranks, size: int, graph: str) -> None:
-    ours = run(world, size, codec="whole", graph=graph)
+    ours = run(world, size, codec="none", graph=graph)
     theirs = run(world, size, "sgp", graph=graph)
     for one, other in zip(ours, theirs, strict=True):
         # rounding error from summing differences instead of numerators
@@ -101,14 +101,14 @@ def test_uncompressed_matches_sgp(world: Ranks, size: int, graph: str) -> None:
 
 def final_models(codec: str, graph: str, slope: GradientFunction, steps: int) -> Array:
     """Return five workers' models after `steps` steps from different initial models."""
-    settings = {"codec": codec, "share": SHARE, "graph": graph}
+    settings = {"codec": codec, "density": SHARE, "graph": graph}
     more: dict[str, Any] = {"compute": 0.0, "optimizer": OptimizerSpec(lr=0.05)}
 
     def work(fabric: Fabric) -> RankRecord:
         start = initial_model(fabric.rank)
         return run_rank(
             fabric,
-            "sgp-coded",
+            "sgp-compressed",
             slope=slope,
             steps=steps,
             start=start,

@@ -39,7 +39,9 @@ def walks(size: int, kind: str, seed: int = 0, **options: Any) -> list[RankRecor
             fabric, kind, start=initial_model_for(kind, fabric.rank), steps=6
         )
 
-    spec = NetworkSpec(far=INTER_NODE_LINK, near=INTRA_NODE_LINK, **options)
+    spec = NetworkSpec(
+        inter_node=INTER_NODE_LINK, intra_node=INTRA_NODE_LINK, **options
+    )
     world = World(size, create_interconnect(spec, size, model_bytes=56), seed)
     return world.run(work)
 
@@ -68,10 +70,12 @@ def test_codec_time_is_modeled_for_all_encoded_and_decoded_bytes(
 
     def update_seconds(codec: str) -> float:
         update = UpdateSpec(codecs={codec: rates})
-        spec = NetworkSpec(far=INTER_NODE_LINK, update=update, wire_bytes=8000 * scale)
+        spec = NetworkSpec(
+            inter_node=INTER_NODE_LINK, update=update, wire_bytes=8000 * scale
+        )
         return sum(World(3, create_interconnect(spec, 3, model_bytes=8000)).run(work))
 
-    assert update_seconds("top") == 0.0
+    assert update_seconds("topk") == 0.0
     monkeypatch.setitem(CODECS, "sign", Counted)
     # the push-sum weight adds one element
     assert update_seconds("sign") == pytest.approx(sum(expected), rel=2e-3)

@@ -60,7 +60,7 @@ def make_trial(
         problem=QUADRATIC,
         budget=BudgetSpec(steps=steps),
         optimizer=OptimizerSpec(lr=lr or C * (workers / steps) ** 0.5),
-        measure=MeasureSpec(copies=260),
+        measure=MeasureSpec(snapshots=260),
     )
 
 

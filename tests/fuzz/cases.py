@@ -53,7 +53,7 @@ kind = ["adpsgd", "sgp", "asgd"]
 mode = "emulated"
 seconds = 0.001
 [measure]
-copies = 4
+snapshots = 4
 """
 SMALL = STUDY.replace('["adpsgd", "sgp", "asgd"]', '"adpsgd"').replace("12", "4")
 FIGURES = 0.01

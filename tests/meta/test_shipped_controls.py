@@ -41,7 +41,7 @@ def test_the_tuned_control_takes_three_times_as_long_as_allreduce(name, tmp_path
     tables = tables_of(name)
     del tables["slowdown"]
     tables["study"]["budget"] = {"steps": 180}
-    tables["measure"]["copies"] = 30
+    tables["measure"]["snapshots"] = 30
     tables["algorithm"] = [
         {"kind": "allreduce"},
         {"kind": "independent", "optimizer": {"lr": [0.2, 0.3, 0.4]}},
@@ -120,7 +120,7 @@ def test_a_winner_that_never_communicates_gets_a_warning(every, warned, tmp_path
         "algorithm": [{"kind": "allreduce"}, {"kind": "localsgd", "every": every}],
         "compute": {"mode": "emulated", "seconds": 0.01},
         "network": {"preset": "ethernet-10", "wire_bytes": 10**8},
-        "measure": {"target": {"loss": 1.8}, "copies": 8},
+        "measure": {"target": {"loss": 1.8}, "snapshots": 8},
     }
     found = db.simulate(study, results=tmp_path, progress=False)
     texts = [str(each) for each in found.warnings]

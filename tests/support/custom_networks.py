@@ -11,12 +11,14 @@ from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
 MESSAGE_BYTES = 200_000
 """Size of a message that takes 20 ms without contention, at 100 ns per byte."""
 
-INTER_NODE_LINK = LinkSpec(rate=8e7)
+INTER_NODE_LINK = LinkSpec(bandwidth=8e7)
 
 
 def network_spec(*cables: str, model: Any = "flows", **options: Any) -> NetworkSpec:
     topology = TopologySpec("cables", cables=cables) if cables else TopologySpec()
-    return NetworkSpec(far=INTER_NODE_LINK, model=model, topology=topology, **options)
+    return NetworkSpec(
+        inter_node=INTER_NODE_LINK, model=model, topology=topology, **options
+    )
 
 
 def arrivals_ms(

@@ -9,11 +9,11 @@ from tests.support.worlds import RankFunction
 
 LATENCY, OVERHEAD, BANDWIDTH = 1e-3, 1e-4, 8e6  # a byte takes a microsecond
 
-INTER_NODE_LINK = LinkSpec(latency=LATENCY, overhead=OVERHEAD, rate=BANDWIDTH)
+INTER_NODE_LINK = LinkSpec(latency=LATENCY, overhead=OVERHEAD, bandwidth=BANDWIDTH)
 
-INTRA_NODE_LINK = LinkSpec(latency=1e-5, overhead=1e-6, rate=8e8)
+INTRA_NODE_LINK = LinkSpec(latency=1e-5, overhead=1e-6, bandwidth=8e8)
 
-DEFAULT_SPEC = NetworkSpec(far=INTER_NODE_LINK, near=INTRA_NODE_LINK)
+DEFAULT_SPEC = NetworkSpec(inter_node=INTER_NODE_LINK, intra_node=INTRA_NODE_LINK)
 
 MESSAGE_BYTES = 10_000
 
@@ -24,7 +24,8 @@ ONE_WAY_SECONDS = OVERHEAD + LATENCY
 
 def make_interconnect(size: int, **options: Any) -> Interconnect:
     return Interconnect(
-        NetworkSpec(far=INTER_NODE_LINK, near=INTRA_NODE_LINK, **options), size
+        NetworkSpec(inter_node=INTER_NODE_LINK, intra_node=INTRA_NODE_LINK, **options),
+        size,
     )
 
 

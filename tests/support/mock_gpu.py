@@ -199,7 +199,7 @@ def _check_kernel_operands(name: str, operands: list[Any]) -> None:
     _check_same_layout(*vectors)
 
 
-CODECS = {"bfloat16": "bfloat16", "half": "half", "signs": "sign", "largest": "top"}
+CODECS = {"bfloat16": "bfloat16", "half": "fp16", "signs": "sign", "largest": "topk"}
 """Format name used by the kernels -> name of the matching codec."""
 
 

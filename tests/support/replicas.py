@@ -44,7 +44,7 @@ LOCKED = algorithms_using(
 
 FREQUENT_AVERAGING = {
     "adpsgd-waitfree": {"interval": 1e-5},
-    "adpsgd-coded": {"theta": 1.0},
+    "adpsgd-quantized": {"theta": 1.0},
 }
 """Settings with which an algorithm averages once per `MinimalWorker` gradient.
 

@@ -75,7 +75,7 @@ def make_trial(
         compute=ComputeSpec(mode="emulated", seconds=COMPUTE_SECONDS),
         slowdown=SlowdownSpec(kind="constant", ranks=(0,), factor=factor),
         budget=BudgetSpec(seconds=seconds),
-        measure=MeasureSpec(target_loss=target, copies=20),
+        measure=MeasureSpec(target_loss=target, snapshots=20),
     )
 
 

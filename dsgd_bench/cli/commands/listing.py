@@ -144,10 +144,10 @@ def _network_preset_table() -> Table:
     headings = ("network preset", "bandwidth", "latency", "overhead per message")
     table = create_table(*headings)
     for name, network in PRESETS.items():
-        link = network.far
+        link = network.inter_node
         table.add_row(
             f"{name} (default)" if name == DEFAULT else name,
-            f"{link.rate / 1e9:g} Gbit/s",
+            f"{link.bandwidth / 1e9:g} Gbit/s",
             f"{link.latency * 1e6:g} us",
             f"{link.overhead * 1e6:g} us",
         )

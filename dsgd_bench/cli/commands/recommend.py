@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from dsgd_bench.cli.arguments import Subparsers, add_command, add_results_option
 from dsgd_bench.cli.exit_codes import FAILED
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
+from dsgd_bench.compat.renamed_flags import add_renamed_option
+from dsgd_bench.compat.renamed_settings import CONDITIONS
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing, user_text
 from dsgd_bench.spec import argument_types
@@ -44,11 +46,11 @@ def _parse_slowdown_factor(text: str) -> float:
 
 AXIS_PARSERS: dict[str, Callable[[str], float]] = {
     "latency": argument_types.parse_duration,
-    "rate": parse_bandwidth,
+    "bandwidth": parse_bandwidth,
     "slow": _parse_slowdown_factor,
     "ranks": argument_types.parse_rank_count,
     "bytes": argument_types.parse_model_size,
-    "gradient": argument_types.parse_duration,
+    "gradient_time": argument_types.parse_duration,
 }
 """Conditions that can be axes of a winner map, and the parser of each."""
 
@@ -81,10 +83,11 @@ def _parse_slow_links(text: str) -> tuple[int, float]:
 
 
 def _parse_axes(text: str) -> Axes:
-    """Parse two axes, each with optional values, such as "latency,rate=1G:10G"."""
+    """Parse two axes with optional values, such as "latency,bandwidth=1G:10G"."""
     axes: Axes = {}
     for item in re.split("[,\N{MULTIPLICATION SIGN}]", text):
         name, separator, values = item.partition("=")
+        name = CONDITIONS.get(name, name).replace("-", "_")
         if name not in AXIS_PARSERS:
             raise argparse.ArgumentTypeError(
                 f"'{name[:MAX_QUOTED_CHARS]}'{nearest(name, AXIS_PARSERS)} is not a "
@@ -99,7 +102,8 @@ def _parse_axes(text: str) -> Axes:
         axes[name] = tuple(sorted(points))
     if len(axes) != 2:
         raise argparse.ArgumentTypeError(
-            f"'{text[:MAX_QUOTED_CHARS]}' does not name two axes: write latency,rate"
+            f"'{text[:MAX_QUOTED_CHARS]}' does not name two axes: write "
+            "latency,bandwidth"
         )
     return axes
 
@@ -111,7 +115,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "recommend",
         DESCRIPTION,
         "dsgd-bench recommend --ranks 64 --profile ethernet-25 --slow 1:4",
-        "dsgd-bench recommend --ranks 16 --map latency,rate",
+        "dsgd-bench recommend --ranks 16 --map latency,bandwidth",
     )
     add = command.add_argument
     _add_cluster_options(command)
@@ -137,7 +141,7 @@ def add_parser(subparsers: Subparsers) -> None:
         type=_parse_axes,
         metavar="AXIS,AXIS",
         help="vary two conditions and plot the fastest algorithm for each pair of "
-        "values, such as latency,rate or slow,ranks=8:64; the axes are "
+        "values, such as latency,bandwidth or slow,ranks=8:64; the axes are "
         f"{', '.join(AXIS_PARSERS)} (default: no map)",
     )
     add_results_option(command)
@@ -169,8 +173,9 @@ def _add_cluster_options(command: argparse.ArgumentParser) -> None:
         help="inter-node latency in seconds, or with a unit, such as 50us "
         "(default: from the profile)",
     )
-    add(
-        "--rate",
+    add_renamed_option(
+        command,
+        "--bandwidth",
         type=parse_bandwidth,
         metavar="R",
         help="inter-node bandwidth in bit/s; K, M and G are powers of 1000 "
@@ -209,8 +214,9 @@ def _add_workload_options(command: argparse.ArgumentParser) -> None:
         help="model size in bytes; K, M and G are powers of 1024 (default: 100 "
         "MB, as for ResNet-50, or the model size of --study)",
     )
-    add(
-        "--gradient",
+    add_renamed_option(
+        command,
+        "--gradient-time",
         type=argument_types.parse_duration,
         default=0.3,
         metavar="S",
@@ -311,13 +317,13 @@ def _build_conditions(arguments: argparse.Namespace) -> "Conditions":
         ranks=arguments.ranks,
         profile=arguments.profile,
         bytes=arguments.model_bytes,
-        gradient=arguments.gradient,
+        gradient_time=arguments.gradient_time,
         slow=slow,
         slow_ranks=slow_ranks,
         speeds=speeds,
         latency=arguments.latency,
-        rate=arguments.rate,
-        link_rate=link_rate,
+        bandwidth=arguments.bandwidth,
+        link_bandwidth=link_rate,
         slow_links=slow_links,
         study=arguments.study,
         target=arguments.target,

@@ -82,7 +82,7 @@ def execute(arguments: argparse.Namespace) -> int:
         with show_study_progress(study) as display:
             return runner.run_study(study, machine, arguments.results, display)
 
-    outcome, study = run_until_significant(study, run_all, arguments.until_told)
+    outcome, study = run_until_significant(study, run_all, arguments.until_significant)
     output = OutputMode.choose(arguments)
     return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
 
@@ -137,7 +137,7 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
                 return cast("Study | None", fabric.gather(decision)[0])
 
         outcome, study = run_until_significant(
-            study, run_all, arguments.until_told, broadcast_decision
+            study, run_all, arguments.until_significant, broadcast_decision
         )
         with rank_process.heartbeat_only_watchdog(
             fabric

@@ -122,7 +122,7 @@ def execute(arguments: argparse.Namespace) -> int:
                 study, arguments.results, display, arguments.j
             )
 
-    outcome, study = run_until_significant(study, run_all, arguments.until_told)
+    outcome, study = run_until_significant(study, run_all, arguments.until_significant)
     output = OutputMode.choose(arguments)
     return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
 

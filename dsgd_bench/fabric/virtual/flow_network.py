@@ -192,9 +192,9 @@ class FlowInterconnect(Interconnect):
         """Start the flows of a collective, which `rank` is the last to enter.
 
         If its time on idle links exceeds the time of its inter-node traffic, all rounds
-        are stretched proportionally. `allreduce.rate` is a limit of the MPI library, so
-        all-reduces queue for it without loading the links; modeling it as longer rounds
-        would create contention on links that have spare capacity.
+        are stretched proportionally. `allreduce.bandwidth` is a limit of the MPI
+        library, so all-reduces queue for it without loading the links; modeling it as
+        longer rounds would create contention on links that have spare capacity.
 
         Returns None if the collective has no inter-node traffic.
         """
@@ -263,6 +263,6 @@ def create_interconnect(
     seed: int = 0,
 ) -> Interconnect:
     """Create a trial's network model, with parameters as for `Interconnect`."""
-    uses_flows = spec.model == "flows" and spec.far.rate
+    uses_flows = spec.model == "flows" and spec.inter_node.bandwidth
     model = FlowInterconnect if uses_flows else Interconnect
     return model(spec, size, model_bytes=model_bytes, slow=slow, seed=seed)

@@ -2,7 +2,7 @@
 
 A line "from,to,rate" defines a link with `rate` bit/s in each direction. Nodes are
 numbers and switches are names; "0-15,leaf0,10e9" gives each of 16 nodes its own link to
-leaf0. The default bandwidth is the NIC bandwidth, `far.rate`.
+leaf0. The default bandwidth is the NIC bandwidth, `inter_node.bandwidth`.
 """
 
 from collections import Counter, defaultdict
@@ -54,7 +54,7 @@ class LinkGraph:
         self._hops: dict[str, dict[str, int]] = {}
         for line in network.topology.cables:
             first, second, rate = _parse_link(line)
-            self._connect(first, second, rate or network.far.rate)
+            self._connect(first, second, rate or network.inter_node.bandwidth)
         self.ports: list[tuple[str, float]] = []
         for node in range(-(-ranks // network.ranks_per_node)):
             self.ports += self._node_ports(node, ranks, network.ranks_per_node)

@@ -152,7 +152,9 @@ class Interconnect:
         self.link_graph = (
             LinkGraph(spec, size) if spec.topology.kind == "cables" else None
         )
-        nic_per_byte = [per_byte(spec.far.rate)] * (self.nodes[-1] + 1) * rails
+        nic_per_byte = (
+            [per_byte(spec.inter_node.bandwidth)] * (self.nodes[-1] + 1) * rails
+        )
         if self.link_graph is not None:
             nic_per_byte = [
                 max(nic_per_byte[0], per_byte(rate))
@@ -165,7 +167,7 @@ class Interconnect:
         fractions = available_fractions(spec, seed, slowest)
         self._out = [*map(Port, slowest, fractions)]
         self._in = [*map(Port, slowest, fractions)]
-        self._near, self._far = LinkCosts(spec.near), LinkCosts(spec.far)
+        self._near, self._far = LinkCosts(spec.intra_node), LinkCosts(spec.inter_node)
         idle, busy = spec.update.rate, spec.update.busy_rate or spec.update.rate
         size_on_wire = model_bytes * self.scale
         self._update = size_on_wire * per_byte(idle), size_on_wire * per_byte(busy)
@@ -327,8 +329,8 @@ class Interconnect:
         return float(self._fastest_algorithm(kind, nbytes, now).seconds[rank] - latency)
 
     def _library_limit_seconds(self, kind: Collective, nbytes: float) -> float:
-        """Return the lower bound on the payload's time set by `allreduce.rate`."""
-        rate = self.spec.allreduce.rate
+        """Return the lower bound on the payload's time set by `allreduce.bandwidth`."""
+        rate = self.spec.allreduce.bandwidth
         return nbytes * BITS_PER_BYTE / rate if rate and kind == "all-reduce" else 0.0
 
     def _fastest_algorithm(
@@ -383,9 +385,9 @@ class LinkCosts:
 
     def __init__(self, link: LinkSpec) -> None:
         self.latency, self.overhead = link.latency, link.overhead
-        self.per_byte = per_byte(link.rate)
+        self.per_byte = per_byte(link.bandwidth)
         self._measured = {
-            kind: (cost.seconds, per_byte(cost.rate))
+            kind: (cost.seconds, per_byte(cost.bandwidth))
             for kind, cost in link.operations.items()
         }
         self._round_trip = 2 * (link.latency + link.overhead)

@@ -89,7 +89,7 @@ class SlowLinkCosts:
 
     def __init__(self, settings: SlowLinksSpec | None, ports: list[int]) -> None:
         self._seconds = settings.seconds if settings else 0.0
-        self._per_byte = per_byte(settings.rate) if settings else 0.0
+        self._per_byte = per_byte(settings.bandwidth) if settings else 0.0
         self._pairs: dict[frozenset[int], dict[int, Port]] = {}
         self._slow_ports: set[int] = set()
         if settings is not None:

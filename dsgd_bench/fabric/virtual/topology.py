@@ -58,7 +58,7 @@ class BuiltInTopology:
         self._ports, groups = ports, -(-ports // self._group)
         path_count = {"fat-tree": spec.spines, "dragonfly": max(groups - 1, 1)}
         self._path_count = path_count.get(spec.kind, 1)
-        rate = 1 / per_byte(network.far.rate)
+        rate = 1 / per_byte(network.inter_node.bandwidth)
         self._rate = self._group * rate / spec.oversubscription / self._path_count
         self._links: dict[LinkEnds, Link] = {}
 

@@ -20,6 +20,7 @@ from dsgd_bench import __version__
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import ERROR, JOB, READY, TRACE
+from dsgd_bench.report import former_names
 from dsgd_bench.report.export import bundle_unpacking
 from dsgd_bench.report.export.bundle_comparison import (
     RELATIVE_TOLERANCE,
@@ -123,7 +124,8 @@ def create_bundle(
         root = Path(scratch).absolute()
         staging = StagingFolder(root / RESULTS, policy)
         staging.add(original.studies)
-        with _published_report(root) as report:
+        former = any(former_names.are_in(each.rows) for each in original.studies)
+        with _published_report(root, former=former) as report:
             if not (written := report.write(REPORT)).complete:
                 raise TraceError(written.remarks[-1])
             (root / README).write_text(_readme(report), encoding="utf-8")
@@ -155,7 +157,8 @@ def check_bundle(bundle: Path, max_bytes: int | None = None) -> BundleCheck:
             if trial.trace.is_file():
                 rewriting.unseal_if_damaged(trial.trace)
         try:
-            with _published_report(root) as report:
+            former = former_names.were_used(root / REPORT)
+            with _published_report(root, former=former) as report:
                 comparison = _compare(report, root)
         except TraceError:
             raise TraceError(
@@ -178,10 +181,10 @@ def code_digest() -> str:
 
 
 @contextmanager
-def _published_report(root: Path) -> Iterator[Report]:
+def _published_report(root: Path, *, former: bool) -> Iterator[Report]:
     """Read a bundle's results from within its folder, so all paths are relative."""
     with chdir(root):
-        yield read_report(Path(RESULTS))
+        yield read_report(Path(RESULTS), former_names=former)
 
 
 def _readme(report: Report) -> str:

@@ -17,6 +17,7 @@ from dsgd_bench.config import former_settings, naming
 from dsgd_bench.io.escape import token
 from dsgd_bench.io.fom_line import format_fom
 from dsgd_bench.io.trial_folder import TrialOutcome
+from dsgd_bench.report import former_names
 from dsgd_bench.report.export.metrics import (
     ALL_REDUCE,
     FOM_METRICS,
@@ -47,6 +48,8 @@ def fom_lines(
     verified: Sequence[TrialVerification],
     states: Sequence[str],
     spelling: Spelling = "both",
+    *,
+    both_names: bool = True,
 ) -> Iterator[str]:
     """Yield the figures of merit of each trial, followed by the trial counts.
 
@@ -59,13 +62,17 @@ def fom_lines(
     states : sequence of str
         Outcome of each trial; see `collect.CollectedTrials`.
     spelling : str
-        Whether a renamed setting appears under its ``"current"`` name, its ``"former"``
-        name, or ``"both"`` on separate lines.
+        Whether a setting of `Facts.former_settings` appears under its ``"current"``
+        name, its ``"former"`` name, or ``"both"`` on separate lines.
+    both_names : bool
+        Whether the names in `compat.renamed_settings` appear in both forms on separate
+        lines, rather than only in the form that `rows` have.
     """
     completed = [row for row in rows if row.status not in NOT_RUN]
     use_former = {"current": [False], "former": [True], "both": [False, True]}
     spellings = [
-        trial_names(rows, former=former, rules=rules)
+        trial_names(each, former=former, rules=rules)
+        for each in (with_both_names(rows) if both_names else [rows])
         for former in use_former[spelling]
         for rules in (True, False)
     ]
@@ -85,6 +92,14 @@ def fom_lines(
         yield format_fom(
             "trials_at_target", sum(row.reached for row in with_target), "count"
         )
+
+
+def with_both_names(rows: Sequence[RunMetrics]) -> list[list[RunMetrics]]:
+    """Return the rows with the current names of their settings, and with the former."""
+    return [
+        [former_names.respell(row, former=former) for row in rows]
+        for former in (False, True)
+    ]
 
 
 def sentinel(valid: bool, ids: Iterable[str]) -> str:

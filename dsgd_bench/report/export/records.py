@@ -11,6 +11,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import SPANS, RunMetrics
 from dsgd_bench.analysis.stats.medians import Estimate, estimate
 from dsgd_bench.io.escape import csv_cell
+from dsgd_bench.report import former_names
 from dsgd_bench.report.export.metrics import (
     ACCURACY,
     ALL_REDUCE,
@@ -158,13 +159,20 @@ def _valid_trial_ids(study: StudyReport) -> set[str]:
 
 def _varying_settings(rows: Iterable[RunMetrics]) -> list[str]:
     """Return the settings that differ between rows and have no standard column."""
-    differing = labels.varying_keys([row.trial.factors for row in rows], exclude=())
-    return [name for name in differing if "." in name]
+    rows = list(rows)
+    former = [former_names.respell(row, former=True) for row in rows]
+    differing = [  # released columns come first, so that their order does not change
+        name
+        for each in (former, rows)
+        for name in labels.varying_keys([row.trial.factors for row in each], exclude=())
+    ]
+    return [name for name in dict.fromkeys(differing) if "." in name]
 
 
 def _setting_fields(row: RunMetrics, names: Sequence[str]) -> Record:
     """Return the values of the named settings, with lists converted to text."""
-    values: Mapping[str, Any] = row.trial.factors
+    former = former_names.respell(row, former=True)
+    values: Mapping[str, Any] = {**former.trial.factors, **row.trial.factors}
     selected = {name: values.get(name) for name in names}
     return {
         FieldHeading(name): labels.format_value(value)

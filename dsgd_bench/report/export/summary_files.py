@@ -18,7 +18,7 @@ from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.config import former_settings
 from dsgd_bench.io.escape import markdown as safe
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report import verdict
+from dsgd_bench.report import former_names, verdict
 from dsgd_bench.report.export import records
 from dsgd_bench.report.export.metrics import JSON_ONLY_FIELDS, MAX_METRICS, RUN_METRICS
 from dsgd_bench.report.study import StudyReport
@@ -121,6 +121,7 @@ def to_json(studies: Sequence[StudyReport], command: str) -> str:
             }
             for study in studies
         ],
+        former_names.JSON_KEY: any(former_names.are_in(s.rows) for s in studies),
     }
     return (
         json.dumps(_replace_non_finite(content), indent=1, default=str, allow_nan=False)
@@ -159,7 +160,9 @@ def _json_verdict(label: str) -> str:
 def _config_json(summary: ConfigSummary) -> dict[str, Any]:
     group, row = summary.group, summary.group.first
     former = former_settings.flat(row.trial.algorithm, row.trial.settings)
-    settings = {**row.trial.factors, **former}
+    both = (former_names.respell(row, former=each) for each in (False, True))
+    others = {name: x for each in both for name, x in each.trial.factors.items()}
+    settings = {**others, **row.trial.factors, **former}
     return {
         "case": summary.case,
         "algorithm": summary.algorithm,

@@ -129,7 +129,7 @@ def brief_notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[st
         return _interval_notes(table)
     note = "?: not statistically significant"
     if repeats := _more_repeats(configs):
-        note += f"; about {repeats} more repeats would decide (--until-told)"
+        note += f"; about {repeats} more repeats would decide (--until-significant)"
     if any(config.below_resolution for config in configs):
         note += "; some differences are below the resolution of the times"
     return [*_interval_notes(table), f"{note}."]
@@ -166,7 +166,7 @@ def _inconclusive_notes(configs: Sequence[ConfigSummary]) -> list[str]:
     if repeats := _more_repeats(configs):
         sentences.append(
             f"faster?, slower?: not statistically significant; about {repeats} more"
-            " repeats would decide (study.repeats, or run --until-told)."
+            " repeats would decide (study.repeats, or run --until-significant)."
         )
     if any(config.below_resolution for config in configs):
         sentences.append(

@@ -4,6 +4,7 @@ from functools import partial
 
 from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.winners import Coordinates, WinnerCell, WinnerMap, winner_map
+from dsgd_bench.compat.renamed_settings import current_key
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number, format_si
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
@@ -13,8 +14,8 @@ TITLE = "map of winners"
 SETTING_LABELS = {
     "ranks": ("ranks", ""),
     "compute.seconds": ("gradient time", "s"),
-    "network.far.latency": ("latency", "s"),
-    "network.far.rate": ("bandwidth", "bit/s"),
+    "network.inter_node.latency": ("latency", "s"),
+    "network.inter_node.bandwidth": ("bandwidth", "bit/s"),
     "network.wire_bytes": ("model size", "B"),
     "slowdown.factor": ("slowdown", TIMES),
 }
@@ -23,12 +24,20 @@ SETTING_LABELS = {
 
 def setting_label(key: str) -> str:
     """Return the display name of a setting."""
-    return SETTING_LABELS[key][0] if key in SETTING_LABELS else key
+    return (
+        SETTING_LABELS[current_key(key)][0]
+        if current_key(key) in SETTING_LABELS
+        else key
+    )
 
 
 def format_value(key: str, amount: float) -> str:
     """Format the value of a setting with its unit."""
-    unit = SETTING_LABELS[key][1] if key in SETTING_LABELS else ""
+    unit = (
+        SETTING_LABELS[current_key(key)][1]
+        if current_key(key) in SETTING_LABELS
+        else ""
+    )
     return format_si(amount, unit) if unit else f"{amount:.6g}"
 
 

@@ -7,7 +7,7 @@ import pytest
 from dsgd_bench.config import read_study
 from dsgd_bench.config.shipped import studies
 
-QUICK = ("--model-bytes", "10M", "--repeats", "1", "--gradient", "0.1", "-j", "2")
+QUICK = ("--model-bytes", "10M", "--repeats", "1", "--gradient-time", "0.1", "-j", "2")
 """With a smaller model, asynchronous algorithms would average ten times as often."""
 
 
@@ -39,7 +39,7 @@ def test_algorithms_are_ranked_by_what_they_take_there(dsgd_bench):
         (("--slow", "one"), "write 1:10 for one worker"),
         (("--slow", "9:10"), "9 slow workers were requested, but there are only 4"),
         (("--profile", "ethernet-11"), "did you mean"),
-        (("--gradient", "-1"), "is not a number of seconds above 0"),
+        (("--gradient-time", "-1"), "is not a number of seconds above 0"),
     ],
 )
 def test_what_cannot_be_asked_is_one_sentence(dsgd_bench, words, said):

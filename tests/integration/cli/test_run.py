@@ -146,7 +146,7 @@ def test_ranks_of_a_job_agree_on_the_repeats_that_are_added(dsgd_bench):
     study = dsgd_bench.study(
         text=dsgd_bench.study().read_text() + '[[algorithm]]\nkind = "allreduce"\n'
     )
-    done = dsgd_bench.in_job(2, "run", study, "--until-told", 3)
+    done = dsgd_bench.in_job(2, "run", study, "--until-significant", 3)
     assert done.returncode == 0, done.stderr
     assert "adding 4 trials" in done.stderr
     assert len(trial_folders(dsgd_bench.folder / "results" / "tiny")) == 6

@@ -91,7 +91,7 @@ def test_a_study_with_a_network_is_simulated_over_it_and_never_run(dsgd_bench):
     network = only_trace(dsgd_bench.folder / "results" / "tiny").trial.network
     assert network is not None
     assert network.name == "ethernet-100"
-    assert (network.far.latency, network.far.rate) == (1e-3, 100e9)
+    assert (network.inter_node.latency, network.inter_node.bandwidth) == (1e-3, 100e9)
 
 
 @pytest.mark.slow
@@ -165,7 +165,7 @@ def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
         (("--compute-from", "nowhere.h5"), "nowhere.h5 does not exist"),
         (("--ranks", "2000", "--set", "problem.kind=message"), "GiB is available"),
         (("--seed", "-1"), "--seed"),
-        (("--set", "network.far.latencie=1.0"), "did you mean"),
+        (("--set", "network.inter_node.latencie=1.0"), "did you mean"),
         (("--set", "network.preset=ethernet-11"), "did you mean 'ethernet-10'?"),
         (
             ("--set", "network.preset=ethernet-10", "--profile", "x"),

@@ -20,7 +20,7 @@ NAME = re.compile(r"[Ss]ave\s+this\s+as\s+`([\w.]+)`")
 SHORTER = {
     "seconds = 3.0": "seconds = 0.2",
     "factor = [1, 10]": "factor = [10]",
-    "[measure]": "[measure]\ncopies = 8",
+    "[measure]": "[measure]\nsnapshots = 8",
 }
 
 PIP = """#!/bin/sh

@@ -30,7 +30,7 @@ def all_hosts() -> Iterator[Hosts]:
 @pytest.fixture
 def hosts(all_hosts: Hosts) -> Iterator[Hosts]:
     """Provide four idle hosts with 200 Mbit/s links."""
-    up(all_hosts, "-n", 4, "--rate", "200mbit")
+    up(all_hosts, "-n", 4, "--bandwidth", "200mbit")
     yield all_hosts
     process_table.send(signal.SIGKILL, all_hosts.processes())  # left by a failed test
 

@@ -19,7 +19,7 @@ from tests.integration.hosts.virtual_hosts import (
 def own(all_hosts: Hosts):
     """Provide two hosts whose prefix differs from the one that other tests use."""
     hosts = Hosts(f"{all_hosts.prefix}x-")
-    up(hosts, "-n", 2, "--rate", "100mbit", "--slow", "host2=10mbit")
+    up(hosts, "-n", 2, "--bandwidth", "100mbit", "--slow", "host2=10mbit")
     yield hosts
     hosts.script("down")
 
@@ -46,7 +46,7 @@ def test_hosts_have_the_rates_that_were_asked_for(own):
 
 def test_up_twice_is_up_once_with_the_new_rates(own):
     before = own.namespaces()
-    own.script("up", "-n", 2, "--rate", "1gbit")
+    own.script("up", "-n", 2, "--bandwidth", "1gbit")
     assert own.namespaces() == before
     assert rates(own) == {"host1": "1Gbit", "host2": "1Gbit", "ctl": "none"}
     assert "run down before" in own.script("up", "-n", 3, check=False)

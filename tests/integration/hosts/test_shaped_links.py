@@ -20,7 +20,7 @@ headers, and Ethernet adds 14 bytes.
 @pytest.fixture(scope="module")
 def met(all_hosts, tmp_path_factory):
     """Return the results of four ranks that averaged a 4 MiB vector."""
-    up(all_hosts, "-n", 4, "--rate", "200mbit")
+    up(all_hosts, "-n", 4, "--bandwidth", "200mbit")
     return all_hosts.answer(tmp_path_factory.mktemp("met"), "meet", 4 * MIB)
 
 

@@ -27,7 +27,7 @@ kind = ["allreduce", "sgp", "adpsgd"]
 links = { LINKS }
 """
 
-SLOW = "ranks = [1], rate = 20e6"
+SLOW = "ranks = [1], bandwidth = 20e6"
 
 FACTOR = 3.0
 """Allowed ratio between the step times on shaped and on software-emulated links.
@@ -69,7 +69,7 @@ def test_a_slow_link_in_software_costs_what_a_real_one_does(hosts, tmp_path):
         ("real", "", ("--slow", "host2=20mbit")),
     ):
         (tmp_path / name).mkdir()
-        hosts.script("up", "-n", 4, "--rate", "none", *slow)
+        hosts.script("up", "-n", 4, "--bandwidth", "none", *slow)
         found.append(seconds_per_step(hosts, tmp_path / name, links))
     software, real = found
     assert len(software) == 3

@@ -102,7 +102,7 @@ def test_codec_matches_host(backend, name, values, dtype):
 def test_gpu_nan_is_preserved(backend):
     """A GPU's NaN has all bits but the sign set, so rounding up would make it -0."""
     x = np.full(3, 0x7FFFFFFF, np.uint32).view(np.float32)
-    for name in ("bfloat16", "half"):
+    for name in ("bfloat16", "fp16"):
         encoded, out = backend.put(np.zeros(6, np.uint8)), backend.put(np.zeros_like(x))
         backend.run(partial(encode, name), backend.put(x), encoded)
         backend.run(partial(decode, name), encoded, out)

@@ -77,7 +77,7 @@ def run_trial(kind: str, warm_up: int | None, folder: Path) -> Trace | None:
         compute=ComputeSpec("emulated", 0.004),
         slowdown=SLOWDOWN,
         budget=BudgetSpec(steps=8),
-        measure=MeasureSpec(target_loss=1e-3, copies=4),
+        measure=MeasureSpec(target_loss=1e-3, snapshots=4),
     )
     fabric = MpiFabric(world)
     TrialRun(trial, folder, "renamed", "none", {})(fabric)

@@ -113,7 +113,13 @@ def test_probe_writes_complete_profile(fabric, folder, monkeypatch):
     assert spec.update.busy_rate > 0
     assert spec.update.codecs.keys() == CODECS.keys()
     assert all(min(one.encode, one.decode) > 0 for one in spec.update.codecs.values())
-    assert set(spec.near.operations) == {"get", "put", "accumulate", "fetch", "word"}
+    assert set(spec.intra_node.operations) == {
+        "get",
+        "put",
+        "accumulate",
+        "fetch",
+        "word",
+    }
 
 
 def test_first_rank_of_each_node_times_patterns(fabric, folder, monkeypatch):

@@ -16,7 +16,7 @@ from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
 
 SIMULATE = Path(__file__).with_name("simulate.py")
 NODES, SETS, SET_SPACING_SECONDS = 16, 125, 1000.0
-INTER_NODE_LINK = LinkSpec(rate=10e9)
+INTER_NODE_LINK = LinkSpec(bandwidth=10e9)
 
 IRREGULAR_LINKS = (
     "0-4,a,5e9",
@@ -98,7 +98,7 @@ def falling_bandwidths() -> tuple[str, ...]:
 def test_completion_times_match_simgrid(
     python: str, topology: TopologySpec, rates: tuple[str, ...], tmp_path: Path
 ) -> None:
-    spec = NetworkSpec(far=INTER_NODE_LINK, topology=topology, rates=rates)
+    spec = NetworkSpec(inter_node=INTER_NODE_LINK, topology=topology, rates=rates)
     network = FlowInterconnect(spec, NODES)
     messages = draw_messages(np.random.default_rng(0))
     pairs = [(a, b) for a in range(NODES) for b in range(NODES) if a != b]

@@ -59,7 +59,7 @@ def bound_seconds(kind, links=EVEN, **options):
 EXPECTED_BOUNDS = [
     # four hosts, one model per second; the gradient time t is 1 s, then 1/3 s
     ("allreduce", {}, 1 + 1.5, THIRD + 1.5),
-    ("allreduce-coded", {}, 1 + 0.75, THIRD + 0.75),
+    ("allreduce-compressed", {}, 1 + 0.75, THIRD + 0.75),
     ("ef21", {}, 1 + 0.75, THIRD + 0.75),
     ("localsgd", {"every": 3}, 1 + 0.5, THIRD + 0.5),
     ("diloco", {"every": 3}, 1 + 0.5, THIRD + 0.5),
@@ -74,7 +74,7 @@ EXPECTED_BOUNDS = [
     ("qgm", {}, 3, THIRD + 2),
     ("sgp", {}, 2, THIRD + 1),  # one peer
     ("sgp", {"graph": "ring"}, 3, THIRD + 2),
-    ("sgp-coded", {}, 1 + 0.5, THIRD + 0.5),  # one peer, half of the bytes
+    ("sgp-compressed", {}, 1 + 0.5, THIRD + 0.5),  # one peer, half of the bytes
     ("osgp", {}, 1, 1),
     ("osgp", {"tau": 2}, 1, 0.5),
     ("osgp", {"tau": 0}, 2, THIRD + 1),
@@ -89,7 +89,7 @@ EXPECTED_BOUNDS = [
     ("easgd", {"every": 4}, (3 + 2) / 4, 0.75),
     ("eamsgd", {"every": 4}, (3 + 2) / 4, 0.75),
     ("adpsgd", {}, 2, 2),  # a replica is in two exchanges per gradient
-    ("adpsgd-coded", {}, 1 + 0.5, 1),  # half of the bytes
+    ("adpsgd-quantized", {}, 1 + 0.5, 1),  # half of the bytes
     ("adpsgd-overlapped", {}, 2, 2),
     ("adpsgd-delta", {}, 2, 2),
     ("acid", {}, 4, 4),

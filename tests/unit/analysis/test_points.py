@@ -123,8 +123,8 @@ def texts_drawn(monkeypatch):
             SlowdownSpec(kind="heavy-tailed", factor=2.0, alpha=1.2345672),
         ),
         (
-            SlowdownSpec(links=SlowLinksSpec(rate=12345678.0)),
-            SlowdownSpec(links=SlowLinksSpec(rate=12345679.0)),
+            SlowdownSpec(links=SlowLinksSpec(bandwidth=12345678.0)),
+            SlowdownSpec(links=SlowLinksSpec(bandwidth=12345679.0)),
         ),
         (
             SlowdownSpec(links=SlowLinksSpec(seconds=0.0012345678)),

@@ -77,7 +77,7 @@ def on_grid(seconds, gap):
 
 @pytest.fixture
 def run_sequentially(monkeypatch):
-    """Return the loop of ``--until-told``, with results in memory instead of files."""
+    """Return the loop of ``--until-significant``, with results kept in memory."""
     rows = []
     studies = [SimpleNamespace(folder=FOLDER, simulated=False, rows=rows)]
     monkeypatch.setattr(

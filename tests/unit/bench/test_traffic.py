@@ -10,7 +10,7 @@ from dsgd_bench.spec.machine import LinksSpec
 
 HOSTS = ("a", "b", "c", "d")
 M = 1000
-SPEC = LinksSpec(rate=8.0 * M)
+SPEC = LinksSpec(bandwidth=8.0 * M)
 """Links that carry a model per second."""
 
 

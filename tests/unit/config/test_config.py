@@ -74,7 +74,11 @@ def refusal(study, tmp_path):
 def test_a_plain_study_is_one_trial_with_every_default_filled_in(study):
     (only,) = study(PLAIN).trials
     assert (only.ranks, only.seed, only.repeat) == (4, 0, 0)
-    assert (only.optimizer.lr, only.problem.batch, only.measure.copies) == (0.1, 32, 40)
+    assert (only.optimizer.lr, only.problem.batch, only.measure.snapshots) == (
+        0.1,
+        32,
+        40,
+    )
     assert only.problem.settings["dimension"] == 100
     assert only.budget == BudgetSpec(steps=10)
 

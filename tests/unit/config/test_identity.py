@@ -54,7 +54,7 @@ dimension = 4
 kind = ["dpsgd", "allreduce"]
 
 [measure]
-copies = 4
+snapshots = 4
 """
 """The study that was run with commit cf87a62."""
 

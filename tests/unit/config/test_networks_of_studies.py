@@ -39,12 +39,12 @@ def test_a_study_without_the_table_has_trials_without_a_network(tmp_path):
 
 def test_keys_are_laid_over_a_preset_at_any_depth(tmp_path):
     table = '[network]\npreset = "ethernet-25"\nranks_per_node = 2\n'
-    table += "[network.far]\nlatency = 1e-3\n"
+    table += "[network.inter_node]\nlatency = 1e-3\n"
     (trial,) = read(tmp_path, table).trials
     preset = PRESETS["ethernet-25"]
-    assert trial.network.far.latency == 1e-3
-    assert trial.network.far.rate == preset.far.rate
-    assert trial.network.near == preset.near
+    assert trial.network.inter_node.latency == 1e-3
+    assert trial.network.inter_node.bandwidth == preset.inter_node.bandwidth
+    assert trial.network.intra_node == preset.intra_node
     assert trial.network.ranks_per_node == 2
     assert Trial.from_json(trial.to_json()) == trial
 
@@ -54,15 +54,16 @@ def test_presets_and_keys_are_swept(tmp_path):
     table += "wire_bytes = [0, 1000]\nfar = { latency = [1e-6, 2e-6] }\n"
     trials = read(tmp_path, table).trials
     found = {
-        (t.network.name, t.network.wire_bytes, t.network.far.latency) for t in trials
+        (t.network.name, t.network.wire_bytes, t.network.inter_node.latency)
+        for t in trials
     }
     assert len(trials) == len(found) == 8
 
 
 def test_a_measured_operation_can_be_given(tmp_path):
-    table = "[network.far.operations]\nget = { seconds = 1e-5, rate = 1e9 }\n"
+    table = "[network.inter_node.operations]\nget = { seconds = 1e-5, rate = 1e9 }\n"
     (trial,) = read(tmp_path, table).trials
-    assert trial.network.far.operations["get"].seconds == 1e-5
+    assert trial.network.inter_node.operations["get"].seconds == 1e-5
 
 
 def test_trials_are_left_out_by_their_network(tmp_path):
@@ -78,16 +79,22 @@ def test_trials_are_left_out_by_their_network(tmp_path):
     [
         ('preset = "ethernet-11"', "did you mean 'ethernet-10'"),
         ("latency = 1.0", r"network.latency \(.*\) does not exist"),
-        ("far = { rate = -1.0 }", "network.far.rate is -1.0 but must be a number at"),
+        (
+            "inter_node = { bandwidth = -1.0 }",
+            "network.inter_node.bandwidth is -1.0 but must be a number at",
+        ),
         ('progress = "some"', "network.progress"),
         ("ranks_per_node = 0", "network.ranks_per_node"),
         ("preset = { a = 1 }", "network.preset is"),
         ("cpu_rate = 1e9", "network.cpu_rate has no effect when network.model is"),
         ("duplex = 1.5", "network.duplex has no effect when network.model is"),
         ("update = { busy_rate = 1e9 }", "needs network.update.rate"),
-        ("far.operations.get.rate = -1", "network.far.operations.get.rate is -1 but"),
-        ("far.operations.gett.rate = 1e9", "a key of .*did you mean 'get'"),
-        ("update.codecs.topk.encode = 1e9", "'topk', which is not a codec"),
+        (
+            "inter_node.operations.get.bandwidth = -1",
+            "network.inter_node.operations.get.bandwidth is -1 but",
+        ),
+        ("inter_node.operations.gett.bandwidth = 1e9", "a key of .*did you mean 'get'"),
+        ("update.codecs.top1.encode = 1e9", "'top1', which is not a codec"),
         ("update.codecs.top.encode = -1", "network.update.codecs.top.encode"),
         ('topology = { kind = "ring" }', "network.topology.kind"),
         (

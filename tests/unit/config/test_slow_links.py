@@ -32,8 +32,8 @@ def study(tmp_path):
 
 
 def test_links_are_slow_beside_or_without_slow_ranks(study):
-    (only,) = study("[slowdown]", "links = { ranks = [3], rate = 20e6 }")
-    assert only.slowdown.links == SlowLinksSpec(ranks=(3,), rate=20e6)
+    (only,) = study("[slowdown]", "links = { ranks = [3], bandwidth = 20e6 }")
+    assert only.slowdown.links == SlowLinksSpec(ranks=(3,), bandwidth=20e6)
     assert naming.slowdown(only) == "links of rank 3 20 Mbit/s"
     (both,) = study(
         "[slowdown]",
@@ -49,14 +49,16 @@ def test_links_are_slow_beside_or_without_slow_ranks(study):
 
 
 def test_links_are_swept_by_rate_by_ranks_and_as_alternatives(study):
-    trials = study("[slowdown]", "links = { ranks = [[], [3]], rate = [1e6, 1e9] }")
+    trials = study(
+        "[slowdown]", "links = { ranks = [[], [3]], bandwidth = [1e6, 1e9] }"
+    )
     assert {naming.slowdown(trial) for trial in trials} == {
         "all links 1 Mbit/s",
         "all links 1 Gbit/s",
         "links of rank 3 1 Mbit/s",
         "links of rank 3 1 Gbit/s",
     }
-    trials = study("[slowdown]", "links = [{}, { rate = 2500.0 }]")
+    trials = study("[slowdown]", "links = [{}, { bandwidth = 2500.0 }]")
     assert {naming.slowdown(trial) for trial in trials} == {
         "none",
         "all links 2.5 kbit/s",
@@ -66,13 +68,13 @@ def test_links_are_swept_by_rate_by_ranks_and_as_alternatives(study):
 @pytest.mark.parametrize(
     ("links", "why"),
     [
-        ("{ ranks = [4], rate = 1e6 }", "contains rank 4 but study.ranks is 4"),
-        ('{ pairs = ["0-7"], rate = 1e6 }', "contains rank 7"),
-        ('{ pairs = ["2-2"], rate = 1e6 }', "a rank to itself"),
-        ('{ pairs = ["0-1", "1-0"], rate = 1e6 }', "twice"),
-        ('{ pairs = ["0:1"], rate = 1e6 }', 'two ranks such as "0-1"'),
+        ("{ ranks = [4], bandwidth = 1e6 }", "contains rank 4 but study.ranks is 4"),
+        ('{ pairs = ["0-7"], bandwidth = 1e6 }', "contains rank 7"),
+        ('{ pairs = ["2-2"], bandwidth = 1e6 }', "a rank to itself"),
+        ('{ pairs = ["0-1", "1-0"], bandwidth = 1e6 }', "twice"),
+        ('{ pairs = ["0:1"], bandwidth = 1e6 }', 'two ranks such as "0-1"'),
         ("{ ranks = [3] }", "neither seconds nor rate"),
-        ("{ rate = -1 }", "at least 0"),
+        ("{ bandwidth = -1 }", "at least 0"),
         ("{ speed = 1 }", "choose one of ranks, pairs, seconds, rate"),
         ("3", "must be a table of ranks, pairs, seconds, rate"),
     ],
@@ -85,7 +87,7 @@ def test_links_that_cannot_be_are_refused_by_name(study, links, why):
 
 
 def test_slow_links_are_no_factor_and_never_the_run_without_slowdown():
-    spec = SlowdownSpec(links=SlowLinksSpec(rate=1e6))
+    spec = SlowdownSpec(links=SlowLinksSpec(bandwidth=1e6))
     assert labels.slow_factor(spec) is None
     assert labels.slow_factor(SlowdownSpec()) == 1.0
     assert slow_ranks(spec, 4) == ()

@@ -125,7 +125,7 @@ def test_buckets_are_serialized_on_slow_links() -> None:
     rate, seconds, elements = 8e6, 0.001, 1000
 
     def work(fabric: Fabric) -> float:
-        settings = SlowLinksSpec(rate=rate, seconds=seconds)
+        settings = SlowLinksSpec(bandwidth=rate, seconds=seconds)
         links = SlowLinkFabric(fabric, settings)
         x = np.ones(elements)
         started = fabric.now()

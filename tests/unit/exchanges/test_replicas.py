@@ -195,8 +195,8 @@ def test_no_rank_starves_when_exchanges_are_slow(
 ) -> None:
     """A rank that just released its own lock is always first to request it again."""
     dimension, exchange = 1000, 0.1  # seconds
-    link = LinkSpec(latency=1e-4, overhead=1e-5, rate=64 * dimension / exchange)
-    network = Interconnect(NetworkSpec(far=link, progress="thread"), size)
+    link = LinkSpec(latency=1e-4, overhead=1e-5, bandwidth=64 * dimension / exchange)
+    network = Interconnect(NetworkSpec(inter_node=link, progress="thread"), size)
 
     def work(fabric: VirtualFabric) -> int:
         x, steps = np.zeros(dimension), 0
@@ -378,7 +378,7 @@ def averaging_seconds(kind: str, link: LinkSpec, blocks: int) -> float:
             replicas.average_with(None if fabric.rank else 1)
             return fabric.now() - started
 
-    network = Interconnect(NetworkSpec(far=link, model="ports"), 2)
+    network = Interconnect(NetworkSpec(inter_node=link, model="ports"), 2)
     return float(World(2, network).run(work)[0])
 
 
@@ -387,12 +387,12 @@ def test_pipelined_exchange_takes_modeled_time(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A round trip takes as long as a block, so stop-and-wait would double the time."""
-    link = LinkSpec(latency=5e-4, rate=8e3 * BLOCK_BYTES)
+    link = LinkSpec(latency=5e-4, bandwidth=8e3 * BLOCK_BYTES)
     modeled = averaging_seconds(kind, link, 64)
     monkeypatch.setattr(TimedVectorWindow, "within_reach", lambda *_: None)
     assert averaging_seconds(kind, link, 64) == pytest.approx(modeled, rel=0.1)
 
 
 def test_lock_free_exchange_is_pipelined() -> None:
-    link = LinkSpec(latency=1e-6, rate=8e3 * BLOCK_BYTES)
+    link = LinkSpec(latency=1e-6, bandwidth=8e3 * BLOCK_BYTES)
     assert averaging_seconds("lock-free", link, 64) == pytest.approx(64e-3, rel=0.1)

@@ -37,7 +37,7 @@ FAST_NETWORK = AdversarialNetwork(latency=1e-9, bandwidth=1e18)
 TOLERANCE = 1e-7
 """Tolerance in seconds for the delays of `FAST_NETWORK` and for rounding errors."""
 
-LAST_RANK_SLOW = SlowLinksSpec(ranks=(2,), seconds=LATENCY, rate=BANDWIDTH)
+LAST_RANK_SLOW = SlowLinksSpec(ranks=(2,), seconds=LATENCY, bandwidth=BANDWIDTH)
 """The last of three ranks has a slow link."""
 
 
@@ -62,8 +62,8 @@ def timed(fabric: Fabric, operation: Callable[[], object]) -> float:
 @pytest.mark.parametrize(
     ("settings", "slow"),
     [
-        (SlowLinksSpec(rate=1e6), {(0, 1), (0, 2), (1, 2)}),
-        (SlowLinksSpec(ranks=(2,), rate=1e6), {(0, 2), (1, 2)}),
+        (SlowLinksSpec(bandwidth=1e6), {(0, 1), (0, 2), (1, 2)}),
+        (SlowLinksSpec(ranks=(2,), bandwidth=1e6), {(0, 2), (1, 2)}),
         (SlowLinksSpec(pairs=("1-0",), seconds=1.0), {(0, 1)}),
         (
             SlowLinksSpec(pairs=("0-1",), ranks=(2,), seconds=1.0),
@@ -90,7 +90,7 @@ def test_fabric_is_not_wrapped_without_slow_links() -> None:
 
     assert all(World(3, FAST_NETWORK).run(work))
     alone = World(1, FAST_NETWORK).run(
-        lambda f: with_slow_links(f, SlowLinksSpec(rate=1.0)) is f
+        lambda f: with_slow_links(f, SlowLinksSpec(bandwidth=1.0)) is f
     )
     assert alone == [True]
 
@@ -207,7 +207,7 @@ def test_slow_rank_shares_one_port_among_targets() -> None:
     assert run_with_slow_links(work, LAST_RANK_SLOW)[2] == pytest.approx(
         2 * (VECTOR_SECONDS + LATENCY), abs=TOLERANCE
     )
-    pairs = SlowLinksSpec(pairs=("0-2", "1-2"), seconds=LATENCY, rate=BANDWIDTH)
+    pairs = SlowLinksSpec(pairs=("0-2", "1-2"), seconds=LATENCY, bandwidth=BANDWIDTH)
     assert run_with_slow_links(work, pairs)[2] == pytest.approx(
         VECTOR_SECONDS + 2 * LATENCY, abs=TOLERANCE
     )
@@ -235,7 +235,7 @@ def test_no_delay_is_added_on_slower_network() -> None:
     network = AdversarialNetwork(latency=0.0, bandwidth=BANDWIDTH / 8 / 3)
 
     def work(fabric: Fabric) -> float:
-        fabric = with_slow_links(fabric, SlowLinksSpec(rate=BANDWIDTH))
+        fabric = with_slow_links(fabric, SlowLinksSpec(bandwidth=BANDWIDTH))
         window = fabric.vectors(LENGTH, np.zeros(0))
         spent = 0.0
         if fabric.rank == 0:
@@ -306,7 +306,9 @@ def test_incoming_messages_are_serialized() -> None:
 
 
 def test_message_occupies_both_ports_at_once() -> None:
-    results = time_messages(SlowLinksSpec(rate=BANDWIDTH), [(0, 1), (1, 2), (2, 0)])
+    results = time_messages(
+        SlowLinksSpec(bandwidth=BANDWIDTH), [(0, 1), (1, 2), (2, 0)]
+    )
     for arrived, done in results:
         assert arrived == pytest.approx(VECTOR_SECONDS, abs=TOLERANCE)
         assert done == pytest.approx(VECTOR_SECONDS, abs=TOLERANCE)
@@ -339,7 +341,7 @@ def test_take_is_delayed_by_slow_link() -> None:
 
 @pytest.mark.parametrize("size", [2, 3, 5])
 def test_average_takes_ring_time_on_slowest_link(size: int) -> None:
-    settings = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY, rate=BANDWIDTH)
+    settings = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY, bandwidth=BANDWIDTH)
     ring = 2 * (size - 1) * LATENCY + 2 * (size - 1) / size * VECTOR_SECONDS
 
     def work(fabric: Fabric) -> tuple[float, float, float]:
@@ -358,7 +360,7 @@ def test_average_takes_ring_time_on_slowest_link(size: int) -> None:
 
 @pytest.mark.parametrize("size", [2, 3, 5])
 def test_all_to_all_and_all_gather_take_half_a_ring(size: int) -> None:
-    settings = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY, rate=BANDWIDTH)
+    settings = SlowLinksSpec(pairs=("0-1",), seconds=LATENCY, bandwidth=BANDWIDTH)
 
     def work(fabric: Fabric) -> tuple[float, float]:
         x = np.zeros(LENGTH // size * size)
@@ -374,7 +376,7 @@ def test_all_to_all_and_all_gather_take_half_a_ring(size: int) -> None:
 
 # --- algorithms over slow links
 
-ALL_SLOW = SlowLinksSpec(seconds=1e-4, rate=BANDWIDTH)
+ALL_SLOW = SlowLinksSpec(seconds=1e-4, bandwidth=BANDWIDTH)
 
 
 def walks(kind: str, links: SlowLinksSpec, **options: Any) -> list[RankRecord]:
@@ -413,7 +415,7 @@ def test_slow_pair_disables_shared_memory_on_all_ranks(kind: str) -> None:
 def test_mean_is_conserved_over_slow_links(world: Ranks, kind: str, seed: int) -> None:
     """One rank has slow links; test both fabrics and adversarial schedules."""
     size = min(world.max_ranks, 4)
-    links = SlowLinksSpec(ranks=(size - 1,), seconds=1e-4, rate=BANDWIDTH)
+    links = SlowLinksSpec(ranks=(size - 1,), seconds=1e-4, bandwidth=BANDWIDTH)
     # otherwise a stale gradient on a busy machine may be scaled down
     settings = ALGORITHMS[kind].checked_with
 

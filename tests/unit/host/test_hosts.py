@@ -104,7 +104,7 @@ def test_a_list_of_nodes_is_read_as_slurm_writes_it(text, names):
 
 
 def machine(*names):
-    return Machine(links=LinksSpec(rate=1e9, hosts=dict.fromkeys(names, 1e8)))
+    return Machine(links=LinksSpec(bandwidth=1e9, hosts=dict.fromkeys(names, 1e8)))
 
 
 def test_links_of_a_host_that_no_rank_is_on_are_refused(monkeypatch):

@@ -106,7 +106,7 @@ def test_big_numbers_in_an_override_are_refused_by_key(refusal, change):
         (["study.ranks=100000000000000000000"], "study.ranks is 1000000000000"),
         (["study.repeats=1000000000"], "study.repeats is 1000000000 but must be"),
         (["study.seed=18446744073709551616"], "study.seed is 18446744073709551616"),
-        (["measure.copies=1000000000"], "at least 3 and at most 10000"),
+        (["measure.snapshots=1000000000"], "at least 3 and at most 10000"),
         (["compute={mode=\"emulated\",seconds=1.7e308}"], "compute.seconds is 1.7e"),
         (["compute={mode=\"emulated\",seconds=nan}"], "compute.seconds is NaN"),
         (["problem.kind=\"a\\u0000b\""], "problem.kind contains a NUL character"),

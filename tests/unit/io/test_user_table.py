@@ -142,7 +142,7 @@ def test_switch_names_may_have_accents(tmp_path, encoding):
 @pytest.mark.parametrize("separator", user_table.SEPARATORS)
 @pytest.mark.parametrize("column", range(3))
 def test_an_error_cell_is_never_dropped(tmp_path, error, separator, column):
-    for key, header in ((SPEEDS, "seconds,rank,factor"), (CABLES, "from,to,rate")):
+    for key, header in ((SPEEDS, "seconds,rank,factor"), (CABLES, "from,to,bandwidth")):
         cells = ["1", "3", "4000"]
         cells[column] = error
         text = f"{header}\n0,3,4000\n{','.join(cells)}\n".replace(",", separator)
@@ -187,9 +187,12 @@ def test_what_could_be_misread_is_refused(tmp_path, text, message):
     ("text", "message"),
     [
         ("from,to,bandwidth\n0,A,1e9", 'column "bandwidth" at line 1 and no column'),
-        ("from,to,rate (Gbit/s)\n0,A,10G", "and no column rate"),
+        ("from,to,rate (Gbit/s)\n0,A,10G", "and no column bandwidth"),
         ("from,to,rate\n01-Mar,A,1e9", '"01-Mar" at line 2.* ranges into dates'),
-        ("from,to,rate\n0,A,25", '"25" at line 2 in column rate.* bit/s from 1000'),
+        (
+            "from,to,rate\n0,A,25",
+            '"25" at line 2 in column bandwidth.* bit/s from 1000',
+        ),
         ('from,to,rate\n0,"A,B"', '"A,B" at line 2 in column to'),
     ],
 )

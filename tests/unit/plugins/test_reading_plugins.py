@@ -113,7 +113,7 @@ STUDY = {
     "problem": {"kind": "quadratic", "dimension": 4},
     "algorithm": {"kind": "allreduce"},
     "compute": {"mode": "emulated", "seconds": 0.002},
-    "measure": {"copies": 3},
+    "measure": {"snapshots": 3},
 }
 
 

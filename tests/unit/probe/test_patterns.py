@@ -16,7 +16,7 @@ RATE = 8e6
 
 
 def probed(nodes: int, **keys) -> Sharing:
-    spec = NetworkSpec(far=LinkSpec(rate=RATE), model="flows", **keys)
+    spec = NetworkSpec(inter_node=LinkSpec(bandwidth=RATE), model="flows", **keys)
     world = World(nodes, create_interconnect(spec, nodes))
     size, seconds = world.run(lambda fabric: contention.time_patterns(fabric, OPTIONS))[
         0

@@ -56,8 +56,11 @@ def two_algorithms(tmp_path, monkeypatch):
 def test_latency_and_rate_take_the_place_of_those_of_the_profile():
     result = Conditions(ranks=4, profile="ethernet-25", latency=5e-3).network()
     preset = PRESETS["ethernet-25"]
-    assert (result.far.latency, result.far.rate) == (5e-3, preset.far.rate)
-    assert result.near == preset.near
+    assert (result.inter_node.latency, result.inter_node.bandwidth) == (
+        5e-3,
+        preset.inter_node.bandwidth,
+    )
+    assert result.intra_node == preset.intra_node
 
 
 @pytest.mark.parametrize(
@@ -73,18 +76,22 @@ def test_what_a_profile_has_measured_follows_latency_and_rate(
     monkeypatch, latency, rate, get, allreduce
 ):
     far = LinkSpec(1e-5, 1e-5, 1e10, {"get": OperationSpec(1e-4, 8e9)})
-    probed = NetworkSpec(far=far, allreduce=AllReduceSpec(seconds=1e-3, rate=1e9))
+    probed = NetworkSpec(
+        inter_node=far, allreduce=AllReduceSpec(seconds=1e-3, bandwidth=1e9)
+    )
     monkeypatch.setattr(conditions.networks, "named", lambda *_: probed)
-    result = Conditions(4, latency=latency, rate=rate).network()
-    moved = result.far.operations["get"]
-    assert (moved.seconds, moved.rate) == pytest.approx(get)
-    assert (result.allreduce.seconds, result.allreduce.rate) == pytest.approx(allreduce)
+    result = Conditions(4, latency=latency, bandwidth=rate).network()
+    moved = result.inter_node.operations["get"]
+    assert (moved.seconds, moved.bandwidth) == pytest.approx(get)
+    assert (result.allreduce.seconds, result.allreduce.bandwidth) == pytest.approx(
+        allreduce
+    )
 
 
 def test_a_map_has_all_combinations_and_what_was_asked(two_algorithms):
     requested = Conditions(ranks=4, profile="ethernet-25", slow=3.0)
-    result = conditions.map_of(requested, {"slow": (), "rate": (1e9, 1e10)}, 1)
-    cells = {(t.slowdown.factor, t.network.far.rate) for t in result.trials}
+    result = conditions.map_of(requested, {"slow": (), "bandwidth": (1e9, 1e10)}, 1)
+    cells = {(t.slowdown.factor, t.network.inter_node.bandwidth) for t in result.trials}
     assert cells == {(slow, r) for slow in (1, 2, 3, 4, 10) for r in (1e9, 1e10)}
     assert len(result.trials) == 2 * len(cells)
     assert result.name == "two-slow-rate"
@@ -115,8 +122,8 @@ def test_who_is_first_changes_with_the_slow_worker(two_algorithms, tmp_path, cap
         ("latency,profile", "'profile' is not a map axis"),
         ("latencies,rate", "did you mean 'latency'?"),
         ("latency", "does not name two axes"),
-        ("latency,rate=fast:1G", "'fast' is not a number"),
-        ("latency,rate=1G", "rate has one value"),
+        ("latency,bandwidth=fast:1G", "'fast' is not a number"),
+        ("latency,bandwidth=1G", "bandwidth has one value"),
     ],
 )
 def test_a_map_that_cannot_be_is_one_sentence(axes, said, capsys):
@@ -133,7 +140,7 @@ def test_a_file_says_who_is_slow_when(two_algorithms, tmp_path):
         assert trial.slowdown.kind == "recorded"
         assert trial.slowdown.speeds == ("0,0,8", "60,0,1")
     with pytest.raises(ConfigError, match="a map cannot vary it"):
-        conditions.map_of(requested, {"slow": (1, 2), "rate": (1e9, 1e10)}, 1)
+        conditions.map_of(requested, {"slow": (1, 2), "bandwidth": (1e9, 1e10)}, 1)
 
 
 @pytest.mark.parametrize("more", [[], ["--map", "rate=1G:10G,latency=1e-5:1e-3"]])
@@ -191,7 +198,7 @@ def test_what_no_machine_can_be_is_refused_by_name(requested, said):
 
 
 def test_conditions_beside_end_when_the_first_should_have_been_there():
-    requested = Conditions(ranks=4, gradient=0.1)
+    requested = Conditions(ranks=4, gradient_time=0.1)
     quicker, slower, uneven = conditions.variations(requested)
     assert conditions.slower(requested, quicker) == 1
     assert conditions.slower(requested, slower) == conditions.VARIATION
@@ -210,7 +217,7 @@ def test_the_first_three_on_links_of_200_mbit_are_those_that_were_measured(tmp_p
             for row in csv.DictReader(file)
             if row["links"] == "200 Mbit/s"
         }
-    requested = Conditions(ranks=4, rate=200e6, bytes=2**22, gradient=0.168)
+    requested = Conditions(ranks=4, bandwidth=200e6, bytes=2**22, gradient_time=0.168)
     result = db.simulate(
         conditions.study(requested, 1), results=tmp_path, progress=False
     )
@@ -263,7 +270,7 @@ preset = ["ethernet-10", "ethernet-100"]
 def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
     path = tmp_path / "mine.toml"
     path.write_text(CUSTOM_STUDY + "[measure]\ntarget = { accuracy = 0.9 }")
-    requested = Conditions(3, "ethernet-25", study=path, target=0.7, link_rate=1e8)
+    requested = Conditions(3, "ethernet-25", study=path, target=0.7, link_bandwidth=1e8)
     result = conditions.study(requested, 1)
     assert result.name == "recommend-mine"
     kinds = sorted(t.algorithm.kind for t in result.trials)
@@ -271,7 +278,10 @@ def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
     for trial in result.trials:
         assert (trial.ranks, trial.slowdown.factor, trial.budget.epochs) == (3, 1, 1)
         assert trial.network == PRESETS["ethernet-25"]  # the model has its own size
-        assert (trial.slowdown.links.ranks, trial.slowdown.links.rate) == ((0,), 1e8)
+        assert (trial.slowdown.links.ranks, trial.slowdown.links.bandwidth) == (
+            (0,),
+            1e8,
+        )
         assert (trial.measure.target_loss, trial.measure.target_accuracy) == (0.7, None)
     cells = conditions.map_of(requested, {"bytes": (), "slow": (1, 2)}, 1).trials
     own = model_bytes(result.trials[0])
@@ -355,7 +365,9 @@ def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
     speeds.write_text("seconds,rank,factor\n3,0,100\n3,1,10\n3,2,10\n")
     here, there = (
         db.recommend(
-            Conditions(4, bytes=10**8, gradient=gradient, study=study, speeds=speeds),
+            Conditions(
+                4, bytes=10**8, gradient_time=gradient, study=study, speeds=speeds
+            ),
             repeats=1,
             results=tmp_path,
             progress=False,
@@ -370,7 +382,7 @@ def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
 def test_a_competitive_control_is_reported_first_and_not_recommended(tmp_path):
     study = tmp_path / "mine.toml"
     study.write_text(SOFTMAX_STUDY)
-    requested = Conditions(4, bytes=10**8, rate=1e8, study=study)
+    requested = Conditions(4, bytes=10**8, bandwidth=1e8, study=study)
     result = db.recommend(requested, repeats=1, results=tmp_path, progress=False)
     times = result.results.points
     assert times["algorithm"][times["time_to_target"].argmin()] == "independent"

@@ -52,7 +52,7 @@ def trial(kind: str, slowdown: SlowdownSpec = SLOW) -> Trial:
         compute=ComputeSpec("emulated", 0.002, "lognormal", 0.1),
         slowdown=slowdown,
         budget=BudgetSpec(samples=600),
-        measure=MeasureSpec(copies=3),
+        measure=MeasureSpec(snapshots=3),
         network=preset("ethernet-10"),
     )
 
@@ -118,7 +118,7 @@ def test_a_rank_that_is_slow_by_itself_is_found_and_mended(tmp_path: Path) -> No
     assert mended == pytest.approx(even.epoch_seconds, rel=0.03)
 
 
-@pytest.mark.parametrize("kind", ["allreduce", "allreduce-coded"])
+@pytest.mark.parametrize("kind", ["allreduce", "allreduce-compressed"])
 @pytest.mark.slow
 def test_the_slow_rank_costs_most_and_is_the_one_that_is_waited_for(
     kind: str, tmp_path: Path
@@ -140,7 +140,7 @@ def test_a_network_is_fitted_to_what_moving_took(tmp_path: Path) -> None:
     record.trace.trial = structs.replace(record.trace.trial, network=None)
     found = fit_network(record)
     truth = preset("ethernet-10")
-    assert found.far.latency == pytest.approx(truth.far.latency, rel=0.05)
+    assert found.inter_node.latency == pytest.approx(truth.inter_node.latency, rel=0.05)
 
 
 def test_more_steps_than_were_measured_begin_again() -> None:

@@ -44,15 +44,19 @@ def test_lists_differences_between_machine_files(tmp_path):
     ("kind", "settings", "first_advice"),
     [
         ("allreduce", {}, "Lower optimizer.lr"),
-        ("allreduce-coded", {"codec": "bfloat16"}, "Lower optimizer.lr"),
+        ("allreduce-compressed", {"codec": "bfloat16"}, "Lower optimizer.lr"),
         ("choco", {"codec": "whole"}, "Lower optimizer.lr"),
         *(
             (kind, {"codec": "half"}, "overflows above 65,504")
-            for kind in ("allreduce-coded", "ef21", "choco", "sgp-coded")
+            for kind in ("allreduce-compressed", "ef21", "choco", "sgp-compressed")
         ),
         ("choco", {"codec": "top", "gamma": 0.5}, "algorithm.gamma"),
-        ("adpsgd-coded", {"theta": 1.0}, "algorithm.theta"),
-        ("allreduce-coded", {"codec": "top", "feedback": False}, "algorithm.feedback"),
+        ("adpsgd-quantized", {"theta": 1.0}, "algorithm.theta"),
+        (
+            "allreduce-compressed",
+            {"codec": "top", "feedback": False},
+            "algorithm.feedback",
+        ),
     ],
 )
 @pytest.mark.slow

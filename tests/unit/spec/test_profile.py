@@ -148,7 +148,7 @@ def test_one_node_is_no_cluster():
 
 def test_a_message_costs_what_it_was_measured_to():
     spec = a_profile(far=True).network(8)
-    for link, factor in ((spec.near, 1.0), (spec.far, 10.0)):
+    for link, factor in ((spec.intra_node, 1.0), (spec.inter_node, 10.0)):
         assert link.overhead == 1e-7
         assert link.latency + link.overhead == pytest.approx(factor * 1e-6)
         assert link.rate == 1e9
@@ -229,7 +229,7 @@ def test_a_profile_of_the_first_probe_is_read(file):
     assert not {"updates", "sharing", "codecs"} & set(written)
     spec = networks.simulated(read_study(SMOKE), str(file)).trials[0].network
     assert spec is not None
-    assert spec.far.rate == written["pairs"]["far"]["send_receive"]["rate"]
+    assert spec.inter_node.bandwidth == written["pairs"]["far"]["send_receive"]["rate"]
     assert (spec.ranks_per_node, spec.model, spec.update.rate) == (2, "flows", 0.0)
 
 

@@ -43,7 +43,7 @@ def trial(kind="adpsgd", *, ranks=4, **changes):
 def test_memory_counts_models_copies_velocity_and_data():
     cost = plan.estimate_cost(
         trial(
-            measure=MeasureSpec(copies=7),
+            measure=MeasureSpec(snapshots=7),
             optimizer=OptimizerSpec(momentum=0.9),
             problem=ProblemSpec(
                 "quadratic", batch=1, settings={"dimension": 1000, "samples": 50}
@@ -262,7 +262,7 @@ def announced(capsys, *, sample=8192, copies=40, epochs=1.0, **settings) -> str:
                 "allreduce",
                 budget=BudgetSpec(epochs=epochs),
                 problem=ProblemSpec("softmax", settings=settings),
-                measure=MeasureSpec(copies=copies, sample=sample),
+                measure=MeasureSpec(snapshots=copies, sample=sample),
             ),
         ),
     )

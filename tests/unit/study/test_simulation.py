@@ -48,7 +48,7 @@ def trial(kind: str = "adpsgd", **changes: Any) -> Trial:
         ),
         "compute": LOGNORMAL,
         "budget": BudgetSpec(seconds=0.2),
-        "measure": MeasureSpec(copies=8),
+        "measure": MeasureSpec(snapshots=8),
         "network": preset("ethernet-10"),
         **changes,
     }
@@ -189,7 +189,7 @@ def test_what_needs_more_memory_than_there_is_is_refused_with_the_figure(
     ("kind", "ranks", "budget"),
     [
         ("sgp", 200, BudgetSpec(steps=3)),
-        ("allreduce-coded", 150, BudgetSpec(steps=1)),
+        ("allreduce-compressed", 150, BudgetSpec(steps=1)),
         ("ssgd", 150, BudgetSpec(steps=6)),
         ("asgd", 150, BudgetSpec(seconds=1.0)),  # saturates the server's NIC
     ],

@@ -137,8 +137,8 @@ def test_asynchronous_run_ends_on_mpi(world: Ranks, size: int) -> None:
 
 
 SLOW_ANSWERS = {
-    "far": NetworkSpec(far=LinkSpec(latency=0.03)),
-    "busy": NetworkSpec(far=LinkSpec(latency=1e-4), progress="none"),
+    "far": NetworkSpec(inter_node=LinkSpec(latency=0.03)),
+    "busy": NetworkSpec(inter_node=LinkSpec(latency=1e-4), progress="none"),
 }
 
 

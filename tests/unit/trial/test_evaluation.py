@@ -69,7 +69,7 @@ def test_uses_latest_snapshots_at_limited_number_of_points(
         times = np.arange(13) * 0.02 * (1 + fabric.rank)
         models = times[:, None]
         return by_squared_norm(
-            fabric, models, times, EvaluationSettings(MeasureSpec(copies=10))
+            fabric, models, times, EvaluationSettings(MeasureSpec(snapshots=10))
         )
 
     for rank, result in enumerate(world.together(size, work)):
@@ -161,7 +161,7 @@ def first_step_at_target(losses, extent, target):
     """Return the first step at the target, and the problem with its evaluation log."""
     problem, steps = LossCurveProblem(losses), np.arange(len(losses), dtype=float)
     scope = EvaluationSettings(
-        MeasureSpec(target_loss=target, copies=10), extent, identical=True
+        MeasureSpec(target_loss=target, snapshots=10), extent, identical=True
     )
     (result,) = World(1).run(
         lambda fabric: run_evaluation(fabric, problem, steps[:, None], steps, scope)

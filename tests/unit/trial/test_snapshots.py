@@ -107,7 +107,7 @@ def test_snapshot_is_independent_copy():
 
 
 def test_only_small_models_with_target_get_extra_snapshots():
-    aimed = MeasureSpec(target_loss=1.0, copies=10)
-    assert snapshot_capacity(MeasureSpec(copies=10), 8) == 10
+    aimed = MeasureSpec(target_loss=1.0, snapshots=10)
+    assert snapshot_capacity(MeasureSpec(snapshots=10), 8) == 10
     assert snapshot_capacity(aimed, EXTRA_BYTES) == 10
     assert snapshot_capacity(aimed, EXTRA_BYTES // 100) == 100

@@ -84,8 +84,10 @@ def test_large_ring_cost_is_extrapolated(per_node: int) -> None:
 
 def test_slow_link_delays_all_ranks_in_all_reduce() -> None:
     ring = AllReduceSpec("ring")
-    slow = SlowLinksSpec(ranks=(2,), rate=BANDWIDTH / 10)
-    net = Interconnect(NetworkSpec(far=INTER_NODE_LINK, allreduce=ring), 4, slow=slow)
+    slow = SlowLinksSpec(ranks=(2,), bandwidth=BANDWIDTH / 10)
+    net = Interconnect(
+        NetworkSpec(inter_node=INTER_NODE_LINK, allreduce=ring), 4, slow=slow
+    )
     elapsed = [
         sum(net.collective("all-reduce", MESSAGE_BYTES, rank, 0.0)) for rank in range(4)
     ]
@@ -95,7 +97,9 @@ def test_slow_link_delays_all_ranks_in_all_reduce() -> None:
 
 
 def test_library_bandwidth_limits_all_reduce() -> None:
-    net = make_interconnect(4, allreduce=AllReduceSpec("ring", rate=BANDWIDTH / 20))
+    net = make_interconnect(
+        4, allreduce=AllReduceSpec("ring", bandwidth=BANDWIDTH / 20)
+    )
     assert sum(net.collective("all-reduce", MESSAGE_BYTES, 0, 0.0)) == pytest.approx(
         20 * WIRE_SECONDS + 2 * 3 * ONE_WAY_SECONDS
     )
@@ -117,7 +121,8 @@ def block_collective_seconds(
 ) -> float:
     """Return the time of a collective that leaves each rank `nbytes` in equal parts."""
     net = create_interconnect(
-        NetworkSpec(far=INTER_NODE_LINK, near=INTRA_NODE_LINK, **options), size
+        NetworkSpec(inter_node=INTER_NODE_LINK, intra_node=INTRA_NODE_LINK, **options),
+        size,
     )
     return max(sum(net.collective(kind, nbytes, rank, 0.0)) for rank in range(size))
 
@@ -148,7 +153,7 @@ def test_all_to_all_has_nic_contention_unlike_ring() -> None:
 
 @pytest.mark.parametrize("kind", ["all-reduce", "all-gather", "all-to-all"])
 def test_slow_pair_delays_collective(kind: Collective) -> None:
-    slow = SlowLinksSpec(pairs=("0-1",), seconds=0.5, rate=BANDWIDTH / 100)
+    slow = SlowLinksSpec(pairs=("0-1",), seconds=0.5, bandwidth=BANDWIDTH / 100)
     net = Interconnect(DEFAULT_SPEC, 4, slow=slow)
     elapsed = max(
         sum(net.collective(kind, MESSAGE_BYTES, rank, 0.0)) for rank in range(4)

@@ -29,7 +29,7 @@ def gradient_times(transfer: float, share: float, per_node: int = 1) -> list[flo
         budget=BudgetSpec(steps=1),
     )
     spec = NetworkSpec(
-        far=LinkSpec(rate=BANDWIDTH),
+        inter_node=LinkSpec(bandwidth=BANDWIDTH),
         model="flows",
         ranks_per_node=per_node,
         cpu_rate=share and BANDWIDTH / share,

@@ -29,7 +29,7 @@ from dsgd_bench.spec.trial import SlowLinksSpec
 VECTOR_LENGTH = 25_000
 """Length of a vector that takes 20 ms without contention, at 100 ns per byte."""
 
-INTER_NODE_LINK = LinkSpec(rate=8e7)
+INTER_NODE_LINK = LinkSpec(bandwidth=8e7)
 
 Message = tuple[int, int, float]
 """Source, destination and start time in ms."""
@@ -39,7 +39,7 @@ def arrivals_ms(
     *messages: Message, slow: SlowLinksSpec | None = None, **options: Any
 ) -> list[float]:
     """Return the arrival times in ms of messages whose receives are already posted."""
-    spec = NetworkSpec(far=INTER_NODE_LINK, model="flows", **options)
+    spec = NetworkSpec(inter_node=INTER_NODE_LINK, model="flows", **options)
     network = FlowInterconnect(spec, 4, slow=slow)
 
     def work(fabric: Fabric) -> dict[int, float]:
@@ -81,9 +81,9 @@ def test_duplex_limit_and_contention_reduce_bandwidth() -> None:
 
 
 def test_slow_links_and_background_traffic_slow_flows() -> None:
-    wire = SlowLinksSpec(pairs=("0-1",), rate=4e7)
+    wire = SlowLinksSpec(pairs=("0-1",), bandwidth=4e7)
     assert arrivals_ms((0, 1, 0), (2, 3, 0), slow=wire) == pytest.approx([40, 20])
-    port = SlowLinksSpec(ranks=(1,), rate=4e7)
+    port = SlowLinksSpec(ranks=(1,), bandwidth=4e7)
     assert arrivals_ms((0, 1, 0), (0, 2, 0), slow=port) == pytest.approx([40, 40])
     always = BackgroundSpec(share=0.5, probability=1.0, period=0.003)
     assert arrivals_ms((0, 1, 0), background=always) == pytest.approx([40])
@@ -114,7 +114,7 @@ def test_long_message_starts_when_receive_is_posted() -> None:
         return ended
 
     for eager, sent in ((0, 0.12), (8 * VECTOR_LENGTH, 0.02)):
-        spec = NetworkSpec(far=INTER_NODE_LINK, model="flows", eager=eager)
+        spec = NetworkSpec(inter_node=INTER_NODE_LINK, model="flows", eager=eager)
         ended = World(2, create_interconnect(spec, 2)).run(work)
         assert ended == pytest.approx([sent, max(sent, 0.1)])
 
@@ -139,7 +139,7 @@ def test_all_reduce_competes_with_other_traffic() -> None:
         (False, constant_load, 0.04),
     ):
         spec = NetworkSpec(
-            far=INTER_NODE_LINK, model="flows", allreduce=ring, background=others
+            inter_node=INTER_NODE_LINK, model="flows", allreduce=ring, background=others
         )
         world = World(2, create_interconnect(spec, 2))
         for result in world.run(partial(work, busy=busy)):
@@ -157,7 +157,7 @@ def test_all_reduce_overlaps_with_computation(model: Any) -> None:
         return fabric.now()
 
     spec = NetworkSpec(
-        far=INTER_NODE_LINK, model=model, allreduce=AllReduceSpec("ring")
+        inter_node=INTER_NODE_LINK, model=model, allreduce=AllReduceSpec("ring")
     )
     for ended in World(2, create_interconnect(spec, 2)).run(work):
         assert ended == pytest.approx(0.025, rel=1e-3)
@@ -168,7 +168,7 @@ def all_reduce_ms(
 ) -> float:
     """Return the time in ms of an all-reduce that competes with longer messages."""
     spec = NetworkSpec(
-        far=INTER_NODE_LINK,
+        inter_node=INTER_NODE_LINK,
         model="flows",
         allreduce=AllReduceSpec(algorithm),
         **options,
@@ -202,7 +202,7 @@ def test_all_reduce_costs_as_much_as_its_messages(
     narrow: str, algorithm: str, size: int
 ) -> None:
     """Otherwise costs charged only to gossip would unfairly favor AllReduce-SGD."""
-    spec = NetworkSpec(far=INTER_NODE_LINK, model="flows", **BOTTLENECKS[narrow])
+    spec = NetworkSpec(inter_node=INTER_NODE_LINK, model="flows", **BOTTLENECKS[narrow])
     network, flows, now = FlowInterconnect(spec, size), FlowAllocator(), 0.0
     for sources, targets, share, times in ROUND_GENERATORS[algorithm](size):
         for _ in range(times):

@@ -45,7 +45,7 @@ def describe_routes(spec: NetworkSpec, ranks: int) -> list[list[tuple[int, float
 
 def test_explicit_fat_tree_matches_built_in() -> None:
     tree = TopologySpec("fat-tree", group=3, spines=3, oversubscription=2.0)
-    built_in = NetworkSpec(far=INTER_NODE_LINK, model="flows", topology=tree)
+    built_in = NetworkSpec(inter_node=INTER_NODE_LINK, model="flows", topology=tree)
     assert describe_routes(
         network_spec(*SPINE_LINKS, *NODE_LINKS), 12
     ) == describe_routes(built_in, 12)
@@ -195,7 +195,10 @@ def test_rejects_invalid_links(folder: Path, cables: object, message: str) -> No
         ({"rates": ["1766494012.5,2,1e9"]}, "expected seconds since the start"),
         ({"rates": ["1,2,0"]}, "from 1000 to 1e+18 bit/s"),
         ({"rates": ["1.2.3,2,1e9"]}, 'invalid entry "1.2.3,2,1e9"'),
-        ({"rates": ["1,2,1e9"], "far": {"rate": 0.0}}, "set network.far.rate"),
+        (
+            {"rates": ["1,2,1e9"], "inter_node": {"bandwidth": 0.0}},
+            "set network.inter_node.bandwidth",
+        ),
         ({"rails": 2}, "network.rails is 2 but network.ranks_per_node is 1"),
         (
             {"rails": 2, "ranks_per_node": 2, "topology": ["0-1,a"]},

@@ -77,7 +77,7 @@ def test_control_words_bypass_port_queue() -> None:
 
 
 def test_slow_rank_is_slow_in_both_directions_only_for_itself() -> None:
-    slow = SlowLinksSpec(ranks=(1,), rate=BANDWIDTH / 10, seconds=0.5)
+    slow = SlowLinksSpec(ranks=(1,), bandwidth=BANDWIDTH / 10, seconds=0.5)
     net = Interconnect(DEFAULT_SPEC, 4, slow=slow)
     for source, target in ((0, 1), (1, 0)):
         _, arrival = net.message(source, target, MESSAGE_BYTES, 0.0)
@@ -113,7 +113,7 @@ def test_short_messages_are_sent_eagerly(eager: int) -> None:
 
 def test_slow_pair_does_not_affect_other_pairs() -> None:
     net = Interconnect(
-        DEFAULT_SPEC, 3, slow=SlowLinksSpec(pairs=("0-1",), rate=BANDWIDTH / 10)
+        DEFAULT_SPEC, 3, slow=SlowLinksSpec(pairs=("0-1",), bandwidth=BANDWIDTH / 10)
     )
     assert net.message(0, 1, MESSAGE_BYTES, 0.0)[1] == pytest.approx(
         ONE_WAY_SECONDS + 10 * WIRE_SECONDS
@@ -147,8 +147,10 @@ def test_gets_contend_for_outgoing_port_of_target() -> None:
 
 
 def test_measured_operation_cost_overrides_formula() -> None:
-    operations: Any = {"accumulate": OperationSpec(seconds=0.1, rate=BANDWIDTH / 4)}
-    spec = NetworkSpec(far=LinkSpec(LATENCY, OVERHEAD, BANDWIDTH, operations))
+    operations: Any = {
+        "accumulate": OperationSpec(seconds=0.1, bandwidth=BANDWIDTH / 4)
+    }
+    spec = NetworkSpec(inter_node=LinkSpec(LATENCY, OVERHEAD, BANDWIDTH, operations))
     net = Interconnect(spec, 2)
     assert net.operation("accumulate", 0, 1, MESSAGE_BYTES, 0.0) == pytest.approx(
         0.1 + 4 * WIRE_SECONDS
@@ -214,7 +216,7 @@ def test_long_message_gets_mean_available_bandwidth() -> None:
 
 def test_background_traffic_is_determined_by_seed() -> None:
     half = BackgroundSpec(share=0.9, probability=0.5, period=0.01)
-    spec = NetworkSpec(far=INTER_NODE_LINK, background=half)
+    spec = NetworkSpec(inter_node=INTER_NODE_LINK, background=half)
 
     def times(seed: int) -> list[float]:
         net = Interconnect(spec, 4, seed=seed)
@@ -236,7 +238,9 @@ def test_wire_bytes_scales_time_and_traffic() -> None:
         return fabric.now(), fabric.ledger.drained()["drain_bytes_out"]
 
     spec = NetworkSpec(
-        far=INTER_NODE_LINK, wire_bytes=100 * 800, allreduce=AllReduceSpec("ring")
+        inter_node=INTER_NODE_LINK,
+        wire_bytes=100 * 800,
+        allreduce=AllReduceSpec("ring"),
     )
     world = World(2, Interconnect(spec, 2, model_bytes=800))
     rows = []
@@ -293,7 +297,7 @@ def test_wire_bytes_scales_tiny_vectors(way: str, model: Any) -> None:
             return fabric.now()
 
         spec = NetworkSpec(
-            far=INTER_NODE_LINK,
+            inter_node=INTER_NODE_LINK,
             wire_bytes=wire_bytes,
             eager=MESSAGE_BYTES // 2,
             model=model,
@@ -316,7 +320,7 @@ def test_wire_bytes_does_not_scale_control_words() -> None:
         messages.wait()
         return fabric.now()
 
-    spec = NetworkSpec(far=INTER_NODE_LINK, wire_bytes=100 * MESSAGE_BYTES)
+    spec = NetworkSpec(inter_node=INTER_NODE_LINK, wire_bytes=100 * MESSAGE_BYTES)
     ended = World(2, Interconnect(spec, 2, model_bytes=8)).run(work)
     assert ended == pytest.approx(
         [2 * ONE_WAY_SECONDS + 8 * 8 / BANDWIDTH, ONE_WAY_SECONDS]
@@ -326,7 +330,9 @@ def test_wire_bytes_does_not_scale_control_words() -> None:
 @pytest.mark.parametrize("model", ["ports", "flows"])
 def test_update_is_slower_while_node_receives(model: Any) -> None:
     spec = NetworkSpec(
-        far=INTER_NODE_LINK, update=UpdateSpec(rate=8e6, busy_rate=2e6), model=model
+        inter_node=INTER_NODE_LINK,
+        update=UpdateSpec(rate=8e6, busy_rate=2e6),
+        model=model,
     )
     size = 1000  # 1 ms, or 4 ms while a message is in flight
 
@@ -353,7 +359,7 @@ def test_update_is_slower_while_node_receives(model: Any) -> None:
 
 
 def test_copy_costs_half_an_update_unless_nested() -> None:
-    spec = NetworkSpec(far=INTER_NODE_LINK, update=UpdateSpec(rate=8e6))  # 1 ms
+    spec = NetworkSpec(inter_node=INTER_NODE_LINK, update=UpdateSpec(rate=8e6))  # 1 ms
 
     def work(fabric: Fabric) -> list[float]:
         ledger, ends = fabric.ledger, []

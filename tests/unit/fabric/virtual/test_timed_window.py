@@ -98,7 +98,7 @@ def test_long_lock_wait_costs_few_events() -> None:
 
 
 NO_PROGRESS_NETWORK = NetworkSpec(
-    far=LinkSpec(1e-5, rate=8e6), progress="none", model="flows"
+    inter_node=LinkSpec(1e-5, bandwidth=8e6), progress="none", model="flows"
 )
 
 ONE_SECOND_LENGTH = 125_000

@@ -29,7 +29,7 @@ def test_nic_follows_recorded_bandwidth(model: Any) -> None:
 
 
 HALF_BANDWIDTH: dict[str, Any] = {
-    "far": LinkSpec(rate=4e7),
+    "far": LinkSpec(bandwidth=4e7),
     "rates": tuple(f"0,{node},4e7" for node in range(4)),
     "background": BackgroundSpec(share=0.5, probability=1.0),
 }
@@ -70,6 +70,6 @@ def test_all_reduce_takes_longer_of_link_and_library_time(
 ) -> None:
     """A ring sends 1.5 vectors per NIC in 60 ms; the two caps give 40 and 100 ms."""
     spec = half_bandwidth_spec(
-        key, model=model, allreduce=AllReduceSpec("ring", rate=cap)
+        key, model=model, allreduce=AllReduceSpec("ring", bandwidth=cap)
     )
     assert all_reduces_ms(spec, concurrent) == pytest.approx(concurrent * ms)
