@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Trial folders for tests that count trials."""
 
 from dsgd_bench.cli import study_outcome
 from dsgd_bench.io import trial_folder

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Runs with given loss curves."""
 
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs

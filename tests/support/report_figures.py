@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Constants for the tests of figures."""
 
 KINDS = ("allreduce", "adpsgd")
 

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Synthetic studies for the tests of tables and the HTML page."""
 
 import html
 from pathlib import Path

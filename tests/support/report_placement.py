@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Studies with given rank placements."""
 
 from typing import Any
 

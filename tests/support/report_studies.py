@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Synthetic results folders for the tests of reports."""
 
 from dsgd_bench.config.identity import trial_id
 from tests.support import synthetic

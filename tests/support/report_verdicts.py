@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Runs with given times to target, for the tests of verdicts."""
 
 import json
 

@@ -1,3 +1,5 @@
+"""Reading, printing and writing a report."""
+
 import csv
 import json
 import subprocess
