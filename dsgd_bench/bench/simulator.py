@@ -3,7 +3,6 @@
 import gc
 import platform
 import resource
-import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from time import perf_counter
@@ -21,6 +20,7 @@ from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
     fom,
+    format_command,
     format_header,
     format_table,
     spread_columns,
@@ -311,16 +311,9 @@ def format_results(
     """Return the table, the speed on digits, the figures of merit and the command."""
     rows, figures = [], []
     for size, result in timings.items():
-        step, timing_only, event, sleep, baseline = map(
-            median,
-            (
-                result.seconds,
-                result.timing_only,
-                result.events,
-                result.sleeps,
-                result.baseline,
-            ),
-        )
+        step, baseline = median(result.seconds), median(result.baseline)
+        event, sleep = median(result.events), median(result.sleeps)
+        timing_only = median(result.timing_only)
         row: OutputRow = {
             "Workers": str(size),
             "Worker-steps/s": f"{1 / step:.0f}",
@@ -348,10 +341,9 @@ def format_results(
         f"# Softmax on digits, batch {DIGITS_PROBLEM.batch}, {options.digits} workers: "
     )
     figures.append(fom(f"worker_steps_digits_{options.digits}", speed, "1/s"))
-    command_line = shlex.join(["dsgd-bench", "bench", "simulator", *options.argv])
     return [
         *format_table(rows),
         f"{digits_label}{speed:.0f} worker-steps/s",
         *figures,
-        command_line,
+        format_command("simulator", options.argv),
     ]

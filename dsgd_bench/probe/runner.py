@@ -116,24 +116,7 @@ class Probe:
     ) -> list[str]:
         """Return the report lines, which are complete only on rank 0. Collective."""
         options = self._options
-        measured = ", ".join(
-            f"{name} (ranks {first} and {second})"
-            for name, (first, second) in self._pairs.items()
-        )
-        missing = [name for name in (NEAR, FAR) if name not in self._pairs]
-        setup = {
-            "MPI library": profile.provenance["mpi_library"],
-            "Nodes": f"{profile.nodes}, up to {profile.ranks_per_node} ranks per node",
-            "Pairs": measured + "".join(f"; no {name} pair" for name in missing),
-            "Iterations": f"{options.iterations}, reduced to fit {BUDGET_SECONDS:g} s "
-            f"per size but at least {MIN_SAMPLES}; warm-up {options.warm_up}",
-            "Progress thread": "yes, as in trials on this machine"
-            if self._progress_thread
-            else "no",
-        }
-        lines = format_header(
-            self._fabric, "probe: communication and compute costs", setup
-        )
+        lines = self._format_header(profile)
         if self._fabric.rank:
             return lines
         for participants, by_operation in series.items():
@@ -158,6 +141,28 @@ class Probe:
         ):
             lines += ["", *format_section(profile)]
         return lines
+
+    def _format_header(self, profile: Profile) -> list[str]:
+        """Return the header lines, which describe the setup. Collective."""
+        options = self._options
+        measured = ", ".join(
+            f"{name} (ranks {first} and {second})"
+            for name, (first, second) in self._pairs.items()
+        )
+        missing = [name for name in (NEAR, FAR) if name not in self._pairs]
+        setup = {
+            "MPI library": profile.provenance["mpi_library"],
+            "Nodes": f"{profile.nodes}, up to {profile.ranks_per_node} ranks per node",
+            "Pairs": measured + "".join(f"; no {name} pair" for name in missing),
+            "Iterations": f"{options.iterations}, reduced to fit {BUDGET_SECONDS:g} s "
+            f"per size but at least {MIN_SAMPLES}; warm-up {options.warm_up}",
+            "Progress thread": "yes, as in trials on this machine"
+            if self._progress_thread
+            else "no",
+        }
+        return format_header(
+            self._fabric, "probe: communication and compute costs", setup
+        )
 
     def run(
         self, stage: StageDisplay

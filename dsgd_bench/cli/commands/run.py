@@ -24,6 +24,7 @@ from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.machine import Machine
 
 if TYPE_CHECKING:
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.outcomes import StudyOutcome
 
@@ -104,51 +105,69 @@ def _read_inputs(arguments: argparse.Namespace) -> tuple["Study", Machine]:
 
 
 def _run_in_job(arguments: argparse.Namespace) -> int:
-    from dsgd_bench.study import inside_job, rank_process, unhashed_results
+    """Run the study on the ranks of the enclosing MPI job. Collective."""
+    from dsgd_bench.study import inside_job, rank_process
     from dsgd_bench.study.progress import show_study_progress
 
     rank_process.prepare_process()
     fabric = rank_process.connect_with_watchdog()
-    status = 0
+    code = 0
     try:
         study, machine = _read_inputs(arguments)
-        if any(trial.inputs or trial.sources for trial in study.trials):
-            with rank_process.heartbeat_only_watchdog(fabric):
-                if fabric.rank == 0:
-                    study = unhashed_results.adopt(study, arguments.results)
-                study = fabric.gather(None if fabric.rank else study)[0]
+        study = _adopt_unhashed_results(study, arguments.results, fabric)
 
         def run_all(study: "Study") -> "StudyOutcome":
-            if arguments.rerun_legacy:
-                with rank_process.heartbeat_only_watchdog(fabric):
-                    if fabric.rank == 0:
-                        set_aside_legacy(study, arguments)
-                    fabric.barrier()
+            _set_aside_legacy_in_job(study, arguments, fabric)
             with show_study_progress(study, silent=fabric.rank > 0) as display:
                 return inside_job.run_study_in_mpi_job(
                     study, machine, arguments.results, display, fabric
                 )
 
         def broadcast_decision(decide: Callable[[], "Study | None"]) -> "Study | None":
-            with rank_process.heartbeat_only_watchdog(
-                fabric
-            ):  # reading many traces can be slow
+            # Reading many traces can be slow.
+            with rank_process.heartbeat_only_watchdog(fabric):
                 decision = decide() if fabric.rank == 0 else None
                 return cast("Study | None", fabric.gather(decision)[0])
 
         outcome, study = run_until_significant(
             study, run_all, arguments.until_significant, broadcast_decision
         )
-        with rank_process.heartbeat_only_watchdog(
-            fabric
-        ):  # plotting many trials can be slow
+        # Plotting many trials can be slow.
+        with rank_process.heartbeat_only_watchdog(fabric):
             if fabric.rank == 0:
                 output = OutputMode.choose(arguments, in_job=True)
-                status = report_outcome(
+                code = report_outcome(
                     outcome, study, mllog=arguments.mllog, output=output
                 )
             fabric.barrier()
     except Exception as error:  # noqa: BLE001 - otherwise the other ranks would hang
         rank_process.abort_job(fabric, error)
     rank_process.finalize(fabric)
-    return status
+    return code
+
+
+def _adopt_unhashed_results(
+    study: "Study", results: Path, fabric: "MpiFabric"
+) -> "Study":
+    """Call `unhashed_results.adopt` on rank 0 and broadcast the study. Collective."""
+    from dsgd_bench.study import rank_process, unhashed_results
+
+    if any(trial.inputs or trial.sources for trial in study.trials):
+        with rank_process.heartbeat_only_watchdog(fabric):
+            if fabric.rank == 0:
+                study = unhashed_results.adopt(study, results)
+            study = fabric.gather(None if fabric.rank else study)[0]
+    return study
+
+
+def _set_aside_legacy_in_job(
+    study: "Study", arguments: argparse.Namespace, fabric: "MpiFabric"
+) -> None:
+    """Call `set_aside_legacy` on rank 0 while the other ranks wait. Collective."""
+    from dsgd_bench.study import rank_process
+
+    if arguments.rerun_legacy:
+        with rank_process.heartbeat_only_watchdog(fabric):
+            if fabric.rank == 0:
+                set_aside_legacy(study, arguments)
+            fabric.barrier()

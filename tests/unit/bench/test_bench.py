@@ -170,7 +170,7 @@ def test_recording_runs_in_virtual_time_and_costs_nothing_there(
     ranks, tmp_path, capsys
 ):
     options = RecordingOptions(
-        iterations=2, warm_up=0, steps=10, folder=tmp_path, words=("-i", "2")
+        iterations=2, warm_up=0, steps=10, folder=tmp_path, argv=("-i", "2")
     )
     World(ranks).run(lambda fabric: benchmark_recording(fabric, options))
     lines = capsys.readouterr().out.splitlines()

@@ -113,7 +113,7 @@ def timed(**seconds):
 def test_the_table_says_how_much_longer_torch_takes_and_how_far_it_is_apart():
     times = {"ours": [0.001] * 9, "eager": [0.002] * 9, "compiled": [0.0005] * 9}
     heading, line, *figures = format_results(
-        [timed(**times)], ProblemOptions(words=("-f",))
+        [timed(**times)], ProblemOptions(argv=("-f",))
     )
     assert heading.startswith("# Problem")
     assert "Eager/built-in" in heading
@@ -166,7 +166,7 @@ def test_without_torch_ours_is_timed_and_the_reason_said(bench, monkeypatch):
 def test_all_numbers_are_written_where_they_are_wanted(bench, tmp_path):
     words = ["--no-torch", "--json", str(tmp_path / "new" / "out.json")]
     options = ProblemOptions.from_argv(words)
-    lines = bench(torch=False, json=options.json, words=options.argv)
+    lines = bench(torch=False, json=options.json, argv=options.argv)
     written = json.loads(options.json.read_text())
     assert written["command"] == lines[-1]
     assert written["provenance"]["host"]

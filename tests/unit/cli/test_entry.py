@@ -111,5 +111,5 @@ def test_open_mpi_is_not_started_with_a_temporary_folder_it_cannot_write(
     monkeypatch.setattr(os, "access", lambda path, _: str(path) != str(tmp_path))
     machine = Machine(launcher=("mpiexec", "-n", "{ranks}"))
     variables = {"TMPDIR": str(tmp_path)}
-    with pytest.raises(LaunchError, match=f"TMPDIR is {tmp_path}, which cannot be"):
+    with pytest.raises(LaunchError, match=f"TMPDIR is {tmp_path}, which is not"):
         launch.launcher_environment(2, machine, sys.executable, variables)

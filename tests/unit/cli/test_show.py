@@ -128,7 +128,7 @@ def users_of_rich() -> list[Path]:
 
 @pytest.mark.parametrize("path", users_of_rich(), ids=lambda path: path.name)
 def test_tables_are_shown_by_the_console_that_takes_text_as_it_is(path):
-    assert not calls(path, "Console")
+    assert calls(path, "Console") == calls(path, "PlainConsole")
     for word in ("markup", "emoji"):
         given = [k for node in calls(path, "") for k in node.keywords if k.arg == word]
         assert all(ast.unparse(k.value) == "False" for k in given)
@@ -148,7 +148,7 @@ def test_rich_has_no_other_door():
 
 def page_writers():
     """Return all modules but those that parse a bundle's page for `verify`."""
-    parsers = ("page_tables.py", "bundle_comparison.py")
+    parsers = ("table_parser.py", "bundle_comparison.py")
     return [path for path in PACKAGE.rglob("*.py") if path.name not in parsers]
 
 
