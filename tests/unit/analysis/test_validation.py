@@ -16,30 +16,14 @@ from dsgd_bench.report.figures import simulator_validation as validation_figure
 from dsgd_bench.report.tables import simulator_validation as validation_table
 from dsgd_bench.report.tables import supplementary
 from dsgd_bench.report.tables.numbers import MISSING
-from dsgd_bench.spec.network import preset
 from dsgd_bench.spec.trial import ComputeSpec
 from tests.support import synthetic
+from tests.support.validation_runs import measured_trace, simulation_of
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 
 KINDS = ("allreduce", "adpsgd")
 FACTORS = (1.0, 10.0)
-
-
-def simulation_of(measured, network="ethernet-10", **changes):
-    """Return a toy trial's simulation: 10 % slower, with some staler gradients."""
-    trial = msgspec.structs.replace(measured.trial, network=preset(network), **changes)
-    toy = synthetic.make_trace(trial)
-    toy.fabric = "virtual"
-    toy.arrays["elapsed"] *= 1.1
-    toy.arrays["staleness"][:, ::3] += 1.0
-    return toy
-
-
-def measured_trace(kind, factor=1.0, repeat=0):
-    return synthetic.make_trace(
-        synthetic.make_trial(kind, factor=factor, repeat=repeat)
-    )
 
 
 @pytest.fixture(scope="module")

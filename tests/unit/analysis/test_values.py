@@ -13,7 +13,7 @@ from dsgd_bench.analysis.verification.value_ranges import RULES
 from dsgd_bench.errors import TraceError
 from dsgd_bench.trace import reader
 from dsgd_bench.trace.variables import PER_STEP, VARIABLES
-from tests.unit.analysis.test_verify import finished_trial, simulate_trial
+from tests.support.verified_trials import finished_trial, simulate_trial
 
 for_each_variable = pytest.mark.parametrize("name", VARIABLES)
 REQUIRED = [name for name, rule in RULES.items() if rule.required]

@@ -9,52 +9,12 @@ import pytest
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.verification.invariants import verify_trace
-from dsgd_bench.spec.job import Job
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import (
-    AlgorithmSpec,
-    BudgetSpec,
-    ComputeSpec,
-    MeasureSpec,
-    OptimizerSpec,
-    ProblemSpec,
-    SlowdownSpec,
-    Trial,
-)
 from dsgd_bench.trace import reader
-from tests.support.simulated import simulated
+from tests.support.verified_trials import BUDGETS, STEPS, finished_trial, simulate_trial
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 
-RANKS, STEPS = 4, 12
-PROVENANCE = {"hosts": ["node1"] * RANKS}
-BUDGETS = {
-    "steps": BudgetSpec(steps=STEPS),
-    "samples": BudgetSpec(samples=90),
-    "seconds": BudgetSpec(seconds=0.1),
-    "both": BudgetSpec(seconds=0.1, epochs=2.0),
-}
 ALL_KINDS = tuple(ALGORITHMS)
-
-
-def straggler_trial(kind, *, ranks=RANKS, budget="steps", **more):
-    """Return a trial in which rank 0 is slow."""
-    return Trial(
-        ranks=ranks,
-        algorithm=AlgorithmSpec(kind, {"warmup": 3} if kind == "odsgd" else {}),
-        problem=ProblemSpec("quadratic"),
-        optimizer=OptimizerSpec(lr=more.pop("lr", 0.1)),
-        compute=ComputeSpec("emulated", 0.01),
-        slowdown=SlowdownSpec("constant", (0,), 3.0),
-        budget=BUDGETS[budget],
-        measure=MeasureSpec(**more),
-    )
-
-
-def simulate_trial(folder, kind, **more):
-    """Simulate such a trial and return its trace."""
-    folder.mkdir(exist_ok=True)
-    return simulated(straggler_trial(kind, **more), folder, provenance=PROVENANCE)
 
 
 @pytest.fixture(scope="module")
@@ -271,14 +231,6 @@ def test_clocks_of_other_hosts_may_differ(recorded):
     wrong_clock(arrays)
     result.provenance["hosts"] = ["node1", "node1", "node2", "node2"]
     assert failed_checks(result) == set()
-
-
-def finished_trial(folder, kind):
-    """Return the folder of a finished trial, as `run` leaves it."""
-    result = simulate_trial(folder / kind, kind)
-    Job("toy", result.trial, Machine()).write(folder / kind / "job.json")
-    (folder / kind / "READY").touch()
-    return result.path
 
 
 def test_the_report_says_in_a_line_that_all_trials_are_valid(tmp_path):

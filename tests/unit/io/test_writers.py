@@ -18,7 +18,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.trial.run import TrialRun
 from tests.support import synthetic
-from tests.unit.analysis.test_validation import measured_trace, simulation_of
+from tests.support.validation_runs import measured_trace, simulation_of
 from tests.unit.spec.test_profile import a_profile
 
 

@@ -5,8 +5,8 @@ import numpy as np
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.report.figures import scaling
 from tests.support.report_curves import make_study
-from tests.unit.analysis.test_scaling_report import GRADIENTS, WORKERS
-from tests.unit.analysis.test_scaling_report import scaling_trace as scaling_run
+from tests.support.scaling_runs import GRADIENTS, WORKERS
+from tests.support.scaling_runs import scaling_trace as scaling_run
 
 
 def test_omits_diverging_runs():

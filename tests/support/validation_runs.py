@@ -1,0 +1,22 @@
+"""Synthetic measured runs, and simulations of them that take 10 % longer."""
+
+import msgspec
+
+from dsgd_bench.spec.network import preset
+from tests.support import synthetic
+
+
+def simulation_of(measured, network="ethernet-10", **changes):
+    """Return a toy trial's simulation: 10 % slower, with some staler gradients."""
+    trial = msgspec.structs.replace(measured.trial, network=preset(network), **changes)
+    toy = synthetic.make_trace(trial)
+    toy.fabric = "virtual"
+    toy.arrays["elapsed"] *= 1.1
+    toy.arrays["staleness"][:, ::3] += 1.0
+    return toy
+
+
+def measured_trace(kind, factor=1.0, repeat=0):
+    return synthetic.make_trace(
+        synthetic.make_trial(kind, factor=factor, repeat=repeat)
+    )
