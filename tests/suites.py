@@ -55,7 +55,7 @@ WHOLE_TRIALS = (
     "algorithms/test_end_to_end.py",
     "algorithms/test_resuming.py",
     "algorithms/test_time_to_target.py",
-    "unit/analysis/test_verify.py",
+    "unit/analysis/verification/test_invariants.py",
 )
 
 CORE = "(allreduce or adpsgd or sgp or dasgd or odsgd) and not coded"

@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 from msgspec import structs
 
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec
 from tests.support import synthetic
 
@@ -39,3 +40,12 @@ def scaling_trace(
     own[::2] = OPTIMUM + 3 * (losses - OPTIMUM)  # for every second worker
     trace.arrays["local_loss"] = own
     return trace
+
+
+def scaling_rows(kind="allreduce", *, workers=WORKERS, **changes):
+    runs = (
+        scaling_trace(n, gradients // n, kind, **changes)
+        for n in workers
+        for gradients in GRADIENTS
+    )
+    return [summarize(each) for each in runs]

@@ -2,6 +2,8 @@
 
 import msgspec
 
+from dsgd_bench import report
+from dsgd_bench.report.tables import simulator_validation as validation_table
 from dsgd_bench.spec.network import preset
 from tests.support import synthetic
 
@@ -20,3 +22,12 @@ def measured_trace(kind, factor=1.0, repeat=0):
     return synthetic.make_trace(
         synthetic.make_trial(kind, factor=factor, repeat=repeat)
     )
+
+
+KINDS = ("allreduce", "adpsgd")
+
+FACTORS = (1.0, 10.0)
+
+
+def pairs_of(*folders):
+    return validation_table.validation_pairs(report.read_report(*folders).studies)

@@ -1,7 +1,10 @@
 """Results archive: exact round trips, no duplicates, and no use of unrelated files."""
 
+import lzma
 import re
+import shutil
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,9 +14,7 @@ from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import TraceError
 from dsgd_bench.history import archive, run_set
 from tests.support import synthetic
-from tests.support.paths import ROOT
-
-pytestmark = pytest.mark.usefixtures("any_trace_is_valid")
+from tests.support.paths import DATA, ROOT
 
 DAYS = {"a": "2026-12-01T03:00:00Z", "b": "2026-12-02T03:00:00Z"}
 
@@ -41,10 +42,9 @@ def two_commit_archive(tmp_path):
     return path
 
 
+@pytest.mark.usefixtures("any_trace_is_valid")
 @pytest.mark.slow
-def test_what_is_kept_compares_as_its_results_do_and_is_there_once(
-    two_commit_archive, tmp_path
-):
+def test_archived_runs_round_trip_without_duplicates(two_commit_archive, tmp_path):
     first, last = run_set.read_runs(tmp_path / "a"), run_set.read_runs(tmp_path / "b")
     assert archive.add_runs(two_commit_archive, first) == 0
     (direct,) = compare_runs(first.rows, last.rows)
@@ -56,7 +56,8 @@ def test_what_is_kept_compares_as_its_results_do_and_is_there_once(
     assert change.significance is direct.significance
 
 
-def test_days_commits_and_hosts_select_runs(two_commit_archive):
+@pytest.mark.usefixtures("any_trace_is_valid")
+def test_dates_commits_and_hosts_select_runs(two_commit_archive):
     def count(*words):
         return len(archive.read_archive(two_commit_archive, words).rows)
 
@@ -69,7 +70,8 @@ def test_days_commits_and_hosts_select_runs(two_commit_archive):
             archive.read_archive(two_commit_archive, words)
 
 
-def test_a_name_with_the_mark_of_a_selection_is_a_name_if_it_is_there(tmp_path):
+@pytest.mark.usefixtures("any_trace_is_valid")
+def test_existing_file_name_may_contain_an_at_sign(tmp_path):
     path = tmp_path / "a@b.db"
     path.touch()
     assert archive.split_selectors(str(path)) == (path, [])
@@ -80,9 +82,8 @@ def test_a_name_with_the_mark_of_a_selection_is_a_name_if_it_is_there(tmp_path):
     assert archive.split_selectors("none@x") == (Path("none@x"), [])
 
 
-def test_files_that_are_no_archive_of_this_version_are_refused(
-    two_commit_archive, tmp_path
-):
+@pytest.mark.usefixtures("any_trace_is_valid")
+def test_rejects_other_files_and_newer_schemas(two_commit_archive, tmp_path):
     def message(path, result):
         for use in (archive.read_archive, lambda path: archive.add_runs(path, result)):
             with pytest.raises(TraceError) as caught:
@@ -110,8 +111,9 @@ def test_files_that_are_no_archive_of_this_version_are_refused(
     )
 
 
+@pytest.mark.usefixtures("any_trace_is_valid")
 @pytest.mark.slow
-def test_another_process_that_writes_is_waited_for_and_then_named(
+def test_locked_archive_times_out_with_an_error(
     two_commit_archive, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(archive, "LOCK_TIMEOUT_SECONDS", 0.05)
@@ -125,8 +127,9 @@ def test_another_process_that_writes_is_waited_for_and_then_named(
     other.close()
 
 
+@pytest.mark.usefixtures("any_trace_is_valid")
 @pytest.mark.slow
-def test_commands_keep_results_and_compare_with_them(tmp_path, monkeypatch, capsys):
+def test_archive_and_compare_commands_work_together(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     save_commit_runs(tmp_path, "a")
     save_commit_runs(tmp_path, "b", noise=0.2)
@@ -147,8 +150,117 @@ def test_commands_keep_results_and_compare_with_them(tmp_path, monkeypatch, caps
     assert dispatch.main(["compare", "a@2026-12-01", "b"]) == 2
 
 
-def test_the_page_describes_every_column():
+@pytest.mark.usefixtures("any_trace_is_valid")
+def test_manual_describes_every_column():
     text = (ROOT / "docs" / "over-time.md").read_text()
     rows = re.findall(r"^\| `(\w+)` \| ([A-Z]+) \| (.+) \|$", text, re.M)
     assert rows == [(name, *column) for name, column in archive.COLUMNS.items()]
     assert f"`user_version` is {archive.SCHEMA_VERSION}" in text
+
+
+RELEASED = DATA / "published" / "fbbef06-archive.db.xz"
+
+AFTER_3_26 = re.compile(
+    r"sqlite_schema|RETURNING|\bSTRICT\b|NULLS (FIRST|LAST)|\biif\(|->|DROP COLUMN"
+    r"|(RIGHT|FULL) (OUTER )?JOIN|GENERATED|MATERIALIZED|VACUUM INTO|unixepoch|json_"
+    r"|FILTER \(|IS (NOT )?DISTINCT|table_list|trusted_schema",
+    re.IGNORECASE,
+)
+
+
+@pytest.fixture
+def released(tmp_path):
+    path = tmp_path / "archive.db"
+    path.write_bytes(lzma.decompress(RELEASED.read_bytes()))
+    return path
+
+
+@pytest.fixture
+def new_runs(tmp_path, any_trace_is_valid):
+    synthetic.save(synthetic.make_trace(synthetic.make_trial()), tmp_path / "toy")
+    return run_set.read_runs(tmp_path / "toy")
+
+
+def interrupted_copy(path, statement):
+    """Return the files that a writer would leave if it were killed in a transaction."""
+    copy = path.with_name("killed.db")
+    with closing(sqlite3.connect(path, isolation_level=None)) as base:
+        base.execute("PRAGMA cache_size = 1")
+        base.execute("BEGIN IMMEDIATE")
+        base.execute(statement)
+        base.execute("CREATE TABLE filler AS SELECT zeroblob(500000)")
+        for suffix in ("", "-journal"):
+            shutil.copy(f"{path}{suffix}", f"{copy}{suffix}")
+    return copy
+
+
+def test_released_archive_is_read_and_extended(released, new_runs):
+    before = archive.read_archive(released).rows
+    assert sorted(row.trial.algorithm for row in before) == ["allreduce", "asgd"]
+    assert archive.add_runs(released, new_runs) == 1
+    assert len(archive.read_archive(released).rows) == 3
+
+
+def test_reading_rolls_back_a_killed_writer(released):
+    content = released.read_bytes()
+    killed = interrupted_copy(released, "DELETE FROM run")
+    assert killed.read_bytes() != content
+    assert len(archive.read_archive(killed).rows) == 2
+    assert killed.read_bytes() == content
+
+
+def test_reports_journal_that_cannot_be_rolled_back(released):
+    killed = interrupted_copy(released, "DELETE FROM run")
+    with (
+        pytest.raises(TraceError, match=r"copy it with killed\.db-journal"),
+        archive._open_database(killed, "ro") as base,  # as on a read-only file system
+    ):
+        base.execute("SELECT * FROM run")
+
+
+def test_archive_is_empty_if_its_first_writer_was_killed(tmp_path, new_runs):
+    killed = interrupted_copy(tmp_path / "new.db", "CREATE TABLE run (id)")
+    with pytest.raises(TraceError, match="has no runs"):
+        archive.read_archive(killed)
+    assert archive.add_runs(killed, new_runs) == 1
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "UPDATE run SET provenance = '{'",
+        "UPDATE run SET machine = '[]'",
+        "UPDATE run SET provenance = NULL",
+        "UPDATE run SET time_per_epoch = 'fast'",
+        "ALTER TABLE run RENAME COLUMN loss TO other",
+        "ALTER TABLE run RENAME TO old; CREATE VIEW run AS SELECT * FROM old",
+    ],
+)
+def test_damaged_rows_are_reported(released, script):
+    with closing(sqlite3.connect(released)) as base:
+        base.executescript(script)
+    with pytest.raises(TraceError, match="is damaged"):
+        archive.read_archive(released)
+
+
+def test_secrets_stored_by_an_earlier_version_are_reported(released):
+    with closing(sqlite3.connect(released)) as base, base:
+        machine = '{"local.preamble": "[\\"export KEY=dummy\\"]"}'
+        base.execute("UPDATE run SET machine = ? WHERE algorithm = 'asgd'", [machine])
+    assert archive.count_unfiltered(released) == 1
+
+
+def test_no_statement_needs_more_than_sqlite_3_26(tmp_path, new_runs, monkeypatch):
+    statements, connect = [], sqlite3.connect
+
+    def traced(*args, **kwargs):
+        base = connect(*args, **kwargs)
+        base.set_trace_callback(statements.append)
+        return base
+
+    monkeypatch.setattr(sqlite3, "connect", traced)
+    archive.add_runs(tmp_path / "new.db", new_runs)
+    archive.read_archive(tmp_path / "new.db", ["node1"])
+    archive.count_unfiltered(tmp_path / "new.db")
+    assert any(each.startswith("CREATE TABLE") for each in statements)
+    assert [each for each in statements if AFTER_3_26.search(each)] == []

@@ -49,7 +49,7 @@ def pack(files, path):
 
 
 @pytest.mark.slow
-def test_a_bundle_gives_the_same_tables_elsewhere(bundle_path):
+def test_bundle_reproduces_its_tables(bundle_path):
     result = bundle.check_bundle(bundle_path)
     assert result.differences == ()
     assert result.files == len(contents(bundle_path)) - 1
@@ -57,7 +57,7 @@ def test_a_bundle_gives_the_same_tables_elsewhere(bundle_path):
     assert names == ["papers in first", "papers in second"]
 
 
-def test_it_says_what_it_holds_and_how_to_repeat_it(bundle_path):
+def test_readme_describes_the_contents_and_how_to_rerun(bundle_path):
     about = contents(bundle_path)["papers/README.md"].decode()
     assert "for trace in results/second/papers/*/trace.h5" in about
     assert "host.cpu: a CPU" in about
@@ -65,7 +65,7 @@ def test_it_says_what_it_holds_and_how_to_repeat_it(bundle_path):
 
 
 @pytest.mark.parametrize("change", ["another", "missing", "more"])
-def test_what_was_changed_is_named(bundle_path, tmp_path, change):
+def test_modified_member_is_named(bundle_path, tmp_path, change):
     files = contents(bundle_path)
     name = next(each for each in files if each.endswith("trace.h5"))
     if change == "another":
@@ -79,7 +79,7 @@ def test_what_was_changed_is_named(bundle_path, tmp_path, change):
         bundle.check_bundle(pack(files, tmp_path / "papers.tar.gz"))
 
 
-def test_a_table_that_its_traces_do_not_give_is_named(bundle_path, tmp_path):
+def test_table_that_contradicts_the_traces_is_named(bundle_path, tmp_path):
     files = contents(bundle_path)
     table, sums = "papers/report/summary.csv", "papers/SHA256SUMS"
     before = hashlib.sha256(files[table]).hexdigest()
@@ -93,7 +93,7 @@ def test_a_table_that_its_traces_do_not_give_is_named(bundle_path, tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["empty", "text", "packed text"])
-def test_other_files_are_refused(tmp_path, kind):
+def test_rejects_other_files(tmp_path, kind):
     text = b"" if kind == "empty" else b"no archive" * 200
     path = tmp_path / "papers.tar.gz"
     path.write_bytes(gzip.compress(text) if kind == "packed text" else text)
@@ -101,7 +101,7 @@ def test_other_files_are_refused(tmp_path, kind):
         bundle.check_bundle(path)
 
 
-def test_half_a_bundle_is_refused(bundle_path, tmp_path):
+def test_rejects_truncated_bundle(bundle_path, tmp_path):
     path = tmp_path / "half.tar.gz"
     path.write_bytes(bundle_path.read_bytes()[: bundle_path.stat().st_size // 2])
     with pytest.raises(TraceError, match="not a complete bundle"):
@@ -109,14 +109,16 @@ def test_half_a_bundle_is_refused(bundle_path, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["papers/../../out", "/out", "out"])
-def test_nothing_is_written_outside_of_the_folder(tmp_path, name):
+def test_rejects_paths_outside_the_folder(tmp_path, name):
     path = pack({name: b"x"}, tmp_path / "papers.tar.gz")
     with pytest.raises(TraceError, match="not a regular file in the bundle"):
         bundle.check_bundle(path)
     assert [*tmp_path.iterdir()] == [path]
 
 
-def test_the_commands_write_and_check(results, tmp_path, command, monkeypatch, capsys):
+def test_bundle_and_verify_commands_work_together(
+    results, tmp_path, command, monkeypatch, capsys
+):
     monkeypatch.chdir(tmp_path)
     assert command("bundle", results / "first") == (0, "")
     assert command("verify", "first.tar.gz") == (0, "")

@@ -18,85 +18,18 @@ from dsgd_bench.host import provenance
 from dsgd_bench.io.redaction import WITHHELD, redact_setting, redact_text
 from dsgd_bench.report.export import bundle, publishing
 from dsgd_bench.report.export.publishing import PublishingPolicy
-from dsgd_bench.spec.batch import SlurmSpec
-from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.source import Source
-from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.trace import VARIABLES, rewriting
 from dsgd_bench.trace.reader import open_trace
 from tests.support import synthetic
 from tests.support.bundle_files import STUDY, read_members
 from tests.support.paths import DATA
-
-MACHINE = Machine(
-    launcher=(
-        *("/home/NAMEa/bin/mpirun", "-n", "{ranks}", "-x", "A=SECRETa", "-genv", "B"),
-        *("SECRETb", "-ASECRETc", "--mpi=SECRETd", "--bind-to", "core"),
-    ),
-    env={
-        "HF_TOKEN": "SECRETe",
-        "HTTPS_PROXY": "http://NAMEb:SECRETf@proxy.invalid:3128",
-        "INNOCENT": "SECRETg",
-        "UCX_LICENSE": "SECRETh",
-        "UCX_TLS": "rc,sm",
-        "OMP_NUM_THREADS": "4",
-    },
-    slurm=SlurmSpec(
-        time="10",
-        preamble=("export X=SECRETi",),
-        template="/home/NAMEc/job.j2",
-        ranks_per_node=4,
-        account="NAMEaccount",
-        partition="NAMEd",
-        modules=("NAMEe/env",),
-        options=("--comment=SECRETj", "--mail-user=NAMEf@mail.invalid"),
-    ),
-)
-PROVENANCE = {
-    "time_utc": "2026-01-01T00:00:00Z",
-    "host": {"name": "node1", "cpu": "a CPU", "added_later": "SECRETk"},
-    "mpi_library": "Open MPI v5.0.1, package: Open MPI NAMEg@login1 Distribution",
-    "software": {"executable": "/scratch/NAMEh/python", "libmpi": "/u/NAMEi/libmpi.so"},
-    "libmpi_path": "/u/NAMEi/libmpi.so",
-    "transport": "mpi",
-    "transport_why": "cannot map '/dev/shm/NAMEj/segment'",
-    "environment": {
-        "SLURM_JOB_USER": "NAMEk",
-        "SLURM_JOB_COMMENT": "SECRETl",
-        "LD_LIBRARY_PATH": "/home/NAMEl/lib",
-        "OMPI_MCA_orte_precondition_transports": "SECRETm",
-        "OMP_NUM_THREADS": "4",
-    },
-}
-SETTINGS = {"file": "/data/NAMEm/my data/train.csv", "hf_token": "SECRETn"}
-SOURCES = {"0" * 8: Source("/home/NAMEn/mine.py", "# /usr/bin is kept\n")}
+from tests.support.private_results import MACHINE, private_markers, save
 
 
 @pytest.fixture(autouse=True)
 def _no_figures(monkeypatch):
     monkeypatch.setattr(report.report, "find_spec", lambda _: None)
-
-
-def save(study, *, machine=MACHINE, settings=SETTINGS, repeat=0, reason=None):
-    trial = msgspec.structs.replace(
-        synthetic.make_trial(repeat=repeat),
-        problem=ProblemSpec(kind="softmax", settings=settings),
-        sources=SOURCES,
-    )
-    toy = synthetic.make_trace(trial, moments=10)
-    toy.provenance = PROVENANCE
-    if reason:
-        toy.status, toy.reason = "crashed", reason
-    folder = synthetic.save(toy, study)
-    Job(study.name, trial, machine).write(folder / "job.json")
-    (folder / "log.txt").write_text("SECRETo")
-    with h5py.File(folder / "trace.h5", "r+") as file:
-        file.attrs["added_later"] = file["start"].attrs["note"] = "SECRETp"
-    if reason:
-        (folder / "READY").unlink()
-        (folder / "ERROR").write_text(reason)
-    return folder
 
 
 @pytest.fixture
@@ -115,12 +48,8 @@ def results(tmp_path, any_trace_is_valid):
     return study
 
 
-def private_markers(*contents):
-    return set(re.findall(rb"(?:SECRET|NAME|ERROR)[a-z]+", b"\n".join(contents)))
-
-
 @pytest.mark.slow
-def test_no_member_of_a_bundle_has_a_secret_or_a_name(results, tmp_path, command):
+def test_bundle_has_no_secret_or_name(results, tmp_path, command):
     assert command("bundle", results) == (0, "")
     members = read_members(tmp_path / "toy.tar.gz")
     assert private_markers(*members.values(), *map(str.encode, members)) == set()
@@ -161,7 +90,7 @@ def test_the_command_lists_the_contents(results, tmp_path, capsys):
     assert "the source code of mine.py" in printed
 
 
-def test_an_archive_has_no_secret_and_still_matches_its_results(results, tmp_path):
+def test_archive_has_no_secret_and_still_matches_its_results(results, tmp_path):
     path, original = tmp_path / "archive.db", run_set.read_runs(results)
     assert archive.add_runs(path, original) == 3
     assert private_markers(path.read_bytes()) == set()
@@ -190,22 +119,7 @@ def test_tuning_settings_are_kept_and_the_machine_file_stays_valid():
     )
 
 
-@pytest.mark.slow
-def test_files_of_one_name_and_studies_of_one_path_stay_distinct(
-    tmp_path, any_trace_is_valid
-):
-    for top in ("a", "b"):
-        for user in ("NAMEa", "NAMEb"):
-            study = tmp_path / top / "home" / "NAMEc" / "toy"
-            save(study, settings={"file": f"/home/{user}/train.csv"})
-    bundle.write_bundle([tmp_path / "a", tmp_path / "b"], tmp_path / "b.tar.gz")
-    members = read_members(tmp_path / "b.tar.gz")
-    assert private_markers(*members.values()) == set()
-    checked = bundle.check_bundle(tmp_path / "b.tar.gz")
-    assert [len(study.configs) for study in checked.report.studies] == [2, 2]
-
-
-def test_a_real_trace_loses_only_private_metadata(tmp_path, command):
+def test_real_trace_loses_only_private_metadata(tmp_path, command):
     (tmp_path / "toy.toml").write_text(STUDY)
     assert command("simulate", "toy.toml")[0] == 0
     source, copy = sorted(tmp_path.glob("results/toy/*/trace.h5"))[0], tmp_path / "c.h5"
@@ -233,7 +147,7 @@ def test_a_real_trace_loses_only_private_metadata(tmp_path, command):
     ids=lambda path: path.name,
 )
 @pytest.mark.slow
-def test_a_trace_of_an_earlier_format_is_copied_whole(packed, tmp_path):
+def test_earlier_trace_format_is_copied_completely(packed, tmp_path):
     source, copy = tmp_path / "source.h5", tmp_path / "copy.h5"
     with lzma.open(packed) as content, source.open("wb") as file:
         shutil.copyfileobj(content, file)
@@ -268,7 +182,7 @@ def test_plugin_source_code_is_not_altered():
         ("mine@3fa2c17b:3", "mine@3fa2c17b:3"),
     ],
 )
-def test_a_setting_is_redacted_once(value, expected):
+def test_redaction_is_idempotent(value, expected):
     redacted = redact_setting("file", value)
     assert re.sub(r"dir-[0-9a-f]{8}", "dir-#", redacted) == expected
     assert redact_setting("file", redacted) == redacted

@@ -28,7 +28,7 @@ def slices_of(events, rank):
     return [e for e in events if e["ph"] == "X" and e["tid"] == rank]
 
 
-def test_the_parts_of_a_step_fill_it_one_after_the_other(straggler_trace, events):
+def test_time_categories_fill_a_step_in_sequence(straggler_trace, events):
     for rank in range(straggler_trace.trial.ranks):
         parts = dict.fromkeys(SPANS, 0.0)
         inside = []
@@ -74,7 +74,7 @@ def test_only_the_first_steps_are_written(events):
     assert names == [f"step {number}" for number in range(STEPS)]
 
 
-def test_arrows_come_from_the_rank_that_was_waited_for(straggler_trace, events):
+def test_flow_events_start_at_the_awaited_rank(straggler_trace, events):
     begins = {e["id"]: e for e in events if e["ph"] == "s"}
     ends = {e["id"]: e for e in events if e["ph"] == "f"}
     assert begins.keys() == ends.keys()
@@ -83,13 +83,13 @@ def test_arrows_come_from_the_rank_that_was_waited_for(straggler_trace, events):
     assert all(begins[number]["ts"] == ends[number]["ts"] for number in ends)
 
 
-def test_the_loss_falls_beside_the_steps(events):
+def test_loss_counter_decreases(events):
     losses = [e["args"]["value"] for e in events if e["name"] == "loss_of_mean"]
     assert len(losses) > 1
     assert losses == sorted(losses, reverse=True)
 
 
-def test_the_command_writes_it_and_says_what_is_left_out(
+def test_command_writes_the_file_and_reports_omitted_steps(
     straggler_trace, tmp_path, command, capsys
 ):
     folder = synthetic.save(straggler_trace, tmp_path / "study")

@@ -1,0 +1,3 @@
+"""Helpers shared by several test files."""
+
+NAME = "my study's $HOME & <b>"

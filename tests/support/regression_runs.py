@@ -1,0 +1,20 @@
+"""Helpers shared by several test files."""
+
+from dataclasses import replace
+from functools import cache
+
+from dsgd_bench.analysis.aggregation import summarize
+from tests.support import synthetic
+
+CONFIGS, REPEATS = 16, 10
+
+
+@cache
+def config_runs(kind="allreduce", **settings):
+    """Return identical runs of one configuration."""
+    row = summarize(synthetic.make_trace(synthetic.make_trial(kind, **settings)))
+    trials = (
+        replace(row.trial, id=f"{row.trial.id}-{k}", repeat=k, seed=k)
+        for k in range(REPEATS)
+    )
+    return [replace(row, trial=trial) for trial in trials]

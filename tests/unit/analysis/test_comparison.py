@@ -1,0 +1,200 @@
+"""Comparison of configurations with their reference and baseline."""
+
+from dataclasses import replace
+from math import inf
+
+import msgspec
+import pytest
+
+from dsgd_bench.analysis import winners
+from dsgd_bench.analysis.aggregation import group_runs, summarize
+from dsgd_bench.analysis.comparison import compare_configs, keeps_step
+from dsgd_bench.analysis.leader import find_leader
+from dsgd_bench.analysis.regressions import compare_runs
+from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.report.tables import results
+from dsgd_bench.report.tables.numbers import TIMES, format_estimate, format_speedup
+from dsgd_bench.spec.trial import OptimizerSpec
+from tests.support import synthetic
+from tests.support.run_metrics import OVERHEAD_SECONDS, metrics_of
+from tests.support.synthetic import COMPUTE_SECONDS
+from tests.support.timed_runs import summarize_runs, timed_runs
+
+
+@pytest.mark.usefixtures("few_figures")
+def test_osgp_counts_as_lockstep():
+    assert keeps_step("osgp")
+    assert keeps_step("sgp")
+    assert not keeps_step("adpsgd")
+    assert keeps_step("nothing known") is None
+
+
+@pytest.mark.parametrize("gaps", [(0.2, 0.0), (0.0, 0.2), (0.1, 0.1)])
+@pytest.mark.parametrize("seconds", [0.9, 1.1])
+def test_difference_within_the_resolution_is_never_significant(seconds, gaps):
+    reference = timed_runs("allreduce", [1.0] * 30, gap=gaps[0])
+    lines = summarize_runs(reference, timed_runs("adpsgd", [seconds] * 30, gap=gaps[1]))
+    assert (lines[1].significance, lines[1].more_repeats) == (
+        Significance.INCONCLUSIVE,
+        None,
+    )
+    assert lines[1].below_resolution
+    lead = find_leader(lines).runner_up
+    assert (lead.significant, lead.below_resolution) == (False, True)
+    assert not winners.leads_every_repeat(*winners.sort_by_time(lines))
+    (change,) = compare_runs(
+        reference, timed_runs("allreduce", [seconds] * 30, gap=gaps[1])
+    )
+    assert (change.significance, change.is_regression) == (
+        Significance.INCONCLUSIVE,
+        False,
+    )
+
+
+def test_difference_beyond_the_resolution_is_significant():
+    reference = timed_runs("allreduce", [1.0] * 6, gap=0.1)
+    lines = summarize_runs(reference, timed_runs("adpsgd", [0.85] * 6, gap=0.1))
+    assert (lines[1].significance, lines[1].below_resolution) == (
+        Significance.FASTER,
+        False,
+    )
+    assert winners.leads_every_repeat(lines[1], lines[0])
+    assert compare_runs(reference, timed_runs("allreduce", [1.15] * 6, gap=0.1))[
+        0
+    ].is_regression
+
+
+def test_missed_targets_do_not_lower_medians_or_ratios():
+    times = [1.6, 1.8, 1.9, 2.0, 2.0, 2.1, 2.2, 9.0, 9.0]
+    _, line = summarize_runs(
+        timed_runs("allreduce", [1.0] * 9), timed_runs("adpsgd", times, end=3.0)
+    )
+    _, whole = summarize_runs(
+        timed_runs("allreduce", [1.0] * 9), timed_runs("adpsgd", times)
+    )
+    assert line.group.time_to_target.value == winners.median_seconds(line) == 2.0
+    assert line.group.median_to_target(lambda row: row.target.epochs) == 2.0
+    assert line.relative_to_reference.value == whole.relative_to_reference.value
+
+
+@pytest.mark.parametrize(
+    "times", [[1.0, 2.0, 9.0], [1.1, 1.5, 1.9, 2.0, 9.0, 9.0, 9.0]]
+)
+def test_ratio_is_finite_while_fewer_than_half_miss(times):
+    reference = timed_runs("allreduce", [1.0] * len(times))
+    _, line = summarize_runs(reference, timed_runs("adpsgd", times, end=3.0))
+    assert line.relative_to_reference.value == pytest.approx(2.0)
+    assert line.relative_to_reference.high == inf
+
+
+def test_mostly_missed_targets_give_bounds():
+    slow = timed_runs("adpsgd", [1.5, 1.6, 4.0, 4.0, 4.0, 4.0, 4.0], end=3.0)
+    reference, line = summarize_runs(timed_runs("allreduce", [1.0] * 7), slow)
+    assert line.group.time_to_target.value == winners.median_seconds(line) == inf
+    assert format_estimate(line.group.time_to_target) == "> 3.00"
+    assert format_speedup(line.relative_to_reference) == f"> 3.00 {TIMES} slower"
+    assert line.significance is Significance.SLOWER
+    lead = find_leader([reference, line]).runner_up
+    assert (
+        format_speedup(lead.ratio, significant=lead.significant)
+        == f"> 3.00 {TIMES} faster"
+    )
+
+
+def test_divergence_is_slower_and_a_crash_is_missing_data():
+    reference, times = timed_runs("allreduce", [1.0] * 7), [0.05] + [9.0] * 6
+    _, line = summarize_runs(
+        reference, timed_runs("adpsgd", times[::-1], end=0.1, status="diverged")
+    )
+    assert (line.significance, line.relative_to_reference.value) == (
+        Significance.SLOWER,
+        inf,
+    )
+    assert format_speedup(line.relative_to_reference) == "slower"
+    assert format_estimate(line.group.time_to_target) == "inf [0.0500, inf]"
+    _, line = summarize_runs(
+        reference, timed_runs("adpsgd", times, end=0.1, status="crashed")
+    )
+    assert (line.group.time_to_target.value, line.relative_to_reference.count) == (
+        0.05,
+        1,
+    )
+    assert winners.median_seconds(line) == inf
+
+
+def test_configurations_are_compared_with_reference_and_baseline():
+    rows = [
+        metrics_of(kind, factor=factor, ranks=16, repeat=repeat, moments=400)
+        for kind in ("allreduce", "adpsgd")
+        for factor in (1.0, 10.0)
+        for repeat in range(2)
+    ]
+    lines = {
+        (line.group.first.trial.algorithm, line.group.first.trial.slow_factor): line
+        for line in compare_configs(group_runs(rows))
+    }
+    waits, free = lines["allreduce", 10.0], lines["adpsgd", 10.0]
+    slow, fast = (
+        COMPUTE_SECONDS * 10 + OVERHEAD_SECONDS,
+        COMPUTE_SECONDS + OVERHEAD_SECONDS,
+    )
+    assert waits.relative_to_baseline.value == pytest.approx(slow / fast)
+    assert free.relative_to_baseline.value == pytest.approx(16 / (15 + fast / slow))
+    assert (waits.predicted_slowdown, free.predicted_slowdown) == (
+        10.0,
+        pytest.approx(16 / 15.1),
+    )
+    assert waits.is_reference
+    assert waits.relative_to_reference is None
+    ratio = free.group.time_to_target.value / waits.group.time_to_target.value
+    assert free.relative_to_reference.value == pytest.approx(ratio)
+    assert free.relative_to_reference.value < 0.2
+
+
+@pytest.mark.parametrize("repeats", [1, 6])
+def test_table_shows_significance_and_repeats_needed(repeats):
+    kinds = ("allreduce", "adpsgd")
+    once = [metrics_of(kind, factor=10.0, ranks=16, moments=400) for kind in kinds]
+    rows = [
+        replace(row, trial=replace(row.trial, repeat=repeat, seed=repeat))
+        for row in once
+        for repeat in range(repeats)
+    ]
+    lines = compare_configs(group_runs(rows))
+    table = results.results_table(lines)
+    place = [column.name for column in table.columns].index(results.SPEEDUP_HEADER)
+    against = table.cells[1][place]
+    notes = " ".join(results.notes(table, lines))
+    heads = [column.unit for column in results.details_table(lines).columns]
+    points = results.details_table(lines).cells[1][heads.index("accuracy points")]
+    theirs, own = (row.quality.accuracy for row in once)
+    shown = f"{100 * (own - theirs):+.1f}"
+    assert points == (shown if repeats == 1 else f"{shown} [{shown}, {shown}]")
+    if repeats == 1:
+        assert lines[1].significance is Significance.INCONCLUSIVE
+        assert "faster?" in against
+        assert "about 5 more repeats would" in notes
+    else:
+        assert lines[1].significance is Significance.FASTER
+        assert "?" not in against + notes
+
+
+def test_only_reference_is_used_despite_a_different_optimizer():
+    def row(kind, lr):
+        spec, own = synthetic.make_trial(kind), OptimizerSpec(lr=lr)
+        return summarize(
+            synthetic.make_trace(msgspec.structs.replace(spec, optimizer=own))
+        )
+
+    rows = [row("allreduce", 0.1), row("eamsgd", 0.3)]
+    first, second = compare_configs(group_runs(rows))
+    assert second.reference is first.group
+    *_, last = compare_configs(group_runs([*rows, row("allreduce", 0.2)]))
+    assert last.reference is None
+
+
+def test_time_per_epoch_is_compared_without_a_target():
+    rows = [metrics_of(kind, target=None) for kind in ("allreduce", "adpsgd")]
+    first, second = compare_configs(group_runs(rows))
+    assert first.is_reference
+    assert second.relative_to_reference.value == pytest.approx(1.0)

@@ -1,0 +1,23 @@
+"""The winner map as a figure."""
+
+from typing import Any
+
+import pytest
+
+from dsgd_bench.analysis import winners
+from dsgd_bench.report.figures import winners as winners_figure
+from tests.support.winner_grid import grid_summaries
+
+pytestmark = pytest.mark.usefixtures("few_figures")
+
+
+def test_figure_labels_every_cell_and_draws_borders():
+    found = winners.winner_map(grid_summaries("allreduce", "adpsgd"))
+    figure: Any = winners_figure.plot_winner_map(found)
+    (axes,) = figure.axes
+    words = [text.get_text().split("\n")[0] for text in axes.texts]
+    assert sorted(words) == ["adpsgd"] * 4 + ["allreduce"] * 2
+    assert [list(line.get_ydata()) for line in axes.lines] == [[0.5, 0.5]] * 2
+    colors = {patch.get_facecolor() for patch in axes.patches}
+    assert len(colors) == 3  # a stronger color where a 10x slowdown is avoided
+    figure.canvas.draw()
