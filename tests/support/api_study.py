@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""A small study for the tests of the Python API."""
 
 STUDY = {
     "study": {"ranks": 2, "budget": {"steps": 5}},

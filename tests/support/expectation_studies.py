@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Synthetic studies for the tests of expectations: eight ranks, one straggler."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Synthetic traces with known link bandwidths, for the tests of lower bounds."""
 
 from tests.support import synthetic
 

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Results whose metadata is full of dummy secrets and private names."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Study files for the tests of ``recommend``."""
 
 TWO_ALGORITHMS_STUDY = """
 [study]

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Repeated runs of one configuration, for the tests of regression detection."""
 
 from dataclasses import replace
 from functools import cache

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""The metrics of a synthetic run."""
 
 from dsgd_bench.analysis.aggregation import summarize
 from tests.support import synthetic

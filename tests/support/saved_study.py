@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""A results folder of synthetic traces."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Synthetic runs of n workers and K steps with an excess loss of `CONSTANT` (n K)^-1/2."""
+"""Synthetic runs of n workers and K steps, with excess loss `CONSTANT` (n K)^-1/2."""
 
 from dataclasses import replace
 

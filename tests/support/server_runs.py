@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Synthetic traces of parameter servers with a fixed service time per gradient."""
 
 import numpy as np
 

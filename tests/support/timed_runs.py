@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Runs that consist only of a time to target, for the tests of significance."""
 
 from functools import cache
 from math import inf
@@ -14,12 +14,12 @@ from tests.support import synthetic
 
 STUDIES = 2000
 
-trial = cache(synthetic.make_trial)
+cached_trial = cache(synthetic.make_trial)
 
 
 @cache
 def labels(kind, repeat):
-    return trial_info(trial(kind, repeat=repeat), "toy")
+    return trial_info(cached_trial(kind, repeat=repeat), "toy")
 
 
 def timed_run(kind, repeat, seconds, gap=0.0, end=inf, status="exhausted"):

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""A synthetic study over rank counts and slowdown factors."""
 
 from dsgd_bench.analysis import aggregation
 from dsgd_bench.analysis.comparison import compare_configs

@@ -25,7 +25,13 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.outcomes import StudyOutcome
 from tests.support import synthetic
-from tests.support.timed_runs import STUDIES, labels, summarize_runs, timed_run, trial
+from tests.support.timed_runs import (
+    STUDIES,
+    cached_trial,
+    labels,
+    summarize_runs,
+    timed_run,
+)
 
 FOLDER = Path("toy")
 
@@ -56,7 +62,9 @@ def run_sequentially(monkeypatch):
             return StudyOutcome(FOLDER, 0.0, Machine())
 
         rows.clear()
-        trials = tuple(trial(kind, repeat=k) for kind in kinds for k in range(repeats))
+        trials = tuple(
+            cached_trial(kind, repeat=k) for kind in kinds for k in range(repeats)
+        )
         sequential_testing.run_until_significant(
             Study("toy", FOLDER, trials), execute, most
         )

@@ -9,7 +9,7 @@ from dsgd_bench.analysis.expectations.findings import HOLDS
 from dsgd_bench.report.export import summary_files
 from tests.support import synthetic
 from tests.support.expectation_studies import ASYNC_SLOWDOWN
-from tests.support.timed_runs import trial
+from tests.support.timed_runs import cached_trial
 
 
 @pytest.mark.usefixtures("few_figures")
@@ -28,9 +28,9 @@ def test_json_has_every_finding_with_its_range(expectations_report):
 def test_json_is_valid_with_mostly_missed_targets(tmp_path):
     for repeat in range(3):
         synthetic.save(
-            synthetic.make_trace(trial("allreduce", repeat=repeat)), tmp_path
+            synthetic.make_trace(cached_trial("allreduce", repeat=repeat)), tmp_path
         )
-        toy = synthetic.make_trace(trial("adpsgd", repeat=repeat))
+        toy = synthetic.make_trace(cached_trial("adpsgd", repeat=repeat))
         toy.arrays["loss_of_mean"] += repeat  # all but the first miss the target
         synthetic.save(toy, tmp_path)
     text = summary_files.to_json(report.read_report(tmp_path).studies, "")
