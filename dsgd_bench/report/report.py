@@ -157,7 +157,7 @@ class Report:
         """
         out = Path(out)
         drawings, remarks = _draw_figures(
-            self.studies, out / FIGURES, formats=formats, every=every_figure
+            self.studies, out / FIGURES, formats=formats, all_figures=every_figure
         )
         figures = [path for each in drawings for path in (each.path, *each.extra_files)]
         files, failed = [], {}

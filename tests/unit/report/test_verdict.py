@@ -69,8 +69,8 @@ def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
 @pytest.mark.parametrize(("time", "gap"), [(1.02, 0.1), (1.0, 0.0)])
 def test_difference_below_the_resolution_is_a_tie(count, time, gap):
     result = single_verdict(
-        make_runs("allreduce", *spread(time, count), gap=gap),
-        make_runs("adpsgd", *spread(1.0, count), gap=gap),
+        make_runs("allreduce", *spread(time, count), resolution=gap),
+        make_runs("adpsgd", *spread(1.0, count), resolution=gap),
     )
     assert result.certainty is Certainty.TIE
     assert " tie " in result.sentence

@@ -15,7 +15,7 @@ from tests.support.report_pages import make_runs, make_study, page_body
 
 def timing_entries(**fields):
     (row,) = make_runs(["dpsgd"])
-    fields = {"seconds": 3.0, "gap": 0.25, "free_average": 1.0} | fields
+    fields = {"seconds": 3.0, "resolution": 0.25, "free_average": 1.0} | fields
     toy = make_study([replace(row, target=replace(row.target, **fields))])
     (card,) = trial_cards.build_cards(toy)
     body = page_body(toy)
@@ -37,7 +37,9 @@ def test_explains_the_time_to_target(rule):
 
 
 def test_missed_target_has_no_rule_or_resolution():
-    _, shown = timing_entries(seconds=None, gap=None, rule=None, free_average=None)
+    _, shown = timing_entries(
+        seconds=None, resolution=None, rule=None, free_average=None
+    )
     assert list(shown) == ["Time to target", "Free average", "Final all-reduce"]
     assert shown["Time to target"] == "not reached"
 
