@@ -1,7 +1,7 @@
 """Fast command start-up for tests, by forking a process with all modules imported.
 
 Imports account for more than half of the CPU time of a short command. The real start-up
-is tested in `unit/cli/test_entry.py`.
+is tested in `unit/test_main.py`.
 """
 
 import multiprocessing

@@ -20,11 +20,11 @@ from tests.support import process_table, warm_command
 from tests.support.small_study import small_study
 
 HERE = Path(__file__).parent
-SECONDS = 300
+TIMEOUT_SECONDS = 300
 
 
 @dataclass
-class Command:
+class CommandRunner:
     """Runner of ``dsgd-bench`` in its own folder."""
 
     folder: Path
@@ -34,9 +34,9 @@ class Command:
         path.write_text(text or small_study())
         return path
 
-    def folder_of(self, study: Path, *changes: str) -> Path:
+    def folder_of(self, study: Path, *overrides: str) -> Path:
         """Return the results folder of a study's only trial."""
-        (trial,) = read_study(study, changes).trials
+        (trial,) = read_study(study, overrides).trials
         return self.folder / "results" / study.stem / trial_id(trial)
 
     def machine(self, text: str) -> Path:
@@ -44,17 +44,17 @@ class Command:
         path.write_text(text)
         return path
 
-    def words(self, *words: object) -> list[str]:
-        return [sys.executable, "-m", "dsgd_bench", *map(str, words)]
+    def argv(self, *args: object) -> list[str]:
+        return [sys.executable, "-m", "dsgd_bench", *map(str, args)]
 
-    def environment(self, **more: str) -> dict[str, str]:
-        return {**os.environ, "COLUMNS": "200", **more}
+    def environment(self, **variables: str) -> dict[str, str]:
+        return {**os.environ, "COLUMNS": "200", **variables}
 
-    def start(self, *words: object, **more: str) -> subprocess.Popen[str]:
+    def start(self, *args: object, **variables: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
-            self.words(*words),
+            self.argv(*args),
             cwd=self.folder,
-            env=self.environment(**more),
+            env=self.environment(**variables),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -64,27 +64,29 @@ class Command:
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
         )
 
-    def __call__(self, *words: object, **more: str) -> subprocess.CompletedProcess[str]:
+    def __call__(
+        self, *args: object, **variables: str
+    ) -> subprocess.CompletedProcess[str]:
         """Run the command to completion."""
-        env = self.environment(**more)
-        if "PYTHONPATH" not in more:  # a forked command would ignore it
-            return warm_command.run(words, self.folder, env, SECONDS)
+        env = self.environment(**variables)
+        if "PYTHONPATH" not in variables:  # a forked command would ignore it
+            return warm_command.run(args, self.folder, env, TIMEOUT_SECONDS)
         return subprocess.run(
-            self.words(*words),
+            self.argv(*args),
             cwd=self.folder,
             env=env,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=SECONDS,
+            timeout=TIMEOUT_SECONDS,
             check=False,
         )
 
-    def in_job(self, ranks: int, *words: object) -> subprocess.CompletedProcess[str]:
+    def in_job(self, ranks: int, *args: object) -> subprocess.CompletedProcess[str]:
         """Run the command on the ranks of an MPI job."""
         python = sys.executable
         return subprocess.run(
-            [*launch.launcher_command(ranks, Machine(), python), *self.words(*words)],
+            [*launch.launcher_command(ranks, Machine(), python), *self.argv(*args)],
             cwd=self.folder,
             env=launch.launcher_environment(
                 ranks, Machine(), python, self.environment()
@@ -92,16 +94,16 @@ class Command:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=SECONDS,
+            timeout=TIMEOUT_SECONDS,
             check=False,
         )
 
-    def sabotage(self, how: str, rank: int, file: Path) -> dict[str, str]:
+    def sabotage(self, mode: str, rank: int, file: Path) -> dict[str, str]:
         """Return the environment that makes `rank` fail once `file` exists."""
         folders = [str(HERE / "sabotage"), os.environ.get("PYTHONPATH", "")]
         return {
             "PYTHONPATH": os.pathsep.join(filter(None, folders)),
-            "DSGD_TEST_SABOTAGE": f"{how}:{rank}:{file}",
+            "DSGD_TEST_SABOTAGE": f"{mode}:{rank}:{file}",
         }
 
 
@@ -119,4 +121,4 @@ def launched_by(pid: int) -> Iterator[tuple[int, str]]:
     mark = f"{processes.MARKER_VARIABLE}={pid}-"
     for entry in process_table.entries():
         if any(variable.startswith(mark) for variable in entry.variables):
-            yield entry.pid, " ".join(entry.words)
+            yield entry.pid, " ".join(entry.argv)

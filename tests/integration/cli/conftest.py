@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cli.command_line import Command
+from tests.integration.cli.command_line import CommandRunner
 
 
 @pytest.fixture
-def dsgd_bench(tmp_path: Path) -> Command:
-    return Command(tmp_path)
+def dsgd_bench(tmp_path: Path) -> CommandRunner:
+    return CommandRunner(tmp_path)

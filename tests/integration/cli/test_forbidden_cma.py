@@ -38,15 +38,15 @@ def build_shim(folder, *, own_memory_allowed):
 
 def test_large_messages_work_and_doctor_notes_the_fallback(dsgd_bench, tmp_path):
     shim = build_shim(tmp_path, own_memory_allowed=False)
-    done = dsgd_bench("doctor", LD_PRELOAD=shim)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "process_vm_readv" in done.stdout
+    process = dsgd_bench("doctor", LD_PRELOAD=shim)
+    assert process.returncode == 0, process.stdout + process.stderr
+    assert "process_vm_readv" in process.stdout
 
 
-def test_doctor_names_the_remedy_if_only_other_processes_are_closed(
+def test_doctor_gives_a_remedy_if_only_other_processes_are_unreadable(
     dsgd_bench, tmp_path
 ):
     """The ranks cannot detect this before MPI starts. Some libraries cope with it."""
     shim = build_shim(tmp_path, own_memory_allowed=True)
-    done = dsgd_bench("doctor", LD_PRELOAD=shim)
-    assert done.returncode == 0 or "MPIR_CVAR_CH4_CMA_ENABLE" in done.stdout
+    process = dsgd_bench("doctor", LD_PRELOAD=shim)
+    assert process.returncode == 0 or "MPIR_CVAR_CH4_CMA_ENABLE" in process.stdout

@@ -19,8 +19,8 @@ from tests.support.small_study import small_study
 def may_mount() -> bool:
     if os.geteuid() or shutil.which("unshare") is None:
         return False
-    words = ["unshare", "-m", "mount", "-t", "tmpfs", "-o", "size=1m", "none", "/mnt"]
-    return subprocess.run(words, check=False, capture_output=True).returncode == 0
+    argv = ["unshare", "-m", "mount", "-t", "tmpfs", "-o", "size=1m", "none", "/mnt"]
+    return subprocess.run(argv, check=False, capture_output=True).returncode == 0
 
 
 pytestmark = pytest.mark.skipif(
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.skipif(
 
 SMALL = small_study("allreduce", seconds=0.01)
 
-FILLING = ("study.budget={seconds=600}", "compute.seconds=1e-5")
+LARGE_TRACE_OVERRIDES = ("study.budget={seconds=600}", "compute.seconds=1e-5")
 """Overrides that make a trial record far more than the test disks can hold, even on a
 busy machine. The trial ends when the disk is full or the command times out.
 """
@@ -40,13 +40,13 @@ def on_disk(dsgd_bench):
     """Return a function that runs a command with a small tmpfs mounted at ``disk``."""
     (dsgd_bench.folder / "disk").mkdir()
 
-    def run(size, *words, before="true", after="true"):
-        command = shlex.join(map(str, words))
+    def run(size, *argv, before="true", after="true"):
+        command = shlex.join(map(str, argv))
         script = (
             f"mount -t tmpfs -o size={size} none disk && {before} && {command}; "
             f"status=$?; {after}; exit $status"
         )
-        done = subprocess.run(
+        process = subprocess.run(
             ["unshare", "-m", "sh", "-c", script],
             cwd=dsgd_bench.folder,
             env=dsgd_bench.environment(),
@@ -56,15 +56,15 @@ def on_disk(dsgd_bench):
             timeout=100,
             check=False,
         )
-        assert "Traceback" not in done.stderr + done.stdout
-        return done
+        assert "Traceback" not in process.stderr + process.stdout
+        return process
 
     return run
 
 
-def words(dsgd_bench, verb, study, *changes):
-    more = [word for change in changes for word in ("--set", change)]
-    return [*dsgd_bench.words(verb, study, *more), "--results", "disk"]
+def build_argv(dsgd_bench, subcommand, study, *changes):
+    extra = [word for change in changes for word in ("--set", change)]
+    return [*dsgd_bench.argv(subcommand, study, *extra), "--results", "disk"]
 
 
 def temporary_files(text):
@@ -73,52 +73,52 @@ def temporary_files(text):
 
 
 @pytest.mark.slow
-def test_a_run_whose_disk_is_full_prints_the_reason(dsgd_bench, on_disk):
+def test_run_reports_the_full_disk(dsgd_bench, on_disk):
     study = dsgd_bench.study(text=SMALL)
-    command = words(dsgd_bench, "run", study, *FILLING)
-    done = on_disk("250k", *command, after="find disk; wc -c disk/*/*/log.txt")
-    assert done.returncode == 1
-    assert "cannot write its trace" in done.stderr
-    assert "No space left on device" in done.stderr
-    assert "free some space" in done.stderr
-    assert "DSGD_BENCH_RESULT FAIL" in done.stdout
-    assert not temporary_files(done.stdout)
+    command = build_argv(dsgd_bench, "run", study, *LARGE_TRACE_OVERRIDES)
+    process = on_disk("250k", *command, after="find disk; wc -c disk/*/*/log.txt")
+    assert process.returncode == 1
+    assert "cannot write its trace" in process.stderr
+    assert "No space left on device" in process.stderr
+    assert "free some space" in process.stderr
+    assert "DSGD_BENCH_RESULT FAIL" in process.stdout
+    assert not temporary_files(process.stdout)
 
 
 @pytest.mark.slow
-def test_a_simulation_whose_trace_does_not_fit_is_a_failed_trial(dsgd_bench, on_disk):
+def test_simulation_fails_if_its_trace_does_not_fit(dsgd_bench, on_disk):
     """The ERROR file is empty on a full disk, which must not count as success."""
     study = dsgd_bench.study(text=SMALL)
     changes = ("study.ranks=4", "study.budget={steps=300}")
-    command = words(dsgd_bench, "simulate", study, *changes)
-    done = on_disk("24k", *command, after="find disk")
-    assert done.returncode == 1, done.stderr
-    assert "No space left on device" in done.stderr
-    assert "DSGD_BENCH_RESULT FAIL" in done.stdout
-    assert "READY" not in done.stdout
-    assert not temporary_files(done.stdout)
+    command = build_argv(dsgd_bench, "simulate", study, *changes)
+    process = on_disk("24k", *command, after="find disk")
+    assert process.returncode == 1, process.stderr
+    assert "No space left on device" in process.stderr
+    assert "DSGD_BENCH_RESULT FAIL" in process.stdout
+    assert "READY" not in process.stdout
+    assert not temporary_files(process.stdout)
 
 
 @pytest.mark.slow
-def test_numbers_are_printed_where_no_report_can_be_written(dsgd_bench, on_disk):
+def test_results_are_printed_if_the_report_cannot_be_written(dsgd_bench, on_disk):
     study = dsgd_bench.study(text=SMALL)
     dsgd_bench("simulate", study)
     results = dsgd_bench.folder / "results" / "tiny"
     for report in results.glob("*.*"):
         report.unlink()
     fill = f"cp -r {results} disk/ && dd if=/dev/zero of=disk/ballast status=none; true"
-    report = dsgd_bench.words("report", "disk/tiny")
-    done = on_disk("300k", *report, before=f"({fill})", after="find disk")
-    assert done.returncode == 1
-    assert "FOM time_per_epoch[allreduce" in done.stdout
-    said = " ".join(done.stdout.split())
-    assert "cannot be written to disk/tiny (No space left on device)" in said
-    assert "DSGD_BENCH_RESULT OK" in said
-    assert not temporary_files(done.stdout)
+    report = dsgd_bench.argv("report", "disk/tiny")
+    process = on_disk("300k", *report, before=f"({fill})", after="find disk")
+    assert process.returncode == 1
+    assert "FOM time_per_epoch[allreduce" in process.stdout
+    message = " ".join(process.stdout.split())
+    assert "cannot be written to disk/tiny (No space left on device)" in message
+    assert "DSGD_BENCH_RESULT OK" in message
+    assert not temporary_files(process.stdout)
 
 
 @pytest.mark.slow
-def test_trials_before_the_disk_was_full_are_still_reported(dsgd_bench, on_disk):
+def test_trials_finished_earlier_are_still_reported(dsgd_bench, on_disk):
     long = small_study("allreduce", budget="seconds = 3", seconds=0.01)
     kinds = long + '\n[[algorithm]]\nkind = "localsgd"\n'
     study = dsgd_bench.study(text=kinds)
@@ -127,15 +127,15 @@ def test_trials_before_the_disk_was_full_are_still_reported(dsgd_bench, on_disk)
         "(until ls disk/tiny/*/READY; do sleep 0.02; done; "
         "dd if=/dev/zero of=disk/ballast) >/dev/null 2>&1 & true"
     )
-    command = words(dsgd_bench, "run", study)
-    done = on_disk("2m", *command, before=f"{{ {filler}; }}")
-    assert done.returncode == 1, done.stderr
-    assert done.stdout.count("FOM time_per_epoch[") == 1
+    command = build_argv(dsgd_bench, "run", study)
+    process = on_disk("2m", *command, before=f"{{ {filler}; }}")
+    assert process.returncode == 1, process.stderr
+    assert process.stdout.count("FOM time_per_epoch[") == 1
     # the second trial hits the full disk when it starts or when a rank flushes
-    assert re.search(r"cannot (write|be written)", done.stderr), done.stderr
+    assert re.search(r"cannot (write|be written)", process.stderr), process.stderr
 
 
-FULL = "dd if=/dev/zero of=disk/ballast status=none 2>/dev/null; true"
+FILL_DISK = "dd if=/dev/zero of=disk/ballast status=none 2>/dev/null; true"
 
 WRITERS = {
     "checkpoint": """
@@ -166,22 +166,20 @@ except ConfigError as error:
 
 
 @pytest.mark.parametrize("what", WRITERS)
-def test_what_does_not_fit_is_said_and_leaves_nothing(dsgd_bench, on_disk, what):
+def test_failed_write_is_reported_and_leaves_no_file(dsgd_bench, on_disk, what):
     command = [sys.executable, "-c", WRITERS[what]]
-    before = f"({FULL})" if what == "profile" else "true"
-    done = on_disk("100k", *command, before=before, after="find disk -type f")
-    assert done.returncode == 0, done.stderr
-    assert "said: " in done.stdout
-    assert "(No space left on device)" in done.stdout
-    files = [line for line in done.stdout.splitlines() if line.startswith("disk/")]
+    before = f"({FILL_DISK})" if what == "profile" else "true"
+    process = on_disk("100k", *command, before=before, after="find disk -type f")
+    assert process.returncode == 0, process.stderr
+    assert "said: " in process.stdout
+    assert "(No space left on device)" in process.stdout
+    files = [line for line in process.stdout.splitlines() if line.startswith("disk/")]
     assert [name for name in files if "ballast" not in name] == []
 
 
-def test_a_target_on_a_full_disk_is_refused_before_anything_is_measured(
-    dsgd_bench, on_disk
-):
-    command = dsgd_bench.words("bench", "kernels", "-m", "64K", "--json", "disk/x.json")
-    done = on_disk("100k", *command, before=f"({FULL})", after="find disk")
-    assert done.returncode == 2
-    assert "--json disk/x.json cannot be written (No space left" in done.stderr
-    assert "x.json" not in done.stdout
+def test_output_file_on_a_full_disk_is_rejected_before_measuring(dsgd_bench, on_disk):
+    command = dsgd_bench.argv("bench", "kernels", "-m", "64K", "--json", "disk/x.json")
+    process = on_disk("100k", *command, before=f"({FILL_DISK})", after="find disk")
+    assert process.returncode == 2
+    assert "--json disk/x.json cannot be written (No space left" in process.stderr
+    assert "x.json" not in process.stdout

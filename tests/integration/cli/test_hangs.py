@@ -18,8 +18,8 @@ from tests.integration.cli.command_line import launched_by, wait_until
 from tests.support import process_table
 
 MACHINE = "watchdog = 8.0\n"  # also the time limit for building the problem
-LONG = "study.budget={seconds=60}"
-SOON = 240.0
+LONG_BUDGET = "study.budget={seconds=60}"
+DEADLINE_SECONDS = 240.0
 """Timeout in seconds: far above the watchdog timeout and its margins on a busy machine,
 but less than twice the default watchdog timeout.
 """
@@ -27,13 +27,13 @@ but less than twice the default watchdog timeout.
 
 @pytest.mark.slow
 @pytest.mark.library
-def test_a_rank_that_hangs_after_all_was_done_does_not_spoil_the_trial(dsgd_bench):
+def test_hang_at_shutdown_does_not_fail_the_trial(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
     folder = dsgd_bench.folder_of(study)
     broken = dsgd_bench.sabotage("stop-leaving", 1, folder / "rank-0001.h5")
     running = dsgd_bench.start("run", study, "--machine", machine, **broken)
     wait_until((folder / READY).exists)
-    _, errors = running.communicate(timeout=SOON)
+    _, errors = running.communicate(timeout=DEADLINE_SECONDS)
     assert running.returncode == 0, errors
     assert "completed and its results are kept, but" in errors
     assert not (folder / ERROR).exists()
@@ -42,7 +42,7 @@ def test_a_rank_that_hangs_after_all_was_done_does_not_spoil_the_trial(dsgd_benc
 
 @pytest.mark.slow
 @pytest.mark.library
-def test_a_launcher_that_was_stopped_does_not_hold_up_the_study(dsgd_bench):
+def test_suspended_launcher_does_not_block_the_study(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
     change = "study.budget={seconds=5}"  # time to find the launcher
     folder = dsgd_bench.folder_of(study, change)
@@ -51,7 +51,7 @@ def test_a_launcher_that_was_stopped_does_not_hold_up_the_study(dsgd_bench):
     launched = {pid for pid, _ in launched_by(running.pid)}
     (launcher,) = process_table.children(running.pid) & launched
     os.kill(launcher, signal.SIGSTOP)
-    _, errors = running.communicate(timeout=SOON)
+    _, errors = running.communicate(timeout=DEADLINE_SECONDS)
     assert running.returncode == 0, errors
     assert "completed and its results are kept, but" in errors
     assert "sent no heartbeat" in errors
@@ -60,14 +60,14 @@ def test_a_launcher_that_was_stopped_does_not_hold_up_the_study(dsgd_bench):
 
 @pytest.mark.slow
 @pytest.mark.library
-def test_ranks_that_all_stop_are_ended_with_their_launcher(dsgd_bench):
+def test_suspended_ranks_are_killed_with_their_launcher(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
-    folder = dsgd_bench.folder_of(study, LONG)
-    running = dsgd_bench.start("run", study, "--machine", machine, "--set", LONG)
+    folder = dsgd_bench.folder_of(study, LONG_BUDGET)
+    running = dsgd_bench.start("run", study, "--machine", machine, "--set", LONG_BUDGET)
     wait_until((folder / "rank-0001.h5").exists)
-    ranks = [pid for pid, words in launched_by(running.pid) if " worker " in words]
+    ranks = [pid for pid, argv in launched_by(running.pid) if " worker " in argv]
     process_table.send(signal.SIGSTOP, ranks)
-    _, errors = running.communicate(timeout=SOON)
+    _, errors = running.communicate(timeout=DEADLINE_SECONDS)
     assert running.returncode == 1
     assert "sent no heartbeat" in (folder / ERROR).read_text()
     assert "sent no heartbeat" in errors
@@ -79,16 +79,16 @@ def test_ranks_that_all_stop_are_ended_with_their_launcher(dsgd_bench):
 @pytest.mark.slow
 def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
     study = dsgd_bench.study()
-    folder = dsgd_bench.folder_of(study, LONG)
-    running = dsgd_bench.start("run", study, "--set", LONG)
+    folder = dsgd_bench.folder_of(study, LONG_BUDGET)
+    running = dsgd_bench.start("run", study, "--set", LONG_BUDGET)
     wait_until((folder / "rank-0001.h5").exists)
     ranks = [
         pid
-        for pid, words in launched_by(running.pid)
-        if " worker " in words and Path(words.split()[0]).name.startswith("python")
+        for pid, argv in launched_by(running.pid)
+        if " worker " in argv and Path(argv.split()[0]).name.startswith("python")
     ]
     os.kill(max(ranks), signal.SIGINT)
-    _, errors = running.communicate(timeout=SOON)
+    _, errors = running.communicate(timeout=DEADLINE_SECONDS)
     assert running.returncode == 1, errors
     assert "the launcher exited with status" in (folder / ERROR).read_text()
     assert "Traceback" not in (folder / "log.txt").read_text() + errors
@@ -97,29 +97,29 @@ def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
 
 @pytest.mark.slow
 @pytest.mark.library
-def test_a_rank_that_stops_between_the_trials_of_one_job_ends_it(dsgd_bench):
+def test_rank_suspended_between_trials_aborts_the_job(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
     broken = dsgd_bench.sabotage("stop-between", 1, study)
-    words = launch.launcher_command(2, Machine(), sys.executable)
-    words += launch.rank_command(sys.executable, "run", str(study))
+    argv = launch.launcher_command(2, Machine(), sys.executable)
+    argv += launch.rank_command(sys.executable, "run", str(study))
     environment = launch.launcher_environment(2, Machine(), sys.executable)
-    done = subprocess.run(
-        [*words, "--machine", str(machine)],
+    process = subprocess.run(
+        [*argv, "--machine", str(machine)],
         cwd=dsgd_bench.folder,
         env=environment | dsgd_bench.environment(**broken),
         capture_output=True,
         text=True,
-        timeout=SOON,
+        timeout=DEADLINE_SECONDS,
         check=False,
     )
-    assert done.returncode != 0
-    said = done.stdout + done.stderr
-    assert "rank 0 has made no progress for 10 s" in said
-    assert "Traceback" not in said
+    assert process.returncode != 0
+    message = process.stdout + process.stderr
+    assert "rank 0 has made no progress for 10 s" in message
+    assert "Traceback" not in message
 
 
 @pytest.mark.slow
-def test_a_job_that_stood_still_as_a_whole_goes_on(dsgd_bench):
+def test_job_continues_after_being_suspended_as_a_whole(dsgd_bench):
     """As with ``scontrol suspend``, all processes are silent for the same time."""
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
     change = "study.budget={seconds=2}"
@@ -130,27 +130,29 @@ def test_a_job_that_stood_still_as_a_whole_goes_on(dsgd_bench):
     process_table.send(signal.SIGSTOP, everybody)
     time.sleep(20.0)  # exceeds the watchdog, fallback and listener timeouts
     process_table.send(signal.SIGCONT, everybody)
-    _, errors = running.communicate(timeout=SOON)
+    _, errors = running.communicate(timeout=DEADLINE_SECONDS)
     assert running.returncode == 0, errors
 
 
-OURS = ("ERROR", "STOPPED", "job.json", "log.txt", "rank-0000.h5", "READY")
+TRIAL_FILES = ("ERROR", "STOPPED", "job.json", "log.txt", "rank-0000.h5", "READY")
 
 
-def test_a_fifo_where_a_file_of_ours_belongs_holds_up_nothing(dsgd_bench):
-    study, repeats = dsgd_bench.study(), f"study.repeats={len(OURS)}"
+def test_fifo_in_place_of_a_trial_file_does_not_block(dsgd_bench):
+    study, repeats = dsgd_bench.study(), f"study.repeats={len(TRIAL_FILES)}"
     results = dsgd_bench.folder / "results" / study.stem
     pipes = [
         results / trial_id(trial) / name
-        for trial, name in zip(read_study(study, [repeats]).trials, OURS, strict=True)
+        for trial, name in zip(
+            read_study(study, [repeats]).trials, TRIAL_FILES, strict=True
+        )
     ]
     for pipe in pipes:
         pipe.parent.mkdir(parents=True)
         os.mkfifo(pipe)
-    done = dsgd_bench("run", study, "--set", repeats)
-    assert done.returncode == 1, done.stderr
+    process = dsgd_bench("run", study, "--set", repeats)
+    assert process.returncode == 1, process.stderr
     assert all(pipe.is_fifo() for pipe in pipes)  # neither read nor removed
-    assert "Traceback" not in done.stderr
-    for name in OURS[:-1]:
-        assert f"{name} is in the way (it is a FIFO, not a file)" in done.stderr
-    assert "FOM trials_unreadable 1" in done.stdout  # READY marks it as finished
+    assert "Traceback" not in process.stderr
+    for name in TRIAL_FILES[:-1]:
+        assert f"{name} is in the way (it is a FIFO, not a file)" in process.stderr
+    assert "FOM trials_unreadable 1" in process.stdout  # READY marks it as finished

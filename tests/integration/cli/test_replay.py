@@ -18,67 +18,69 @@ factor = 12
 STUDY = small_study("allreduce", ranks=3, budget="steps = 40", seconds=0.01) + SLOW
 
 
-def trace_of(dsgd_bench, verb: str) -> Path:
+def trace_of(dsgd_bench, subcommand: str) -> Path:
     """Run or simulate the study; return the path of its trace."""
-    assert dsgd_bench(verb, dsgd_bench.study(text=STUDY)).returncode == 0
-    (found,) = dsgd_bench.folder.glob("results/tiny/*/trace.h5")
-    return found
+    assert dsgd_bench(subcommand, dsgd_bench.study(text=STUDY)).returncode == 0
+    (result,) = dsgd_bench.folder.glob("results/tiny/*/trace.h5")
+    return result
 
 
 @pytest.mark.slow
-def test_a_measured_run_is_replayed_and_its_slow_rank_named(dsgd_bench):
+def test_replays_a_measured_run_and_names_its_straggler(dsgd_bench):
     trace = trace_of(dsgd_bench, "run")
     assert read_fabric(trace) == "mpi"
     before = sorted(trace.parent.rglob("*"))
-    done = dsgd_bench("replay", trace, "--without-slow", "2", "--faster-network", "2")
-    assert done.returncode == 0, done.stderr
-    assert "as measured" in done.stdout
-    assert "rank 2 not slow, network 2x faster" in done.stdout
-    assert "The unchanged replay is off by" in done.stdout
-    _, costs = done.stdout.split("# Cause")
+    process = dsgd_bench(
+        "replay", trace, "--without-slow", "2", "--faster-network", "2"
+    )
+    assert process.returncode == 0, process.stderr
+    assert "as measured" in process.stdout
+    assert "rank 2 not slow, network 2x faster" in process.stdout
+    assert "The unchanged replay is off by" in process.stdout
+    _, costs = process.stdout.split("# Cause")
     assert costs.splitlines()[1].startswith("rank 2, ")
     assert sorted(trace.parent.rglob("*")) == before
 
 
 @pytest.mark.slow
-def test_all_numbers_of_a_replay_are_written_and_drawn(dsgd_bench):
+def test_writes_json_and_a_figure(dsgd_bench):
     trace = trace_of(dsgd_bench, "simulate")
-    found = dsgd_bench.folder / "new" / "replay.json"
-    drawn = found.with_suffix(".png")
-    done = dsgd_bench("replay", trace, "--json", found, "--figure", drawn)
-    assert done.returncode == 0, done.stderr
-    assert "as simulated" in done.stdout
+    result = dsgd_bench.folder / "new" / "replay.json"
+    drawn = result.with_suffix(".png")
+    process = dsgd_bench("replay", trace, "--json", result, "--figure", drawn)
+    assert process.returncode == 0, process.stderr
+    assert "as simulated" in process.stdout
     assert drawn.read_bytes().startswith(b"\x89PNG")
-    said = json.loads(found.read_text())
-    assert said["replayed"] == pytest.approx(said["measured"], rel=0.01)
-    assert said["what_if"]["no slowdown"] < 0.5 * said["replayed"]
-    assert max(said["cost"], key=said["cost"].get).startswith("rank 2, ")
+    message = json.loads(result.read_text())
+    assert message["replayed"] == pytest.approx(message["measured"], rel=0.01)
+    assert message["what_if"]["no slowdown"] < 0.5 * message["replayed"]
+    assert max(message["cost"], key=message["cost"].get).startswith("rank 2, ")
 
 
-def test_a_figure_of_no_known_format_is_refused(dsgd_bench):
+def test_rejects_an_unknown_figure_format(dsgd_bench):
     trace = trace_of(dsgd_bench, "simulate")
-    refused = dsgd_bench("replay", trace, "--figure", "bars.abc")
-    assert refused.returncode == 2
-    assert "--figure bars.abc cannot be written" in refused.stderr
-    assert "Traceback" not in refused.stderr
+    rejected = dsgd_bench("replay", trace, "--figure", "bars.abc")
+    assert rejected.returncode == 2
+    assert "--figure bars.abc cannot be written" in rejected.stderr
+    assert "Traceback" not in rejected.stderr
     assert not (dsgd_bench.folder / "bars.abc").exists()
 
 
 @pytest.mark.slow
-def test_what_cannot_be_replayed_is_refused_in_one_sentence(dsgd_bench):
+def test_invalid_input_gives_one_error_line(dsgd_bench):
     trace = trace_of(dsgd_bench, "simulate")
     wrong = dsgd_bench.study(text=STUDY)
     out = dsgd_bench.folder / "replay.json"
-    for words, said in (
+    for argv, message in (
         ((trace, "--without-slow", "3"), "names rank 3, which is not a worker"),
         ((trace, "--faster-network", "0"), "--faster-network is 0 but must be above"),
         ((trace, "--profile", "ethernet-11"), "neither a file nor a network"),
         ((dsgd_bench.folder / "none.h5",), "does not exist"),
         ((wrong,), "cannot be read"),
     ):
-        refused = dsgd_bench("replay", *words, "--json", out)
-        assert refused.returncode == 2
-        assert said in refused.stderr
-        assert len(refused.stderr.splitlines()) == 1
-        assert not refused.stdout
+        rejected = dsgd_bench("replay", *argv, "--json", out)
+        assert rejected.returncode == 2
+        assert message in rejected.stderr
+        assert len(rejected.stderr.splitlines()) == 1
+        assert not rejected.stdout
         assert not out.exists()

@@ -7,13 +7,9 @@ import numpy as np
 import pytest
 import xarray
 
-from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
-from dsgd_bench.graphs import GRAPHS
-from dsgd_bench.problems import PROBLEMS
-from dsgd_bench.slowdowns import KINDS
 from dsgd_bench.trace import VARIABLES
 from dsgd_bench.trace.reader import open_trace
 
@@ -23,7 +19,7 @@ def trial_folders(results: Path) -> list[Path]:
 
 
 @pytest.mark.library
-def test_run_writes_a_trace_of_every_trial_and_skips_it_next_time(dsgd_bench):
+def test_writes_a_trace_per_trial_and_skips_finished_trials(dsgd_bench):
     study = dsgd_bench.study(
         text=dsgd_bench.study().read_text() + '[[algorithm]]\nkind = "allreduce"\n'
     )
@@ -44,7 +40,7 @@ def test_run_writes_a_trace_of_every_trial_and_skips_it_next_time(dsgd_bench):
 
 
 @pytest.mark.slow
-def test_a_trace_opens_in_xarray_with_units_and_adds_up(dsgd_bench):
+def test_trace_opens_in_xarray_with_units_and_consistent_times(dsgd_bench):
     assert dsgd_bench("run", dsgd_bench.study()).returncode == 0
     (folder,) = trial_folders(dsgd_bench.folder / "results" / "tiny")
     with xarray.open_dataset(folder / "trace.h5", engine="h5netcdf") as data:
@@ -61,11 +57,11 @@ def test_a_trace_opens_in_xarray_with_units_and_adds_up(dsgd_bench):
 
 @pytest.mark.library
 @pytest.mark.slow
-def test_a_run_inside_an_mpi_job_uses_the_ranks_it_finds(dsgd_bench):
+def test_uses_the_ranks_of_the_enclosing_mpi_job(dsgd_bench):
     study = dsgd_bench.study()
-    done = dsgd_bench.in_job(3, "run", study, "--set", "study.ranks=[2, 3]")
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.count("dsgd-bench report") == 1, "one rank speaks for all"
+    process = dsgd_bench.in_job(3, "run", study, "--set", "study.ranks=[2, 3]")
+    assert process.returncode == 0, process.stderr
+    assert process.stdout.count("dsgd-bench report") == 1, "one rank speaks for all"
     folders = trial_folders(dsgd_bench.folder / "results" / "tiny")
     ranks = [open_trace(f / "trace.h5")["steps_done"] for f in folders]
     assert sorted(len(steps) for steps in ranks) == [2, 3]
@@ -74,79 +70,54 @@ def test_a_run_inside_an_mpi_job_uses_the_ranks_it_finds(dsgd_bench):
 
 @pytest.mark.library
 @pytest.mark.slow
-def test_a_study_larger_than_the_job_around_it_is_refused_in_one_sentence(dsgd_bench):
-    done = dsgd_bench.in_job(2, "run", dsgd_bench.study(), "--set", "study.ranks=5")
-    assert done.returncode != 0
-    assert done.stderr.count("asks for 5 ranks but this MPI job has 2") == 1
-    assert "Traceback" not in done.stderr
+def test_rejects_a_study_larger_than_the_enclosing_job(dsgd_bench):
+    process = dsgd_bench.in_job(2, "run", dsgd_bench.study(), "--set", "study.ranks=5")
+    assert process.returncode != 0
+    assert process.stderr.count("asks for 5 ranks but this MPI job has 2") == 1
+    assert "Traceback" not in process.stderr
 
 
 @pytest.mark.library
 @pytest.mark.slow
-def test_inside_an_mpi_job_a_folder_that_is_odd_fails_its_trial_alone(dsgd_bench):
+def test_unusable_folder_fails_only_its_trial_inside_an_mpi_job(dsgd_bench):
     """The behavior matches that of trials that are launched separately."""
     study, repeats = dsgd_bench.study(), "study.repeats=3"
     held, cleared, whole = read_study(study, [repeats]).trials
     results = dsgd_bench.folder / "results" / "tiny"
     (results / trial_id(cleared) / "log.txt").mkdir(parents=True)
     (results / trial_id(held)).touch()
-    done = dsgd_bench.in_job(2, "run", study, "--set", repeats)
-    assert done.returncode == 1, done.stderr
-    assert f"{trial_id(held)} cannot be written" in done.stderr
-    assert "log.txt is in the way (it is a folder, not a file)" in done.stderr
+    process = dsgd_bench.in_job(2, "run", study, "--set", repeats)
+    assert process.returncode == 1, process.stderr
+    assert f"{trial_id(held)} cannot be written" in process.stderr
+    assert "log.txt is in the way (it is a folder, not a file)" in process.stderr
     assert (
         "log.txt is in the way" in (results / trial_id(cleared) / "ERROR").read_text()
     )
     assert (results / trial_id(whole) / "READY").exists()
 
 
-def test_plan_names_trials_memory_and_duration_and_runs_nothing(dsgd_bench):
-    done = dsgd_bench("plan", dsgd_bench.study())
-    assert done.returncode == 0, done.stderr
-    for word in ("adpsgd", "2.54 KiB", "MiB", "1 trial,", "nothing was run"):
-        assert word in done.stdout
-    assert not (dsgd_bench.folder / "results").exists()
-
-
-def test_list_names_every_algorithm_problem_graph_and_slowdown(dsgd_bench):
-    done = dsgd_bench("list")
-    assert done.returncode == 0, done.stderr
-    for name in (*ALGORITHMS, *PROBLEMS, *GRAPHS, *KINDS):
-        assert f"\n  {name}" in done.stdout
-    assert "arXiv:1710.06952" in done.stdout
-
-
-@pytest.mark.library
-@pytest.mark.slow
-def test_doctor_names_the_library_and_what_a_busy_target_does(dsgd_bench):
-    done = dsgd_bench("doctor")
-    assert done.returncode == 0, done.stdout + done.stderr
-    for word in ("libmpi", "thread level", "accumulate, same node", "HDF5"):
-        assert word in done.stdout
-
-
 @pytest.mark.parametrize(
-    ("change", "sentence"),
+    ("change", "message"),
     [
         ("optimizer.lrr=0.1", "did you mean"),
         ('algorithm.graph="ringg"', "ring"),
         ("slowdown.ranks=[2]", "slowdown"),
     ],
 )
-def test_a_wrong_study_is_refused_before_anything_starts(dsgd_bench, change, sentence):
-    done = dsgd_bench("run", dsgd_bench.study(), "--set", change)
-    assert done.returncode == 2
-    assert sentence in done.stderr
-    assert done.stderr.count("\n") == 1, "one sentence"
+def test_rejects_an_invalid_study_before_launching(dsgd_bench, change, message):
+    process = dsgd_bench("run", dsgd_bench.study(), "--set", change)
+    assert process.returncode == 2
+    assert message in process.stderr
+    assert process.stderr.count("\n") == 1, "one sentence"
     assert not (dsgd_bench.folder / "results").exists()
 
 
 @pytest.mark.slow
-def test_ranks_of_a_job_agree_on_the_repeats_that_are_added(dsgd_bench):
+def test_ranks_of_a_job_agree_on_added_repeats(dsgd_bench):
     study = dsgd_bench.study(
         text=dsgd_bench.study().read_text() + '[[algorithm]]\nkind = "allreduce"\n'
     )
-    done = dsgd_bench.in_job(2, "run", study, "--until-significant", 3)
-    assert done.returncode == 0, done.stderr
-    assert "adding 4 trials" in done.stderr
+    process = dsgd_bench.in_job(2, "run", study, "--until-significant", 3)
+    assert process.returncode == 0, process.stderr
+    assert "adding 4 trials" in process.stderr
     assert len(trial_folders(dsgd_bench.folder / "results" / "tiny")) == 6

@@ -25,26 +25,26 @@ def only_trace(results: Path) -> Trace:
 
 
 @pytest.mark.slow
-def test_a_study_is_simulated_skipped_next_time_and_reported(dsgd_bench):
-    words = ("simulate", SMOKE, "--ranks", "3", *SHORT)
-    first = dsgd_bench(*words)
+def test_simulates_reports_and_then_skips_a_study(dsgd_bench):
+    argv = ("simulate", SMOKE, "--ranks", "3", *SHORT)
+    first = dsgd_bench(*argv)
     assert first.returncode in (0, 4), first.stderr
     assert "simulating all trials on ethernet-10" in first.stdout
     assert "smoke, simulated" in first.stdout
     assert "virtual s" in first.stderr
     results = dsgd_bench.folder / "results" / "smoke"
-    found = folders(results)
-    assert len(found) == 10
-    for folder in found:
+    result = folders(results)
+    assert len(result) == 10
+    for folder in result:
         trace = open_trace(folder / "trace.h5")
         assert trace.fabric == "virtual"
         assert (trace["steps_done"] > 0).all()
         assert len(trace["steps_done"]) == trace.trial.ranks == 3
         assert not list(folder.glob("rank-*"))
-    written = {f: (f / "trace.h5").stat().st_mtime_ns for f in found}
-    again = dsgd_bench(*words)
+    written = {f: (f / "trace.h5").stat().st_mtime_ns for f in result}
+    again = dsgd_bench(*argv)
     assert again.returncode == first.returncode, again.stderr
-    assert {f: (f / "trace.h5").stat().st_mtime_ns for f in found} == written
+    assert {f: (f / "trace.h5").stat().st_mtime_ns for f in result} == written
     report = dsgd_bench("report", results)
     assert report.returncode == 0, report.stderr
     assert "smoke, simulated" in report.stdout
@@ -52,7 +52,7 @@ def test_a_study_is_simulated_skipped_next_time_and_reported(dsgd_bench):
 
 
 @pytest.mark.slow
-def test_measured_and_simulated_trials_of_one_study_have_tables_of_their_own(
+def test_measured_and_simulated_trials_get_separate_tables(
     dsgd_bench,
 ):
     study = dsgd_bench.study()
@@ -67,27 +67,27 @@ def test_measured_and_simulated_trials_of_one_study_have_tables_of_their_own(
     summary = dsgd_bench.folder / "results" / "summary.json"
     studies = json.loads(summary.read_text())["studies"]
     kinds = [
-        {run["fabric"] for point in each["points"] for run in point["each"]}
-        for each in studies
+        {run["fabric"] for point in item["points"] for run in point["each"]}
+        for item in studies
     ]
     assert kinds == [{"mpi"}, {"virtual"}]
-    assert [len(each["points"]) for each in studies] == [1, 2]
+    assert [len(item["points"]) for item in studies] == [1, 2]
 
 
 NETWORK = '[network]\npreset = "ethernet-100"\nfar = { latency = 1e-3 }\n'
 
 
 @pytest.mark.slow
-def test_a_study_with_a_network_is_simulated_over_it_and_never_run(dsgd_bench):
+def test_study_with_a_network_can_be_simulated_but_not_run(dsgd_bench):
     study = dsgd_bench.study()
     study.write_text(study.read_text() + NETWORK)
-    refused = dsgd_bench("run", study)
-    assert refused.returncode == 2
-    assert refused.stderr.count("\n") == 1
-    assert "use dsgd-bench simulate" in refused.stderr
+    rejected = dsgd_bench("run", study)
+    assert rejected.returncode == 2
+    assert rejected.stderr.count("\n") == 1
+    assert "use dsgd-bench simulate" in rejected.stderr
     assert not (dsgd_bench.folder / "results").exists()
-    done = dsgd_bench("simulate", study)
-    assert done.returncode == 0, done.stderr
+    process = dsgd_bench("simulate", study)
+    assert process.returncode == 0, process.stderr
     network = only_trace(dsgd_bench.folder / "results" / "tiny").trial.network
     assert network is not None
     assert network.name == "ethernet-100"
@@ -95,35 +95,35 @@ def test_a_study_with_a_network_is_simulated_over_it_and_never_run(dsgd_bench):
 
 
 @pytest.mark.slow
-def test_presets_are_swept_and_told_apart_by_their_names(dsgd_bench):
+def test_swept_presets_are_labeled_by_name(dsgd_bench):
     study = dsgd_bench.study()
     preset = '[network]\npreset = ["ethernet-10", "infiniband-200"]\n'
     study.write_text(study.read_text() + preset)
-    done = dsgd_bench("simulate", study)
-    assert done.returncode == 0, done.stderr
+    process = dsgd_bench("simulate", study)
+    assert process.returncode == 0, process.stderr
     for name in ("ethernet-10", "infiniband-200"):
-        assert sum(name in line for line in done.stdout.splitlines()) >= 1
-    assert "latency=" not in done.stdout
+        assert sum(name in line for line in process.stdout.splitlines()) >= 1
+    assert "latency=" not in process.stdout
 
 
 def contents(trace: Path) -> dict[str, bytes]:
     """Return all arrays and attributes except the provenance."""
     with h5py.File(trace) as file:
-        found = {name: file[name][()].tobytes() for name in file}
+        result = {name: file[name][()].tobytes() for name in file}
         for name in set(file.attrs) - {"dsgd_provenance"}:
-            found[f"@{name}"] = str(file.attrs[name]).encode()
-    return found
+            result[f"@{name}"] = str(file.attrs[name]).encode()
+    return result
 
 
 @pytest.mark.slow
-def test_a_seed_gives_a_trace_bit_by_bit_and_another_one_another_interleaving(
+def test_seed_determines_the_trace_and_the_interleaving(
     dsgd_bench,
 ):
     study = dsgd_bench.study()
     for place, seed in (("a", 1), ("b", 1), ("c", 2)):
-        words = ("--ranks", "6", "--seed", seed, "--results", place)
-        done = dsgd_bench("simulate", study, *words)
-        assert done.returncode == 0, done.stderr
+        argv = ("--ranks", "6", "--seed", seed, "--results", place)
+        process = dsgd_bench("simulate", study, *argv)
+        assert process.returncode == 0, process.stderr
     a, b, c = (
         folders(dsgd_bench.folder / place / "tiny")[0] / "trace.h5" for place in "abc"
     )
@@ -136,13 +136,13 @@ def test_a_seed_gives_a_trace_bit_by_bit_and_another_one_another_interleaving(
 
 
 @pytest.mark.slow
-def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
+def test_gradient_times_are_resampled_from_a_measured_run(dsgd_bench):
     study = dsgd_bench.study(text=small_study("allreduce", budget="steps = 30"))
     assert dsgd_bench("run", study).returncode == 0
     real = folders(dsgd_bench.folder / "results" / "tiny")[0] / "trace.h5"
-    words = ("--ranks", "5", "--compute-from", real, "--results", "virtual")
-    done = dsgd_bench("simulate", study, *words)
-    assert done.returncode == 0, done.stderr
+    argv = ("--ranks", "5", "--compute-from", real, "--results", "virtual")
+    process = dsgd_bench("simulate", study, *argv)
+    assert process.returncode == 0, process.stderr
     measured = open_trace(real)["compute"]
     simulated = only_trace(dsgd_bench.folder / "virtual" / "tiny")
     for rank in range(5):
@@ -157,7 +157,7 @@ def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("argv", "message"),
     [
         (("--set", "compute.mode=measured", "--set", "compute.seconds=0.0"), "no time"),
         (("--profile", "ethernet-11"), "did you mean 'ethernet-10'?"),
@@ -176,19 +176,17 @@ def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
     ],
 )
 @pytest.mark.slow
-def test_what_cannot_be_is_refused_in_a_sentence_and_nothing_written(
-    dsgd_bench, words, said
-):
-    done = dsgd_bench("simulate", dsgd_bench.study(), *words)
-    assert done.returncode == 2, done.stdout + done.stderr
-    assert said in done.stderr
-    assert done.stderr.count("\n") == 1
-    assert "Traceback" not in done.stderr
+def test_invalid_input_gives_one_error_and_writes_nothing(dsgd_bench, argv, message):
+    process = dsgd_bench("simulate", dsgd_bench.study(), *argv)
+    assert process.returncode == 2, process.stdout + process.stderr
+    assert message in process.stderr
+    assert process.stderr.count("\n") == 1
+    assert "Traceback" not in process.stderr
     assert not (dsgd_bench.folder / "results").exists()
 
 
 @pytest.mark.slow
-def test_a_trial_that_failed_is_simulated_again(dsgd_bench):
+def test_failed_trial_is_simulated_again(dsgd_bench):
     study = dsgd_bench.study()
     first = dsgd_bench("simulate", study, "--ranks", "2,3")
     assert first.returncode == 0, first.stderr
@@ -204,9 +202,9 @@ def test_a_trial_that_failed_is_simulated_again(dsgd_bench):
     assert len(folders(results)) == 2
 
 
-def test_a_dry_run_announces_the_memory_of_the_one_process(dsgd_bench):
-    words = ("--ranks", "1000", "--set", "problem.batch=1", "--dry-run")
-    done = dsgd_bench("simulate", dsgd_bench.study(), *words)
-    assert done.returncode == 0, done.stderr
-    assert "memory per simulation process: " in done.stdout
+def test_dry_run_prints_the_memory_estimate(dsgd_bench):
+    argv = ("--ranks", "1000", "--set", "problem.batch=1", "--dry-run")
+    process = dsgd_bench("simulate", dsgd_bench.study(), *argv)
+    assert process.returncode == 0, process.stderr
+    assert "memory per simulation process: " in process.stdout
     assert not (dsgd_bench.folder / "results").exists()

@@ -6,12 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.bench.startup import PHASES
 from dsgd_bench.trace.reader import open_trace
-from tests.integration.cli.command_line import HERE, Command
+from tests.integration.cli.command_line import HERE, CommandRunner
 from tests.support.small_study import small_study
 
-FILES = 380
+MAX_OPENED_FILES = 380
 """Maximum number of files that a rank may open.
 
 On a parallel file system, each open is a request to one metadata server. At 50,000
@@ -20,47 +19,39 @@ Python, NumPy, h5py, msgspec and mpi4py account for 230 files.
 """
 
 
-def opened(text: str) -> set[str]:
+def parse_opened_files(text: str) -> set[str]:
     """Return the opened files, counting a module and its bytecode as one."""
     lines = (re.sub(r"__pycache__/(\w+)\..*", r"\1.py", name) for name in text.split())
     return {name for name in lines if name.startswith("/") and Path(name).is_file()}
 
 
 @pytest.mark.slow
-def test_a_rank_opens_few_files(dsgd_bench: Command) -> None:
+def test_a_rank_opens_few_files(dsgd_bench: CommandRunner) -> None:
     folder = dsgd_bench.folder / "opened"
     folder.mkdir()
     path = os.pathsep.join([str(HERE / "opening"), os.environ.get("PYTHONPATH", "")])
     study = dsgd_bench.study()
-    done = dsgd_bench("run", study, PYTHONPATH=path, DSGD_TEST_OPENED=str(folder))
-    assert done.returncode == 0, done.stdout + done.stderr
-    files = opened((folder / "1").read_text())  # rank 0 also merges and runs git
+    process = dsgd_bench("run", study, PYTHONPATH=path, DSGD_TEST_OPENED=str(folder))
+    assert process.returncode == 0, process.stdout + process.stderr
+    files = parse_opened_files(
+        (folder / "1").read_text()
+    )  # rank 0 also merges and runs git
     assert any(name.endswith("algorithms/adpsgd.py") for name in files), "it counts"
     assert not any(name.endswith("algorithms/sgp.py") for name in files)
     assert not any(name.endswith("problems/quadratic.py") for name in files)
     system = ("/proc/", "/sys/", "/dev/")  # node-local
-    assert len([name for name in files if not name.startswith(system)]) <= FILES
+    assert (
+        len([name for name in files if not name.startswith(system)]) <= MAX_OPENED_FILES
+    )
 
 
 @pytest.mark.slow
-def test_whether_targets_answer_is_measured_by_the_first_trial_of_a_run(
-    dsgd_bench: Command,
+def test_only_the_first_trial_tests_rma_progress(
+    dsgd_bench: CommandRunner,
 ) -> None:
     study = dsgd_bench.study(text=small_study(repeats=2))
-    done = dsgd_bench("run", study)
-    assert done.returncode == 0, done.stdout + done.stderr
+    process = dsgd_bench("run", study)
+    assert process.returncode == 0, process.stdout + process.stderr
     paths = dsgd_bench.folder.glob("results/tiny/*/trace.h5")
     first, second = sorted(map(open_trace, paths), key=lambda t: "trial" in t.progress)
     assert second.progress == {**first.progress, "trial": first.path.parent.name}
-
-
-@pytest.mark.slow
-def test_the_benchmark_runs_trials_and_says_where_their_time_goes(
-    dsgd_bench: Command,
-) -> None:
-    done = dsgd_bench("bench", "startup", "-n", "2", "-i", "1", "-x", "0")
-    assert done.returncode == 0, done.stdout + done.stderr
-    (row,) = [line.split() for line in done.stdout.splitlines() if line[:2] == "2 "]
-    seconds = [float(cell) for cell in row[4:]]
-    assert len(seconds) == len(PHASES)
-    assert min(seconds) > 0

@@ -14,11 +14,11 @@ from dsgd_bench.batch.slurm import VARIABLES
 from dsgd_bench.io.trial_folder import READY, STOPPED
 from dsgd_bench.study import stopping
 from dsgd_bench.trace import reader
-from tests.integration.cli.command_line import SECONDS, launched_by, wait_until
+from tests.integration.cli.command_line import TIMEOUT_SECONDS, launched_by, wait_until
 from tests.support.small_study import small_study
 
 
-def under_way(folder: Path) -> Callable[[], bool]:
+def has_started(folder: Path) -> Callable[[], bool]:
     """Return whether some trial has recorded its first steps."""
     return lambda: any(path.stat().st_size > 12000 for path in folder.rglob("rank-*"))
 
@@ -26,25 +26,25 @@ def under_way(folder: Path) -> Callable[[], bool]:
 @pytest.mark.slow
 @pytest.mark.library
 @pytest.mark.parametrize("kind", ["allreduce", "adpsgd-waitfree"])
-def test_a_stopped_trial_goes_on_where_it_was(dsgd_bench, kind):
+def test_stopped_trial_resumes_from_its_checkpoint(dsgd_bench, kind):
     study = dsgd_bench.study(text=small_study(kind, budget="steps = 150", seconds=0.04))
     stop = dsgd_bench.folder / "STOP"
     results = dsgd_bench.folder / "results" / "tiny"
     running = dsgd_bench.start("run", study, **{stopping.STOP_VARIABLE: str(stop)})
-    wait_until(under_way(results))
+    wait_until(has_started(results))
     stop.touch()
-    output, errors = running.communicate(timeout=SECONDS)
+    output, errors = running.communicate(timeout=TIMEOUT_SECONDS)
     assert running.returncode == 75, errors
     assert "run the same command again" in output
     (folder,) = results.iterdir()
     assert (folder / STOPPED).exists()
     assert not (folder / READY).exists()
-    refused = dsgd_bench("run", study, **{stopping.STOP_VARIABLE: str(stop)})
-    assert refused.returncode == 75  # the stop file remains, so nothing starts
+    rejected = dsgd_bench("run", study, **{stopping.STOP_VARIABLE: str(stop)})
+    assert rejected.returncode == 75  # the stop file remains, so nothing starts
     assert trace.checkpoint.find(folder) is not None
     stop.unlink()
-    done = dsgd_bench("run", study, **{stopping.STOP_VARIABLE: str(stop)})
-    assert done.returncode == 0, done.stderr
+    process = dsgd_bench("run", study, **{stopping.STOP_VARIABLE: str(stop)})
+    assert process.returncode == 0, process.stderr
     whole = reader.open_trace(folder / "trace.h5")
     assert len(whole.interruptions) == 1
     assert 300 <= whole["steps_done"].sum() <= 302
@@ -56,14 +56,14 @@ def test_a_stopped_trial_goes_on_where_it_was(dsgd_bench, kind):
 
 
 @pytest.mark.slow
-def test_ranks_stop_by_themselves_before_the_job_ends(dsgd_bench):
+def test_ranks_stop_before_the_batch_job_ends(dsgd_bench):
     text = small_study(budget="seconds = 60.0", seconds=0.02)
     study = dsgd_bench.study(text=text)
     machine = dsgd_bench.machine("stop_margin = 30.0\n")
     end = str(int(time.time()) + 40)
     started = time.monotonic()
-    done = dsgd_bench("run", study, "--machine", machine, **{VARIABLES.end: end})
-    assert done.returncode == 75, done.stderr
+    process = dsgd_bench("run", study, "--machine", machine, **{VARIABLES.end: end})
+    assert process.returncode == 75, process.stderr
     assert time.monotonic() - started < 40
 
 
@@ -75,13 +75,13 @@ def test_a_killed_launcher_leaves_no_orphan_and_no_trial_behind(dsgd_bench):
     change = ("--set", "study.repeats=4", "--set", "study.budget.seconds=1.0")
     victim = dsgd_bench.start("run", study, *change)
     results = dsgd_bench.folder / "results" / "tiny"
-    wait_until(under_way(results))
+    wait_until(has_started(results))
     other = dsgd_bench.start("run", study, *change)
     wait_until(lambda: len(list(launched_by(other.pid))) > 2)
     os.kill(victim.pid, signal.SIGKILL)
-    victim.communicate(timeout=SECONDS)
+    victim.communicate(timeout=TIMEOUT_SECONDS)
     wait_until(lambda: not list(launched_by(victim.pid)))
-    output, errors = other.communicate(timeout=SECONDS)
+    output, errors = other.communicate(timeout=TIMEOUT_SECONDS)
     assert other.returncode == 0, errors
     ready = [path.parent for path in results.glob(f"*/{READY}")]
     assert len(ready) == 4, output + errors

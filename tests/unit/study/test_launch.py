@@ -2,6 +2,7 @@
 
 import os
 import stat
+import sys
 from pathlib import Path
 
 import pytest
@@ -214,3 +215,18 @@ def test_a_program_before_mpiexec_starts_the_one_beside_the_interpreter(host):
         *("elsewhere", "run", program, "-n", "3")
     ]
     assert launch.launcher_environment(3, machine, python, {})["OMPI_MCA_osc"] == "^ucx"
+
+
+def test_child_processes_of_ranks_use_a_safe_path():
+    machine = Machine(launcher=("srun", "-n", "{ranks}"))
+    variables = launch.launcher_environment(2, machine, sys.executable, {})
+    assert variables["PYTHONSAFEPATH"] == "1"
+
+
+def test_open_mpi_requires_a_writable_tmpdir(tmp_path, monkeypatch):
+    monkeypatch.setattr(launch, "mpi_family", lambda _: "openmpi")
+    monkeypatch.setattr(os, "access", lambda path, _: str(path) != str(tmp_path))
+    machine = Machine(launcher=("mpiexec", "-n", "{ranks}"))
+    variables = {"TMPDIR": str(tmp_path)}
+    with pytest.raises(LaunchError, match=f"TMPDIR is {tmp_path}, which is not"):
+        launch.launcher_environment(2, machine, sys.executable, variables)

@@ -8,6 +8,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.spec.trial import ComputeSpec
 from dsgd_bench.trace import reader
 from dsgd_bench.trial import gradient_time
+from dsgd_bench.trial.gradient_time import ReplayedTimes
 from tests.support import synthetic
 
 MEAN, SAMPLE_COUNT = 0.02, 20_000
@@ -112,3 +113,8 @@ def test_rejects_trace_of_unknown_schema(measured):
         gradient_time.for_rank(
             ComputeSpec("resampled", trace=str(measured)), seed=0, rank=0
         )
+
+
+def test_replayed_times_wrap_around() -> None:
+    times = ReplayedTimes(np.array([1.0, 2.0, 3.0]))
+    assert [times.seconds(k) for k in range(5)] == [1.0, 2.0, 3.0, 1.0, 2.0]

@@ -1,0 +1,38 @@
+"""Output of the ``plan`` command."""
+
+import pytest
+
+from dsgd_bench.cli import dispatch
+from tests.support.untrusted_text import write_ring_graph
+
+STUDY_WITH_EXCLUSION = """
+[study]
+ranks = [2, 4]
+budget = { seconds = 0.3 }
+
+[problem]
+kind = "softmax"
+
+[[algorithm]]
+kind = "allreduce"
+
+[[exclude]]
+when = { ranks = 4 }
+reason = "see [/docs/limits] :b: <b>"
+"""
+
+
+def test_brackets_in_an_exclusion_reason_are_not_markup(tmp_path, capsys):
+    (tmp_path / "x.toml").write_text(STUDY_WITH_EXCLUSION)
+    assert dispatch.main(["plan", str(tmp_path / "x.toml")]) == 0
+    assert "see [/docs/limits] :b: <b>\n" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("name", ["x [/b] y", "run [old] a", "a:b.txt"])
+def test_brackets_in_a_graph_name_are_not_markup(tmp_path, capsys, name):
+    (tmp_path / "x.toml").write_text(STUDY_WITH_EXCLUSION)
+    graph = write_ring_graph(tmp_path / name)
+    argv = ["--set", "study.ranks=4", "--set", 'algorithm.kind="sgp"']
+    argv += ["--set", f'algorithm.graph="{graph}"', "--set", "exclude=[]"]
+    assert dispatch.main(["plan", str(tmp_path / "x.toml"), *argv]) == 0
+    assert graph in capsys.readouterr().out

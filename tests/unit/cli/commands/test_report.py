@@ -1,0 +1,143 @@
+"""The ``report`` command with untrusted text and unusual matplotlib setups."""
+
+import csv
+import json
+import re
+from dataclasses import replace
+
+import pytest
+
+from dsgd_bench.cli import dispatch
+from dsgd_bench.report import read_report, write_report
+from tests.support import synthetic
+from tests.support.untrusted_text import (
+    UNTRUSTED_TEXT,
+    hidden_characters,
+    run_report_in_shell,
+    write_ring_graph,
+)
+
+
+@pytest.fixture
+def untrusted_study(tmp_path, monkeypatch):
+    """Return a study in which every untrusted text contains hostile characters."""
+    monkeypatch.setitem(synthetic.PROVENANCE, "cpus\n" + UNTRUSTED_TEXT, UNTRUSTED_TEXT)
+    monkeypatch.setitem(synthetic.PROVENANCE, "known_bugs", [UNTRUSTED_TEXT])
+    monkeypatch.setitem(synthetic.PROVENANCE, "mpi_library", UNTRUSTED_TEXT)
+    name = UNTRUSTED_TEXT.replace("/", "_").replace("\udcff", "")[:80]
+    settings = {
+        "graph": write_ring_graph(tmp_path / UNTRUSTED_TEXT.replace("\udcff", ""))
+    }
+    for repeat in range(2):
+        trial = synthetic.make_trial("dpsgd", settings=settings, repeat=repeat)
+        folder = synthetic.save(synthetic.make_trace(trial), tmp_path / name)
+    (folder / "READY").unlink()
+    (folder / "ERROR").write_text(UNTRUSTED_TEXT, encoding="utf-8", errors="replace")
+    return tmp_path / name
+
+
+def test_untrusted_text_cannot_forge_lines_or_control_the_terminal(
+    untrusted_study, capsys
+):
+    assert dispatch.main(["report", str(untrusted_study), "--mllog"]) == 0
+    printed = capsys.readouterr()
+    assert not hidden_characters(printed.out + printed.err)
+    lines = printed.out.splitlines()
+    results = [line for line in lines if line.startswith("DSGD_BENCH_RESULT")]
+    assert [line.split()[1] for line in results] == ["FAIL"]
+    assert not any(line.startswith("FOM loss[forged]") for line in lines)
+    pattern = re.compile(r"^FOM (\S+) (\S+) (\S+)$")
+    assert all(pattern.match(line) for line in lines if line.startswith("FOM"))
+
+
+def test_untrusted_text_is_not_markup_in_report_files(untrusted_study):
+    result = write_report(untrusted_study)
+    texts = {path.name: path for path in result.files if path.suffix != ".png"}
+    for name in ("report.md", "report.html"):
+        # the first file ends with a command in a code block, where markup is literal
+        text = texts[name].read_text().partition("\n    dsgd-bench report")[0]
+        assert "<script>alert" not in text
+        assert name == "report.html" or "](http" not in text
+        assert not hidden_characters(text)
+    json.loads(texts["summary.json"].read_text())
+    assert texts["summary.json"].read_text().isascii()
+    rows = list(csv.DictReader(texts["summary.csv"].read_text().splitlines()))
+    assert len(rows) == 1
+    assert not hidden_characters(texts["summary.csv"].read_text())
+
+
+@pytest.mark.slow
+def test_dollar_signs_in_labels_are_not_mathtext(tmp_path):
+    for repeat in range(2):
+        settings = {"graph": write_ring_graph(tmp_path / r"$\frac$ and $x")}
+        trial = synthetic.make_trial(
+            "dpsgd", settings=settings, repeat=repeat, factor=4.0
+        )
+        synthetic.save(synthetic.make_trace(trial), tmp_path / "$cost$")
+    result = write_report(tmp_path / "$cost$")
+    assert result.remarks == ()
+    assert any(path.suffix == ".png" for path in result.files)
+
+
+MATPLOTLIB_SETTINGS = {
+    "LaTeX": b"text.usetex: True\n",
+    "a missing font": b"font.family: No Such Font\n",
+    "no encoding": b"\xff\xfe\x00\n",
+    "nonsense": b"backend: nonsense\nfigure.dpi: many\nno.such.key: 1\n",
+    "a huge figure": b"figure.dpi: 100000\nsavefig.dpi: 100000\n",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("setting", MATPLOTLIB_SETTINGS)
+def test_ignores_the_users_matplotlibrc(toy_study, tmp_path, setting):
+    (tmp_path / "matplotlibrc").write_bytes(MATPLOTLIB_SETTINGS[setting])
+    process = run_report_in_shell("{}", toy_study, tmp_path / "o")
+    assert process.returncode == 0, process.stderr
+    assert b"Traceback" not in process.stderr
+    lines = process.stdout.decode().splitlines()
+    assert lines[0].startswith("FOM ")
+    assert lines[-1].startswith("DSGD_BENCH_RESULT")
+    drawn = list((tmp_path / "o" / "figures").glob("*.png"))
+    assert drawn or "The report has no figures" in process.stdout.decode()
+    if setting != "no encoding":  # the library cannot even be loaded in that case
+        assert len(drawn) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("backend", ["module://no_notebook.here", "nonsense", "TkAgg"])
+def test_ignores_the_users_matplotlib_backend(toy_study, tmp_path, backend):
+    process = run_report_in_shell("{}", toy_study, tmp_path / "o", MPLBACKEND=backend)
+    assert (process.returncode, process.stderr) == (0, b"")
+    assert len(list((tmp_path / "o" / "figures").glob("*.png"))) == 3
+
+
+@pytest.mark.slow
+def test_works_with_an_unwritable_matplotlib_cache(toy_study, tmp_path):
+    (tmp_path / "file").write_text("")
+    where = str(tmp_path / "file" / "cache")
+    process = run_report_in_shell("{}", toy_study, tmp_path / "o", MPLCONFIGDIR=where)
+    assert (process.returncode, process.stderr) == (0, b"")
+    assert len(list((tmp_path / "o" / "figures").glob("*.png"))) == 3
+
+
+@pytest.mark.slow
+def test_failed_figure_is_reported_and_the_rest_is_written(
+    toy_study, tmp_path, monkeypatch
+):
+    from dsgd_bench.report.figures import registry
+
+    def fails(_):
+        raise ValueError("no ink\n\x1b[31m left")
+
+    loss, *others = registry.CASE_FIGURES
+    monkeypatch.setattr(registry, "CASE_FIGURES", (replace(loss, draw=fails), *others))
+    result = read_report(toy_study).write(tmp_path / "o")
+    (remark,) = result.remarks
+    assert remark.startswith("toy-loss.png was not drawn: ValueError: no ink")
+    assert result.complete
+    assert len([path for path in result.files if path.suffix == ".png"]) == 2
+    assert r"\x1b[31m left" in result.terminal()
+    assert not [
+        name for name in (tmp_path / "o" / "figures").iterdir() if "part" in name.name
+    ]

@@ -1,0 +1,19 @@
+"""Shared fixtures."""
+
+import itertools
+
+import numpy as np
+import pytest
+
+from tests.support import synthetic
+
+
+@pytest.fixture(scope="module")
+def toy_study(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("results") / "toy"
+    for kind, factor in itertools.product(("adpsgd", "allreduce"), (1.0, 4.0)):
+        toy = synthetic.make_trace(synthetic.make_trial(kind, factor=factor))
+        for name in ("clock_offset_start", "clock_offset_end", "clock_error"):
+            toy.arrays[name] = np.zeros(toy.trial.ranks)
+        synthetic.save(toy, folder)
+    return folder
