@@ -17,7 +17,7 @@ from dsgd_bench.spec.trial import SlowdownSpec
 from dsgd_bench.testing.harness import RankRecord, initial_model, run_rank
 from tests.support.worlds import Ranks
 
-short = pytest.mark.parametrize("word", ["int16", "int8"])
+for_each_word = pytest.mark.parametrize("word", ["int16", "int8"])
 
 
 UNEVEN = SlowdownSpec("heavy-tailed", factor=2.0, alpha=1.5)
@@ -43,7 +43,7 @@ def test_full_width_words_match_adpsgd(size: int) -> None:
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
 
-@short
+@for_each_word
 def test_traffic_is_one_word_per_element(word: str) -> None:
     for one, other in zip(
         run(3, "adpsgd-quantized", word=word, theta=4.0), run(3, "adpsgd"), strict=True
@@ -93,7 +93,7 @@ def test_averaged_models_agree_within_one_quantization_step(
     np.testing.assert_allclose(models.mean(axis=0), mean, rtol=0, atol=1e-12)
 
 
-@short
+@for_each_word
 def test_models_farther_apart_than_theta_diverge(word: str) -> None:
     models, _ = average_two_models(word, 1.5, 0.0)
     assert np.abs(models[0] - models[1]).max() > 1.9
@@ -102,7 +102,7 @@ def test_models_farther_apart_than_theta_diverge(word: str) -> None:
     np.testing.assert_allclose(models.mean(axis=0), mean, rtol=0, atol=1e-12)
 
 
-@short
+@for_each_word
 def test_remote_changes_are_applied_once(word: str) -> None:
     models, step = average_two_models(word, 0.9, 0.0, times=6)
     assert np.abs(models[0] - models[1]).max() <= 2 * step
@@ -130,7 +130,7 @@ def average_with_idle_rank(
     return np.array([first, second]), sent
 
 
-@short
+@for_each_word
 def test_pending_changes_do_not_overflow_while_owner_computes(
     world: Ranks, word: RemainderType
 ) -> None:
@@ -147,7 +147,7 @@ def test_pending_changes_do_not_overflow_while_owner_computes(
     assert low * whole < sent <= high * whole
 
 
-@short
+@for_each_word
 @pytest.mark.parametrize("theta", [0.5, 1.0])
 @pytest.mark.slow
 def test_reaches_consensus_with_50x_straggler(

@@ -7,13 +7,13 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import (
+    CODECS,
     CodecName,
 )
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.harness import RankRecord, run_rank
-from tests.support.allreduce_coded import every
 from tests.support.worlds import Ranks
 
 # --- AllReduce-SGD with compression
@@ -40,7 +40,7 @@ def test_uncompressed_matches_allreduce_bit_for_bit(size: int) -> None:
         np.testing.assert_array_equal(one.models, other.models)
 
 
-@every
+@pytest.mark.parametrize("name", CODECS)
 def test_model_reflects_all_gradients_except_residuals(
     world: Ranks, size: int, name: CodecName
 ) -> None:

@@ -20,7 +20,7 @@ from tests.support.worlds import Ranks
 
 LR, SHARE, STEPS = 0.1, 0.3, 9
 
-every = pytest.mark.parametrize("codec", CODECS)
+for_each_codec = pytest.mark.parametrize("codec", CODECS)
 
 
 def run(
@@ -46,7 +46,7 @@ def decoded_rows(codec: CodecName, rows: Array, turn: int) -> Array:
     return out
 
 
-@every
+@for_each_codec
 def test_models_follow_paper_recursion(
     world: Ranks, size: int, codec: CodecName
 ) -> None:
@@ -65,7 +65,7 @@ def test_models_follow_paper_recursion(
         np.testing.assert_allclose(models, x, rtol=0, atol=1e-13)
 
 
-@every
+@for_each_codec
 def test_sender_and_receiver_keep_same_estimate(
     world: Ranks, size: int, codec: CodecName
 ) -> None:

@@ -17,7 +17,7 @@ from dsgd_bench.testing.contracts import CONTRACTS, Contract
 from dsgd_bench.testing.harness import run_rank
 from tests.support.worlds import Ranks
 
-every = pytest.mark.parametrize("kind", ALGORITHMS)
+for_each_algorithm = pytest.mark.parametrize("kind", ALGORITHMS)
 
 
 def parametrize_contracts(belongs: Callable[[Contract], bool]) -> pytest.MarkDecorator:
@@ -64,7 +64,7 @@ def test_different_seeds_give_different_runs(kind: str) -> None:
     assert [w.rows for w in one] != [w.rows for w in other]
 
 
-@every
+@for_each_algorithm
 def test_rejects_unknown_setting(kind: str) -> None:
     with pytest.raises(TypeError, match="colour"):
         ALGORITHMS[kind].steps(np.zeros(2), None, colour="red")
@@ -78,7 +78,7 @@ def test_rejects_unknown_graph(kind: str) -> None:
         World(2).run(lambda fabric: run_rank(fabric, kind, settings={"graph": "rong"}))
 
 
-@every
+@for_each_algorithm
 def test_docstring_states_paper_traffic_memory_and_fixed_point(kind: str) -> None:
     text = inspect.getdoc(inspect.getmodule(ALGORITHMS[kind].steps)) or ""
     assert re.search(r"arXiv:\d{4}\.\d{4,5}", text)
@@ -87,7 +87,7 @@ def test_docstring_states_paper_traffic_memory_and_fixed_point(kind: str) -> Non
     assert "<-" in text
 
 
-@every
+@for_each_algorithm
 def test_traits_are_known_and_consistent(kind: str) -> None:
     algorithm = ALGORITHMS[kind]
     assert algorithm.name == kind

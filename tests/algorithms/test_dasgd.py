@@ -33,7 +33,7 @@ STEPS = 7
 COMPUTE = 0.003
 """Gradient time in virtual seconds, the same as in `driving`."""
 
-every_k = pytest.mark.parametrize("every", [1, 3, 0], ids=["K=1", "K=3", "K=n"])
+for_each_period = pytest.mark.parametrize("every", [1, 3, 0], ids=["K=1", "K=3", "K=n"])
 
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=10.0)
 
@@ -55,7 +55,7 @@ def run_and_drain(
 # --- after the drain
 
 
-@every_k
+@for_each_period
 def test_drained_models_contain_all_gradients(
     world: Ranks, size: int, every: int
 ) -> None:
@@ -66,7 +66,7 @@ def test_drained_models_contain_all_gradients(
         assert len(w.gradients) == STEPS
 
 
-@every_k
+@for_each_period
 def test_every_worker_applies_every_gradient(
     world: Ranks, size: int, every: int
 ) -> None:
@@ -241,7 +241,7 @@ def test_only_straggler_gradients_are_very_stale() -> None:
 # --- no blocking
 
 
-@every_k
+@for_each_period
 def test_straggler_does_not_slow_other_workers(every: int) -> None:
     slow, *others = World(4).run(
         lambda fabric: run_rank(
@@ -297,7 +297,7 @@ def test_delivered_counts_gradients_received_by_all() -> None:
 # --- traffic
 
 
-@every_k
+@for_each_period
 def test_traffic_is_n_minus_one_over_k_models_per_gradient(
     world: Ranks, size: int, every: int
 ) -> None:

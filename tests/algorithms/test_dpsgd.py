@@ -21,7 +21,7 @@ from tests.support.worlds import Ranks
 LR, CURVATURE = 0.2, 0.7
 FORMS = ("dpsgd", "dpsgd-atc")
 
-both = pytest.mark.parametrize("kind", FORMS)
+for_each_algorithm = pytest.mark.parametrize("kind", FORMS)
 
 
 def local_optima(size: int) -> Array:
@@ -59,7 +59,7 @@ def stack_models(records: list[RankRecord]) -> Array:
     "graph",
     ["ring", "complete", "star", "torus", "one-peer-random:5", "one-peer-exact"],
 )
-@both
+@for_each_algorithm
 @pytest.mark.slow
 def test_models_follow_the_matrix_recursion(
     world: Ranks, size: int, kind: str, graph: str
@@ -93,7 +93,7 @@ def test_adapt_then_combine_on_complete_graph_matches_allreduce(
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
 
 
-@both
+@for_each_algorithm
 def test_consensus_distance_contracts_by_spectral_gap(
     world: Ranks, size: int, kind: str
 ) -> None:
@@ -106,7 +106,7 @@ def test_consensus_distance_contracts_by_spectral_gap(
 
 @pytest.mark.parametrize("graph", ["ring", "star"])
 @pytest.mark.parametrize("size", [2, 3, 5, 8])
-@both
+@for_each_algorithm
 @pytest.mark.slow
 def test_fixed_points_on_quadratics_match_closed_forms(
     kind: str, size: int, graph: str
@@ -183,7 +183,7 @@ def test_paper_form_overlaps_exchange_with_gradient() -> None:
     assert step_of("dpsgd-atc") == pytest.approx(0.025, rel=0.02)
 
 
-@both
+@for_each_algorithm
 def test_waiting_is_attributed_to_late_neighbor(kind: str) -> None:
     def work(fabric: Fabric) -> RankRecord:
         from dsgd_bench.spec.trial import SlowdownSpec

@@ -19,7 +19,7 @@ from dsgd_bench.testing.harness import (
 
 BOTH = ("easgd", "eamsgd")
 
-both = pytest.mark.parametrize("kind", BOTH)
+for_each_algorithm = pytest.mark.parametrize("kind", BOTH)
 
 
 def run(size: int, kind: str, seed: int = 0, **more: Any) -> list[RankRecord]:
@@ -38,7 +38,7 @@ def final_models(records: list[RankRecord]) -> tuple[Array, Array]:
     return models, np.sum([w.final for w in records if w.serves], axis=0)
 
 
-@both
+@for_each_algorithm
 @pytest.mark.slow
 def test_exchange_conserves_sum_of_models_and_center(kind: str) -> None:
     """On any schedule, only gradients change the sum, each by -lr g."""
@@ -62,7 +62,7 @@ def test_exchange_conserves_sum_of_models_and_center(kind: str) -> None:
         )
 
 
-@both
+@for_each_algorithm
 def test_converges_to_common_mean_without_gradients(kind: str) -> None:
     """The limit is (sum x_i + c) / (n + 1), with c starting at the servers' model."""
 
@@ -79,7 +79,7 @@ def test_converges_to_common_mean_without_gradients(kind: str) -> None:
     np.testing.assert_allclose(center, expected, rtol=0, atol=1e-9)
 
 
-@both
+@for_each_algorithm
 def test_zero_beta_decouples_workers(kind: str) -> None:
     settings = {"beta": 0.0} | ({"mu": 0.5} if kind == "eamsgd" else {})
     records = run(4, kind, steps=6, settings=settings)
@@ -201,7 +201,7 @@ def test_eamsgd_uses_nesterov_lookahead() -> None:
         np.testing.assert_allclose(model, x, rtol=0, atol=1e-15)
 
 
-@both
+@for_each_algorithm
 def test_sends_one_model_per_period(kind: str) -> None:
     records = run(3, kind, steps=6, settings={"every": 3})
     for w in records:

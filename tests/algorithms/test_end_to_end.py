@@ -35,7 +35,7 @@ SETTINGS: dict[str, dict[str, Any]] = {
 }
 NETWORK = AdversarialNetwork(latency=20e-6, bandwidth=1e9, jitter=0.5)
 
-every = pytest.mark.parametrize("kind", ALGORITHMS)
+for_each_algorithm = pytest.mark.parametrize("kind", ALGORITHMS)
 
 EQUAL = [
     name
@@ -76,7 +76,7 @@ def run_cached(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Trac
     return once
 
 
-@every
+@for_each_algorithm
 @pytest.mark.slow
 def test_trial_respects_budget_and_reduces_loss(
     kind: str, run_cached: Callable[[str], Trace]
@@ -96,7 +96,7 @@ def test_trial_respects_budget_and_reduces_loss(
         assert len(set(trace["steps_done"][works])) == 1
 
 
-@every
+@for_each_algorithm
 @pytest.mark.slow
 def test_evaluation_points_span_run_with_aligned_snapshots(
     kind: str, run_cached: Callable[[str], Trace]
@@ -113,7 +113,7 @@ def test_evaluation_points_span_run_with_aligned_snapshots(
     assert (age <= 0.04).all()  # a few steps of 10 ms, or the drain at the end
 
 
-@every
+@for_each_algorithm
 @pytest.mark.slow
 def test_trace_staleness_follows_family_definition(kind: str, tmp_path: Path) -> None:
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)

@@ -19,7 +19,7 @@ from tests.support.worlds import Ranks
 
 LR = 0.1
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=3.5)
-both = pytest.mark.parametrize("kind", ["rennala", "malenia"])
+for_each_algorithm = pytest.mark.parametrize("kind", ["rennala", "malenia"])
 
 
 def run(kind, ranks=5, network=None, seed=3, **more):
@@ -33,7 +33,7 @@ def update_times(server):
     return np.cumsum(server.column("duration"))[moved]
 
 
-@both
+@for_each_algorithm
 @pytest.mark.parametrize(
     ("settings", "expected"), [({}, 1.06), ({"restart": False}, 1.8)]
 )
@@ -89,7 +89,7 @@ def test_abandoned_mini_batch_is_reused():
     assert batches[:3] == batches[3:]
 
 
-@both
+@for_each_algorithm
 @pytest.mark.parametrize("servers", [1, 2])
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.slow

@@ -81,7 +81,7 @@ STATEFUL = OptimizerSpec(
     schedule=ScheduleSpec("step", at=(1.2,), factor=0.5),
 )
 
-every = pytest.mark.parametrize("kind", ALGORITHMS)
+for_each_algorithm = pytest.mark.parametrize("kind", ALGORITHMS)
 
 
 def for_algorithms_with(trait: str) -> pytest.MarkDecorator:
@@ -197,7 +197,7 @@ def test_stop_shifts_time_to_target_by_at_most_one_step(kind, stop, tmp_path):
 # --- all algorithms: no work is lost or repeated
 
 
-@every
+@for_each_algorithm
 @pytest.mark.slow
 def test_resumed_trial_has_one_complete_trace(kind: str, tmp_path: Path) -> None:
     slow = SlowdownSpec("constant", ranks=(1,), factor=3.0)
@@ -226,7 +226,7 @@ def test_resumed_trial_has_one_complete_trace(kind: str, tmp_path: Path) -> None
     assert verify_trace(parts).failed == ()
 
 
-@every
+@for_each_algorithm
 @pytest.mark.parametrize("seconds", [0.12, 0.5])
 @pytest.mark.slow
 def test_resumed_trial_with_time_budget_is_valid(kind, seconds, tmp_path):

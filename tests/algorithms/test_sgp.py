@@ -45,7 +45,7 @@ ADVERSARIAL_NETWORK = AdversarialNetwork(
 
 SIZES = (2, 3, 2, 3, 4)
 
-both = pytest.mark.parametrize("kind", ["sgp", "osgp"])
+for_each_algorithm = pytest.mark.parametrize("kind", ["sgp", "osgp"])
 
 
 @pytest.fixture
@@ -129,7 +129,7 @@ def test_weights_sum_to_worker_count_after_every_step(
         assert (weights > 0).all()
 
 
-@both
+@for_each_algorithm
 @pytest.mark.slow
 def test_all_ones_numerator_equals_weight_bit_for_bit(
     world: Ranks, size: int, kind: str, folder: Path
@@ -164,7 +164,7 @@ def test_overlap_lowers_weight_on_regular_graph() -> None:
 # --- SGP: consensus
 
 
-@both
+@for_each_algorithm
 def test_only_debiased_model_reaches_mean_on_irregular_digraph(
     world: Ranks, kind: str, folder: Path
 ) -> None:
@@ -288,7 +288,7 @@ def test_sgp_follows_matrix_recursion_on_irregular_digraph(
         np.testing.assert_allclose(walked.models, expected[:, rank], rtol=0, atol=1e-13)
 
 
-@both
+@for_each_algorithm
 @pytest.mark.slow
 def test_converges_on_quadratics_over_irregular_digraph(
     world: Ranks, kind: str, folder: Path

@@ -28,8 +28,8 @@ from tests.support.worlds import Ranks
 
 LR, STEPS = 0.1, 9
 
-every = pytest.mark.parametrize("codec", get_args(Codec))
-on_graphs = pytest.mark.parametrize(
+for_each_codec = pytest.mark.parametrize("codec", get_args(Codec))
+for_each_graph = pytest.mark.parametrize(
     "graph", ["star", "epidemic", "one-peer-exponential"]
 )
 
@@ -50,8 +50,8 @@ def run(
     return world.together(size, work)
 
 
-@every
-@on_graphs
+@for_each_codec
+@for_each_graph
 @pytest.mark.slow
 def test_models_follow_the_recursion(
     world: Ranks, size: int, codec: Codec, graph: str
@@ -73,7 +73,7 @@ def test_models_follow_the_recursion(
         np.testing.assert_allclose(models, x / w[:, None], rtol=0, atol=1e-13)
 
 
-@every
+@for_each_codec
 def test_sender_and_receiver_keep_same_estimate(
     world: Ranks, size: int, codec: Codec
 ) -> None:
@@ -90,7 +90,7 @@ def test_sender_and_receiver_keep_same_estimate(
     np.testing.assert_allclose(mass[-1], size, rtol=0, atol=1e-13)
 
 
-@on_graphs
+@for_each_graph
 def test_uncompressed_matches_sgp(world: Ranks, size: int, graph: str) -> None:
     ours = run(world, size, codec="none", graph=graph)
     theirs = run(world, size, "sgp", graph=graph)
@@ -119,8 +119,8 @@ def final_models(codec: str, graph: str, slope: GradientFunction, steps: int) ->
     return np.array([each.final for each in World(5).run(work)])
 
 
-@on_graphs
-@every
+@for_each_graph
+@for_each_codec
 @pytest.mark.slow
 def test_models_converge_to_true_mean(codec: str, graph: str) -> None:
     mean = np.mean([initial_model(rank) for rank in range(5)], axis=0)
@@ -130,7 +130,7 @@ def test_models_converge_to_true_mean(codec: str, graph: str) -> None:
     assert np.abs(away).max() < 1e-3
 
 
-@every
+@for_each_codec
 @pytest.mark.slow
 def test_mean_model_is_optimal_on_non_iid_data(codec: str) -> None:
     """f_i = 1/4 ||x - c_i||^2: the optimum is the mean of the c_i, for any lr."""

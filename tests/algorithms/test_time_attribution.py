@@ -22,7 +22,7 @@ ARITHMETIC = 1e-3
 STEPS = 24
 """A multiple of all communication periods that the algorithms are checked with."""
 
-every = pytest.mark.parametrize("kind", ALGORITHMS)
+for_each_algorithm = pytest.mark.parametrize("kind", ALGORITHMS)
 
 
 def with_delay(
@@ -72,7 +72,7 @@ def run_and_attribute(
     return calls[fabric.rank], seconds, -other.min(), other.max()
 
 
-@every
+@for_each_algorithm
 @pytest.mark.slow
 def test_update_time_is_attributed_once(
     world: Ranks, size: int, kind: str, monkeypatch: pytest.MonkeyPatch
@@ -88,7 +88,7 @@ def test_update_time_is_attributed_once(
             assert other < ARITHMETIC / 2, "an update is left in the rest of a step"
 
 
-@every
+@for_each_algorithm
 @pytest.mark.slow
 def test_all_reduced_fraction_matches_declaration(
     kind: str, monkeypatch: pytest.MonkeyPatch

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""A problem with a prescribed loss curve, for the tests of evaluation."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Source of plug-in algorithms with unusual final models, state or compression."""
 
 PLUGINS = """
 from itertools import count

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Constants shared by the trace tests and their fixtures."""
 
 STEP_SECONDS = 0.01
 

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""A tiny study and folder helpers, for the tests of trial folders and locks."""
 
 from pathlib import Path
 

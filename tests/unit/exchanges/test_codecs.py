@@ -13,7 +13,6 @@ from dsgd_bench.exchanges.codecs import (
     allocate_encoded,
     compressed_fraction,
 )
-from tests.support.allreduce_coded import every
 
 SHARE = 0.1
 
@@ -34,7 +33,7 @@ def random_vector(size: int, dtype: Any = np.float32) -> Array:
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 @pytest.mark.parametrize("size", [0, 1, 2, 7, 1000, LONG])
-@every
+@pytest.mark.parametrize("name", CODECS)
 def test_codec_never_increases_norm(name: CodecName, size: int, dtype: Any) -> None:
     """Error feedback relies on ||C(x) - x||^2 <= (1 - delta) ||x||^2."""
     x = random_vector(size, dtype)

@@ -1,4 +1,4 @@
-"""Shared fixtures."""
+"""Fixtures of the trace tests."""
 
 import pytest
 

@@ -12,7 +12,8 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.trace.bounds import step_time_bound
+from dsgd_bench.trace.bounds import run_bounds, step_time_bound
+from tests.support.trials import quadratic_trial
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 
@@ -177,3 +178,20 @@ def test_builtin_algorithms_declare_all_facts():
 
 def test_post_local_sgd_is_bounded_by_its_faster_phase():
     assert bound_seconds("postlocal") == bound_seconds("localsgd")
+
+
+TWO_HOSTS = HostLinks(("a", "b"), 8e6, {})
+"""Links that transfer one megabyte per second."""
+
+
+def test_bound_includes_constant_straggler():
+    trial = quadratic_trial(slowdown=SlowdownSpec("constant", (1,), 3.0))
+    assert step_time_bound(trial, 10**6, TWO_HOSTS).seconds == pytest.approx(0.03 + 1.0)
+
+
+def test_no_bound_without_emulated_compute_or_known_links():
+    assert (
+        step_time_bound(quadratic_trial(compute=ComputeSpec()), 10**6, TWO_HOSTS)
+        is None
+    )
+    assert run_bounds(quadratic_trial(), 10**6, {}) == (None, None)

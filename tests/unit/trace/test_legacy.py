@@ -1,0 +1,27 @@
+"""Conversion of the variables of older schemas; see also the stored traces' tests."""
+
+import numpy as np
+import pytest
+
+from dsgd_bench.trace import legacy
+
+
+def test_maps_current_names_to_stored_names():
+    names = legacy.stored_names(["replica_distance", "staleness", "unknown"], 1)
+    assert names == {"consensus_distance": "replica_distance", "changes": "staleness"}
+
+
+def test_fills_missing_variables_and_lists_exchange_pairs():
+    steps = np.array([[1.0, 1.0], [1.0, np.nan]])
+    arrays = dict.fromkeys(("start", "duration", "samples"), steps)
+    arrays |= {"moment_time": np.zeros(3), "exchanges": np.array([[0, 5.0], [0, 0]])}
+    legacy.add_missing_variables(arrays, 5, 2, "adpsgd")
+    np.testing.assert_array_equal(arrays["dropped"], [[0, 0], [0, np.nan]])
+    assert np.isnan(arrays["energy"]).all()
+    pairs = [arrays[name].item() for name in ("pair_rank", "pair_partner", "exchanges")]
+    assert pairs == [0, 1, 5]
+
+
+def test_rejects_trace_without_step_times():
+    with pytest.raises(ValueError, match="lacks the variable start"):
+        legacy.add_missing_variables({}, 5, 2, "adpsgd")
