@@ -58,7 +58,9 @@ WHOLE_TRIALS = (
     "unit/analysis/verification/test_invariants.py",
 )
 
-CORE = "(allreduce or adpsgd or sgp or dasgd or odsgd) and not coded"
+CORE = (
+    "(allreduce or adpsgd or sgp or dasgd or odsgd) and not (compressed or quantized)"
+)
 """Keywords of the core algorithms, whose contracts `make test` checks on real MPI."""
 
 MPI_QUICK = (

@@ -95,7 +95,7 @@ def choco(
     worker : Worker
         Provides this rank's gradients, optimizer and fabric.
     codec : str
-        Compression method for the differences; see `allreduce_coded`.
+        Compression method for the differences; see `allreduce_compressed`.
     density : float
         Fraction of the elements that the sparsifying codecs `topk` and `stride` send.
     gamma : float, optional

@@ -11,7 +11,7 @@ worker i, with local model y_i^k and global model x^k:
 Push, aggregation and pull thus overlap with the next gradient. The delay is one step,
 and no worker is more than one step ahead. The first `warmup` steps run `ssgd`. With
 lambda = 0 the local update is plain SGD. Otherwise it uses the delay compensation of
-DC-ASGD (see `compensation`), from the previous global model to the current one.
+DC-ASGD (`delay_compensation`), from the previous global model to the current one.
 
 Traffic      one gradient to and one model from the servers per worker and step
 Memory       seven vectors at a worker (two models, two gradients, two global models,

@@ -44,7 +44,7 @@ HUNG_RANK_PATTERN = re.compile(r"watchdog: (rank \d+) ")
 
 
 class LaunchedRanks:
-    """`Ranks` of an MPI job.
+    """`RankBackend` of an MPI job.
 
     Parameters
     ----------

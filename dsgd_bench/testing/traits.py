@@ -1,6 +1,6 @@
 """Trait contracts, which apply only to algorithms that declare a given trait.
 
-They have the same form as the contracts in `everybody`. The traits are listed in
+They have the same form as the contracts in `universal`. The traits are listed in
 `dsgd_bench.algorithms.facts.TRAITS`.
 """
 

@@ -126,8 +126,8 @@ def test_the_page_on_tests_names_tests_that_are_there_and_every_algorithm():
         named |= set(re.findall(r"[a-z0-9-]+", algorithms))
         for name in re.findall(r"`(test_\w+(?:\.py)?)`", tests):
             if name.endswith(".py"):
-                [path] = (ROOT / "tests").glob(f"*/{name}")
-                source = path.read_text()
+                paths = (ROOT / "tests").rglob(name)
+                source = "".join(path.read_text() for path in paths)
             else:
                 assert f"def {name}(" in source, name
         assert CONTRACTS.keys() >= set(re.findall(r"contract `([\w-]+)`", tests))

@@ -4,12 +4,12 @@ import numpy as np
 import pytest
 
 from dsgd_bench.errors import TraceError
-from dsgd_bench.fabric.columns import COLUMNS
+from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.trace import checkpoint
 
 
 def write(folder, step):
-    arrays, rows = {"model": np.arange(3.0)}, np.zeros((step, len(COLUMNS)))
+    arrays, rows = {"model": np.arange(3.0)}, np.zeros((step, len(COLUMN_NAMES)))
     state = checkpoint.Checkpoint(step, 0.5, arrays, {}, rows, exchanges={1: 7})
     checkpoint.write(folder, 0, state, trial="mine")
 

@@ -2,14 +2,14 @@
 
 import numpy as np
 
-from dsgd_bench.fabric.columns import COLUMNS
+from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.trace.memory_shard import PackedRows
 from dsgd_bench.trace.reader import open_trace
 from tests.support.simulated import simulated
 
 
 def test_packed_rows_form_a_table():
-    rows, expected = PackedRows(), np.arange(2.0 * len(COLUMNS)).reshape(2, -1)
+    rows, expected = PackedRows(), np.arange(2.0 * len(COLUMN_NAMES)).reshape(2, -1)
     rows.append(expected[1])
     rows.clear()
     for row in expected:
