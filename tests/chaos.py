@@ -53,22 +53,22 @@ ALGORITHMS = (
     "swift",
 )
 TARGETS = ("rank", "launcher", "run")
-WAYS = ("KILL", "TERM", "INT", "STOP", "STOP, then CONT")
-HITS = 3
+SIGNAL_SEQUENCES = ("KILL", "TERM", "INT", "STOP", "STOP, then CONT")
+MAX_SIGNALS_PER_STUDY = 3
 """Maximum number of signals per study."""
-WATCHDOG = 3.0
+MIN_WATCHDOG_SECONDS = 3.0
 """Minimum watchdog timeout, in seconds."""
-FIRST = 60.0
+INITIAL_WATCHDOG_SECONDS = 60.0
 """Watchdog timeout in seconds until the duration of a run has been measured."""
-ALLOWED = 15.0
+SLACK_SECONDS = 15.0
 """Seconds by which a run may exceed its usual duration plus the watchdog timeout."""
-GONE = 10.0
+EXIT_SECONDS = 10.0
 """Seconds within which all processes of an ended run must exit, even under load."""
-PAUSE = 1.0
+PAUSE_SECONDS = 1.0
 """Seconds between STOP and CONT, or between STOP and killing the stopped run."""
 LANES = 3
 """Number of lanes per MPI library."""
-MARK = "DSGD_BENCH_CHAOS"
+MARKER_VARIABLE = "DSGD_BENCH_CHAOS"
 SHM = Path("/dev/shm")
 
 STUDY = """
@@ -105,10 +105,10 @@ class Process:
         return ""
 
 
-def marked(folder: Path) -> Iterator[Process]:
+def marked_processes(folder: Path) -> Iterator[Process]:
     """Yield the processes that have a lane's marker in their environment."""
     for entry in process_table.entries():
-        if f"{MARK}={folder}" in entry.variables:
+        if f"{MARKER_VARIABLE}={folder}" in entry.variables:
             yield Process(entry.pid, entry.words)
 
 
@@ -172,8 +172,8 @@ class Lane:
         number = first
         while not self.over():
             number += step
-            study, before = self.make(number), shared()
-            for _ in range(HITS):
+            study, before = self.make(number), shared_memory_files()
+            for _ in range(MAX_SIGNALS_PER_STUDY):
                 if self.over() or any(study.parent.glob("results/chaos/*/READY")):
                     break
                 self.hit(study)
@@ -186,12 +186,16 @@ class Lane:
     @property
     def watchdog(self) -> float:
         """The watchdog timeout in seconds, which allows for slow starts under load."""
-        return max([WATCHDOG, *self.durations]) if self.durations else FIRST
+        return (
+            max([MIN_WATCHDOG_SECONDS, *self.durations])
+            if self.durations
+            else INITIAL_WATCHDOG_SECONDS
+        )
 
     @property
     def limit(self) -> float:
         """The time limit of a run, in seconds."""
-        return max(self.durations) + self.watchdog + ALLOWED
+        return max(self.durations) + self.watchdog + SLACK_SECONDS
 
     def make(self, number: int) -> Path:
         """Write a study in a new folder."""
@@ -211,7 +215,7 @@ class Lane:
             return subprocess.Popen(
                 program,
                 cwd=study.parent,
-                env={**os.environ, MARK: str(self.folder)},
+                env={**os.environ, MARKER_VARIABLE: str(self.folder)},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
@@ -221,68 +225,75 @@ class Lane:
                 preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
             )
 
-    def blame(self, study: Path, what: str) -> None:
+    def blame(self, study: Path, description: str) -> None:
         kept = self.folder.with_name(
             f"{self.folder.name}-{study.parent.name}-{len(self.counts.violations)}"
         )
         shutil.copytree(study.parent, kept)
-        self.counts.violations.append(f"{study.parent.name}: {what} (see {kept})")
+        self.counts.violations.append(
+            f"{study.parent.name}: {description} (see {kept})"
+        )
         print(f"VIOLATION: {self.counts.violations[-1]}", flush=True)
 
     def undisturbed(self, study: Path) -> None:
         """Run a study without signals and record its duration."""
-        began = time.monotonic()
-        limit = self.limit if self.durations else 2 * FIRST
+        started_at = time.monotonic()
+        limit = self.limit if self.durations else 2 * INITIAL_WATCHDOG_SECONDS
         status = self.wait(self.start(study), study, limit, "being left alone")
         if status:
             self.blame(study, f"left alone, it ended with {status}")
-        self.durations.append(time.monotonic() - began)
+        self.durations.append(time.monotonic() - started_at)
 
     def wait(
-        self, run: subprocess.Popen[str], study: Path, limit: float, what: str
+        self, run: subprocess.Popen[str], study: Path, limit: float, description: str
     ) -> int:
         """Wait for a run and all of its processes to exit."""
         try:
             status = run.wait(limit)
         except subprocess.TimeoutExpired:
-            self.blame(study, f"hangs for {limit:.0f} s after {what}")
+            self.blame(study, f"hangs for {limit:.0f} s after {description}")
             run.kill()
             status = run.wait()
         self.counts.ends[str(status)] += 1
-        end = time.monotonic() + GONE
-        while (left := list(marked(self.folder))) and time.monotonic() < end:
+        end = time.monotonic() + EXIT_SECONDS
+        while (
+            leftovers := list(marked_processes(self.folder))
+        ) and time.monotonic() < end:
             time.sleep(0.05)
-        if left:
-            orphans = "; ".join(f"{p.pid} {' '.join(p.words)[:80]}" for p in left)
-            self.blame(study, f"left alive after {what}: {orphans}")
+        if leftovers:
+            orphans = "; ".join(f"{p.pid} {' '.join(p.words)[:80]}" for p in leftovers)
+            self.blame(study, f"left alive after {description}: {orphans}")
             self.clear()
         return status
 
     def clear(self) -> None:
         """Kill the remaining processes of a run."""
-        for process in marked(self.folder):
+        for process in marked_processes(self.folder):
             with suppress(ProcessLookupError):  # it has already exited
                 os.kill(process.pid, signal.SIGKILL)
 
     def hit(self, study: Path) -> None:
         """Start a run, signal it once at a random time, and check the result."""
-        target, way = self.random.choice(TARGETS), self.random.choice(WAYS)
+        target, sequence = (
+            self.random.choice(TARGETS),
+            self.random.choice(SIGNAL_SEQUENCES),
+        )
         share = 1.0 if target == "run" else 0.5  # ranks and launcher exit sooner
         moment = self.random.uniform(0.0, share * statistics.median(self.durations))
         run = self.start(study)
         self.victim(run, target)  # wait until the target exists
         time.sleep(moment)
         victim = self.victim(run, target)
-        what = f"{way} to {target} after {moment:.2f} s"
+        description = f"{sequence} to {target} after {moment:.2f} s"
         if victim is not None and self.take_signal():
-            self.counts.sent[f"{way} to {target}"] += 1
+            self.counts.sent[f"{sequence} to {target}"] += 1
             self.counts.algorithms[self.algorithm] += 1
-            self.send(victim, way)
-            if target == "run" and way == "STOP":
-                time.sleep(PAUSE)
+            self.send(victim, sequence)
+            if target == "run" and sequence == "STOP":
+                time.sleep(PAUSE_SECONDS)
                 run.kill()
-        self.wait(run, study, self.limit, what)
-        self.look(study, what)
+        self.wait(run, study, self.limit, description)
+        self.look(study, description)
 
     def take_signal(self) -> bool:
         """Take one signal from the shared budget; return whether one was left."""
@@ -297,21 +308,21 @@ class Lane:
         while run.poll() is None:
             if target == "run":
                 return run.pid
-            found = [p.pid for p in marked(self.folder) if p.role == target]
+            found = [p.pid for p in marked_processes(self.folder) if p.role == target]
             if found:
                 return self.random.choice(sorted(found))
             time.sleep(0.02)
         return None
 
-    def send(self, pid: int, way: str) -> None:
-        name, _, then = way.partition(", then ")
+    def send(self, pid: int, sequence: str) -> None:
+        name, _, then = sequence.partition(", then ")
         with suppress(ProcessLookupError):  # it has just exited
             os.kill(pid, getattr(signal, f"SIG{name}"))
             if then:
-                time.sleep(PAUSE)
+                time.sleep(PAUSE_SECONDS)
                 os.kill(pid, getattr(signal, f"SIG{then}"))
 
-    def look(self, study: Path, what: str) -> None:
+    def look(self, study: Path, description: str) -> None:
         """Check that all files left by the run are readable."""
         from dsgd_bench.errors import TraceError
         from dsgd_bench.trace.reader import open_trace
@@ -324,33 +335,33 @@ class Lane:
                 elif path.stat().st_size and not path.name.startswith("."):
                     Shard.read(path)
             except (OSError, KeyError, ValueError, TraceError) as error:
-                self.blame(study, f"{path} cannot be read after {what}: {error}")
+                self.blame(study, f"{path} cannot be read after {description}: {error}")
         logs = study.parent.glob("results/chaos/*/log.txt")
         for path in (study.parent / "output.txt", *logs):
             if "Traceback" in path.read_text(errors="replace"):
-                self.blame(study, f"a traceback in {path.name} after {what}")
+                self.blame(study, f"a traceback in {path.name} after {description}")
 
     def complete(self, study: Path, before: set[str]) -> None:
         """Run a study to the end and check that it is complete."""
         self.undisturbed(study)
         if not any(study.parent.glob("results/chaos/*/READY")):
             self.blame(study, "did not complete")
-        if self.apart and (left := shared() - before):
-            size = sum((SHM / name).stat().st_size for name in left)
-            names = ", ".join(sorted(left))
+        if self.apart and (leftovers := shared_memory_files() - before):
+            size = sum((SHM / name).stat().st_size for name in leftovers)
+            names = ", ".join(sorted(leftovers))
             self.blame(study, f"left in {SHM}, {size} bytes: {names}")
-            for name in left:
+            for name in leftovers:
                 (SHM / name).unlink()
 
 
-def shared() -> set[str]:
+def shared_memory_files() -> set[str]:
     return {path.name for path in SHM.iterdir()} if SHM.is_dir() else set()
 
 
-def lane(options: argparse.Namespace) -> None:
+def run_lane(options: argparse.Namespace) -> None:
     """Run one lane and write its counts to its folder."""
     number, signals = options.lane
-    mine = Lane(
+    worker = Lane(
         random.Random(f"{options.seed}-{options.folder.name}"),
         options.folder,
         signals,
@@ -359,51 +370,51 @@ def lane(options: argparse.Namespace) -> None:
     )
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        mine.work(number, LANES)
+        worker.work(number, LANES)
     finally:
-        mine.clear()
-        text = json.dumps(vars(mine.counts))
+        worker.clear()
+        text = json.dumps(vars(worker.counts))
         (options.folder / "counts.json").write_text(text)
 
 
-def mount() -> list[str]:
+def private_shm_prefix() -> list[str]:
     """Return the command prefix that gives a program a private /dev/shm, if any."""
     if os.geteuid() or shutil.which("unshare") is None:
         return []
-    words = ["unshare", "--mount", "--propagation", "private", "sh", "-c"]
-    words.append(f'mount -t tmpfs tmpfs {SHM} && exec "$0" "$@"')
-    tried = subprocess.run([*words, "true"], check=False, capture_output=True)
-    return words if tried.returncode == 0 else []
+    command = ["unshare", "--mount", "--propagation", "private", "sh", "-c"]
+    command.append(f'mount -t tmpfs tmpfs {SHM} && exec "$0" "$@"')
+    probe = subprocess.run([*command, "true"], check=False, capture_output=True)
+    return command if probe.returncode == 0 else []
 
 
 def start_lanes(
-    python: Path, place: int, options: argparse.Namespace, apart: list[str]
+    python: Path, index: int, options: argparse.Namespace, shm_prefix: list[str]
 ) -> Iterator[tuple[Path, subprocess.Popen[bytes]]]:
     """Start the lanes of one MPI library with their share of the signals."""
-    share = len(range(place, options.signals, len(options.pythons)))
+    share = len(range(index, options.signals, len(options.pythons)))
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     os.write(writing, bytes(share))
     os.close(writing)
     for number in range(LANES):
-        folder = options.folder / f"{place}-{number}"
+        folder = options.folder / f"{index}-{number}"
         folder.mkdir()
-        words = [*apart, str(python), __file__, "--seed", str(options.seed)]
-        words += ["--seconds", str(options.seconds), "--folder", str(folder)]
-        words += ["--lane", str(number), str(reading)]
-        words += ["--apart"] if apart else []
-        yield folder, subprocess.Popen(words, pass_fds=[reading])
+        command = [*shm_prefix, str(python), __file__, "--seed", str(options.seed)]
+        command += ["--seconds", str(options.seconds), "--folder", str(folder)]
+        command += ["--lane", str(number), str(reading)]
+        command += ["--apart"] if shm_prefix else []
+        yield folder, subprocess.Popen(command, pass_fds=[reading])
     os.close(reading)
 
 
-def conduct(options: argparse.Namespace) -> int:
+def run_lanes(options: argparse.Namespace) -> int:
     """Start all lanes, then sum and print their counts."""
-    began, before, total = time.monotonic(), shared(), Counts()
+    started_at, before, total = time.monotonic(), shared_memory_files(), Counts()
     options.folder = Path(tempfile.mkdtemp(prefix="dsgd-bench-chaos-"))
-    apart, shares = mount(), []
+    shm_prefix, shares = private_shm_prefix(), []
     started = [
-        list(start_lanes(python, place, options, apart))
-        for place, python in enumerate(options.pythons)
+        list(start_lanes(python, index, options, shm_prefix))
+        for index, python in enumerate(options.pythons)
     ]
     for python, lanes in zip(options.pythons, started, strict=True):
         so_far = total.sent.total()
@@ -413,27 +424,27 @@ def conduct(options: argparse.Namespace) -> int:
             if (path := folder / "counts.json").exists():
                 total.add(json.loads(path.read_text()))
         shares.append(f"{total.sent.total() - so_far} with {python}")
-    if not apart and (left := shared() - before):
-        total.violations.append(f"left in {SHM}: {', '.join(sorted(left))}")
+    if not shm_prefix and (leftovers := shared_memory_files() - before):
+        total.violations.append(f"left in {SHM}: {', '.join(sorted(leftovers))}")
     for title, counts in vars(total).items():
         if title != "violations":
-            show(title, counts)
+            print_counts(title, counts)
     print(
         f"chaos: seed {options.seed}, {total.sent.total()} of {options.signals} "
         f"signals sent ({', '.join(shares)}), {len(total.violations)} violations, "
-        f"{time.monotonic() - began:.0f} s, {SHM} {'apart' if apart else 'common'}"
+        f"{time.monotonic() - started_at:.0f} s, {SHM} {'apart' if shm_prefix else 'common'}"
     )
-    short = total.sent.total() < options.signals
-    if short:
+    incomplete = total.sent.total() < options.signals
+    if incomplete:
         print("chaos fell short of its signals: it needs more time (TIME=)")
     if not total.violations:
         shutil.rmtree(options.folder)
-    return 1 if short or total.violations else 0
+    return 1 if incomplete or total.violations else 0
 
 
-def show(title: str, counts: Counter[str]) -> None:
-    words = [f"{count} {what}" for what, count in sorted(counts.items())]
-    print(f"{title}: {counts.total()}: {', '.join(words)}")
+def print_counts(title: str, counts: Counter[str]) -> None:
+    parts = [f"{count} {description}" for description, count in sorted(counts.items())]
+    print(f"{title}: {counts.total()}: {', '.join(parts)}")
 
 
 def main() -> int:
@@ -447,8 +458,8 @@ def main() -> int:
     parser.add_argument("--apart", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.lane is None:
-        return conduct(options)
-    lane(options)
+        return run_lanes(options)
+    run_lane(options)
     return 0
 
 

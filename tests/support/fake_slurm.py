@@ -31,7 +31,7 @@ time = "01:00:00"
 ranks_per_node = 2
 """
 
-HEAD = """#!/bin/bash
+SCRIPT_HEADER = """#!/bin/bash
 env >{0}/environment-$(basename $0)
 echo "$@" >>{0}/asked-$(basename $0)
 """
@@ -65,20 +65,20 @@ class FakeSlurm:
         self.folder = folder
         self.results = Path("results/study")
 
-    def answers(self, body: str) -> None:
+    def set_sbatch_script(self, body: str) -> None:
         """Set the script that sbatch runs; in it, `queued` enqueues job $job."""
         (self.folder / "answer").write_text(body)
 
-    def submit(self, *words: str, study: str = "study.toml") -> int:
+    def submit(self, *arguments: str, study: str = "study.toml") -> int:
         """Submit and return the exit status."""
-        return dispatch.main(["submit", study, "--machine", "machine.toml", *words])
+        return dispatch.main(["submit", study, "--machine", "machine.toml", *arguments])
 
-    def sent(self) -> int:
+    def sbatch_calls(self) -> int:
         """Return how often sbatch was called."""
         path = self.folder / "asked-sbatch"
         return len(path.read_text().splitlines()) if path.exists() else 0
 
-    def saw(self, command: str) -> dict[str, str]:
+    def environment_of(self, command: str) -> dict[str, str]:
         """Return the environment of the last call of a command."""
         lines = (self.folder / f"environment-{command}").read_text().splitlines()
         return dict(line.split("=", 1) for line in lines if "=" in line)
@@ -94,23 +94,25 @@ class FakeSlurm:
         return records.read_records(self.results / "jobs")
 
 
-def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSlurm:
+def install_fake_slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSlurm:
     """Put the commands on PATH, and a study and machine file in the working folder."""
-    folder, programs, place = (tmp_path / name for name in ("slurm", "bin", "work"))
-    for path in (folder, programs, place):
+    folder, programs, working_folder = (
+        tmp_path / name for name in ("slurm", "bin", "work")
+    )
+    for path in (folder, programs, working_folder):
         path.mkdir()
     for name, body in COMMANDS.items():
         path = programs / name
-        path.write_text((HEAD + body).format(folder) + "\n")
+        path.write_text((SCRIPT_HEADER + body).format(folder) + "\n")
         path.chmod(0o755)
     (folder / "queue").touch()
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
     for name in list(os.environ):
         if name.startswith(("SLURM_", "SBATCH_", "SQUEUE_", "SACCT_")):
             monkeypatch.delenv(name)
-    monkeypatch.chdir(place)
+    monkeypatch.chdir(working_folder)
     for path in JOBS.glob("*.j2"):
-        shutil.copy(path, place)
+        shutil.copy(path, working_folder)
     Path("study.toml").write_text(STUDY)
     Path("machine.toml").write_text(MACHINE)
     return FakeSlurm(folder)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.hosts.virtual_hosts import Hosts, up
+from tests.integration.hosts.virtual_hosts import Hosts, start_hosts
 from tests.support import process_table
 
 
@@ -20,7 +20,7 @@ from tests.support import process_table
 def all_hosts() -> Iterator[Hosts]:
     hosts = Hosts(f"t{os.getpid()}-")
     try:
-        up(hosts, "-n", 4)
+        start_hosts(hosts, "-n", 4)
         yield hosts
     finally:
         if hosts.namespaces():
@@ -30,7 +30,7 @@ def all_hosts() -> Iterator[Hosts]:
 @pytest.fixture
 def hosts(all_hosts: Hosts) -> Iterator[Hosts]:
     """Provide four idle hosts with 200 Mbit/s links."""
-    up(all_hosts, "-n", 4, "--bandwidth", "200mbit")
+    start_hosts(all_hosts, "-n", 4, "--bandwidth", "200mbit")
     yield all_hosts
     process_table.send(signal.SIGKILL, all_hosts.processes())  # left by a failed test
 

@@ -20,7 +20,7 @@ from dsgd_bench.fabric.mpi.raw_traffic import RawTraffic
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.host import network_counters
 
-SETTLING = 0.2
+DRAIN_SECONDS = 0.2
 """Seconds to wait until the last acknowledgments have been sent."""
 
 
@@ -29,11 +29,11 @@ def meet(fabric: Any, nbytes: str) -> dict[str, Any]:
     x = np.full(int(nbytes) // 8, float(fabric.rank))
     fabric.average(x.copy())  # establishes the connections
     fabric.barrier()
-    time.sleep(SETTLING)
+    time.sleep(DRAIN_SECONDS)
     before = network_counters.read()
     fabric.barrier()
     fabric.average(x)
-    time.sleep(SETTLING)
+    time.sleep(DRAIN_SECONDS)
     after = network_counters.read()
     return {
         "host": socket.gethostname(),
@@ -49,20 +49,20 @@ def meet(fabric: Any, nbytes: str) -> dict[str, Any]:
 def bare(fabric: Any, nbytes: str) -> dict[str, list[float]]:
     """Run each raw-MPI traffic pattern once; return this host's NIC traffic."""
     traffic = RawTraffic(fabric.comm, int(nbytes))
-    found = {}
+    counted = {}
     for form in TRAFFIC_PATTERNS:
         traffic.function_for(form)()  # establishes the connections
         fabric.barrier()
-        time.sleep(SETTLING)
+        time.sleep(DRAIN_SECONDS)
         before = network_counters.read()
         fabric.barrier()
         traffic.function_for(form)()
         fabric.barrier()
-        time.sleep(SETTLING)
+        time.sleep(DRAIN_SECONDS)
         after = network_counters.read()
-        found[form] = [after[0] - before[0], after[1] - before[1]]
+        counted[form] = [after[0] - before[0], after[1] - before[1]]
     traffic.close()
-    return found
+    return counted
 
 
 def put_around(fabric: Any, length: str) -> list[int]:
@@ -115,9 +115,9 @@ def fail(fabric: Any) -> None:
     fabric.barrier()
 
 
-def main(answer: str, name: str, *words: str) -> None:
+def main(answer: str, name: str, *arguments: str) -> None:
     fabric = create_world_fabric()
-    results = fabric.gather(globals()[name](fabric, *words))
+    results = fabric.gather(globals()[name](fabric, *arguments))
     if fabric.rank == 0:
         Path(answer).write_text(json.dumps(results))
     fabric.close()

@@ -40,13 +40,13 @@ def command(hosts, folder: Path, budget: str, *kinds: str) -> list[str]:
     study = folder / "study.toml"
     study.write_text(text.replace("KINDS", ", ".join(f'"{kind}"' for kind in kinds)))
     machine = hosts.machine_file(folder)
-    words = ["run", study, "--machine", machine, "--results", folder / "results"]
-    return [sys.executable, "-m", "dsgd_bench", *map(str, words)]
+    arguments = ["run", study, "--machine", machine, "--results", folder / "results"]
+    return [sys.executable, "-m", "dsgd_bench", *map(str, arguments)]
 
 
-def start(hosts, folder, *words):
+def start(hosts, folder, *arguments):
     return subprocess.Popen(
-        command(hosts, folder, *words),
+        command(hosts, folder, *arguments),
         cwd=folder,
         env=os.environ | {"PYTHONPATH": str(ROOT)},
         stdin=subprocess.DEVNULL,
@@ -62,24 +62,24 @@ def start(hosts, folder, *words):
 def test_the_bytes_that_a_trace_claims_are_those_on_the_links(hosts, tmp_path):
     kinds = ("allreduce", "sgp", "dpsgd", "adpsgd", "adpsgd-waitfree", "ssgd")
     run = start(hosts, tmp_path, "steps = 10", *kinds)
-    said, _ = run.communicate(timeout=250)
-    assert run.returncode == 0, said
-    found, library = {}, ""
+    output, _ = run.communicate(timeout=250)
+    assert run.returncode == 0, output
+    ratios, library = {}, ""
     for path in (tmp_path / "results").rglob("trace.h5"):
         read = reader.open_trace(path)
-        found[read.trial.algorithm.kind] = nic_traffic_ratio(read)
+        ratios[read.trial.algorithm.kind] = nic_traffic_ratio(read)
         hosts_of_ranks = read.provenance["hosts"]
         library = read.provenance["mpi_library"]
         assert sorted(set(hosts_of_ranks)) == ["host1", "host2", "host3", "host4"]
-    assert set(found) == set(kinds)
-    for kind, ratio in found.items():
+    assert set(ratios) == set(kinds)
+    for kind, ratio in ratios.items():
         # Open MPI transfers all data twice in one-sided exchanges over TCP (measured)
         twice = kind.startswith("adpsgd") and "Open MPI" in library
         # acknowledgments and control words add 1 to 3 % here
         assert ratio == pytest.approx(2.0 if twice else 1.0, rel=0.05), kind
 
 
-def everywhere(hosts):
+def runs_on_every_host(hosts):
     """Return whether a process is running on each of the four hosts."""
     counts = [line.split() for line in hosts.script("status").splitlines()[1:]]
     return all(int(processes) for name, *_, processes in counts if name != "ctl")
@@ -88,7 +88,7 @@ def everywhere(hosts):
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_study_leaves_no_process_on_any_host(hosts, tmp_path, number):
     run = start(hosts, tmp_path, "seconds = 60", "adpsgd")
-    assert eventually(lambda: everywhere(hosts))
+    assert eventually(lambda: runs_on_every_host(hosts))
     run.send_signal(number)
     run.communicate(timeout=60)
     assert run.returncode == 130
@@ -100,8 +100,8 @@ def test_a_killed_launcher_leaves_no_process_on_any_host(hosts, tmp_path):
     assert eventually(lambda: len(list(tmp_path.rglob("rank-*.h5"))) == 4, 60)
     (launcher,) = process_table.children(run.pid).intersection(hosts.processes())
     os.kill(launcher, signal.SIGKILL)
-    said, _ = run.communicate(timeout=60)
-    assert run.returncode == 1, said
+    output, _ = run.communicate(timeout=60)
+    assert run.returncode == 1, output
     assert hosts.empty()
 
 

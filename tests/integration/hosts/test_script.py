@@ -6,20 +6,20 @@ from pathlib import Path
 import pytest
 
 from tests.integration.hosts.virtual_hosts import (
-    CANNOT,
+    EXIT_UNSUPPORTED,
     ROOT,
     SCRIPT,
     Hosts,
     eventually,
-    up,
+    start_hosts,
 )
 
 
 @pytest.fixture
-def own(all_hosts: Hosts):
+def two_hosts(all_hosts: Hosts):
     """Provide two hosts whose prefix differs from the one that other tests use."""
     hosts = Hosts(f"{all_hosts.prefix}x-")
-    up(hosts, "-n", 2, "--bandwidth", "100mbit", "--slow", "host2=10mbit")
+    start_hosts(hosts, "-n", 2, "--bandwidth", "100mbit", "--slow", "host2=10mbit")
     yield hosts
     hosts.script("down")
 
@@ -37,24 +37,26 @@ def rates(hosts: Hosts) -> dict[str, str]:
     return {name: rate for name, _, rate, *_ in lines}
 
 
-def test_hosts_have_the_rates_that_were_asked_for(own):
-    assert rates(own) == {"host1": "100Mbit", "host2": "10Mbit", "ctl": "none"}
-    own.script("shape", "host2", "50mbit")
-    own.script("shape", "host1", "none")
-    assert rates(own) == {"host1": "none", "host2": "50Mbit", "ctl": "none"}
+def test_hosts_have_the_rates_that_were_asked_for(two_hosts):
+    assert rates(two_hosts) == {"host1": "100Mbit", "host2": "10Mbit", "ctl": "none"}
+    two_hosts.script("shape", "host2", "50mbit")
+    two_hosts.script("shape", "host1", "none")
+    assert rates(two_hosts) == {"host1": "none", "host2": "50Mbit", "ctl": "none"}
 
 
-def test_up_twice_is_up_once_with_the_new_rates(own):
-    before = own.namespaces()
-    own.script("up", "-n", 2, "--bandwidth", "1gbit")
-    assert own.namespaces() == before
-    assert rates(own) == {"host1": "1Gbit", "host2": "1Gbit", "ctl": "none"}
-    assert "run down before" in own.script("up", "-n", 3, check=False)
+def test_up_twice_is_up_once_with_the_new_rates(two_hosts):
+    before = two_hosts.namespaces()
+    two_hosts.script("up", "-n", 2, "--bandwidth", "1gbit")
+    assert two_hosts.namespaces() == before
+    assert rates(two_hosts) == {"host1": "1Gbit", "host2": "1Gbit", "ctl": "none"}
+    assert "run down before" in two_hosts.script("up", "-n", 3, check=False)
 
 
-def test_a_host_has_its_own_name_memory_boot_and_network(own):
+def test_a_host_has_its_own_name_memory_boot_and_network(two_hosts):
     look = "hostname; cat /proc/sys/kernel/random/boot_id; ls /sys/class/net /dev/shm"
-    seen = [own.script("run", host, "sh", "-c", look) for host in ("host1", "host2")]
+    seen = [
+        two_hosts.script("run", host, "sh", "-c", look) for host in ("host1", "host2")
+    ]
     name, boot, *rest = seen[0].split()
     assert name == "host1"
     assert boot != Path("/proc/sys/kernel/random/boot_id").read_text().strip()
@@ -62,15 +64,22 @@ def test_a_host_has_its_own_name_memory_boot_and_network(own):
     assert seen[1].split()[:2] != [name, boot]
 
 
-def test_the_stand_in_for_ssh_drops_options_and_joins_words(own):
-    words = ("-x", "-o", "BatchMode=yes", "10.99.0.2", "echo $HOSTNAME;", "hostname")
-    assert own.script("rsh", *words).split()[-1] == "host2"
+def test_the_stand_in_for_ssh_drops_options_and_joins_words(two_hosts):
+    arguments = (
+        "-x",
+        "-o",
+        "BatchMode=yes",
+        "10.99.0.2",
+        "echo $HOSTNAME;",
+        "hostname",
+    )
+    assert two_hosts.script("rsh", *arguments).split()[-1] == "host2"
 
 
 def test_down_ends_what_runs_and_leaves_nothing(all_hosts):
     own = Hosts(f"{all_hosts.prefix}y-")
     before = devices(), configured()
-    up(own, "-n", 1)
+    start_hosts(own, "-n", 1)
     assert (devices(), len(own.namespaces())) == (before[0], 3)
     with subprocess.Popen(
         [SCRIPT, "--prefix", own.prefix, "run", "host1", "sleep", "100"]
@@ -84,7 +93,7 @@ def test_down_ends_what_runs_and_leaves_nothing(all_hosts):
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("arguments", "output"),
     [
         (["shape", "host9", "1mbit"], "there is no host host9: choose one of ctl"),
         (["shape", "host1", "fast"], "'fast' is not a valid bandwidth"),
@@ -94,9 +103,9 @@ def test_down_ends_what_runs_and_leaves_nothing(all_hosts):
         (["run", "host1"], "run HOST COMMAND"),
     ],
 )
-def test_bad_words_are_answered_in_one_sentence(all_hosts, words, said):
-    done = all_hosts.attempt(*words)
-    assert said in done.stdout
+def test_bad_words_are_answered_in_one_sentence(all_hosts, arguments, output):
+    done = all_hosts.attempt(*arguments)
+    assert output in done.stdout
     assert done.stdout.count("\n") == 1
     assert done.returncode == 2
 
@@ -105,7 +114,7 @@ def test_without_root_it_says_that_root_is_needed(all_hosts):
     if not ROOT.stat().st_mode & 0o005:
         pytest.skip("others may not read this folder")
     done = all_hosts.attempt("up", user=65534, group=65534, extra_groups=[])
-    assert done.returncode == CANNOT
+    assert done.returncode == EXIT_UNSUPPORTED
     assert done.stdout == "hosts.sh: network namespaces need root\n"
 
 
@@ -114,5 +123,5 @@ def test_without_root_it_says_that_root_is_needed(all_hosts):
 )
 def test_sockets_of_a_slow_link_hold_no_whole_model(hosts, rate, held):
     hosts.script("shape", "host2", rate)
-    said = hosts.script("run", "host2", "cat", "/proc/sys/net/ipv4/tcp_wmem")
-    assert int(said.split()[-1]) == held
+    output = hosts.script("run", "host2", "cat", "/proc/sys/net/ipv4/tcp_wmem")
+    assert int(output.split()[-1]) == held

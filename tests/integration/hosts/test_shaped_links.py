@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
-from tests.integration.hosts.virtual_hosts import ROOT, up
+from tests.integration.hosts.virtual_hosts import ROOT, start_hosts
 
 MIB = 2**20
 RATE = 200e6
@@ -18,23 +18,23 @@ headers, and Ethernet adds 14 bytes.
 
 
 @pytest.fixture(scope="module")
-def met(all_hosts, tmp_path_factory):
+def averaged(all_hosts, tmp_path_factory):
     """Return the results of four ranks that averaged a 4 MiB vector."""
-    up(all_hosts, "-n", 4, "--bandwidth", "200mbit")
+    start_hosts(all_hosts, "-n", 4, "--bandwidth", "200mbit")
     return all_hosts.answer(tmp_path_factory.mktemp("met"), "meet", 4 * MIB)
 
 
-def test_an_average_over_hosts_crosses_their_links(met):
+def test_an_average_over_hosts_crosses_their_links(averaged):
     hosts = [f"host{number}" for number in (1, 2, 3, 4)]
-    assert [rank["host"] for rank in met] == hosts
-    for rank in met:
+    assert [rank["host"] for rank in averaged] == hosts
+    for rank in averaged:
         assert rank["nodes"] == hosts
         assert rank["mean"] == [1.5, 1.5]
         # With any algorithm, each rank must send at least one full vector.
         assert rank["sent"] > 4 * MIB
         assert rank["received"] > 4 * MIB
     # The total is at least 2(n - 1) vectors, and at most that of an all-to-all.
-    sent = PAYLOAD * sum(rank["sent"] for rank in met)
+    sent = PAYLOAD * sum(rank["sent"] for rank in averaged)
     assert 6 * 4 * MIB < sent < 1.05 * 12 * 4 * MIB
 
 
@@ -53,12 +53,12 @@ def test_a_long_vector_that_is_put_in_pieces_arrives_whole(job):
     assert job("put_around", 300_001) == [[], [], [], []]
 
 
-def test_ranks_on_emulated_hosts_know_that_they_share_cores(met):
-    assert all(rank["crowded"] for rank in met)
+def test_ranks_on_emulated_hosts_know_that_they_share_cores(averaged):
+    assert all(rank["crowded"] for rank in averaged)
 
 
-def test_clocks_of_hosts_are_compared_and_these_are_one(met):
-    first, *others = met
+def test_clocks_of_hosts_are_compared_and_these_are_one(averaged):
+    first, *others = averaged
     assert first["offset"] == [0.0, 0.0]
     for rank in others:
         offset, error = rank["offset"]
@@ -94,37 +94,37 @@ OPERATIONS = {"put", "get", "accumulate", "fetch_and_op"}
 
 def preflight(job, mode):
     """Return the preflight results for a busy remote target, by operation name."""
-    found = job("answering", mode, BUSY, ranks=2)
-    assert found[0] == found[1]
-    assert set(found[0]["pairs"]) == {"other_node"}
-    operations = found[0]["pairs"]["other_node"]["operations"]
+    result = job("answering", mode, BUSY, ranks=2)
+    assert result[0] == result[1]
+    assert set(result[0]["pairs"]) == {"other_node"}
+    operations = result[0]["pairs"]["other_node"]["operations"]
     assert set(operations) == OPERATIONS
-    return found[0]["thread"], operations
+    return result[0]["thread"], operations
 
 
 def test_without_a_thread_every_operation_waits_for_a_busy_target(job):
     thread, operations = preflight(job, "none")
     assert not thread
-    for name, found in operations.items():
-        assert found["verdict"] == "waits", name
-        assert found["seconds"] > 0.6 * BUSY, name
+    for name, result in operations.items():
+        assert result["verdict"] == "waits", name
+        assert result["seconds"] > 0.6 * BUSY, name
 
 
 def test_with_a_thread_a_busy_target_answers_in_milliseconds(job):
     thread, operations = preflight(job, "thread")
     assert thread
-    for name, found in operations.items():
-        assert found["verdict"] == "passive", name
-        assert found["seconds"] < BUSY / 10, name
+    for name, result in operations.items():
+        assert result["verdict"] == "passive", name
+        assert result["seconds"] < BUSY / 10, name
 
 
 def test_the_preflight_finds_by_itself_that_a_thread_is_needed(job):
     thread, operations = preflight(job, "auto")
     assert thread
-    for name, found in operations.items():
-        assert found["verdict"] == "with-thread", name
-        assert found["seconds_without_thread"] > 10 * found["seconds"], name
-        assert math.isfinite(found["seconds"])
+    for name, result in operations.items():
+        assert result["verdict"] == "with-thread", name
+        assert result["seconds_without_thread"] > 10 * result["seconds"], name
+        assert math.isfinite(result["seconds"])
 
 
 @pytest.mark.timeout(300)
@@ -140,13 +140,13 @@ def test_exchanges_over_links_are_whole_and_lose_nothing(hosts, tmp_path):
     tests = ["unit/exchanges/test_replicas.py", "unit/exchanges/test_inbox.py"]
     tests += ["unit/exchanges/test_latest_mailbox.py"]
     tests += ["integration/mpi/test_fabric.py"]
-    words = [str(ROOT / "tests/run.py"), "rank", "3", str(tmp_path)]
-    words += [str(ROOT / "tests" / name) for name in tests]
+    arguments = [str(ROOT / "tests/run.py"), "rank", "3", str(tmp_path)]
+    arguments += [str(ROOT / "tests" / name) for name in tests]
     # Testing every graph would take minutes. The preflight is tested above.
-    words += ["-k", "not mpi-1 and not many_exchanges and not preflight"]
-    words += [f"--rootdir={ROOT}"]
+    arguments += ["-k", "not mpi-1 and not many_exchanges and not preflight"]
+    arguments += [f"--rootdir={ROOT}"]
     # takes half a minute on an idle machine, and minutes on a busy one
-    status = hosts.start(3, words, log, seconds=280)
-    said = log.read_text()
-    assert status == 0, said[-4000:]
-    assert "passed" in said
+    status = hosts.start(3, arguments, log, seconds=280)
+    output = log.read_text()
+    assert status == 0, output[-4000:]
+    assert "passed" in output

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.trace import reader
-from tests.integration.hosts.virtual_hosts import SECONDS
+from tests.integration.hosts.virtual_hosts import TIMEOUT_SECONDS
 
 STUDY = """
 [study]
@@ -44,34 +44,34 @@ def seconds_per_step(hosts, folder: Path, links: str) -> dict[str, float]:
     """Return the median time per step of the slow rank, by algorithm."""
     study = folder / "study.toml"
     study.write_text(STUDY.replace("LINKS", links))
-    words = ["run", study, "--machine", hosts.machine_file(folder)]
-    words += ["--results", folder / "results"]
+    arguments = ["run", study, "--machine", hosts.machine_file(folder)]
+    arguments += ["--results", folder / "results"]
     done = subprocess.run(
-        [sys.executable, "-m", "dsgd_bench", *map(str, words)],
+        [sys.executable, "-m", "dsgd_bench", *map(str, arguments)],
         capture_output=True,
         text=True,
-        timeout=2 * SECONDS,
+        timeout=2 * TIMEOUT_SECONDS,
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    found = map(reader.open_trace, folder.rglob("trace.h5"))
+    results = map(reader.open_trace, folder.rglob("trace.h5"))
     return {
         each.trial.algorithm.kind: float(np.nanmedian(each["duration"][1]))
-        for each in found
+        for each in results
     }
 
 
 @pytest.mark.timeout(500)
 def test_a_slow_link_in_software_costs_what_a_real_one_does(hosts, tmp_path):
-    found = []
+    results = []
     for name, links, slow in (
         ("software", SLOW, ()),
         ("real", "", ("--slow", "host2=20mbit")),
     ):
         (tmp_path / name).mkdir()
         hosts.script("up", "-n", 4, "--bandwidth", "none", *slow)
-        found.append(seconds_per_step(hosts, tmp_path / name, links))
-    software, real = found
+        results.append(seconds_per_step(hosts, tmp_path / name, links))
+    software, real = results
     assert len(software) == 3
     for kind, seconds in software.items():
         assert seconds / FACTOR < real[kind] < FACTOR * seconds, (kind, software, real)

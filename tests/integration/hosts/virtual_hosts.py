@@ -20,8 +20,8 @@ from dsgd_bench.study import launch
 from tests.support.paths import ROOT
 
 SCRIPT = ROOT / "jobs/emulate/hosts.sh"
-CANNOT = 77
-SECONDS = 100
+EXIT_UNSUPPORTED = 77
+TIMEOUT_SECONDS = 100
 """Timeout far above the duration of any job here, so that a hang ends the test."""
 
 
@@ -31,23 +31,23 @@ class Hosts:
 
     prefix: str
 
-    def script(self, *words: object, check: bool = True) -> str:
+    def script(self, *arguments: object, check: bool = True) -> str:
         """Run hosts.sh and return its stdout and stderr."""
-        done = self.attempt(*words)
+        done = self.attempt(*arguments)
         if check and done.returncode:
-            pytest.fail(f"hosts.sh {words}: {done.stdout}")
+            pytest.fail(f"hosts.sh {arguments}: {done.stdout}")
         return done.stdout
 
     def attempt(
-        self, *words: object, **options: Any
+        self, *arguments: object, **options: Any
     ) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [SCRIPT, "--prefix", self.prefix, *map(str, words)],
+            [SCRIPT, "--prefix", self.prefix, *map(str, arguments)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=SECONDS,
+            timeout=TIMEOUT_SECONDS,
             check=False,
             **options,
         )
@@ -78,11 +78,11 @@ class Hosts:
         machine = read_machine(ROOT / "jobs/emulate/hosts.toml")
         # mpi4py replaces the first path entry with the script's folder
         path = os.pathsep.join((str(Path(__file__).parent), str(ROOT)))
-        ours = {"DSGD_BENCH_HOSTS": self.prefix, "PYTHONPATH": path}
+        variables = {"DSGD_BENCH_HOSTS": self.prefix, "PYTHONPATH": path}
         return msgspec.structs.replace(
             machine,
             launcher=(str(SCRIPT), *machine.launcher[1:]),
-            env=machine.env | ours,
+            env=machine.env | variables,
         )
 
     def machine_file(self, folder: Path) -> Path:
@@ -95,7 +95,12 @@ class Hosts:
         return path
 
     def start(
-        self, ranks: int, words: list[str], log: Path, *, seconds: int = SECONDS
+        self,
+        ranks: int,
+        arguments: list[str],
+        log: Path,
+        *,
+        seconds: int = TIMEOUT_SECONDS,
     ) -> int:
         """Run a program on `ranks` hosts for at most `seconds`; return its status."""
         python, machine = sys.executable, self.machine
@@ -106,31 +111,33 @@ class Hosts:
             "mpi4py",
         ]
         return processes.run(
-            ["timeout", str(seconds), *command, *words],
+            ["timeout", str(seconds), *command, *arguments],
             launch.launcher_environment(ranks, machine, python),
             log,
         )
 
-    def answer(self, folder: Path, name: str, *words: object, ranks: int = 4) -> Any:
+    def answer(
+        self, folder: Path, name: str, *arguments: object, ranks: int = 4
+    ) -> Any:
         """Run a function of `ranks.py` on some hosts; return every rank's result."""
         answer, log = folder / "answer.json", folder / "log.txt"
         answer.unlink(missing_ok=True)
         program = [str(Path(__file__).parent / "ranks.py"), str(answer), name]
-        status = self.start(ranks, [*program, *map(str, words)], log)
+        status = self.start(ranks, [*program, *map(str, arguments)], log)
         assert status == 0, log.read_text()
         return json.loads(answer.read_text())
 
 
-def eventually(happened: Callable[[], bool], seconds: float = 20.0) -> bool:
+def eventually(condition: Callable[[], bool], seconds: float = 20.0) -> bool:
     end = time.monotonic() + seconds
-    while not (done := happened()) and time.monotonic() < end:
+    while not (done := condition()) and time.monotonic() < end:
         time.sleep(0.05)
     return done
 
 
-def up(hosts: Hosts, *words: object) -> None:
-    done = hosts.attempt("up", *words)
-    if done.returncode == CANNOT:
+def start_hosts(hosts: Hosts, *arguments: object) -> None:
+    done = hosts.attempt("up", *arguments)
+    if done.returncode == EXIT_UNSUPPORTED:
         pytest.skip(done.stdout.strip())
     if done.returncode:
         pytest.fail(done.stdout)

@@ -17,8 +17,8 @@ from tests.integration.slurm.virtual_cluster import (
     LAUNCHERS,
     TEST_SECONDS,
     Slurm,
-    script,
-    surroundings,
+    clean_environment,
+    run_cluster_script,
 )
 
 HERE = Path(__file__).parent
@@ -40,16 +40,16 @@ def cluster() -> Iterator[dict[str, str]]:
             pytest.skip(f"there is no {program} on this machine")
     if os.geteuid():
         pytest.skip("only root can give every virtual node a host name of its own")
-    was_up = script("status", check=False).returncode == 0
+    was_up = run_cluster_script("status", check=False).returncode == 0
     try:
         if not was_up:
-            script("up")
-        found = re.search(r"SLURM_CONF='(.+)'", script("env").stdout)
+            run_cluster_script("up")
+        found = re.search(r"SLURM_CONF='(.+)'", run_cluster_script("env").stdout)
         assert found
-        yield {**surroundings(), "SLURM_CONF": found[1]}
+        yield {**clean_environment(), "SLURM_CONF": found[1]}
     finally:
         if not was_up:
-            script("down")
+            run_cluster_script("down")
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def slurm(cluster: dict[str, str], tmp_path: Path) -> Iterator[Slurm]:
     try:
         yield here
     finally:
-        here.end_all()
+        here.cancel_all()
 
 
 @pytest.fixture(params=LAUNCHERS)

@@ -2,7 +2,7 @@
 
 import sys
 
-from tests.integration.slurm.virtual_cluster import JOB_SECONDS, until
+from tests.integration.slurm.virtual_cluster import JOB_SECONDS, wait_until
 from tests.support.small_study import small_study
 
 MACHINE = """
@@ -34,7 +34,7 @@ def test_the_last_task_of_an_array_requeues_without_its_siblings(slurm):
     study = slurm.write("tiny.toml", small_study(repeats=3))
     done = slurm.dsgd_bench("submit", study, "--machine", machine)
     assert done.returncode == 0, done.stdout + done.stderr
-    until(lambda: len(list(slurm.folder.glob("started-*"))) == 3, JOB_SECONDS)
+    wait_until(lambda: len(list(slurm.folder.glob("started-*"))) == 3, JOB_SECONDS)
     array = slurm.show(slurm.jobs()[0])["ArrayJobId"]
     finished, running, last = (f"{array}_{task}" for task in (1, 2, 3))
     assert slurm.show(last)["JobId"] == array, "this task has the id of the array"

@@ -8,10 +8,16 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.study import launch
-from tests.integration.slurm.virtual_cluster import FAMILY, GOOD, ROOT, Slurm, until
+from tests.integration.slurm.virtual_cluster import (
+    COMPLETED_EXIT_CODES,
+    FAMILY,
+    ROOT,
+    Slurm,
+    wait_until,
+)
 
 PAGE = ROOT / "docs" / "cluster.md"
-LEFT_OUT = shutil.ignore_patterns(
+IGNORED_FILES = shutil.ignore_patterns(
     ".git", ".venv*", ".*_cache", "__pycache__", "build", "data", "results"
 )
 
@@ -22,7 +28,7 @@ def commands() -> list[str]:
     return re.findall(r"^    (\S.*)$", section, re.MULTILINE)
 
 
-class Newcomer:
+class NewUser:
     """A new user who types commands on the login node, in order."""
 
     def __init__(self, slurm: Slurm) -> None:
@@ -35,11 +41,11 @@ class Newcomer:
         command = self.left.pop(0)
         assert command.startswith(beginning)
         line = f"cd {self.folder} && source .venv/bin/activate && {command}"
-        ours = {"EDITOR": "true", "PYTHONPATH": str(self.folder)}
-        done = self.slurm("bash", "-c", line, **ours)
-        said = done.stdout + done.stderr
-        assert done.returncode == 0, f"{command}\n{said}"
-        return said
+        variables = {"EDITOR": "true", "PYTHONPATH": str(self.folder)}
+        done = self.slurm("bash", "-c", line, **variables)
+        output = done.stdout + done.stderr
+        assert done.returncode == 0, f"{command}\n{output}"
+        return output
 
     def clone_and_install(self) -> None:
         """Emulate the first two commands using the existing checkout and environment.
@@ -48,7 +54,7 @@ class Newcomer:
         is the one that runs the tests, which `make install` created.
         """
         assert self.left.pop(0) == "git clone ADDRESS dsgd-bench && cd dsgd-bench"
-        shutil.copytree(ROOT, self.folder, ignore=LEFT_OUT, symlinks=True)
+        shutil.copytree(ROOT, self.folder, ignore=IGNORED_FILES, symlinks=True)
         assert self.left.pop(0) == "make install && source .venv/bin/activate"
         bin_ = self.folder / ".venv" / "bin"
         bin_.mkdir(parents=True)
@@ -69,7 +75,7 @@ def shorten(study: Path) -> None:
     study.write_text(text)
 
 
-def give_up_cores(machine: Path) -> None:
+def enable_yielding(machine: Path) -> None:
     """Edit the machine file for a two-core site, so that waiting ranks yield."""
     lines = [
         f'{name} = "{value}"' for name, value in launch.YIELD_VARIABLES[FAMILY].items()
@@ -77,44 +83,44 @@ def give_up_cores(machine: Path) -> None:
     machine.write_text("\n".join([machine.read_text(), "[env]", *lines, ""]))
 
 
-def job_in(said: str) -> str:
-    found = re.search(r"^job (\d+):", said, re.MULTILINE)
-    assert found, said
+def parse_job_id(output: str) -> str:
+    found = re.search(r"^job (\d+):", output, re.MULTILINE)
+    assert found, output
     return found[1]
 
 
 @pytest.mark.skipif(FAMILY != "mpich", reason="the page takes the environment of MPICH")
 @pytest.mark.timeout(400, method="signal")
 def test_the_ten_commands_lead_from_login_node_to_report(slurm):
-    newcomer = Newcomer(slurm)
-    assert len(newcomer.left) == 10
-    newcomer.clone_and_install()
-    shorten(newcomer.folder / "configs" / "smoke.toml")
-    newcomer.type("dsgd-bench new machine")
-    give_up_cores(newcomer.folder / "mine.toml")
-    assert "4 started in one MPI job" in newcomer.type("salloc")
-    assert "trials" in newcomer.type("dsgd-bench plan")
-    dry = newcomer.type("dsgd-bench submit")
+    user = NewUser(slurm)
+    assert len(user.left) == 10
+    user.clone_and_install()
+    shorten(user.folder / "configs" / "smoke.toml")
+    user.type("dsgd-bench new machine")
+    enable_yielding(user.folder / "mine.toml")
+    assert "4 started in one MPI job" in user.type("salloc")
+    assert "trials" in user.type("dsgd-bench plan")
+    dry = user.type("dsgd-bench submit")
     assert "#SBATCH --ntasks=4" in dry
     assert "nothing was submitted" in dry
-    first = job_in(newcomer.type("dsgd-bench submit"))
+    first = parse_job_id(user.type("dsgd-bench submit"))
 
     # cancel the job as soon as one of the five trials has finished
-    results = newcomer.folder / "results" / "smoke"
-    until(lambda: len([*results.glob("*/READY")]) > 0, 60, slurm.report(first))
-    slurm.ask("scancel", first)
+    results = user.folder / "results" / "smoke"
+    wait_until(lambda: len([*results.glob("*/READY")]) > 0, 60, slurm.report(first))
+    slurm.check_output("scancel", first)
     assert slurm.wait(first, seconds=30)["JobState"] == "CANCELLED"
-    until(lambda: not slurm.jobs(), 30)
-    told = newcomer.type("dsgd-bench status")
-    assert re.search(r"\d +finished", told)
+    wait_until(lambda: not slurm.jobs(), 30)
+    status_output = user.type("dsgd-bench status")
+    assert re.search(r"\d +finished", status_output)
     finished = len([*results.glob("*/READY")])
     assert 0 < finished < 5
 
-    second = job_in(newcomer.type("dsgd-bench submit"))
+    second = parse_job_id(user.type("dsgd-bench submit"))
     ended = slurm.wait(second, seconds=200)
-    assert ended["ExitCode"] in GOOD, slurm.report(second)()
+    assert ended["ExitCode"] in COMPLETED_EXIT_CODES, slurm.report(second)()
     assert slurm.output(second).count(": finished") == 5 - finished
     assert len([*results.glob("*/READY")]) == 5
-    assert "allreduce" in newcomer.type("dsgd-bench report")
+    assert "allreduce" in user.type("dsgd-bench report")
     assert (results / "report.html").exists()
-    assert newcomer.left == []
+    assert user.left == []

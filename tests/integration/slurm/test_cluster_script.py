@@ -8,14 +8,14 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.integration.slurm.virtual_cluster import script, until
+from tests.integration.slurm.virtual_cluster import run_cluster_script, wait_until
 
 HOSTS = Path("/etc/hosts")
-WHERE = f"{os.environ['PATH']}:/usr/sbin"
+SEARCH_PATH = f"{os.environ['PATH']}:/usr/sbin"
 
 
 @pytest.fixture
-def other(cluster):
+def second_cluster(cluster):
     """Provide the location of a second cluster, separate from the main one."""
     with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         Path(folder).chmod(0o755)  # all users need access to munged's socket
@@ -23,83 +23,83 @@ def other(cluster):
         try:
             yield place
         finally:
-            script("down", check=False, **place)
+            run_cluster_script("down", check=False, **place)
 
 
 def processes(folder: str) -> list[str]:
     """Return the processes whose command line names a folder."""
-    found = []
+    matches = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
-            words = path.read_bytes().decode(errors="replace").replace("\0", " ")
+            command_line = path.read_bytes().decode(errors="replace").replace("\0", " ")
         except OSError:  # it has exited
             continue
-        if folder in words:
-            found.append(words)
-    return found
+        if folder in command_line:
+            matches.append(command_line)
+    return matches
 
 
-def test_up_and_down_may_be_repeated_and_leave_nothing(other):
-    folder = other["STATE_DIR"]
+def test_up_and_down_may_be_repeated_and_leave_nothing(second_cluster):
+    folder = second_cluster["STATE_DIR"]
     before = HOSTS.read_text()
-    assert "up: 4 nodes" in script("up", **other).stdout
-    assert "up already" in script("up", **other).stdout
+    assert "up: 4 nodes" in run_cluster_script("up", **second_cluster).stdout
+    assert "up already" in run_cluster_script("up", **second_cluster).stdout
     assert f"slurm in {folder}" in HOSTS.read_text()
-    assert "node4 idle" in script("status", **other).stdout
+    assert "node4 idle" in run_cluster_script("status", **second_cluster).stdout
     assert processes(folder)
-    script("down", **other)
-    script("down", **other)
+    run_cluster_script("down", **second_cluster)
+    run_cluster_script("down", **second_cluster)
     assert not Path(folder).exists()
     assert HOSTS.read_text() == before
-    until(lambda: not processes(folder), 10)
-    assert script("status", check=False, **other).returncode == 1
+    wait_until(lambda: not processes(folder), 10)
+    assert run_cluster_script("status", check=False, **second_cluster).returncode == 1
 
 
-def test_a_cluster_that_came_up_in_part_is_taken_down_whole(other, tmp_path):
-    folder = other["STATE_DIR"]
+def test_a_cluster_that_came_up_in_part_is_taken_down_whole(second_cluster, tmp_path):
+    folder = second_cluster["STATE_DIR"]
     before = HOSTS.read_text()
     with socket.create_server(("127.0.0.1", 17820)):  # even if just released
-        done = script("up", check=False, **other)
+        done = run_cluster_script("up", check=False, **second_cluster)
         assert done.returncode == 1
         assert "port 17820 is in use" in done.stderr
     # the third node does not start
-    real = shutil.which("slurmd", path=WHERE)
+    real = shutil.which("slurmd", path=SEARCH_PATH)
     text = f'#!/bin/sh\n[ "$4" != node3 ] && exec {real} "$@"\n'
     (tmp_path / "slurmd").write_text(text)
     (tmp_path / "slurmd").chmod(0o755)
     path = f"{tmp_path}:{os.environ['PATH']}"
-    done = script("up", check=False, PATH=path, **other)
+    done = run_cluster_script("up", check=False, PATH=path, **second_cluster)
     assert done.returncode == 1
     assert "node3 failed to start" in done.stderr
     assert processes(folder)
-    script("down", **other)
+    run_cluster_script("down", **second_cluster)
     assert not Path(folder).exists()
     assert HOSTS.read_text() == before
-    until(lambda: not processes(folder), 10)
+    wait_until(lambda: not processes(folder), 10)
 
 
-def test_a_folder_with_other_things_in_it_is_left_alone(other):
-    precious = Path(other["STATE_DIR"], "precious")
+def test_a_folder_with_other_things_in_it_is_left_alone(second_cluster):
+    precious = Path(second_cluster["STATE_DIR"], "precious")
     precious.touch()
-    for verb in ("up", "down"):
-        done = script(verb, check=False, **other)
+    for command in ("up", "down"):
+        done = run_cluster_script(command, check=False, **second_cluster)
         assert done.returncode == 1
         assert "contains unrelated files" in done.stderr
     assert precious.exists()
 
 
-def test_a_process_that_took_over_a_number_is_not_killed(other):
-    folder = Path(other["STATE_DIR"])
+def test_a_process_that_took_over_a_number_is_not_killed(second_cluster):
+    folder = Path(second_cluster["STATE_DIR"])
     (folder / "made-by-slurm.sh").touch()
     (folder / "run").mkdir()
     # the PID of this process, which is not a slurmctld
     (folder / "run" / "slurmctld.pid").write_text(f"{Path('/proc/self').readlink()}\n")
-    script("down", **other)
+    run_cluster_script("down", **second_cluster)
     assert not folder.exists()
 
 
 def test_a_wrong_word_shows_how_it_is_used():
-    done = script("upp", check=False)
+    done = run_cluster_script("upp", check=False)
     assert done.returncode == 2
     assert "install | up | down" in done.stderr
-    assert "install | up | down" in script("--help").stdout
+    assert "install | up | down" in run_cluster_script("--help").stdout

@@ -5,7 +5,7 @@ import pytest
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR
-from tests.integration.slurm.virtual_cluster import LAUNCHERS, ROOT, until
+from tests.integration.slurm.virtual_cluster import LAUNCHERS, ROOT, wait_until
 from tests.support.small_study import on_two_nodes
 
 LAUNCHER = next(iter(LAUNCHERS.values()), [])
@@ -36,7 +36,7 @@ def test_a_rank_that_raises_ends_its_job_and_those_that_depend_on_it(slurm):
     assert slurm.output(after) == ""
 
 
-SPOIL = """srun --mpi=none --nodes=2 --ntasks=2 --ntasks-per-node=1 sh -c '
+CORRUPT_SEGMENTS = """srun --mpi=none --nodes=2 --ntasks=2 --ntasks-per-node=1 sh -c '
 for left in /dev/shm/mpich_shm_*; do
     test ! -f "$left" || head -c $(stat -c %s "$left") /dev/urandom >"$left"
 done'
@@ -54,13 +54,15 @@ def test_a_requeued_job_runs_only_what_is_not_finished(slurm):
     study = slurm.write("tiny.toml", text)
     machine = slurm.machine(LAUNCHER)
     results = slurm.folder / "results" / "tiny"
-    job = slurm.submit(SPOIL + RUN.format(study=study, machine=machine))
-    until(lambda: len([*results.glob("*/READY")]) == 1, 60, slurm.report(job))
+    job = slurm.submit(CORRUPT_SEGMENTS + RUN.format(study=study, machine=machine))
+    wait_until(lambda: len([*results.glob("*/READY")]) == 1, 60, slurm.report(job))
     # the ranks of the second trial have connected once they write a shard
-    until(lambda: len([*results.glob("*/rank-0000.h5")]) == 2, 60, slurm.report(job))
+    wait_until(
+        lambda: len([*results.glob("*/rank-0000.h5")]) == 2, 60, slurm.report(job)
+    )
     (first,) = results.glob("*/READY")
     finished = first.stat().st_mtime_ns
-    slurm.ask("scontrol", "requeue", job)
+    slurm.check_output("scontrol", "requeue", job)
     slurm.start_now(job)
     ended = slurm.wait(job)
     assert ended["JobState"] == "COMPLETED", slurm.output(job)

@@ -14,9 +14,9 @@ def test_doctor_finds_one_world_on_two_nodes(slurm, launcher):
     machine = slurm.machine(launcher)
     job = slurm.submit(f"$PYTHON -m dsgd_bench doctor -n 4 --machine {machine}")
     slurm.wait(job)
-    said = slurm.output(job)
-    assert "4 started in one MPI job" in said, said
-    assert launcher[0] in said, said
+    output = slurm.output(job)
+    assert "4 started in one MPI job" in output, output
+    assert launcher[0] in output, output
 
 
 @pytest.mark.library
@@ -42,8 +42,8 @@ def test_srun_that_starts_worlds_of_one_is_refused_in_a_sentence(slurm, option):
     job = slurm.submit(f"$PYTHON -m dsgd_bench run {study} --machine {machine}")
     ended = slurm.wait(job)
     assert ended["JobState"] == "FAILED"
-    said = slurm.output(job)
-    assert "Traceback" not in said
+    output = slurm.output(job)
+    assert "Traceback" not in output
     (trial,) = read_study(study).trials
     folder = slurm.folder / "results" / "tiny" / trial_id(trial)
     reason = (folder / ERROR).read_text()

@@ -11,13 +11,13 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.slurm.virtual_cluster import (
+    COMPLETED_EXIT_CODES,
     FAMILY,
-    GOOD,
     JOB_SECONDS,
     LAUNCHERS,
     ROOT,
     Slurm,
-    until,
+    wait_until,
 )
 from tests.support.small_study import on_two_nodes, small_study
 
@@ -53,9 +53,9 @@ def machine(
     return path
 
 
-def submit(slurm: Slurm, study: Path, path: Path, *words: object) -> list[str]:
+def submit(slurm: Slurm, study: Path, path: Path, *arguments: object) -> list[str]:
     """Submit a study; return the ids of the submitted jobs."""
-    done = slurm.dsgd_bench("submit", study, "--machine", path, *words)
+    done = slurm.dsgd_bench("submit", study, "--machine", path, *arguments)
     assert done.returncode == 0, done.stdout + done.stderr
     return re.findall(r"^job (\d+)", done.stdout, re.MULTILINE)
 
@@ -81,19 +81,19 @@ def test_the_smoke_study_goes_from_template_to_ready(slurm, name):
     # Open MPI runs the study unchanged; for MPICH, test_cluster_page.py does so
     short = ["study.budget={seconds=0.5}", "slowdown.factor=1"]
     changes = short if FAMILY == "mpich" else []
-    words = [word for change in changes for word in ("--set", change)]
+    arguments = [argument for change in changes for argument in ("--set", change)]
     path = machine(slurm, LAUNCHERS[name], time="15")
-    (job,) = submit(slurm, study, path, *words)
+    (job,) = submit(slurm, study, path, *arguments)
     ended = slurm.wait(job, seconds=600)
-    assert ended["ExitCode"] in GOOD, slurm.report(job)()
+    assert ended["ExitCode"] in COMPLETED_EXIT_CODES, slurm.report(job)()
     finished = folders(slurm, study, *changes)
     assert len(finished) == (5 if changes else 10)
     assert all((folder / READY).exists() for folder in finished)
     trace = open_trace(finished[0] / "trace.h5")
     assert list(trace["node"]) == [0, 0, 1, 1]
-    assert submit(slurm, study, path, *words) == [], "a second submit sends nothing"
-    said = slurm.dsgd_bench("status", "results/smoke").stdout
-    assert re.search(rf"{len(finished)} +finished", said)
+    assert submit(slurm, study, path, *arguments) == [], "a second submit sends nothing"
+    output = slurm.dsgd_bench("status", "results/smoke").stdout
+    assert re.search(rf"{len(finished)} +finished", output)
 
 
 def test_jobs_of_an_array_share_a_folder_and_run_every_trial_once(slurm):
@@ -115,8 +115,8 @@ def test_jobs_of_an_array_share_a_folder_and_run_every_trial_once(slurm):
 def test_a_job_that_is_told_to_stop_is_requeued_and_resumed(slurm, algorithm):
     study, folder = long_study(slurm, algorithm)
     (job,) = submit(slurm, study, machine(slurm, LAUNCHER, restarts=1))
-    until(lambda: growing(folder), JOB_SECONDS, slurm.report(job))
-    slurm.ask("scancel", "--batch", "--signal=USR1", job)
+    wait_until(lambda: is_in_progress(folder), JOB_SECONDS, slurm.report(job))
+    slurm.check_output("scancel", "--batch", "--signal=USR1", job)
     slurm.wait(job, "PENDING", seconds=60)
     assert not (folder / READY).exists()
     assert not (folder / ERROR).exists()
@@ -129,13 +129,13 @@ def test_a_job_that_is_told_to_stop_is_requeued_and_resumed(slurm, algorithm):
     assert_complete(folder, algorithm)
 
 
-def growing(folder: Path) -> bool:
+def is_in_progress(folder: Path) -> bool:
     """Return whether the trial is in progress: its first shard has been flushed."""
     shard = folder / "rank-0000.h5"
-    return shard.exists() and shard.stat().st_size > EMPTY
+    return shard.exists() and shard.stat().st_size > EMPTY_SHARD_BYTES
 
 
-EMPTY = 20_000
+EMPTY_SHARD_BYTES = 20_000
 
 
 def assert_complete(folder: Path, algorithm: str) -> None:
@@ -157,21 +157,21 @@ def test_a_job_stops_before_its_time_limit_and_what_is_left_is_sent_again(slurm)
     """
     study, folder = long_study(slurm, "allreduce", step=0.08)
     (job,) = submit(slurm, study, machine(slurm, LAUNCHER, margin=240, time="20"))
-    until(lambda: growing(folder), JOB_SECONDS, slurm.report(job))
-    slurm.ask("scontrol", "update", f"jobid={job}", "TimeLimit=4")
+    wait_until(lambda: is_in_progress(folder), JOB_SECONDS, slurm.report(job))
+    slurm.check_output("scontrol", "update", f"jobid={job}", "TimeLimit=4")
     ended = slurm.wait(job)
     assert ended["JobState"] == "FAILED", "by itself, before Slurm's TIMEOUT"
     assert ended["ExitCode"] == "75:0", slurm.report(job)()
     assert not (folder / READY).exists()
-    said = slurm.dsgd_bench("status", "results/long").stdout
-    assert re.search(r"1 +stopped", said), said + slurm.output(job)
+    output = slurm.dsgd_bench("status", "results/long").stdout
+    assert re.search(r"1 +stopped", output), output + slurm.output(job)
     (again,) = submit(slurm, study, machine(slurm, LAUNCHER))
     ended = slurm.wait(again)
     assert ended["JobState"] == "COMPLETED", slurm.report(again)()
     assert_complete(folder, "allreduce")
 
 
-LOST = """#!/bin/bash
+SBATCH_WITH_LOST_RESPONSE = """#!/bin/bash
 {sbatch} --hold "$@" >/dev/null
 echo "sbatch: error: Batch job submission failed: Socket timed out on send/recv" >&2
 exit 1
@@ -180,7 +180,9 @@ exit 1
 
 def test_a_job_whose_number_got_lost_is_found_by_its_name(slurm):
     study, _ = long_study(slurm, "allreduce")
-    wrapper = slurm.write("sbatch", LOST.format(sbatch=shutil.which("sbatch")))
+    wrapper = slurm.write(
+        "sbatch", SBATCH_WITH_LOST_RESPONSE.format(sbatch=shutil.which("sbatch"))
+    )
     wrapper.chmod(0o755)
     path = machine(slurm, LAUNCHER)
     first = {"PATH": f"{slurm.folder}:{slurm.env['PATH']}", "SBATCH_WAIT": "1"}
@@ -191,7 +193,7 @@ def test_a_job_whose_number_got_lost_is_found_by_its_name(slurm):
     assert "SBATCH_WAIT is not passed to sbatch" in done.stderr
     assert re.fullmatch(r"long-4-[0-9a-f]{12}", slurm.show(job)["JobName"])
     assert submit(slurm, study, path) == [], "it is in the hands of that job"
-    slurm.ask("scancel", job)
+    slurm.check_output("scancel", job)
     slurm.wait(job)
     (again,) = submit(slurm, study, path)
-    slurm.ask("scancel", again)
+    slurm.check_output("scancel", again)

@@ -30,13 +30,13 @@ LAUNCHERS = {
 ENDED = {"COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "NODE_FAIL", "DEADLINE"}
 """Terminal job states."""
 
-GOOD = {"0:0", "4:0"}
+COMPLETED_EXIT_CODES = {"0:0", "4:0"}
 """Exit codes of a completed study; 4 is a missed target, possible on busy cores."""
 
 TEST_SECONDS = 300  # several times what a test takes on two busy cores
 JOB_SECONDS = 120
 COMMAND_SECONDS = 60  # Slurm commands take milliseconds, dsgd-bench a second
-LOOK_AGAIN = (1, 5)  # seconds to wait before each retry of an unanswered query
+RETRY_SECONDS = (1, 5)  # seconds to wait before each retry of an unanswered query
 
 MACHINE = """
 launcher = {launcher}
@@ -45,7 +45,7 @@ launcher = {launcher}
 """
 
 
-def surroundings() -> dict[str, str]:
+def clean_environment() -> dict[str, str]:
     """Return this process's environment without any enclosing Slurm job."""
     return {
         name: value
@@ -54,13 +54,13 @@ def surroundings() -> dict[str, str]:
     }
 
 
-def script(
-    *words: str, check: bool = True, **more: str
+def run_cluster_script(
+    *arguments: str, check: bool = True, **extra: str
 ) -> subprocess.CompletedProcess[str]:
     """Run the cluster script; if it fails, include its output in the error."""
     done = subprocess.run(
-        [SCRIPT, *words],
-        env={**os.environ, **more},
+        [SCRIPT, *arguments],
+        env={**os.environ, **extra},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -68,7 +68,7 @@ def script(
         check=False,
     )
     if check and done.returncode:
-        pytest.fail(f"slurm.sh {' '.join(words)}: {done.stdout}{done.stderr}")
+        pytest.fail(f"slurm.sh {' '.join(arguments)}: {done.stdout}{done.stderr}")
     return done
 
 
@@ -79,12 +79,14 @@ class Slurm:
     env: dict[str, str]
     folder: Path
 
-    def __call__(self, *words: object, **more: str) -> subprocess.CompletedProcess[str]:
+    def __call__(
+        self, *arguments: object, **extra: str
+    ) -> subprocess.CompletedProcess[str]:
         """Run a command on the login node without checking its exit status."""
         return subprocess.run(
-            [str(word) for word in words],
+            [str(word) for word in arguments],
             cwd=self.folder,
-            env={**self.env, "COLUMNS": "200", **more},
+            env={**self.env, "COLUMNS": "200", **extra},
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -92,43 +94,43 @@ class Slurm:
             check=False,
         )
 
-    def ask(self, *words: object) -> str:
+    def check_output(self, *arguments: object) -> str:
         """Run a Slurm command that must succeed; return its output."""
-        done = self(*words)
+        done = self(*arguments)
         if done.returncode:
-            pytest.fail(described(done))
+            pytest.fail(describe_failure(done))
         return done.stdout
 
-    def look(self, *words: object) -> str:
+    def query(self, *arguments: object) -> str:
         """Run a read-only Slurm command, with retries; return its output.
 
         On a busy machine, the controller fails to answer about once in tens of
         thousands of queries.
         """
-        for pause in LOOK_AGAIN:
-            done = self(*words)
+        for pause in RETRY_SECONDS:
+            done = self(*arguments)
             if not done.returncode:
                 return done.stdout
             time.sleep(pause)
-        return self.ask(*words)
+        return self.check_output(*arguments)
 
     def dsgd_bench(
-        self, *words: object, **more: str
+        self, *arguments: object, **extra: str
     ) -> subprocess.CompletedProcess[str]:
-        return self(sys.executable, "-m", "dsgd_bench", *words, **more)
+        return self(sys.executable, "-m", "dsgd_bench", *arguments, **extra)
 
     def write(self, name: str, text: str) -> Path:
         path = self.folder / name
         path.write_text(text)
         return path
 
-    def machine(self, launcher: list[str], more: str = "") -> Path:
+    def machine(self, launcher: list[str], extra: str = "") -> Path:
         """Write a machine file whose ranks yield the CPU while they wait."""
         lines = [
             f'{key} = "{value}"'
             for key, value in launch.YIELD_VARIABLES[FAMILY].items()
         ]
-        text = MACHINE.format(launcher=launcher, more=more) + "\n".join(lines)
+        text = MACHINE.format(launcher=launcher, more=extra) + "\n".join(lines)
         return self.write("machine.toml", text + "\n")
 
     def submit(self, body: str, *options: str, nodes: int = 2) -> str:
@@ -136,14 +138,14 @@ class Slurm:
 
         In the script, ``$PYTHON`` is the interpreter that runs the tests.
         """
-        words = ["sbatch", "--parsable", f"--nodes={nodes}", "--ntasks-per-node=2"]
-        words += ["--time=10", "--open-mode=append", "--output=%x-%j.out", *options]
+        arguments = ["sbatch", "--parsable", f"--nodes={nodes}", "--ntasks-per-node=2"]
+        arguments += ["--time=10", "--open-mode=append", "--output=%x-%j.out", *options]
         text = f"#!/bin/bash\nPYTHON={sys.executable}\n{body}\n"
-        return self.ask(*words, self.write("job.sh", text)).strip()
+        return self.check_output(*arguments, self.write("job.sh", text)).strip()
 
     def show(self, job: str) -> dict[str, str]:
         """Return the controller's record of a job."""
-        text = self.look("scontrol", "--oneliner", "show", "job", job)
+        text = self.query("scontrol", "--oneliner", "show", "job", job)
         return dict(re.findall(r"(\S+?)=(\S*)", text))
 
     def wait(
@@ -151,14 +153,16 @@ class Slurm:
     ) -> dict[str, str]:
         """Wait until a job is in one of the given states (by default, has ended)."""
         wanted = set(states) or ENDED
-        until(lambda: self.show(job)["JobState"] in wanted, seconds, self.report(job))
+        wait_until(
+            lambda: self.show(job)["JobState"] in wanted, seconds, self.report(job)
+        )
         return self.show(job)
 
     def start_now(self, job: str) -> None:
         """Start a requeued job now; Slurm would hold it for two minutes."""
         self.wait(job, "PENDING", "RUNNING")
         time.sleep(2)  # nodes record job revocation times in whole seconds
-        self.ask("scontrol", "update", f"jobid={job}", "StartTime=now")
+        self.check_output("scontrol", "update", f"jobid={job}", "StartTime=now")
 
     def output(self, job: str) -> str:
         """Return a job's output so far."""
@@ -166,36 +170,36 @@ class Slurm:
 
     def printed(self, files: str = "*.out") -> str:
         """Return the output that this test's jobs wrote to matching files."""
-        found = sorted(self.folder.rglob(files))
-        return "".join(path.read_text(errors="replace") for path in found)
+        paths = sorted(self.folder.rglob(files))
+        return "".join(path.read_text(errors="replace") for path in paths)
 
     def report(self, job: str) -> Callable[[], str]:
         return lambda: f"{self.show(job)}\n{self.output(job)}"
 
     def jobs(self) -> list[str]:
         """Return this test's pending and running jobs."""
-        listed = self.look("squeue", "-h", "-o", "%A %Z")
+        listed = self.query("squeue", "-h", "-o", "%A %Z")
         rows = [line.split() for line in listed.split("\n")]
         return [row[0] for row in rows if row and row[1].startswith(str(self.folder))]
 
-    def end_all(self) -> None:
+    def cancel_all(self) -> None:
         if jobs := self.jobs():
-            self.ask("scancel", *jobs)
-            until(lambda: not self.jobs(), 30)
+            self.check_output("scancel", *jobs)
+            wait_until(lambda: not self.jobs(), 30)
 
 
-def described(done: subprocess.CompletedProcess[str]) -> str:
+def describe_failure(done: subprocess.CompletedProcess[str]) -> str:
     """Describe a failed command: its arguments, exit status and output."""
-    words = " ".join(map(str, done.args))
-    return f"{words}: status {done.returncode}: {done.stdout}{done.stderr}"
+    arguments = " ".join(map(str, done.args))
+    return f"{arguments}: status {done.returncode}: {done.stdout}{done.stderr}"
 
 
-def until(
-    condition: Callable[[], bool], seconds: float, why: Callable[[], str] = str
+def wait_until(
+    condition: Callable[[], bool], seconds: float, describe: Callable[[], str] = str
 ) -> None:
-    """Poll until a condition holds; fail with `why` on timeout."""
+    """Poll until a condition holds; fail with `describe` on timeout."""
     end = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > end:
-            pytest.fail(f"nothing happened within {seconds} s: {why()}")
+            pytest.fail(f"nothing happened within {seconds} s: {describe()}")
         time.sleep(0.3)  # most conditions start a process

@@ -23,9 +23,9 @@ from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.study import stopping
 
-LONG = "01:00:00"
+LONG_LIMIT = "01:00:00"
 
-WAITS = "for _ in {1..3000}; do [ -e go ] && break; sleep 0.02; done\n"
+WAIT_FOR_GO_FILE = "for _ in {1..3000}; do [ -e go ] && break; sleep 0.02; done\n"
 """Shell code that waits, with a timeout, for a file that the test creates."""
 
 
@@ -45,7 +45,7 @@ class Queue:
         self.numbers[name] = int(job)
 
     def write(
-        self, name: str, script: str, limit: str = LONG, restarts: int = 0
+        self, name: str, script: str, limit: str = LONG_LIMIT, restarts: int = 0
     ) -> Path:
         """Write the files that ``submit`` stores for a job; return its folder."""
         folder = self.folder / name
@@ -71,12 +71,12 @@ class Queue:
 
     def states(self) -> dict[str, str]:
         """Return the state of each job by its name."""
-        told = LocalQueue().states(self.jobs)
-        return {folder.name: state for folder, state in told.items()}
+        reported = LocalQueue().states(self.jobs)
+        return {folder.name: state for folder, state in reported.items()}
 
     def ends(self, **expected: str) -> None:
         """Wait until all jobs have ended and check their final states."""
-        until(lambda: not any(map(states.is_active, self.states().values())))
+        wait_until(lambda: not any(map(states.is_active, self.states().values())))
         logs = [(folder / LOG_FILE).read_text() for folder in self.jobs]
         assert self.states() == expected, logs
 
@@ -85,7 +85,7 @@ class Queue:
         return self.said.read_text().splitlines() if self.said.exists() else []
 
 
-def until(condition: Callable[[], object]) -> None:
+def wait_until(condition: Callable[[], object]) -> None:
     end = time.monotonic() + 60
     while not condition():
         assert time.monotonic() < end, "nothing happened within a minute"
@@ -95,9 +95,9 @@ def until(condition: Callable[[], object]) -> None:
 @pytest.fixture
 def queue(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Queue]:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    found = Queue(tmp_path)
-    yield found
-    for number in found.numbers.values():
+    result = Queue(tmp_path)
+    yield result
+    for number in result.numbers.values():
         with suppress(ProcessLookupError):
             os.kill(number, signal.SIGKILL)
         with suppress(ChildProcessError):
@@ -105,10 +105,10 @@ def queue(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Queue]:
 
 
 def test_jobs_run_one_after_the_other_in_their_order(queue: Queue) -> None:
-    queue.submit("a", f"say begins; {WAITS} say ends")
+    queue.submit("a", f"say begins; {WAIT_FOR_GO_FILE} say ends")
     queue.submit("b", "say runs; exit 3")
     queue.submit("c", "say runs")
-    until(queue.lines)
+    wait_until(queue.lines)
     assert queue.states() == {"a": "running", "b": "pending", "c": "pending"}
     (queue.folder / "go").touch()
     queue.ends(a="completed", b="failed", c="completed")
@@ -118,7 +118,7 @@ def test_jobs_run_one_after_the_other_in_their_order(queue: Queue) -> None:
 def test_a_job_that_has_stopped_goes_on_when_the_others_had_their_turn(
     queue: Queue,
 ) -> None:
-    again = f"{WAITS} say ${VARIABLES.restarts}; exit 75"
+    again = f"{WAIT_FOR_GO_FILE} say ${VARIABLES.restarts}; exit 75"
     queue.submit("a", again, restarts=1)
     queue.submit("b", again)
     (queue.folder / "go").touch()
@@ -132,7 +132,7 @@ def test_a_job_is_ended_at_its_time_limit_and_goes_on_at_its_next_turn(
     sleeps = f"[ ${VARIABLES.restarts} = 0 ] && say sleeps && exec sleep 600"
     queue.submit("a", f"{sleeps}; say wakes", restarts=1)
     queue.submit("b", "say runs")
-    until(queue.lines)
+    wait_until(queue.lines)
     os.kill(queue.numbers["a"], signal.SIGALRM)  # as when the time limit expires
     queue.ends(a="completed", b="completed")
     assert queue.lines() == ["a sleeps", "b runs", "a wakes"]
@@ -141,12 +141,12 @@ def test_a_job_is_ended_at_its_time_limit_and_goes_on_at_its_next_turn(
 def test_a_job_that_waits_is_cancelled_at_once_and_one_that_runs_may_stop(
     queue: Queue,
 ) -> None:
-    waits = WAITS.replace("-e go", f'-e "${job_env.STOP_VARIABLE}"')
+    waits = WAIT_FOR_GO_FILE.replace("-e go", f'-e "${job_env.STOP_VARIABLE}"')
     queue.submit("a", f"say begins; {waits} say stops; exit 75", restarts=5)
     queue.submit("b", "say runs")
-    until(queue.lines)
+    wait_until(queue.lines)
     os.kill(queue.numbers["b"], signal.SIGTERM)
-    until(lambda: queue.states()["b"] == "cancelled")
+    wait_until(lambda: queue.states()["b"] == "cancelled")
     os.kill(queue.numbers["a"], signal.SIGTERM)
     queue.ends(a="cancelled", b="cancelled")
     assert queue.lines() == ["a begins", "a stops"]
@@ -167,9 +167,9 @@ def test_a_script_that_minds_no_signals_is_killed(
 
 
 def test_after_a_killed_job_the_next_one_waits_for_its_script(queue: Queue) -> None:
-    queue.submit("a", f"say begins; {WAITS} say ends")
+    queue.submit("a", f"say begins; {WAIT_FOR_GO_FILE} say ends")
     queue.submit("b", "say runs")
-    until(queue.lines)
+    wait_until(queue.lines)
     os.kill(queue.numbers["a"], signal.SIGKILL)
     os.waitpid(queue.numbers["a"], 0)
     assert queue.states() == {"a": "running", "b": "pending"}
@@ -215,7 +215,7 @@ kind = "allreduce"
 
 
 @pytest.fixture
-def place(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> Path:
+def working_folder(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Put a study and a machine into the working folder."""
     monkeypatch.chdir(queue.folder)
     Path("study.toml").write_text(STUDY)
@@ -227,18 +227,20 @@ SUBMIT = ["submit", "study.toml", "--machine", "machine.toml"]
 
 
 def test_a_queue_that_cannot_be_written_is_one_sentence_and_sends_nothing(
-    place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    working_folder: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
-    monkeypatch.setenv("XDG_STATE_HOME", str(place / "study.toml"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(working_folder / "study.toml"))
     assert dispatch.main(SUBMIT) == cli.USAGE_ERROR
-    said = capsys.readouterr().err
-    assert "set XDG_STATE_HOME" in said
-    assert said.count("\n") == 1
-    assert records.read_records(place / "results" / "study" / "jobs") == {}
+    output = capsys.readouterr().err
+    assert "set XDG_STATE_HOME" in output
+    assert output.count("\n") == 1
+    assert records.read_records(working_folder / "results" / "study" / "jobs") == {}
 
 
-def test_a_machine_file_has_one_batch_system(place: Path) -> None:
-    path = place / "machine.toml"
+def test_a_machine_file_has_one_batch_system(working_folder: Path) -> None:
+    path = working_folder / "machine.toml"
     slurm = '[slurm]\ntemplate = "x"\ntime = "9"\nranks_per_node = 1\n'
     path.write_text(path.read_text() + slurm)
     with pytest.raises(ConfigError, match="remove one of them"):

@@ -31,7 +31,7 @@ ACCEPTED = {
 
 TIMED_OUT = "sbatch: error: Batch job submission failed: Socket timed out on send/recv"
 
-UNCLEAR = {
+INCONCLUSIVE = {
     "nothing": "true",
     "garbage": "head -c 300 /dev/urandom | tr '0-9\\n' 'xy'",
     "garbage and a failure": "printf '\\377\\000\\001' >&2; exit 3",
@@ -53,7 +53,7 @@ UNCLEAR = {
 }
 """Responses that leave it unknown whether a job was queued."""
 
-REFUSED = {
+REJECTED = {
     "sbatch: error: Batch job submission failed: Invalid partition name specified": (
         "check slurm.partition"
     ),
@@ -69,65 +69,65 @@ REFUSED = {
 @pytest.fixture
 def fake(tmp_path, monkeypatch):
     """Install fake Slurm commands with scripted responses."""
-    return fake_slurm.installed(tmp_path, monkeypatch)
+    return fake_slurm.install_fake_slurm(tmp_path, monkeypatch)
 
 
-def impatient_with(answer, monkeypatch):
+def shorten_timeout(response, monkeypatch):
     """Shorten the timeout only for the command that does not respond."""
-    if answer.startswith("sleep"):
+    if response.startswith("sleep"):
         monkeypatch.setattr(commands, "TIMEOUT_SECONDS", 4.0)
 
 
-@pytest.mark.parametrize("answer", ACCEPTED.values(), ids=ACCEPTED)
+@pytest.mark.parametrize("response", ACCEPTED.values(), ids=ACCEPTED)
 @pytest.mark.slow
-def test_a_job_is_accepted_whatever_stands_around_its_number(fake, answer, capsys):
-    fake.answers(f"queued; {answer}")
+def test_a_job_is_accepted_whatever_stands_around_its_number(fake, response, capsys):
+    fake.set_sbatch_script(f"queued; {response}")
     assert fake.submit() == 0
     assert "job 101: 3 trials on 2 ranks" in capsys.readouterr().out
     (record,) = fake.records().values()
     assert record.job == "101"
-    assert record.cluster == ("north" if "north" in answer else "")
+    assert record.cluster == ("north" if "north" in response else "")
     assert fake.submit() == 0
     assert "nothing to submit: 3 in pending" in capsys.readouterr().out
-    assert fake.sent() == 1
+    assert fake.sbatch_calls() == 1
 
 
-@pytest.mark.parametrize("answer", UNCLEAR.values(), ids=UNCLEAR)
+@pytest.mark.parametrize("response", INCONCLUSIVE.values(), ids=INCONCLUSIVE)
 @pytest.mark.slow
-def test_a_job_that_is_queued_is_found_by_its_name(fake, answer, capsys, monkeypatch):
-    impatient_with(answer, monkeypatch)
-    fake.answers(f"queued; {answer}")
+def test_a_job_that_is_queued_is_found_by_its_name(fake, response, capsys, monkeypatch):
+    shorten_timeout(response, monkeypatch)
+    fake.set_sbatch_script(f"queued; {response}")
     assert fake.submit() == 0
     assert "job 101: 3 trials" in capsys.readouterr().out
     (record,) = fake.records().values()
     assert record.job == "101"
     assert fake.submit() == 0
-    assert fake.sent() == 1
+    assert fake.sbatch_calls() == 1
 
 
-@pytest.mark.parametrize("answer", UNCLEAR.values(), ids=UNCLEAR)
+@pytest.mark.parametrize("response", INCONCLUSIVE.values(), ids=INCONCLUSIVE)
 @pytest.mark.slow
 def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
     fake,
-    answer,
+    response,
     capsys,
     monkeypatch,
 ):
-    impatient_with(answer, monkeypatch)
-    fake.answers(answer)
+    shorten_timeout(response, monkeypatch)
+    fake.set_sbatch_script(response)
     assert fake.submit() == cli.USAGE_ERROR
-    said = capsys.readouterr().err
+    message = capsys.readouterr().err
     ((folder, record),) = fake.records().items()
     assert record.job == ""
-    assert said.count("\n") == 1
+    assert message.count("\n") == 1
     for words in ("may be queued", f"squeue --name={record.name}", str(folder)):
-        assert words in said
+        assert words in message
     assert (folder / "job.sh").exists()
     assert fake.submit() == 0
     out = capsys.readouterr().out
     assert "nothing to submit: 3 in jobs that may be queued" in out
     assert f"sacct --name={record.name}" in out
-    assert fake.sent() == 1
+    assert fake.sbatch_calls() == 1
     assert dispatch.main(["status", "results/study"]) == 0
     out = capsys.readouterr().out
     assert "may be queued" in out
@@ -141,28 +141,28 @@ def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
     assert queue.query_records(fake.records()) == {folder: "gone"}
     (fake.folder / "answer").unlink()
     assert fake.submit() == 0
-    assert fake.sent() == 2
+    assert fake.sbatch_calls() == 2
 
 
-@pytest.mark.parametrize(("words", "remedy"), REFUSED.items())
+@pytest.mark.parametrize(("words", "remedy"), REJECTED.items())
 @pytest.mark.slow
 def test_a_clear_refusal_leaves_nothing_behind(fake, words, remedy, capsys):
     (fake.folder / "words").write_text(words)
-    fake.answers(f"cat {fake.folder}/words >&2; exit 1")
+    fake.set_sbatch_script(f"cat {fake.folder}/words >&2; exit 1")
     assert fake.submit() == cli.USAGE_ERROR
-    said = capsys.readouterr().err
-    assert said.startswith("dsgd-bench: Slurm rejected the job 0001-2-ranks: ")
-    assert remedy in said
-    assert said.count("\n") == 1
-    assert "\x1b" not in said
+    message = capsys.readouterr().err
+    assert message.startswith("dsgd-bench: Slurm rejected the job 0001-2-ranks: ")
+    assert remedy in message
+    assert message.count("\n") == 1
+    assert "\x1b" not in message
     assert os.listdir(fake.results / "jobs") == [trial_folder.LOCK]  # noqa: PTH208 - names
-    fake.answers("queued; echo $job")
+    fake.set_sbatch_script("queued; echo $job")
     assert fake.submit() == 0
-    assert fake.sent() == 2
+    assert fake.sbatch_calls() == 2
 
 
 def test_a_refusal_of_a_job_that_is_queued_all_the_same_is_none(fake):
-    fake.answers('queued; echo "sbatch: error: a plugin failed" >&2; exit 1')
+    fake.set_sbatch_script('queued; echo "sbatch: error: a plugin failed" >&2; exit 1')
     assert fake.submit() == 0
     assert [record.job for record in fake.records().values()] == ["101"]
 
@@ -180,7 +180,7 @@ def test_what_sbatch_was_doing_when_submit_was_interrupted_is_not_forgotten(
         assert fake.submit() == cli.INTERRUPTED
     assert fake.submit() == 0
     assert "3 in jobs that may be queued" in capsys.readouterr().out
-    assert fake.sent() == 0
+    assert fake.sbatch_calls() == 0
 
 
 def test_an_sbatch_that_cannot_be_started_sends_nothing(fake, capsys):
@@ -190,7 +190,7 @@ def test_an_sbatch_that_cannot_be_started_sends_nothing(fake, capsys):
     assert fake.records() == {}
 
 
-QUEUES = {
+BAD_SQUEUE_SCRIPTS = {
     "garbage": "printf '\\377\\001 no jobs here\\n'",
     "a failure": "echo 'slurm_load_jobs error: down' >&2; exit 1",
     "a failure without words": "exit 1",
@@ -199,7 +199,7 @@ QUEUES = {
 }
 
 
-@pytest.mark.parametrize("body", QUEUES.values(), ids=QUEUES)
+@pytest.mark.parametrize("body", BAD_SQUEUE_SCRIPTS.values(), ids=BAD_SQUEUE_SCRIPTS)
 @pytest.mark.slow
 def test_nothing_is_sent_while_it_is_not_known_which_jobs_there_are(
     fake,
@@ -208,11 +208,11 @@ def test_nothing_is_sent_while_it_is_not_known_which_jobs_there_are(
     monkeypatch,
 ):
     assert fake.submit() == 0
-    impatient_with(body, monkeypatch)
+    shorten_timeout(body, monkeypatch)
     (fake.folder / "queue-says").write_text(body)
     assert fake.submit() == cli.USAGE_ERROR
     assert "squeue" in capsys.readouterr().err
-    assert fake.sent() == 1
+    assert fake.sbatch_calls() == 1
 
 
 def test_banners_around_the_queue_are_no_jobs(fake):
@@ -224,7 +224,7 @@ def test_banners_around_the_queue_are_no_jobs(fake):
 
 
 def test_a_job_without_a_number_is_looked_for_in_accounts_too(fake):
-    fake.answers("exit 1")
+    fake.set_sbatch_script("exit 1")
     assert fake.submit() == cli.USAGE_ERROR
     ((folder, record),) = fake.records().items()
     accounts = fake.folder / "accounts"
@@ -251,11 +251,11 @@ def test_no_two_jobs_have_one_name(fake):
 
 
 def test_the_cluster_that_took_a_job_is_asked_for_it(fake, monkeypatch):
-    fake.answers('queued; echo "$job;north"')
+    fake.set_sbatch_script('queued; echo "$job;north"')
     assert fake.submit() == 0
     monkeypatch.setenv("SLURM_CLUSTERS", "south")
     queue.query_records(fake.records())
-    assert fake.saw("squeue")["SLURM_CLUSTERS"] == "north"
+    assert fake.environment_of("squeue")["SLURM_CLUSTERS"] == "north"
     with pytest.raises(LaunchError):
         commands.run_command(["no-such-command"])
 
@@ -273,7 +273,7 @@ def test_a_record_that_is_no_record_is_named(fake, capsys):
             path.write_bytes(content)
         assert fake.submit() == cli.USAGE_ERROR
         assert "submitted.json is not a valid job record" in capsys.readouterr().err
-    assert fake.sent() == 0
+    assert fake.sbatch_calls() == 0
 
 
 def test_folders_with_other_names_do_not_stop_a_submission(fake):
@@ -286,10 +286,19 @@ def test_folders_with_other_names_do_not_stop_a_submission(fake):
 
 # --- what the folder of a job needs ---
 
-OURS = ("trials.txt", "job.sh", "machine", "submitted.json", "STOP-7", "slurm-7.out")
+RESERVED_NAMES = (
+    "trials.txt",
+    "job.sh",
+    "machine",
+    "submitted.json",
+    "STOP-7",
+    "slurm-7.out",
+)
 
 
-@pytest.mark.parametrize("name", [*OURS, "study", "modules-7.txt", ".toml", "x.TOML"])
+@pytest.mark.parametrize(
+    "name", [*RESERVED_NAMES, "study", "modules-7.txt", ".toml", "x.TOML"]
+)
 @pytest.mark.slow
 def test_a_study_named_as_ours_is_kept_beside_what_the_job_needs(fake, name):
     Path("study.toml").rename(name)

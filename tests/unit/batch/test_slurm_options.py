@@ -14,10 +14,10 @@ from tests.support import fake_slurm
 @pytest.fixture
 def fake(tmp_path, monkeypatch):
     """Install fake Slurm commands with scripted responses."""
-    return fake_slurm.installed(tmp_path, monkeypatch)
+    return fake_slurm.install_fake_slurm(tmp_path, monkeypatch)
 
 
-REFUSED = {
+REJECTED = {
     "--wait": "does not wait",
     "--wai": "does not wait",
     "--test-only": "nothing would be submitted",
@@ -35,7 +35,7 @@ REFUSED = {
 }
 """Option -> expected error text, for both machine files and templates."""
 
-SET_ALREADY = ("--outp=x", "--error=x", "--arr=1", "--job=x", "--no-req", "--sig=B:1@1")
+RESERVED = ("--outp=x", "--error=x", "--arr=1", "--job=x", "--no-req", "--sig=B:1@1")
 
 ALLOWED = (
     *("--mem=0", "--gpus=4", "--mail-type=END", "--wait-all-nodes=1", "--hold"),
@@ -44,22 +44,22 @@ ALLOWED = (
 )
 
 
-def with_options(*words):
-    text = fake_slurm.MACHINE + f"options = [{', '.join(map(repr, words))}]\n"
+def with_options(*arguments):
+    text = fake_slurm.MACHINE + f"options = [{', '.join(map(repr, arguments))}]\n"
     Path("machine.toml").write_text(text)
 
 
-@pytest.mark.parametrize(("option", "said"), REFUSED.items())
+@pytest.mark.parametrize(("option", "message"), REJECTED.items())
 def test_an_option_that_changes_what_submit_means_is_refused(
-    option, said, fake, capsys
+    option, message, fake, capsys
 ):
     with_options(option)
     assert fake.submit() == cli.USAGE_ERROR
-    assert said in capsys.readouterr().err
-    assert fake.sent() == 0
+    assert message in capsys.readouterr().err
+    assert fake.sbatch_calls() == 0
 
 
-@pytest.mark.parametrize("option", SET_ALREADY)
+@pytest.mark.parametrize("option", RESERVED)
 def test_an_option_that_is_cut_short_is_still_one_that_is_set_already(option, fake):
     with_options(option)
     with pytest.raises(ConfigError, match="the job script already sets"):
@@ -75,8 +75,8 @@ def test_other_options_of_a_machine_file_stand_in_the_script(fake):
         assert f"#SBATCH {option}\n" in text.replace("'", "")
 
 
-LINES = {
-    **{f"#SBATCH {option}": said for option, said in REFUSED.items()},
+REJECTED_LINES = {
+    **{f"#SBATCH {option}": said for option, said in REJECTED.items()},
     "#SBATCH -W": "does not wait",
     "#SBATCH --mem=1 -W # and more": "does not wait",
     "#SBATCH -M north": "SLURM_CLUSTERS",
@@ -89,21 +89,21 @@ LINES = {
 }
 
 
-@pytest.mark.parametrize(("line", "said"), LINES.items())
+@pytest.mark.parametrize(("line", "message"), REJECTED_LINES.items())
 @pytest.mark.slow
 def test_a_line_of_a_template_that_changes_what_submit_means_is_refused(
-    line, said, fake, capsys
+    line, message, fake, capsys
 ):
     path = Path("base.sbatch.j2")
     path.write_text(
         path.read_text().replace("#SBATCH --chdir", f"{line}\n#SBATCH --chdir")
     )
-    for words in ((), ("--dry-run",)):
-        assert fake.submit(*words) == cli.USAGE_ERROR
+    for arguments in ((), ("--dry-run",)):
+        assert fake.submit(*arguments) == cli.USAGE_ERROR
         printed = capsys.readouterr().err
-        assert said in printed
+        assert message in printed
         assert "the template mpich.sbatch.j2 has the line" in printed
-    assert fake.sent() == 0
+    assert fake.sbatch_calls() == 0
     assert not fake.records()
 
 
@@ -121,15 +121,19 @@ def test_a_variable_that_changes_what_submit_means_is_named_and_not_passed_on(
     monkeypatch.setenv(name, "")  # for some, sbatch checks only that they are set
     assert fake.submit() == 0
     assert f"{name} is not passed to sbatch: " in capsys.readouterr().err
-    assert name not in fake.saw("sbatch")
+    assert name not in fake.environment_of("sbatch")
 
 
 def test_what_a_script_says_is_not_undone_by_a_variable(fake, monkeypatch, capsys):
-    said = {"SBATCH_ACCOUNT": "b", "SBATCH_MEM_PER_NODE": "1G", "SBATCH_TIMELIMIT": "1"}
-    for name, value in said.items():
+    message = {
+        "SBATCH_ACCOUNT": "b",
+        "SBATCH_MEM_PER_NODE": "1G",
+        "SBATCH_TIMELIMIT": "1",
+    }
+    for name, value in message.items():
         monkeypatch.setenv(name, value)
     assert fake.submit() == 0
-    seen = fake.saw("sbatch")
+    seen = fake.environment_of("sbatch")
     assert seen["SBATCH_ACCOUNT"] == "b"  # the machine file does not set it
     assert seen["SBATCH_MEM_PER_NODE"] == "1G"
     assert "SBATCH_TIMELIMIT" not in seen
@@ -138,9 +142,9 @@ def test_what_a_script_says_is_not_undone_by_a_variable(fake, monkeypatch, capsy
     (fake.folder / "queue").write_text("")
     capsys.readouterr()
     assert fake.submit() == 0
-    assert not set(said) & set(fake.saw("sbatch"))
+    assert not set(message) & set(fake.environment_of("sbatch"))
     err = capsys.readouterr().err
-    for name, option in zip(said, ("--account", "--mem", "--time"), strict=True):
+    for name, option in zip(message, ("--account", "--mem", "--time"), strict=True):
         assert f"{name} is not passed to sbatch: the job script sets {option}" in err
 
 
@@ -148,7 +152,7 @@ def test_a_cluster_for_sbatch_alone_is_refused(fake, monkeypatch, capsys):
     monkeypatch.setenv("SBATCH_CLUSTERS", "north")
     assert fake.submit() == cli.USAGE_ERROR
     assert "select the cluster with SLURM_CLUSTERS" in capsys.readouterr().err
-    assert fake.sent() == 0
+    assert fake.sbatch_calls() == 0
 
 
 def test_filters_of_the_user_hide_no_jobs(fake, monkeypatch):
@@ -156,7 +160,7 @@ def test_filters_of_the_user_hide_no_jobs(fake, monkeypatch):
         monkeypatch.setenv(name, "x")
     assert fake.submit() == 0
     assert fake.submit() == 0
-    seen = fake.saw("squeue")
+    seen = fake.environment_of("squeue")
     assert not [name for name in seen if name.startswith(("SQUEUE_", "SACCT_"))]
 
 

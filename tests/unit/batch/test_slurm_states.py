@@ -12,7 +12,7 @@ from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "cluster.md"
 
-KNOWN = (
+DOCUMENTED_STATES = (
     "BOOT_FAIL CANCELLED COMPLETED CONFIGURING "
     "COMPLETING DEADLINE FAILED NODE_FAIL "
     "OUT_OF_MEMORY PENDING PREEMPTED RUNNING "
@@ -28,11 +28,11 @@ KNOWN = (
 @pytest.fixture
 def fake(tmp_path, monkeypatch):
     """Install fake Slurm commands with scripted responses."""
-    return fake_slurm.installed(tmp_path, monkeypatch)
+    return fake_slurm.install_fake_slurm(tmp_path, monkeypatch)
 
 
 def test_the_table_has_every_state_that_the_manuals_name():
-    assert set(states.STATES) == set(KNOWN.split())
+    assert set(states.STATES) == set(DOCUMENTED_STATES.split())
     codes = [code for code, _ in states.STATES.values() if code]
     assert len(set(codes)) == len(codes) == 24, "no code stands for two states"
 
@@ -49,21 +49,21 @@ def test_the_page_has_the_table_of_the_code():
 def test_a_state_counts_as_the_table_says_whatever_its_form(state, form):
     code, kind = states.STATES[state]
     word = form.format(state, code or state, state.lower())
-    told = states.combine_states([word], listed=True)
-    assert is_active(told) is (kind != states.ENDED)
-    assert not is_unknown(told)
+    reported = states.combine_states([word], listed=True)
+    assert is_active(reported) is (kind != states.ENDED)
+    assert not is_unknown(reported)
     if kind == states.MAY_REQUEUE:
-        assert told == f"may come back ({state.lower()})"
+        assert reported == f"may come back ({state.lower()})"
         assert states.combine_states([word], listed=False) == state.lower()
     else:
-        assert told == (state.lower() if kind == states.ENDED else kind)
+        assert reported == (state.lower() if kind == states.ENDED else kind)
 
 
 @pytest.mark.parametrize("word", ["OUT_OF_ME+", "CANCELL+", "REQUEUE_H+", "SPECIA+"])
 def test_a_word_that_a_table_has_cut_is_still_known(word):
-    told = states.combine_states([word], listed=False)
+    reported = states.combine_states([word], listed=False)
     (name,) = [name for name in states.STATES if name.startswith(word[:-1])]
-    assert told == states.combine_states([name], listed=False)
+    assert reported == states.combine_states([name], listed=False)
 
 
 @pytest.mark.parametrize("word", ["HIBERNATING", "?", "RE+", "7", "+", "[red]x"])
@@ -73,9 +73,9 @@ def test_an_unknown_state_is_taken_for_alive_and_named(word, fake, capsys):
     fake.queue(word)
     assert fake.submit() == 0
     name = word.upper() if word == "+" else word.upper().rstrip("+")
-    said = f"the job 101 may be alive ({name}): dsgd-bench does not recognize"
-    assert said in capsys.readouterr().out
-    assert fake.sent() == 1
+    message = f"the job 101 may be alive ({name}): dsgd-bench does not recognize"
+    assert message in capsys.readouterr().out
+    assert fake.sbatch_calls() == 1
     assert dispatch.main(["status", "results/study"]) == 0
     assert f"may be alive ({name})" in capsys.readouterr().out
 
@@ -86,8 +86,8 @@ def test_what_may_go_on_or_come_back_is_not_sent_again(state, fake):
     assert fake.submit() == 0
     fake.queue(state)
     assert fake.submit() == 0
-    over = states.STATES[state][1] == states.ENDED
-    assert fake.sent() == (2 if over else 1)
+    ended = states.STATES[state][1] == states.ENDED
+    assert fake.sbatch_calls() == (2 if ended else 1)
 
 
 def test_a_preempted_job_is_over_once_the_queue_has_forgotten_it(fake, capsys):
@@ -100,11 +100,11 @@ def test_a_preempted_job_is_over_once_the_queue_has_forgotten_it(fake, capsys):
     (fake.folder / "accounts").write_text("101|PREEMPTED|x\n")
     assert list(queue.query_records(fake.records()).values()) == ["preempted"]
     assert fake.submit() == 0
-    assert fake.sent() == 2
+    assert fake.sbatch_calls() == 2
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "reported"),
     [
         (["COMPLETED", "RUNNING", "PENDING"], "running"),
         (["COMPLETED", "PREEMPTED", "PENDING"], "pending"),
@@ -116,5 +116,5 @@ def test_a_preempted_job_is_over_once_the_queue_has_forgotten_it(fake, capsys):
         ([], "gone"),
     ],
 )
-def test_of_several_elements_the_liveliest_counts(words, told):
-    assert states.combine_states(words, listed=True) == told
+def test_of_several_elements_the_liveliest_counts(words, reported):
+    assert states.combine_states(words, listed=True) == reported

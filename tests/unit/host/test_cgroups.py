@@ -13,7 +13,7 @@ V1 = "cgroup cgroup rw,{}"
 V2 = "cgroup2 cgroup2 rw,nsdelegate"
 
 
-class Tree:
+class FakeRoot:
     """A fake root directory with ``/proc`` and cgroups."""
 
     def __init__(self, root: Path) -> None:
@@ -46,7 +46,7 @@ class Tree:
 
 @pytest.fixture
 def tree(tmp_path):
-    return Tree(tmp_path)
+    return FakeRoot(tmp_path)
 
 
 def test_half_a_core_by_version_two(tree):

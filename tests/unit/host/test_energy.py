@@ -12,7 +12,7 @@ from dsgd_bench.fabric.step_timers import StepTimers
 from dsgd_bench.host import energy
 from tests.support import synthetic
 
-FULL = 1000
+COUNTER_RANGE = 1000
 
 DRIVER = """
 int nvmlInit_v2(void) { return 0; }
@@ -42,7 +42,9 @@ def system(tmp_path):
             folder = self.powercap / place
             folder.mkdir(parents=True, exist_ok=True)
             (folder / "name").write_text(f"{name}\n")
-            (folder / "max_energy_range_uj").write_text(f"{FULL * 1_000_000}\n")
+            (folder / "max_energy_range_uj").write_text(
+                f"{COUNTER_RANGE * 1_000_000}\n"
+            )
             (folder / "energy_uj").write_text(f"{int(used * 1e6)}\n")
 
         def meter(self, library="none.so"):
@@ -162,9 +164,9 @@ def test_a_gpu_run_without_nvml_reports_no_energy(system):
 
 def test_a_ledger_tells_what_was_used_since_the_clock_started():
     used = iter([100.0, 160.0])
-    ledger = StepTimers(lambda: 0.0, energy=lambda: next(used))
-    ledger.open()
-    assert ledger.drained()["energy"] == 60.0
+    timers = StepTimers(lambda: 0.0, energy=lambda: next(used))
+    timers.open()
+    assert timers.drained()["energy"] == 60.0
 
 
 @pytest.mark.parametrize("target", [0.5, None])

@@ -17,7 +17,19 @@ from dsgd_bench.study import launch, stale_segments, stopping
 
 PACKAGE = Path(environment.__file__).parent
 
-ODD = ("2(x1)", "-1", "1.5", "1e3", "x", " 4", "4\n", "²", "٤", "9" * 19, "9" * 5000)
+INVALID_VALUES = (
+    "2(x1)",
+    "-1",
+    "1.5",
+    "1e3",
+    "x",
+    " 4",
+    "4\n",
+    "²",
+    "٤",
+    "9" * 19,
+    "9" * 5000,
+)
 """Values that are not valid integers here, although Python accepts some of them."""
 
 STUDY = """
@@ -32,7 +44,7 @@ kind = "allreduce"
 
 
 @pytest.fixture(autouse=True)
-def clean(monkeypatch, tmp_path):
+def clean_environment(monkeypatch, tmp_path):
     """Unset all launcher variables and write a small study to the working folder."""
     for name in (
         *environment.INTEGER_VARIABLES,
@@ -59,20 +71,22 @@ def test_a_number_is_a_number():
 
 
 @pytest.mark.parametrize("name", environment.INTEGER_VARIABLES)
-@pytest.mark.parametrize("text", ODD, ids=range(len(ODD)))
+@pytest.mark.parametrize("text", INVALID_VALUES, ids=range(len(INVALID_VALUES)))
 def test_odd_environment_numbers_are_refused_by_name_before_anything_is_made(
     name, text, monkeypatch, capsys
 ):
     monkeypatch.setenv(name, text)
     assert dispatch.main(["run", "study.toml"]) == cli.USAGE_ERROR
-    said = capsys.readouterr().err
-    assert said.startswith(f"dsgd-bench: the environment variable {name} is '")
-    assert said.count("\n") == 1
-    assert len(said) < 300
+    message = capsys.readouterr().err
+    assert message.startswith(f"dsgd-bench: the environment variable {name} is '")
+    assert message.count("\n") == 1
+    assert len(message) < 300
     assert not Path("results").exists()
 
 
-@pytest.mark.parametrize("text", [text for text in ODD if text.strip() == text])
+@pytest.mark.parametrize(
+    "text", [text for text in INVALID_VALUES if text.strip() == text]
+)
 def test_an_odd_number_of_threads_is_refused_and_a_list_is_openmps(text, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", text)
     with pytest.raises(ConfigError, match="OMP_NUM_THREADS"):
@@ -104,10 +118,10 @@ def test_an_end_in_the_past_is_named_and_promises_nothing(ends, monkeypatch, cap
     monkeypatch.setenv("SLURM_JOB_ID", "5")
     monkeypatch.setenv(VARIABLES.end, ends)
     assert dispatch.main(["run", "study.toml"]) == cli.USAGE_ERROR
-    said = capsys.readouterr().err
-    assert f"{VARIABLES.end} is {ends} (" in said
-    assert "in the past" in said
-    assert "goes on" not in said
+    message = capsys.readouterr().err
+    assert f"{VARIABLES.end} is {ends} (" in message
+    assert "in the past" in message
+    assert "goes on" not in message
     assert not Path("results").exists()
 
 
@@ -136,7 +150,7 @@ def test_an_end_that_is_no_time_is_refused(ends, monkeypatch, capsys):
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ('[env]\n"A=B" = "1"', "env has the invalid environment variable name 'A=B'"),
         ('[env]\n"" = "1"', "env has the invalid environment variable name ''"),
@@ -148,27 +162,27 @@ def test_an_end_that_is_no_time_is_refused(ends, monkeypatch, capsys):
         ),
     ],
 )
-def test_odd_environment_names_in_a_machine_file_are_refused(text, said, tmp_path):
+def test_odd_environment_names_in_a_machine_file_are_refused(text, message, tmp_path):
     path = tmp_path / "machine.toml"
     path.write_text(text)
     with pytest.raises(ConfigError) as caught:
         read_machine(path)
-    assert str(caught.value).startswith(f"{path}: {said}")
+    assert str(caught.value).startswith(f"{path}: {message}")
     assert "\n" not in str(caught.value)
 
 
 # --- one function reads them all ---
 
-READS = {"environ", "getenv", "variables", "inherited"}
+ENVIRONMENT_NAMES = {"environ", "getenv", "variables", "inherited"}
 """Names that refer to the environment in this package."""
 
-TURNS = {"int", "float", "isdigit", "isdecimal", "isnumeric"}
+CONVERSIONS = {"int", "float", "isdigit", "isdecimal", "isnumeric"}
 """Functions that convert strings to numbers or test whether that is possible."""
 
-MAY = {"environment.py:read_integer"}
+ALLOWED_FUNCTIONS = {"environment.py:read_integer"}
 
 
-def names(tree):
+def referenced_names(tree):
     for node in ast.walk(tree):
         if isinstance(node, ast.Name):
             yield node.id
@@ -178,14 +192,14 @@ def names(tree):
             yield node.arg
 
 
-def calls(tree):
+def called_names(tree):
     for node in ast.walk(tree):
         if isinstance(node, ast.Call):
             function = node.func
             yield getattr(function, "id", None) or getattr(function, "attr", "")
 
 
-def functions(path):
+def function_nodes(path):
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.FunctionDef):
             yield node
@@ -196,9 +210,10 @@ def functions(path):
 )
 def test_only_one_function_makes_a_number_of_the_environment(path):
     """Static check: code that reads the environment must not parse numbers itself."""
-    found = {
+    matches = {
         f"{path.relative_to(PACKAGE)}:{function.name}"
-        for function in functions(path)
-        if READS & set(names(function)) and TURNS & set(calls(function))
+        for function in function_nodes(path)
+        if ENVIRONMENT_NAMES & set(referenced_names(function))
+        and CONVERSIONS & set(called_names(function))
     }
-    assert found <= MAY, "read it with environment.read_integer"
+    assert matches <= ALLOWED_FUNCTIONS, "read it with environment.read_integer"

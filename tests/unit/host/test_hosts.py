@@ -14,26 +14,31 @@ from dsgd_bench.spec.machine import LinksSpec, Machine
 from dsgd_bench.study import lock
 from dsgd_bench.study.rank_process import check_links
 
-A, TWIN = (
+NODE, SAME_NAME_NODE = (
     HostIdentity("node", "boot-1", "time:[1]"),
     HostIdentity("node", "boot-2", "time:[1]"),
 )
-SHIFTED = HostIdentity("node", "boot-1", "time:[2]")
+TIME_SHIFTED_NODE = HostIdentity("node", "boot-1", "time:[2]")
 
 
 def test_two_machines_of_one_name_are_two_hosts_with_two_clocks():
-    assert identity.unique_names([A, TWIN, A, TWIN]) == [
+    assert identity.unique_names([NODE, SAME_NAME_NODE, NODE, SAME_NAME_NODE]) == [
         "node",
         "node (2)",
         "node",
         "node (2)",
     ]
-    assert identity.clock_indices([A, TWIN, A, TWIN]) == [0, 1, 0, 1]
+    assert identity.clock_indices([NODE, SAME_NAME_NODE, NODE, SAME_NAME_NODE]) == [
+        0,
+        1,
+        0,
+        1,
+    ]
 
 
 def test_a_time_namespace_is_one_host_and_another_clock():
-    assert identity.unique_names([A, SHIFTED]) == ["node", "node"]
-    assert identity.clock_indices([A, SHIFTED, A]) == [0, 1, 0]
+    assert identity.unique_names([NODE, TIME_SHIFTED_NODE]) == ["node", "node"]
+    assert identity.clock_indices([NODE, TIME_SHIFTED_NODE, NODE]) == [0, 1, 0]
 
 
 def test_where_the_kernel_is_unknown_all_clocks_are_compared():
@@ -49,7 +54,7 @@ def test_this_process_shares_a_clock_with_itself():
     ]
 
 
-def place(host, kernel, cores="0-1"):
+def placement_on(host, kernel, cores="0-1"):
     return LocalPlacement(
         host=host, kernel=kernel, cpus=cores, cores=cores, threads=1, gpu=""
     )
@@ -59,7 +64,10 @@ def test_machines_of_one_name_are_two_nodes_and_share_no_core():
     known = [HostIdentity("node", "1")] * 2 + [HostIdentity("node", "2")] * 2
     names = identity.unique_names(known)
     places = combine_placements(
-        [place(name, host.kernel) for name, host in zip(names, known, strict=True)]
+        [
+            placement_on(name, host.kernel)
+            for name, host in zip(names, known, strict=True)
+        ]
     )
     assert [p.node for p in places] == [0, 0, 1, 1]
     assert [p.node_rank for p in places] == [0, 1, 0, 1]
@@ -67,13 +75,15 @@ def test_machines_of_one_name_are_two_nodes_and_share_no_core():
 
 
 def test_containers_on_one_kernel_are_hosts_of_their_own_that_share_cores():
-    places = combine_placements([place("c1", "1", "0"), place("c2", "1", "0")])
+    places = combine_placements(
+        [placement_on("c1", "1", "0"), placement_on("c2", "1", "0")]
+    )
     assert [p.node for p in places] == [0, 1]
     assert all(p.shares for p in places)
 
 
 @pytest.mark.parametrize(
-    ("written", "name", "meant"),
+    ("user_name", "name", "matches"),
     [
         ("node3", "node3", True),
         ("NODE3", "node3", True),
@@ -85,8 +95,8 @@ def test_containers_on_one_kernel_are_hosts_of_their_own_that_share_cores():
         ("", "node", False),
     ],
 )
-def test_a_name_means_a_host_whatever_its_case_and_domain(written, name, meant):
-    assert identity.matches_host(written, name) is meant
+def test_a_name_means_a_host_whatever_its_case_and_domain(user_name, name, matches):
+    assert identity.matches_host(user_name, name) is matches
 
 
 @pytest.mark.parametrize(
@@ -103,17 +113,19 @@ def test_a_list_of_nodes_is_read_as_slurm_writes_it(text, names):
     assert identity.expand_host_list(text) == names
 
 
-def machine(*names):
+def machine_with_links(*names):
     return Machine(links=LinksSpec(bandwidth=1e9, hosts=dict.fromkeys(names, 1e8)))
 
 
 def test_links_of_a_host_that_no_rank_is_on_are_refused(monkeypatch):
     monkeypatch.delenv("SLURM_JOB_NODELIST", raising=False)
-    check_links(machine("HOST1", "host2.site.org"), ["host1.site.org", "host2"])
+    check_links(
+        machine_with_links("HOST1", "host2.site.org"), ["host1.site.org", "host2"]
+    )
     with pytest.raises(ConfigError, match=r"lists host3, but .* host1, host2:"):
-        check_links(machine("host1", "host3"), ["host1", "host1", "host2"])
+        check_links(machine_with_links("host1", "host3"), ["host1", "host1", "host2"])
     monkeypatch.setenv("SLURM_JOB_NODELIST", "host[1-4]")  # host3 is allocated but idle
-    check_links(machine("host3"), ["host1", "host2"])
+    check_links(machine_with_links("host3"), ["host1", "host2"])
 
 
 def test_the_rates_of_links_are_those_of_the_hosts_that_are_meant():
@@ -131,10 +143,10 @@ def test_a_process_number_of_another_container_says_nothing_of_its_life(
     tmp_path, monkeypatch
 ):
     """The PID does not exist here, but is valid in the owner's PID namespace."""
-    claim = tmp_path / trial_folder.LEASE
+    lease = tmp_path / trial_folder.LEASE
     with monkeypatch.context() as there:
         there.setattr(identity, "read_namespace", lambda _: "pid:[1]")
         there.setattr(os, "getpid", lambda: 2**22 + 1)
-        claim.write_text(lock._current_owner().to_json())
-    assert lock._owner_may_be_alive(claim, has_host_lock=False)
-    assert not lock._owner_may_be_alive(claim, has_host_lock=True)
+        lease.write_text(lock._current_owner().to_json())
+    assert lock._owner_may_be_alive(lease, has_host_lock=False)
+    assert not lock._owner_may_be_alive(lease, has_host_lock=True)

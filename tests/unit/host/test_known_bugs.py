@@ -14,11 +14,11 @@ from dsgd_bench.host.mpi_bugs import (
 
 
 def issues(facts: MpiJobFacts) -> set[str]:
-    return {sentence.partition(": ")[0] for sentence in matching_bugs(facts)}
+    return {warning.partition(": ")[0] for warning in matching_bugs(facts)}
 
 
 @pytest.mark.parametrize(
-    ("library", "found"),
+    ("library", "result"),
     [
         ("MPICH Version:      5.0.2", ("mpich", (5, 0, 2))),
         ("MPICH Version:\t4.3.0rc2", ("mpich", (4, 3, 0))),
@@ -34,8 +34,8 @@ def issues(facts: MpiJobFacts) -> set[str]:
         ("some other library", ("unknown", ())),
     ],
 )
-def test_a_library_is_known_by_what_it_says_of_itself(library, found):
-    assert identify_library(library) == found
+def test_a_library_is_known_by_what_it_says_of_itself(library, result):
+    assert identify_library(library) == result
 
 
 @pytest.mark.parametrize(
@@ -89,17 +89,19 @@ def test_settings_that_cause_harm_are_named():
         "open-mpi/ompi#13064"
     }
     inject = {"MPIR_CVAR_CH4_OFI_ENABLE_INJECT": "0"}
-    (said,) = matching_bugs(MpiJobFacts("mpich", (5, 0, 2), nodes=2, variables=inject))
-    assert "MPIR_CVAR_CH4_OFI_ENABLE_INJECT" in said
+    (version_string,) = matching_bugs(
+        MpiJobFacts("mpich", (5, 0, 2), nodes=2, variables=inject)
+    )
+    assert "MPIR_CVAR_CH4_OFI_ENABLE_INJECT" in version_string
 
 
 def test_the_open_mpi_wheel_between_nodes_is_told_to_leave_ucx_out():
     wheel: dict[str, Any] = {"nodes": 2, "wheel": True}
-    (said,) = matching_bugs(MpiJobFacts("openmpi", (5, 0, 11), **wheel))
-    assert "OMPI_MCA_osc=^ucx" in said
-    mended = {"OMPI_MCA_osc": "^ucx"}
+    (version_string,) = matching_bugs(MpiJobFacts("openmpi", (5, 0, 11), **wheel))
+    assert "OMPI_MCA_osc=^ucx" in version_string
+    fixed = {"OMPI_MCA_osc": "^ucx"}
     assert (
-        matching_bugs(MpiJobFacts("openmpi", (5, 0, 11), variables=mended, **wheel))
+        matching_bugs(MpiJobFacts("openmpi", (5, 0, 11), variables=fixed, **wheel))
         == []
     )
 
@@ -131,7 +133,7 @@ def test_networks_are_known_by_their_devices(tmp_path):
 
 def test_a_plan_looks_at_the_wheel_of_its_environment(monkeypatch):
     monkeypatch.setattr(mpi_bugs, "installed_wheel", lambda: ("openmpi", (4, 1, 2)))
-    (said,) = mpi_bugs.bugs_of_planned_job(4, 1, {})
-    assert "4.1.5" in said
+    (version_string,) = mpi_bugs.bugs_of_planned_job(4, 1, {})
+    assert "4.1.5" in version_string
     monkeypatch.setattr(mpi_bugs, "installed_wheel", lambda: None)
     assert mpi_bugs.bugs_of_planned_job(4, 1, {}) == []

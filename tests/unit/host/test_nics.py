@@ -67,15 +67,15 @@ def test_what_the_system_does_not_tell_is_nan(system):
 
 
 def test_a_ledger_tells_what_devices_moved_since_the_clock_started():
-    said = iter([(100.0, 200.0), (160.0, 230.0)])
-    ledger = StepTimers(lambda: 0.0, lambda: next(said))
-    ledger.open()
-    ledger.traffic.sent(40)
-    ledger.close_step(loss=0.0, samples=1)
-    ledger.traffic.sent(15)
-    ledger.traffic.received(5)
+    reported = iter([(100.0, 200.0), (160.0, 230.0)])
+    timers = StepTimers(lambda: 0.0, lambda: next(reported))
+    timers.open()
+    timers.traffic.sent(40)
+    timers.close_step(loss=0.0, samples=1)
+    timers.traffic.sent(15)
+    timers.traffic.received(5)
     assert (
-        ledger.drained().items()
+        timers.drained().items()
         >= {
             "drain_bytes_out": 15,
             "drain_bytes_in": 5,
@@ -86,6 +86,6 @@ def test_a_ledger_tells_what_devices_moved_since_the_clock_started():
 
 
 def test_a_run_that_goes_on_after_a_stop_does_not_know_its_links():
-    ledger = StepTimers(lambda: 0.0, lambda: (1.0, 1.0))
-    ledger.open(step=3, elapsed=1.0)
-    assert math.isnan(ledger.drained()["link_bytes_out"])
+    timers = StepTimers(lambda: 0.0, lambda: (1.0, 1.0))
+    timers.open(step=3, elapsed=1.0)
+    assert math.isnan(timers.drained()["link_bytes_out"])

@@ -47,7 +47,7 @@ def test_ranks_share_cores_where_there_is_not_one_for_every_thread(
     assert oversubscribed_ranks(cores, threads) == sharing
 
 
-def place(
+def make_placement(
     host: str, cores: str, gpu: str = "", *, emulated: bool = False
 ) -> LocalPlacement:
     return LocalPlacement(
@@ -57,7 +57,12 @@ def place(
 
 def test_ranks_are_counted_on_every_node_and_only_those_that_share_are_marked():
     places = combine_placements(
-        [place("a", "0"), place("b", "0"), place("a", "1"), place("b", "0")]
+        [
+            make_placement("a", "0"),
+            make_placement("b", "0"),
+            make_placement("a", "1"),
+            make_placement("b", "0"),
+        ]
     )
     assert [p.node for p in places] == [0, 1, 0, 1]
     assert [p.node_rank for p in places] == [0, 0, 1, 1]
@@ -70,15 +75,25 @@ def test_ranks_are_counted_on_every_node_and_only_those_that_share_are_marked():
 
 
 def test_emulated_hosts_are_one_machine():
-    apart = [place("a", "0", emulated=True), place("b", "1", emulated=True)]
+    apart = [
+        make_placement("a", "0", emulated=True),
+        make_placement("b", "1", emulated=True),
+    ]
     assert not any(p.shares for p in combine_placements(apart))
-    same = [place("a", "0", emulated=True), place("b", "0", emulated=True)]
+    same = [
+        make_placement("a", "0", emulated=True),
+        make_placement("b", "0", emulated=True),
+    ]
     assert all(p.shares for p in combine_placements(same))
 
 
 def test_the_map_groups_ranks_of_a_node_that_have_the_same():
     places = combine_placements(
-        [place("a", "0-3"), place("a", "0-3"), place("b", "0", gpu="1")]
+        [
+            make_placement("a", "0-3"),
+            make_placement("a", "0-3"),
+            make_placement("b", "0", gpu="1"),
+        ]
     )
     assert placement.describe_nodes(places) == {
         "a": "ranks 0-1 on cpus 0-3",
@@ -99,17 +114,19 @@ def test_gpus_carry_their_pci_address(tmp_path):
 def test_a_process_knows_where_it_is(monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
-    found = placement.local_placement("me")
-    assert found.host == "me"
-    assert found.threads == 3
-    assert parse_cpu_list(found.cpus) == placement.allowed_cpus()
-    assert parse_cpu_list(found.cores) <= parse_cpu_list(found.cpus) | {
+    result = placement.local_placement("me")
+    assert result.host == "me"
+    assert result.threads == 3
+    assert parse_cpu_list(result.cpus) == placement.allowed_cpus()
+    assert parse_cpu_list(result.cores) <= parse_cpu_list(result.cpus) | {
         placement.core_of(cpu) for cpu in placement.allowed_cpus()
     }
 
 
 def test_a_trace_keeps_every_place_and_gives_it_back():
-    places = combine_placements([place("a", "0-3"), place("b", "0", gpu="1")])
+    places = combine_placements(
+        [make_placement("a", "0-3"), make_placement("b", "0", gpu="1")]
+    )
     written = json.loads(json.dumps(msgspec.to_builtins(places)))
     assert written[1] == {
         "host": "b",

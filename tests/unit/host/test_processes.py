@@ -14,24 +14,24 @@ from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import processes
 from tests.support import process_table
 
-SOON = 20.0
+TIMEOUT_SECONDS = 20.0
 """Timeout in seconds for events that should happen immediately."""
 
 
-def alive(pid: int) -> bool:
+def is_running(pid: int) -> bool:
     """Return whether a process is running; zombies do not count."""
     return process_table.read(pid) is not None
 
 
-def wait_until(happened) -> bool:
-    end = time.monotonic() + SOON
-    while not (done := happened()) and time.monotonic() < end:
+def wait_until(condition) -> bool:
+    end = time.monotonic() + TIMEOUT_SECONDS
+    while not (done := condition()) and time.monotonic() < end:
         time.sleep(0.02)
     return done
 
 
-def gone(pids: list[int]) -> bool:
-    return wait_until(lambda: not any(map(alive, pids)))
+def wait_until_exited(pids: list[int]) -> bool:
+    return wait_until(lambda: not any(map(is_running, pids)))
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ def test_a_log_that_cannot_be_written_is_one_sentence(tmp_path):
         processes.run(["true"], os.environ, tmp_path / "missing" / "log.txt")
 
 
-def family_of_sleepers(extra: str = "") -> list[str]:
+def spawn_sleepers_command(extra: str = "") -> list[str]:
     """Return a command that starts two children, one of them in a new session."""
     script = f"{extra} sleep 600 & echo $!; setsid sleep 600 & echo $!; echo $$; wait"
     return ["sh", "-c", script]
@@ -97,14 +97,16 @@ def listen_then_stop(pids: list[int]):
 
 
 @pytest.mark.skipif(not Path("/proc/self/environ").exists(), reason="needs /proc")
-@pytest.mark.parametrize("deaf", ["", "trap '' TERM;"])
+@pytest.mark.parametrize("ignores_sigterm", ["", "trap '' TERM;"])
 @pytest.mark.slow
-def test_an_exception_ends_all_children_even_deaf_ones_in_other_sessions(log, deaf):
+def test_an_exception_ends_all_children_even_deaf_ones_in_other_sessions(
+    log, ignores_sigterm
+):
     pids: list[int] = []
-    command = family_of_sleepers(deaf)
+    command = spawn_sleepers_command(ignores_sigterm)
     with pytest.raises(StopError):
         processes.run(command, os.environ, log, listen_then_stop(pids), timeout=0.5)
-    assert gone(pids)
+    assert wait_until_exited(pids)
 
 
 def test_children_that_outlive_their_parent_are_ended(log):
@@ -112,7 +114,7 @@ def test_children_that_outlive_their_parent_are_ended(log):
     child = "setsid sh -c 'echo $$; while :; do sleep 1; done'"
     command = ["sh", "-c", f"{{ {child} & }} | head -n 1"]
     assert processes.run(command, os.environ, log) == 0
-    assert gone([int(log.read_text())])
+    assert wait_until_exited([int(log.read_text())])
 
 
 def test_other_launches_are_left_alone(log, tmp_path):
@@ -122,7 +124,7 @@ def test_other_launches_are_left_alone(log, tmp_path):
     )
     try:
         processes.run(["true"], os.environ, log)
-        assert alive(other.pid)
+        assert is_running(other.pid)
     finally:
         other.kill()
         other.wait()
@@ -130,13 +132,13 @@ def test_other_launches_are_left_alone(log, tmp_path):
 
 def test_what_a_killed_run_has_left_is_ended_by_the_next_one(log):
     """The launcher ignores its parent-death signal."""
-    deaf = family_of_sleepers("trap '' TERM;")
+    ignores_sigterm = spawn_sleepers_command("trap '' TERM;")
     script = textwrap.dedent(
         f"""
         import os
         from pathlib import Path
         from dsgd_bench.host import processes
-        processes.run({deaf!r}, os.environ, Path({str(log)!r}))
+        processes.run({ignores_sigterm!r}, os.environ, Path({str(log)!r}))
         """
     )
     runner = subprocess.Popen([sys.executable, "-c", script])
@@ -147,7 +149,7 @@ def test_what_a_killed_run_has_left_is_ended_by_the_next_one(log):
         runner.wait()
     pids = [int(word) for word in log.read_text().split()]
     processes.run(["true"], os.environ, log)
-    assert gone(pids)
+    assert wait_until_exited(pids)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
@@ -162,7 +164,7 @@ def test_an_interrupted_run_leaves_no_orphans_and_says_it_was_interrupted(log, n
         signal.signal(signal.SIGINT, signal.default_int_handler)
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
         try:
-            processes.run({family_of_sleepers()!r}, os.environ, Path({str(log)!r}))
+            processes.run({spawn_sleepers_command()!r}, os.environ, Path({str(log)!r}))
         except KeyboardInterrupt:
             sys.exit(130)
         """
@@ -171,10 +173,10 @@ def test_an_interrupted_run_leaves_no_orphans_and_says_it_was_interrupted(log, n
     try:
         assert wait_until(lambda: log.exists() and len(log.read_text().split()) == 3)
         pids = [int(word) for word in log.read_text().split()]
-        assert all(map(alive, pids))
+        assert all(map(is_running, pids))
         runner.send_signal(number)
-        assert runner.wait(SOON) == 130
-        assert gone(pids)
+        assert runner.wait(TIMEOUT_SECONDS) == 130
+        assert wait_until_exited(pids)
     finally:
         runner.kill()
         runner.wait()

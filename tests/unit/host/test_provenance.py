@@ -106,14 +106,14 @@ def test_no_mpi_library_is_loaded_or_reported_without_mpi():
 )
 def test_the_mpi_library_is_found_by_its_mapping(monkeypatch, line, path):
     monkeypatch.setattr(Path, "read_text", lambda self, **_: line + "\n")
-    found = environment.libmpi_path()
-    assert found is None if path is None else path in found
+    result = environment.libmpi_path()
+    assert result is None if path is None else path in result
 
 
-def git(folder: Path, *words: str) -> None:
+def git(folder: Path, *arguments: str) -> None:
     identity = ["-c", "user.name=A", "-c", "user.email=a@b"]
     subprocess.run(
-        ["git", *identity, *words], cwd=folder, check=True, capture_output=True
+        ["git", *identity, *arguments], cwd=folder, check=True, capture_output=True
     )
 
 
@@ -130,9 +130,9 @@ def checkout(tmp_path):
 
 
 def test_a_clean_checkout_is_its_commit(checkout):
-    found = provenance.git_commit(checkout)
-    assert re.fullmatch("[0-9a-f]{40}", found.hash)
-    assert found.dirty is False
+    result = provenance.git_commit(checkout)
+    assert re.fullmatch("[0-9a-f]{40}", result.hash)
+    assert result.dirty is False
 
 
 def test_a_changed_checkout_is_dirty(checkout):

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.skipif(
     sys.platform != "linux", reason="only Linux tells in /proc who uses a file"
 )
 
-on_the_whole_machine = pytest.mark.skipif(
+needs_all_processes_visible = pytest.mark.skipif(
     not shared_memory.sees_all_processes(),
     reason="this container does not see all processes of its machine",
 )
@@ -47,7 +47,7 @@ def shm(tmp_path):
     return tmp_path
 
 
-def start(
+def start_rank(
     folder: Path, stage: str, *name: str, code: str = RANK
 ) -> subprocess.Popen[bytes]:
     rank = subprocess.Popen(
@@ -58,7 +58,7 @@ def start(
     return rank
 
 
-def end(rank: subprocess.Popen[bytes]) -> None:
+def stop_rank(rank: subprocess.Popen[bytes]) -> None:
     rank.kill()
     rank.wait()
     assert rank.stdout is not None
@@ -70,17 +70,17 @@ def names(folder: Path) -> set[str]:
 
 
 def test_what_a_killed_rank_had_mapped_is_removed_once_it_is_dead(shm):
-    rank = start(shm, "recorded")
+    rank = start_rank(shm, "recorded")
     try:
         assert shared_memory.remove_leftovers(shm) == []
         assert "mpich_shm_ours_0" in names(shm)
     finally:
-        end(rank)
+        stop_rank(rank)
     assert shared_memory.remove_leftovers(shm) == [str(shm / "mpich_shm_ours_0")]
     assert names(shm) == {"mpich_shm_another_0"}
 
 
-@on_the_whole_machine
+@needs_all_processes_visible
 @pytest.mark.parametrize(
     ("stage", "name"),
     [
@@ -96,13 +96,13 @@ def test_what_a_killed_rank_had_mapped_is_removed_once_it_is_dead(shm):
 )
 @pytest.mark.slow
 def test_a_file_that_a_killed_rank_had_not_yet_noted_is_removed(shm, stage, name):
-    end(start(shm, stage, name))
+    stop_rank(start_rank(shm, stage, name))
     assert shared_memory.remove_leftovers(shm) == [str(shm / name)]
     assert names(shm) == {"mpich_shm_another_0"}
 
 
 def test_files_that_no_note_names_stay_if_old_in_use_or_not_of_a_window(shm):
-    end(start(shm, "allocating", "precious"))
+    stop_rank(start_rank(shm, "allocating", "precious"))
     (shm / "mpich_shm_another_0").rename(shm / "Intel_MPI_old")
     (shm / "mpich_shm_new_0").touch()
     with (shm / "Intel_MPI_in_use").open("wb"):
@@ -111,7 +111,7 @@ def test_files_that_no_note_names_stay_if_old_in_use_or_not_of_a_window(shm):
 
 def test_a_container_removes_only_what_a_note_names(shm, monkeypatch):
     monkeypatch.setattr(shared_memory, "sees_all_processes", lambda: False)
-    end(start(shm, "recorded"))
+    stop_rank(start_rank(shm, "recorded"))
     (shm / "Intel_MPI_another").touch()
     assert shared_memory.remove_leftovers(shm) == [str(shm / "mpich_shm_ours_0")]
 
@@ -125,7 +125,7 @@ for limit in resource.RLIMIT_CORE, resource.RLIMIT_FSIZE:
 shared_memory.update_record(folder)
 """
     code = RANK.replace("time.sleep(60)", killed_by_writing)
-    with start(shm, "recorded", code=code) as rank:
+    with start_rank(shm, "recorded", code=code) as rank:
         assert rank.wait() == -signal.SIGXFSZ
     shared_memory.remove_leftovers(shm)
     assert names(shm) == {"mpich_shm_another_0"}
@@ -133,7 +133,7 @@ shared_memory.update_record(folder)
 
 @pytest.mark.slow
 def test_a_rank_is_dead_while_the_kernel_still_frees_its_memory(shm):
-    with start(shm, "recorded", code="model = b'x' * 2**29" + RANK) as rank:
+    with start_rank(shm, "recorded", code="model = b'x' * 2**29" + RANK) as rank:
         rank.kill()
         with suppress(OSError):  # the launcher waits only this long for its ranks
             while Path(f"/proc/{rank.pid}/environ").read_bytes():
@@ -143,19 +143,19 @@ def test_a_rank_is_dead_while_the_kernel_still_frees_its_memory(shm):
 
 
 def test_what_a_living_process_uses_stays_though_a_dead_one_names_it(shm):
-    dead, living = start(shm, "recorded"), start(shm, "recorded")
-    end(dead)
+    dead, living = start_rank(shm, "recorded"), start_rank(shm, "recorded")
+    stop_rank(dead)
     try:
         shared_memory.remove_leftovers(shm)
         assert "mpich_shm_ours_0" in names(shm)
     finally:
-        end(living)
+        stop_rank(living)
     shared_memory.remove_leftovers(shm)
     assert names(shm) == {"mpich_shm_another_0"}
 
 
 def test_a_file_that_took_the_name_meanwhile_is_not_ours(shm):
-    end(start(shm, "recorded"))
+    stop_rank(start_rank(shm, "recorded"))
     ours, new = shm / "mpich_shm_ours_0", shm / "new"
     new.write_bytes(b"of another program")
     new.replace(ours)
@@ -163,9 +163,9 @@ def test_a_file_that_took_the_name_meanwhile_is_not_ours(shm):
     assert ours.read_bytes() == b"of another program"
 
 
-def forged(shm: Path, **changes: object) -> Path:
+def write_dead_rank_record(shm: Path, **changes: object) -> Path:
     """Write the record of a dead rank, with the given changes."""
-    end(start(shm, "recorded"))
+    stop_rank(start_rank(shm, "recorded"))
     (place,) = shm.glob(shared_memory.RECORD_PREFIX + "*")
     place.write_text(json.dumps(json.loads(place.read_text()) | changes))
     return place
@@ -175,7 +175,7 @@ def forged(shm: Path, **changes: object) -> Path:
     "changes", [{"kernel": "another boot"}, {"processes": "pid:[1]"}, {"more": 1}]
 )
 def test_notes_from_elsewhere_are_left_alone(shm, changes):
-    place = forged(shm, **changes)
+    place = write_dead_rank_record(shm, **changes)
     assert shared_memory.remove_leftovers(shm) == []
     assert place.exists()
     assert (shm / "mpich_shm_ours_0").exists()
@@ -193,7 +193,7 @@ def test_a_note_names_nothing_outside_of_shared_memory(shm, tmp_path_factory):
     other = tmp_path_factory.mktemp("other") / "precious"
     other.write_text("kept")
     status = other.stat()
-    forged(shm, files=[[str(other), status.st_dev, status.st_ino]])
+    write_dead_rank_record(shm, files=[[str(other), status.st_dev, status.st_ino]])
     shared_memory.remove_leftovers(shm)
     assert other.read_text() == "kept"
 
@@ -210,7 +210,7 @@ def test_the_folder_of_a_killed_launcher_of_open_mpi_is_removed(
     for session in sessions:
         session.mkdir()
         (session / "file").touch()
-        forged(shm, session=str(session))
+        write_dead_rank_record(shm, session=str(session))
         shared_memory.remove_leftovers(shm)
     assert [session.exists() for session in sessions] == [False, True, True]
 

@@ -29,7 +29,7 @@ def make_device_link(path):
     path.symlink_to("/dev/zero")
 
 
-OTHERS = pytest.mark.parametrize(
+each_special_file = pytest.mark.parametrize(
     ("make", "said"),
     [
         (make_fifo, "a FIFO"),
@@ -39,18 +39,18 @@ OTHERS = pytest.mark.parametrize(
 )
 
 
-@OTHERS
-def test_what_is_no_file_is_never_read_nor_waited_for(tmp_path, make, said):
+@each_special_file
+def test_what_is_no_file_is_never_read_nor_waited_for(tmp_path, make, message):
     make(tmp_path / "it")
-    with pytest.raises(OSError, match=f"it is {said}, not a file"):
+    with pytest.raises(OSError, match=f"it is {message}, not a file"):
         files.read_text(tmp_path / "it")
 
 
-@OTHERS
-def test_what_is_no_file_is_never_replaced(tmp_path, make, said):
+@each_special_file
+def test_what_is_no_file_is_never_replaced(tmp_path, make, message):
     make(tmp_path / "it")
     before = (tmp_path / "it").lstat().st_mode
-    with pytest.raises(OSError, match=f"it is {said}, not a file"):
+    with pytest.raises(OSError, match=f"it is {message}, not a file"):
         files.write_text(tmp_path / "it", "new")
     assert (tmp_path / "it").lstat().st_mode == before
     assert names_in(tmp_path) == ["it"]

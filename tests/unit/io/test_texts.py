@@ -28,7 +28,7 @@ kind = "allreduce"
 
 
 @pytest.fixture
-def refusal(tmp_path):
+def error_message(tmp_path):
     """Return a function that gives the error message for an invalid study."""
 
     def read(content: bytes | str, overrides=()) -> str:
@@ -36,17 +36,17 @@ def refusal(tmp_path):
         path.write_bytes(content if isinstance(content, bytes) else content.encode())
         with pytest.raises(ConfigError) as caught:
             config.read_study(path, overrides)
-        said = str(caught.value)
-        assert said.startswith(str(path))
-        assert "\n" not in said
-        assert len(said) < 500
-        return said
+        message = str(caught.value)
+        assert message.startswith(str(path))
+        assert "\n" not in message
+        assert len(message) < 500
+        return message
 
     return read
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "message"),
     [
         (STUDY.encode("utf-16"), "the file is UTF-16: save it as UTF-8"),
         (b"\xfe\xff" + STUDY.encode("utf-16-be"), "the file is UTF-16"),
@@ -60,8 +60,8 @@ def refusal(tmp_path):
         ),
     ],
 )
-def test_what_is_not_utf_8_is_named(refusal, content, said):
-    assert said in refusal(content)
+def test_what_is_not_utf_8_is_named(error_message, content, message):
+    assert message in error_message(content)
 
 
 def test_a_mark_before_utf_8_is_no_fault(tmp_path):
@@ -75,7 +75,7 @@ DEEP = "[" * 2000 + "]" * 2000
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         (
             f"seed = {NINES}",
@@ -90,18 +90,18 @@ DEEP = "[" * 2000 + "]" * 2000
         ("seed = 1.0e3", "study.seed is 1000.0 but must be an integer"),
     ],
 )
-def test_big_numbers_and_deep_brackets_are_refused_by_key(refusal, line, said):
+def test_big_numbers_and_deep_brackets_are_refused_by_key(error_message, line, message):
     text = STUDY.replace("ranks = 2", f"ranks = 2\n{line}")
-    assert said in refusal(text)
+    assert message in error_message(text)
 
 
 @pytest.mark.parametrize("change", [f"study.seed={NINES}", f"study.zip={DEEP}"])
-def test_big_numbers_in_an_override_are_refused_by_key(refusal, change):
-    assert f"the override {change[:20]}" in refusal(STUDY, [change])
+def test_big_numbers_in_an_override_are_refused_by_key(error_message, change):
+    assert f"the override {change[:20]}" in error_message(STUDY, [change])
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
         (["study.ranks=100000000000000000000"], "study.ranks is 1000000000000"),
         (["study.repeats=1000000000"], "study.repeats is 1000000000 but must be"),
@@ -112,27 +112,29 @@ def test_big_numbers_in_an_override_are_refused_by_key(refusal, change):
         (["problem.kind=\"a\\u0000b\""], "problem.kind contains a NUL character"),
     ],
 )  # fmt: skip
-def test_big_numbers_are_refused_with_both_ends(refusal, changes, said):
-    assert said in refusal(STUDY, changes)
+def test_big_numbers_are_refused_with_both_ends(error_message, changes, message):
+    assert message in error_message(STUDY, changes)
 
 
-def test_a_sweep_of_a_billion_trials_is_counted_and_refused(refusal):
+def test_a_sweep_of_a_billion_trials_is_counted_and_refused(error_message):
     thousand = list(range(1, 1001))
     changes = [
         f"optimizer.lr={thousand}",
         f"optimizer.weight_decay={thousand}",
         "study.repeats=1000",
     ]
-    said = refusal(STUDY, changes)
-    assert "the study has 1,000,000,000 trials" in said
-    assert "optimizer.lr, optimizer.weight_decay, study.repeats = 1000" in said
-    assert "limit is 10,000" in said
+    message = error_message(STUDY, changes)
+    assert "the study has 1,000,000,000 trials" in message
+    assert "optimizer.lr, optimizer.weight_decay, study.repeats = 1000" in message
+    assert "limit is 10,000" in message
 
 
-def test_alternatives_that_explode_are_counted_and_refused(refusal):
+def test_alternatives_that_explode_are_counted_and_refused(error_message):
     two = "[{kind = 'none'}, {kind = 'none'}]"
     tables = "\n".join(f"t{k} = {two}" for k in range(60))
-    assert "more than 10^15 trials" in refusal(f"{STUDY}[problem.tables]\n{tables}\n")
+    assert "more than 10^15 trials" in error_message(
+        f"{STUDY}[problem.tables]\n{tables}\n"
+    )
 
 
 @pytest.mark.parametrize("kind", ["folder", "FIFO", "device"])
@@ -166,7 +168,7 @@ def test_a_name_that_no_file_can_have_is_refused(tmp_path):
         config.read_study(tmp_path / long)
 
 
-def through_a_pipe(content: bytes) -> str:
+def read_through_pipe(content: bytes) -> str:
     """Read through a pipe, as with a shell's process substitution <(...)."""
     out, into = os.pipe()
 
@@ -184,9 +186,9 @@ def through_a_pipe(content: bytes) -> str:
 
 
 def test_a_pipe_of_a_shell_is_read_to_its_end_and_no_further_than_the_limit():
-    assert through_a_pipe(STUDY.encode() * 1000) == STUDY * 1000
+    assert read_through_pipe(STUDY.encode() * 1000) == STUDY * 1000
     with pytest.raises(ConfigError, match="it has more than"):
-        through_a_pipe(b"#" * (2 * user_text.MAX_FILE_BYTES))
+        read_through_pipe(b"#" * (2 * user_text.MAX_FILE_BYTES))
 
 
 def test_a_pipe_that_says_nothing_is_given_up(monkeypatch):
@@ -198,7 +200,7 @@ def test_a_pipe_that_says_nothing_is_given_up(monkeypatch):
     os.close(into)
 
 
-@pytest.mark.parametrize("words", [
+@pytest.mark.parametrize("arguments", [
     ["simulate", "STUDY", "--seed", "18446744073709551616"],
     ["simulate", "STUDY", "--seed", NINES],
     ["simulate", "STUDY", "--ranks", "100000000000000000000"],
@@ -214,11 +216,13 @@ def test_a_pipe_that_says_nothing_is_given_up(monkeypatch):
     ["bench", "recording", "-n", "100000000000000000000"],
     ["probe", "-i", NINES],
 ])  # fmt: skip
-def test_big_numbers_on_the_command_line_are_refused(words, command, tmp_path):
+def test_big_numbers_on_the_command_line_are_refused(arguments, command, tmp_path):
     (tmp_path / "study.toml").write_text(STUDY)
-    status, said = command(*(word.replace("STUDY", "study.toml") for word in words))
-    last = said.splitlines()[-1]
+    status, message = command(
+        *(word.replace("STUDY", "study.toml") for word in arguments)
+    )
+    last = message.splitlines()[-1]
     assert status == 2
-    assert words[-2] in last
+    assert arguments[-2] in last
     assert len(last) < 300
     assert sorted(p.name for p in tmp_path.iterdir()) == ["study.toml"]

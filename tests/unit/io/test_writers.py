@@ -23,7 +23,7 @@ from tests.unit.spec.test_profile import a_profile
 
 
 @pytest.fixture(scope="module")
-def finished(tmp_path_factory):
+def finished_trial(tmp_path_factory):
     """Return the folder of one trial, its shards and its trace."""
     folder = tmp_path_factory.mktemp("finished")
     of = synthetic.make_trial("adpsgd", seconds=0.2, target=None)
@@ -31,44 +31,44 @@ def finished(tmp_path_factory):
     return folder
 
 
-def profile(path, _):
+def write_profile(path, _):
     a_profile().write(path)
 
 
-def job(path, _):
+def write_job(path, _):
     Job("toy", synthetic.make_trial(), Machine()).write(path)
 
 
-def replay_json(path, finished):
+def write_replay_json(path, finished):
     replays.write_json(path, whatif.analyze_run(finished / "trace.h5"))
 
 
-def replay_figure(path, finished):
+def write_replay_figure(path, finished):
     figure.write(path, whatif.analyze_run(finished / "trace.h5"))
 
 
-def bench_json(path, _):
+def write_bench_json(path, _):
     output.write_json(path, "dsgd-bench", {}, [])
 
 
-def merged(path, finished):
+def write_merged_trace(path, finished):
     for shard in finished.glob("rank-*.h5"):
         shutil.copy(shard, path.parent)
     trace.merge(path.parent)
 
 
-def record(path, _):
+def write_job_record(path, _):
     JobRecord("7", "now", 4, 1, 1, "1:00", ()).write(path.parent)
 
 
 WRITERS = {
-    "profile.json": profile,
-    "job.json": job,
-    "replay.json": replay_json,
-    "replay.png": replay_figure,
-    "bench.json": bench_json,
-    "trace.h5": merged,
-    RECORD_FILE: record,
+    "profile.json": write_profile,
+    "job.json": write_job,
+    "replay.json": write_replay_json,
+    "replay.png": write_replay_figure,
+    "bench.json": write_bench_json,
+    "trace.h5": write_merged_trace,
+    RECORD_FILE: write_job_record,
 }
 
 
@@ -90,23 +90,23 @@ each_writer = pytest.mark.parametrize("name", WRITERS)
 @each_writer
 @pytest.mark.parametrize("make", [fifo, folder, device])
 @pytest.mark.slow
-def test_no_writer_replaces_what_is_no_file(tmp_path, finished, name, make):
+def test_no_writer_replaces_what_is_no_file(tmp_path, finished_trial, name, make):
     make(tmp_path / name)
     before = (tmp_path / name).lstat().st_mode
     with pytest.raises((DsgdError, OSError), match="not a file"):
-        WRITERS[name](tmp_path / name, finished)
+        WRITERS[name](tmp_path / name, finished_trial)
     assert (tmp_path / name).lstat().st_mode == before
     assert not list(tmp_path.glob(".*")), "nothing half-written is left"
 
 
 @each_writer
 @pytest.mark.slow
-def test_every_writer_writes_through_a_link_to_a_file(tmp_path, finished, name):
+def test_every_writer_writes_through_a_link_to_a_file(tmp_path, finished_trial, name):
     target = tmp_path / "far" / "file"
     target.parent.mkdir()
     target.write_text("old")
     (tmp_path / name).symlink_to(target)
-    WRITERS[name](tmp_path / name, finished)
+    WRITERS[name](tmp_path / name, finished_trial)
     assert (tmp_path / name).is_symlink()
     assert target.stat().st_size > 10
     assert [path.name for path in target.parent.iterdir()] == ["file"]
@@ -139,7 +139,7 @@ def test_a_report_replaces_no_text_that_no_report_has_written(tmp_path, few_figu
     out.mkdir()
     for name in FILE_SIGNATURES:
         (out / name).write_text(f"The study of {name}\n")
-    written = everything(tmp_path / "results").write(out)
+    written = full_report(tmp_path / "results").write(out)
     for name in FILE_SIGNATURES:
         assert (out / name).read_text() == f"The study of {name}\n"
     (remark,) = written.remarks
@@ -151,17 +151,17 @@ def test_a_report_replaces_no_text_that_no_report_has_written(tmp_path, few_figu
 
 @pytest.mark.slow
 def test_a_report_replaces_the_one_before_and_empty_files(tmp_path, few_figures):
-    found, out = everything(tmp_path / "results"), tmp_path / "out"
+    result, out = full_report(tmp_path / "results"), tmp_path / "out"
     out.mkdir()
     for name in FILE_SIGNATURES:
         (out / name).touch()
     for _ in range(2):
-        written = found.write(out)
+        written = result.write(out)
         assert written.complete, written.remarks
         assert {path.name for path in written.files} >= FILE_SIGNATURES.keys()
 
 
-def everything(folder):
+def full_report(folder):
     """Return a report with every kind of file, including servers and simulations."""
     measured = measured_trace("asgd")
     for each in (measured, simulation_of(measured)):

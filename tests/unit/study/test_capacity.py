@@ -30,7 +30,7 @@ def study(tmp_path):
 
 
 @pytest.fixture
-def cores(monkeypatch):
+def set_cores(monkeypatch):
     """Return a function that sets this machine's core count and CPU quota."""
 
     def give(count, quota=None):
@@ -42,37 +42,37 @@ def cores(monkeypatch):
 
 
 @pytest.fixture
-def room(monkeypatch):
+def set_free_shm(monkeypatch):
     """Return a function that sets the free space in /dev/shm, in MiB."""
 
     def leave(mib):
-        found = SimpleNamespace(f_bavail=mib, f_frsize=shared_memory.MIB)
-        monkeypatch.setattr(shared_memory.os, "statvfs", lambda _: found)
+        result = SimpleNamespace(f_bavail=mib, f_frsize=shared_memory.MIB)
+        monkeypatch.setattr(shared_memory.os, "statvfs", lambda _: result)
 
     return leave
 
 
-def test_half_a_core_is_as_crowded_as_one(cores):
-    cores(2)
+def test_half_a_core_is_as_crowded_as_one(set_cores):
+    set_cores(2)
     assert capacity.oversubscription_warning(2, Machine()) == ""
-    cores(1)
+    set_cores(1)
     assert capacity.oversubscription_warning(2, Machine()).startswith(
         "2 ranks on 1 cores: the cores"
     )
-    cores(2, 0.5)
-    said = capacity.oversubscription_warning(2, Machine())
-    assert said.startswith("2 ranks on 0.5 cores (cgroup CPU quota: 0.5): the cores")
+    set_cores(2, 0.5)
+    message = capacity.oversubscription_warning(2, Machine())
+    assert message.startswith("2 ranks on 0.5 cores (cgroup CPU quota: 0.5): the cores")
     assert launch.oversubscribes_cores(1, Machine())
 
 
-def test_a_quota_beyond_the_cores_adds_none(cores):
-    cores(2, 16.0)
+def test_a_quota_beyond_the_cores_adds_none(set_cores):
+    set_cores(2, 16.0)
     assert provenance.usable_cores() == 2
 
 
-def test_a_plan_names_what_there_is_too_little_of(study, cores, room):
-    cores(2, 0.5)
-    room(8)
+def test_a_plan_names_what_there_is_too_little_of(study, set_cores, set_free_shm):
+    set_cores(2, 0.5)
+    set_free_shm(8)
     crowded, small = plan.capacity_warnings(study, Machine())
     assert crowded.startswith("4 ranks on 0.5 cores")
     # 4 ranks, a model of 1 MiB (float32) each
@@ -81,16 +81,18 @@ def test_a_plan_names_what_there_is_too_little_of(study, cores, room):
     assert "8.0 MiB free" in small
 
 
-def test_a_plan_of_ranks_elsewhere_says_nothing_of_this_machine(study, cores, room):
-    cores(1)
-    room(1)
+def test_a_plan_of_ranks_elsewhere_says_nothing_of_this_machine(
+    study, set_cores, set_free_shm
+):
+    set_cores(1)
+    set_free_shm(1)
     assert (
         plan.capacity_warnings(study, Machine(launcher=("srun", "-n", "{ranks}"))) == []
     )
 
 
 @pytest.mark.parametrize(
-    ("status", "said", "killed"),
+    ("status", "message", "killed"),
     [
         (7, "", True),
         (-7, "", True),
@@ -103,5 +105,5 @@ def test_a_plan_of_ranks_elsewhere_says_nothing_of_this_machine(study, cores, ro
         (137, "", False),
     ],
 )
-def test_the_ends_of_ranks_without_shared_memory_are_known(status, said, killed):
-    assert capacity.indicates_full_shared_memory(status, [said]) is killed
+def test_the_ends_of_ranks_without_shared_memory_are_known(status, message, killed):
+    assert capacity.indicates_full_shared_memory(status, [message]) is killed

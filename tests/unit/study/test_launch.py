@@ -12,7 +12,7 @@ from dsgd_bench.host import provenance
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
 
-ANSWERS = {
+VERSION_OUTPUTS = {
     "mpich": "HYDRA build details:\n    Version:    5.0.2",
     "openmpi": "mpiexec (Open MPI) 5.0.11",
     "intel": "Intel(R) MPI Library for Linux* OS, Version 2021.18.1 Build 20260626",
@@ -26,7 +26,7 @@ def mpiexec(folder: Path, family: str) -> Path:
     """Write a fake mpiexec that only prints its version."""
     folder.mkdir(exist_ok=True)
     path = folder / "mpiexec"
-    path.write_text(f"#!/bin/sh\ncat <<'END'\n{ANSWERS[family]}\nEND\n")
+    path.write_text(f"#!/bin/sh\ncat <<'END'\n{VERSION_OUTPUTS[family]}\nEND\n")
     path.chmod(path.stat().st_mode | stat.S_IXUSR)
     return path
 
@@ -44,7 +44,7 @@ def host(tmp_path, monkeypatch):
     return with_library
 
 
-@pytest.mark.parametrize("family", ANSWERS)
+@pytest.mark.parametrize("family", VERSION_OUTPUTS)
 def test_the_family_is_what_the_launcher_says_it_is(host, family):
     program, _ = host(family)
     assert launch.mpi_family(program) == family
@@ -54,26 +54,26 @@ def test_a_launcher_that_cannot_be_asked_belongs_to_no_family(tmp_path):
     assert launch.mpi_family(str(tmp_path / "mpiexec")) == "unknown"
 
 
-@pytest.mark.parametrize("family", ANSWERS)
+@pytest.mark.parametrize("family", VERSION_OUTPUTS)
 @pytest.mark.parametrize("ranks", [1, 2])
 def test_ranks_with_a_core_each_get_the_machine_files_words_only(host, family, ranks):
     program, python = host(family)
-    words = launch.trial_command(TRIAL, ranks, Machine(), python)
-    assert words == [program, "-n", str(ranks), python, *WORKER]
+    arguments = launch.trial_command(TRIAL, ranks, Machine(), python)
+    assert arguments == [program, "-n", str(ranks), python, *WORKER]
 
 
 @pytest.mark.parametrize("family", ["mpich", "intel", "unknown"])
 def test_most_libraries_share_cores_without_being_told(host, family):
     program, python = host(family)
-    words = launch.trial_command(TRIAL, 16, Machine(), python)
-    assert words == [program, "-n", "16", python, *WORKER]
+    arguments = launch.trial_command(TRIAL, 16, Machine(), python)
+    assert arguments == [program, "-n", "16", python, *WORKER]
 
 
 def test_open_mpi_must_be_allowed_to_share_cores(host):
     program, python = host("openmpi")
-    words = launch.trial_command(TRIAL, 16, Machine(), python)
+    arguments = launch.trial_command(TRIAL, 16, Machine(), python)
     sharing = ["--map-by", ":OVERSUBSCRIBE", "--bind-to", "none"]
-    assert words == [program, *sharing, "-n", "16", python, *WORKER]
+    assert arguments == [program, *sharing, "-n", "16", python, *WORKER]
 
 
 def test_threads_take_cores_as_ranks_do(host):
@@ -87,15 +87,15 @@ def test_threads_take_cores_as_ranks_do(host):
 def test_a_site_launcher_is_taken_as_it_is(host):
     _, python = host("openmpi")
     machine = Machine(launcher=("srun", "--mpi=pmix", "-K1", "--ntasks={ranks}"))
-    words = launch.trial_command(TRIAL, 16, machine, python)
-    assert words == ["srun", "--mpi=pmix", "-K1", "--ntasks=16", python, *WORKER]
+    arguments = launch.trial_command(TRIAL, 16, machine, python)
+    assert arguments == ["srun", "--mpi=pmix", "-K1", "--ntasks=16", python, *WORKER]
 
 
 def test_a_launcher_with_words_of_its_own_may_leave_this_host(host):
     program, python = host("openmpi")
     machine = Machine(launcher=("mpiexec", "--hostfile", "hosts", "-n", "{ranks}"))
-    words = launch.launcher_command(16, machine, python)
-    assert words == [program, "--hostfile", "hosts", "-n", "16"]
+    arguments = launch.launcher_command(16, machine, python)
+    assert arguments == [program, "--hostfile", "hosts", "-n", "16"]
 
 
 def test_the_hosts_of_a_slurm_job_are_counted(host, monkeypatch):
@@ -126,7 +126,7 @@ def test_a_missing_launcher_is_one_sentence(tmp_path, monkeypatch):
         launch.trial_command(TRIAL, 4, Machine(), str(tmp_path / "python"))
 
 
-@pytest.mark.parametrize("family", ANSWERS)
+@pytest.mark.parametrize("family", VERSION_OUTPUTS)
 def test_every_library_of_threads_is_told_how_many(host, family):
     _, python = host(family)
     inherited = {"OMP_NUM_THREADS": "64"}
@@ -195,17 +195,20 @@ def test_the_machine_file_beats_the_shell_which_beats_our_settings(host):
     assert (env[name], env["OMP_NUM_THREADS"]) == ("maybe", "7")
 
 
-BY_PMI2 = Machine(launcher=("srun", "--mpi=pmi2", "-n", "{ranks}"))
+PMI2_MACHINE = Machine(launcher=("srun", "--mpi=pmi2", "-n", "{ranks}"))
 
 
 def test_the_wheel_of_mpich_has_short_addresses_for_slurms_pmi2(host, tmp_path):
     name = "MPIR_CVAR_CH4_NETMOD"
     _, python = host("mpich")
-    assert launch.launcher_environment(4, BY_PMI2, python, {})[name] == "ofi"
-    assert launch.launcher_environment(4, BY_PMI2, python, {name: "ucx"})[name] == "ucx"
+    assert launch.launcher_environment(4, PMI2_MACHINE, python, {})[name] == "ofi"
+    assert (
+        launch.launcher_environment(4, PMI2_MACHINE, python, {name: "ucx"})[name]
+        == "ucx"
+    )
     assert name not in launch.launcher_environment(4, Machine(), python, {})
     site = str(tmp_path / "no-mpiexec-here" / "python")
-    assert name not in launch.launcher_environment(4, BY_PMI2, site, {})
+    assert name not in launch.launcher_environment(4, PMI2_MACHINE, site, {})
 
 
 def test_a_program_before_mpiexec_starts_the_one_beside_the_interpreter(host):

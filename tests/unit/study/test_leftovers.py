@@ -8,22 +8,22 @@ import pytest
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import stale_segments
 
-BY_PMI2 = Machine(launcher=("srun", "--mpi=pmi2", "-n", "{ranks}"))
-AGAIN = {"SLURM_RESTART_COUNT": "1", "SLURM_JOB_NUM_NODES": "3"}
+PMI2_MACHINE = Machine(launcher=("srun", "--mpi=pmi2", "-n", "{ranks}"))
+REQUEUED_JOB = {"SLURM_RESTART_COUNT": "1", "SLURM_JOB_NUM_NODES": "3"}
 
 
 def test_every_node_is_visited_once():
-    said = stale_segments.cleanup_command(BY_PMI2, AGAIN)
-    assert said[0] == "srun"
-    assert {"--nodes=3", "--ntasks=3", "--ntasks-per-node=1"} < set(said)
+    message = stale_segments.cleanup_command(PMI2_MACHINE, REQUEUED_JOB)
+    assert message[0] == "srun"
+    assert {"--nodes=3", "--ntasks=3", "--ntasks-per-node=1"} < set(message)
 
 
 @pytest.mark.parametrize(
     ("machine", "variables"),
     [
-        (BY_PMI2, {}),
-        (BY_PMI2, AGAIN | {"SLURM_RESTART_COUNT": "0"}),
-        (Machine(), AGAIN),
+        (PMI2_MACHINE, {}),
+        (PMI2_MACHINE, REQUEUED_JOB | {"SLURM_RESTART_COUNT": "0"}),
+        (Machine(), REQUEUED_JOB),
     ],
     ids=["no-job", "first-time", "mpiexec"],
 )
@@ -45,7 +45,7 @@ def test_only_what_no_process_uses_is_removed(tmp_path):
 
 def test_a_failure_is_said_and_does_not_stop_the_run(monkeypatch, capsys, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))  # srun is not on this PATH
-    for name, value in AGAIN.items():
+    for name, value in REQUEUED_JOB.items():
         monkeypatch.setenv(name, value)
-    stale_segments.remove(BY_PMI2)
+    stale_segments.remove(PMI2_MACHINE)
     assert "could not be removed" in capsys.readouterr().err

@@ -38,7 +38,7 @@ from tests.support.trial_folders import (
 )
 
 
-def of_another_host(folder: Path, *, age: float = 0.0, **more: object) -> None:
+def write_foreign_lease(folder: Path, *, age: float = 0.0, **more: object) -> None:
     """Write a lease as a process on another host would."""
     claim = {"host": "far", "kernel": "another", "process": 1, "job": "", "start": "0"}
     path = folder / trial_folder.LEASE
@@ -47,21 +47,21 @@ def of_another_host(folder: Path, *, age: float = 0.0, **more: object) -> None:
     os.utime(path, (then, then))
 
 
-def claim(folder: Path, number: int) -> bool:
+def try_lease(folder: Path, number: int) -> bool:
     """Try to take a folder's lease, which succeeds only if no live owner has it."""
     return lock._acquire_lease(folder, f'{{"process": {number}}}', has_host_lock=False)
 
 
-def hold(folder: Path, ready: Any) -> None:
-    with lock.lock_folder(folder) as ours:
-        ready.put(ours)
+def hold_lock(folder: Path, ready: Any) -> None:
+    with lock.lock_folder(folder) as acquired:
+        ready.put(acquired)
         time.sleep(60)
 
 
-def a_holder(folder: Path) -> multiprocessing.process.BaseProcess:
+def start_lock_holder(folder: Path) -> multiprocessing.process.BaseProcess:
     context = multiprocessing.get_context("spawn")
     ready = context.Queue()
-    process = context.Process(target=hold, args=(folder, ready))
+    process = context.Process(target=hold_lock, args=(folder, ready))
     process.start()
     assert ready.get(timeout=30)
     return process
@@ -89,25 +89,25 @@ def test_who_was_refused_does_not_take_the_claim_away(tmp_path: Path) -> None:
 @pytest.mark.timeout(60)
 @pytest.mark.slow
 def test_a_killed_holder_on_this_host_is_replaced_at_once(tmp_path: Path) -> None:
-    holder = a_holder(tmp_path)
+    holder = start_lock_holder(tmp_path)
     with lock.lock_folder(tmp_path) as while_it_lives:
         assert not while_it_lives
     assert holder.pid is not None
     os.kill(holder.pid, signal.SIGKILL)
     holder.join()
     assert (tmp_path / trial_folder.LEASE).exists()
-    with lock.lock_folder(tmp_path) as ours:
-        assert ours
+    with lock.lock_folder(tmp_path) as acquired:
+        assert acquired
 
 
 @pytest.mark.timeout(60)
 def test_a_claim_of_another_host_counts_while_it_is_touched(tmp_path: Path) -> None:
-    of_another_host(tmp_path)
-    with lock.lock_folder(tmp_path) as ours:
-        assert not ours
-    of_another_host(tmp_path, age=lock.STALE_SECONDS + 1)
-    with lock.lock_folder(tmp_path) as ours:
-        assert ours
+    write_foreign_lease(tmp_path)
+    with lock.lock_folder(tmp_path) as acquired:
+        assert not acquired
+    write_foreign_lease(tmp_path, age=lock.STALE_SECONDS + 1)
+    with lock.lock_folder(tmp_path) as acquired:
+        assert acquired
 
 
 @pytest.mark.timeout(60)
@@ -117,9 +117,9 @@ def test_a_claim_without_a_process_counts_until_it_is_too_old(
 ) -> None:
     """PIDs 0 and -1 address groups of processes, some of which are always running."""
     monkeypatch.setattr(lock, "_try_flock", lambda _: lock.UNSUPPORTED)
-    ours = json.loads(lock._current_owner().to_json())
+    acquired = json.loads(lock._current_owner().to_json())
     for age, expected in ((0.0, False), (lock.STALE_SECONDS + 1, True)):
-        of_another_host(tmp_path, age=age, **{**ours, "process": process})
+        write_foreign_lease(tmp_path, age=age, **{**acquired, "process": process})
         with lock.lock_folder(tmp_path) as taken:
             assert taken is expected
 
@@ -131,15 +131,15 @@ def test_the_claim_of_an_earlier_start_of_the_same_job_does_not_count(
     """A requeued job may run on other nodes, and its previous instance is dead."""
     monkeypatch.setenv("SLURM_JOB_ID", "17")
     monkeypatch.setenv("SLURM_RESTART_COUNT", "1")
-    of_another_host(tmp_path, job="18")
+    write_foreign_lease(tmp_path, job="18")
     with lock.lock_folder(tmp_path) as of_another_job:
         assert not of_another_job
-    of_another_host(tmp_path, job="17", start="1")
+    write_foreign_lease(tmp_path, job="17", start="1")
     with lock.lock_folder(tmp_path) as of_another_step:
         assert not of_another_step
-    of_another_host(tmp_path, job="17", start="0")
-    with lock.lock_folder(tmp_path) as ours:
-        assert ours
+    write_foreign_lease(tmp_path, job="17", start="0")
+    with lock.lock_folder(tmp_path) as acquired:
+        assert acquired
 
 
 @pytest.mark.timeout(60)
@@ -160,7 +160,7 @@ def test_of_many_who_take_over_from_a_dead_one_at_once_one_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No locks are used, as on a file system that does not support them."""
-    of_another_host(tmp_path, age=lock.STALE_SECONDS + 1)
+    write_foreign_lease(tmp_path, age=lock.STALE_SECONDS + 1)
     together, alone = threading.Barrier(4, timeout=30), threading.Lock()
     write = files.write_text
 
@@ -172,7 +172,7 @@ def test_of_many_who_take_over_from_a_dead_one_at_once_one_succeeds(
 
     monkeypatch.setattr(files, "write_text", at_once)
     with ThreadPoolExecutor(4) as pool:
-        assert sum(pool.map(claim, [tmp_path] * 4, range(4))) == 1
+        assert sum(pool.map(try_lease, [tmp_path] * 4, range(4))) == 1
 
 
 @pytest.mark.timeout(60)
@@ -246,8 +246,8 @@ def test_rejected_lease_writes_only_lock_file(tmp_path: Path) -> None:
     claim = {"host": "far", "kernel": "another", "process": 1}
     (folder / LEASE).write_text(json.dumps(claim))
     before = {LOCK, LEASE}
-    with lock.lock_folder(folder) as ours:
-        assert not ours
+    with lock.lock_folder(folder) as acquired:
+        assert not acquired
         assert {path.name for path in folder.iterdir()} == before
 
 
@@ -279,8 +279,8 @@ def test_folder_removed_before_locking_is_recreated(
         return opens(path, *words, **more)
 
     monkeypatch.setattr(lock.os, "open", late)
-    with lock.lock_folder(folder) as ours:
-        assert ours
+    with lock.lock_folder(folder) as acquired:
+        assert acquired
         assert (folder / LEASE).exists()
 
 
@@ -309,8 +309,8 @@ def test_lock_on_removed_file_is_not_valid(
 
 
 def test_lease_of_another_owner_is_not_released(tmp_path: Path) -> None:
-    with lock.lock_folder(tmp_path) as ours:
-        assert ours
+    with lock.lock_folder(tmp_path) as acquired:
+        assert acquired
         (tmp_path / LEASE).write_text("of one who took us for dead")
     assert (tmp_path / LEASE).exists()
 

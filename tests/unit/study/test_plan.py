@@ -253,7 +253,7 @@ def test_a_watchdog_means_nothing_in_virtual_time():
 # --- evaluation
 
 
-def announced(capsys, *, sample=8192, copies=40, epochs=1.0, **settings) -> str:
+def evaluation_line(capsys, *, sample=8192, copies=40, epochs=1.0, **settings) -> str:
     study = Study(
         "tiny",
         Path("tiny.toml"),
@@ -275,8 +275,12 @@ def announced(capsys, *, sample=8192, copies=40, epochs=1.0, **settings) -> str:
 
 
 def test_what_will_be_evaluated_is_announced(capsys):
-    assert "at most 41 points, on all 1,536 " in announced(capsys)
+    assert "at most 41 points, on all 1,536 " in evaluation_line(capsys)
     large = {"data": "generated", "samples": 20_000, "features": 3}
-    assert "at most 11 points, on a subset of" in announced(capsys, **large)
-    assert "at most 41 points, on a subset" in announced(capsys, epochs=100.0, **large)
-    assert "on all 20,000 training samples" in announced(capsys, sample=0, **large)
+    assert "at most 11 points, on a subset of" in evaluation_line(capsys, **large)
+    assert "at most 41 points, on a subset" in evaluation_line(
+        capsys, epochs=100.0, **large
+    )
+    assert "on all 20,000 training samples" in evaluation_line(
+        capsys, sample=0, **large
+    )

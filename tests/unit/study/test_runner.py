@@ -36,28 +36,28 @@ TRIAL = Trial(
     budget=BudgetSpec(steps=1),
 )
 STUDY = Study("tiny", Path("tiny.toml"), (TRIAL,))
-REFUSING = Machine(launcher=("false", "{ranks}"))
+FAILING_MACHINE = Machine(launcher=("false", "{ranks}"))
 """A launcher that starts nothing, so that every launched trial fails."""
 
 
-class Silent:
-    def starting(self, trial: Trial, number: int, of: int, /) -> None: ...
-    def evaluating(self, done: int, of: int, /) -> None: ...
+class QuietDisplay:
+    def starting(self, trial: Trial, number: int, total: int, /) -> None: ...
+    def evaluating(self, done: int, total: int, /) -> None: ...
     def ended(self, trial: Trial, outcome: str, /) -> None: ...
 
 
 def run(results: Path) -> outcomes.StudyOutcome:
-    return runner.run_study(STUDY, REFUSING, results, Silent())
+    return runner.run_study(STUDY, FAILING_MACHINE, results, QuietDisplay())
 
 
-def folder_of(results: Path) -> Path:
+def make_trial_folder(results: Path) -> Path:
     folder = results / "tiny" / trial_id(TRIAL)
     folder.mkdir(parents=True)
     return folder
 
 
 def test_a_trial_that_failed_before_is_run_again(tmp_path: Path) -> None:
-    error = folder_of(tmp_path) / ERROR
+    error = make_trial_folder(tmp_path) / ERROR
     error.write_text("it broke\n")
     os.utime(error, (1.0, 1.0))
     assert run(tmp_path).failed == [(TRIAL, "the launcher exited with status 1")]
@@ -70,7 +70,7 @@ def test_ranks_that_did_not_find_each_other_are_known(tmp_path: Path) -> None:
         "time.sleep(60)"
     )
     hangs = Machine(launcher=(sys.executable, "-c", script, "{ranks}"))
-    [(_, reason)] = runner.run_study(STUDY, hangs, tmp_path, Silent()).failed
+    [(_, reason)] = runner.run_study(STUDY, hangs, tmp_path, QuietDisplay()).failed
     assert "the launcher exited with status 1: a rank hung" in reason
 
 
@@ -78,13 +78,13 @@ def test_a_trial_that_fails_elsewhere_meanwhile_is_not_tried_once_more(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise every task of a job array would retry it in turn."""
-    (folder_of(tmp_path) / ERROR).write_text("it broke\n")
+    (make_trial_folder(tmp_path) / ERROR).write_text("it broke\n")
     monkeypatch.setattr(results_folder, "current_time", lambda _: 0.0)
     assert run(tmp_path).failed == [(TRIAL, "it broke")]
 
 
 def test_a_finished_trial_is_skipped(tmp_path: Path) -> None:
-    (folder_of(tmp_path) / READY).touch()
+    (make_trial_folder(tmp_path) / READY).touch()
     outcome = run(tmp_path)
     assert outcome.skipped == [TRIAL]
     assert not outcome.failed
@@ -101,14 +101,14 @@ def test_at_the_end_of_a_job_nothing_is_started(
 
 
 def test_a_trial_that_another_one_holds_is_left_to_it(tmp_path: Path) -> None:
-    with lock.lock_folder(folder_of(tmp_path)):
+    with lock.lock_folder(make_trial_folder(tmp_path)):
         outcome = run(tmp_path)
     assert outcome.locked == 1
     assert not outcome.failed
 
 
 @pytest.mark.parametrize(
-    ("mark", "ours", "ends", "expected"),
+    ("marker", "acquired", "ends", "expected"),
     [
         (READY, True, False, Decision.ALREADY_FINISHED),
         (READY, False, True, Decision.ALREADY_FINISHED),
@@ -121,26 +121,31 @@ def test_a_trial_that_another_one_holds_is_left_to_it(tmp_path: Path) -> None:
 def test_one_decision_is_made_of_a_trial_for_ranks_that_are_started_or_found(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    mark: str,
-    ours: bool,
+    marker: str,
+    acquired: bool,
     ends: bool,
     expected: Decision,
 ) -> None:
-    folder = folder_of(tmp_path)
-    if mark:
-        (folder / mark).touch()
+    folder = make_trial_folder(tmp_path)
+    if marker:
+        (folder / marker).touch()
     monkeypatch.setattr(stopping, "is_stop_due", lambda _: ends)
     assert (
-        decide(Job("tiny", TRIAL, REFUSING), TrialFolder(folder), 0.0, acquired=ours)
+        decide(
+            Job("tiny", TRIAL, FAILING_MACHINE),
+            TrialFolder(folder),
+            0.0,
+            acquired=acquired,
+        )
         is expected
     )
 
 
 def test_a_trial_that_failed_before_this_run_began_is_run(tmp_path: Path) -> None:
-    error = folder_of(tmp_path) / ERROR
+    error = make_trial_folder(tmp_path) / ERROR
     error.touch()
     since = error.stat().st_mtime + 1
-    job = Job("tiny", TRIAL, REFUSING)
+    job = Job("tiny", TRIAL, FAILING_MACHINE)
     assert decide(job, TrialFolder(error.parent), since, acquired=True) is Decision.RUN
 
 
@@ -174,19 +179,19 @@ def test_a_trial_whose_folder_cannot_be_held_is_named_by_its_own_number(
     odd = msgspec.structs.replace(TRIAL, seed=1)
     (tmp_path / "tiny").mkdir()
     (tmp_path / "tiny" / trial_id(odd)).touch()
-    said = []
+    events = []
 
-    class Saying(Silent):
-        def starting(self, trial: Trial, number: int, of: int, /) -> None:
-            said.append((trial, f"{number}/{of}"))
+    class Saying(QuietDisplay):
+        def starting(self, trial: Trial, number: int, total: int, /) -> None:
+            events.append((trial, f"{number}/{total}"))
 
         def ended(self, trial: Trial, outcome: str, /) -> None:
-            said.append((trial, outcome))
+            events.append((trial, outcome))
 
     study = Study("tiny", Path("tiny.toml"), (TRIAL, odd))
-    runner.run_study(study, REFUSING, tmp_path, Saying())
-    assert [trial for trial, _ in said] == [TRIAL, TRIAL, odd, odd]
-    assert [words for _, words in said][::2] == ["1/2", "2/2"]
+    runner.run_study(study, FAILING_MACHINE, tmp_path, Saying())
+    assert [trial for trial, _ in events] == [TRIAL, TRIAL, odd, odd]
+    assert [text for _, text in events][::2] == ["1/2", "2/2"]
 
 
 @pytest.mark.parametrize(("seconds", "more"), [(0.01, ""), (7.04, " (7.0 s)")])

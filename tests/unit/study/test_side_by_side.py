@@ -37,7 +37,7 @@ seconds = 0.01
 preset = "ethernet-10"
 """
 
-MINE = """
+FAILING_PLUGIN = """
 def mine(x, worker):
     yield x
     raise RuntimeError("no more")
@@ -90,7 +90,7 @@ except KeyboardInterrupt:  # perhaps before all helpers had started
 """
 
 
-class Noting(SilentDisplay):
+class RecordingDisplay(SilentDisplay):
     """Recorder of every trial's outcome and of the peak number of helper processes."""
 
     def __init__(self) -> None:
@@ -104,34 +104,34 @@ class Noting(SilentDisplay):
         self.ends.append(words[1])
 
 
-def content(path: Path) -> dict[str, Any]:
+def trace_arrays(path: Path) -> dict[str, Any]:
     """Return all arrays of a trace."""
-    found = {}
+    result = {}
 
     def note(name: str, item: Any) -> None:
         if isinstance(item, h5py.Dataset):
-            found[name] = item[()]
+            result[name] = item[()]
 
     with h5py.File(path) as file:
         file.visititems(note)
-    return found
+    return result
 
 
 @pytest.mark.slow
 def test_several_processes_leave_what_one_leaves(tmp_path: Path) -> None:
-    (tmp_path / "mine.py").write_text(MINE)
+    (tmp_path / "mine.py").write_text(FAILING_PLUGIN)
     (tmp_path / "tiny.toml").write_text(STUDY)
     study, traces = read_study(tmp_path / "tiny.toml"), {}
     for processes in (1, 9):
-        results, display = tmp_path / str(processes), Noting()
+        results, display = tmp_path / str(processes), RecordingDisplay()
         outcome = simulation.simulate_study(study, results, display, processes)
-        (said,) = set(display.ends) - {"finished"}
-        assert "no more" in said
+        (output,) = set(display.ends) - {"finished"}
+        assert "no more" in output
         assert len(display.ends) == 4
         assert display.helpers <= 3, "none more than there are trials"
         assert (outcome.finished, len(outcome.failed), outcome.locked) == (3, 1, 0)
-        found = results.rglob("trace.h5")
-        traces[processes] = {path.parent.name: content(path) for path in found}
+        result = results.rglob("trace.h5")
+        traces[processes] = {path.parent.name: trace_arrays(path) for path in result}
     assert traces[1].keys() == traces[9].keys()
     for name, one in traces[1].items():
         for variable, values in traces[9][name].items():
@@ -143,7 +143,7 @@ def test_a_trial_that_a_helper_finishes_just_before_its_turn_counts_as_finished(
 ) -> None:
     study = read_study("smoke")
 
-    class Late(Noting):
+    class Late(RecordingDisplay):
         def starting(self, *words: Any) -> None:
             folder = tmp_path / study.name / trial_id(words[0])
             folder.mkdir()
@@ -163,11 +163,11 @@ def test_a_trial_that_a_helper_finishes_just_before_its_turn_counts_as_finished(
 
 
 @pytest.mark.parametrize(
-    ("number", "said"), [(signal.SIGINT, "interrupted\n"), (signal.SIGKILL, "")]
+    ("number", "output"), [(signal.SIGINT, "interrupted\n"), (signal.SIGKILL, "")]
 )
 @pytest.mark.slow
 def test_helpers_end_with_who_started_them_and_say_nothing(
-    tmp_path: Path, number: int, said: str
+    tmp_path: Path, number: int, output: str
 ) -> None:
     """Ctrl-C reaches all processes while a helper is still importing modules."""
     (tmp_path / "program.py").write_text(PROGRAM)
@@ -187,4 +187,4 @@ def test_helpers_end_with_who_started_them_and_say_nothing(
         else:
             first.send_signal(number)
         # the pipe closes only when all processes have exited
-        assert first.communicate(timeout=30)[0] == said
+        assert first.communicate(timeout=30)[0] == output

@@ -85,8 +85,8 @@ def test_the_report_says_where_the_weight_is_much_of_a_message(
     large = structs.replace(preset("ethernet-10"), wire_bytes=100_000)
     problem = ProblemSpec("message", batch=1, settings={"dimension": dimension})
     simulate(tmp_path, trial("sgp", network=large, problem=problem))
-    said = " ".join(read_report(tmp_path / "virtual").terminal().split())
-    assert ("simulate a model of at least 1000" in said) == (dimension == 1)
+    message = " ".join(read_report(tmp_path / "virtual").terminal().split())
+    assert ("simulate a model of at least 1000" in message) == (dimension == 1)
 
 
 @pytest.mark.parametrize(

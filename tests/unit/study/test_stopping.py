@@ -12,7 +12,7 @@ MARGIN = 60.0
 
 
 @pytest.fixture(autouse=True)
-def outside_of_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_batch_job(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(stopping.STOP_VARIABLE, raising=False)
     monkeypatch.delenv(VARIABLES.end, raising=False)
 

@@ -29,43 +29,43 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 def test_silence_lasts_until_the_sign_changes(clock):
-    silence = StallTimer()
+    stall_timer = StallTimer()
     for second in range(1, 6):
         clock.now = float(second)
-        silence("same")
-    assert silence("same") == pytest.approx(4.0)
-    assert silence("other") == 0.0
+        stall_timer("same")
+    assert stall_timer("same") == pytest.approx(4.0)
+    assert stall_timer("other") == 0.0
 
 
 def test_time_in_which_we_ourselves_stood_still_is_nobodys_silence(clock):
-    silence = StallTimer()
-    silence("same")
+    stall_timer = StallTimer()
+    stall_timer("same")
     clock.now = 3600.0
-    assert silence("same") <= 2 * watchdog.POLL_SECONDS
+    assert stall_timer("same") <= 2 * watchdog.POLL_SECONDS
 
 
-def heard(clock, listener, seconds: float) -> None:
+def poll_for(clock, monitor, seconds: float) -> None:
     """Advance the clock by `seconds`, polling the listener once per second."""
     for _ in range(int(seconds)):
         clock.now += 1.0
-        listener()
+        monitor()
 
 
 def test_a_launch_may_be_silent_longer_than_a_rank_but_not_for_ever(clock, tmp_path):
     job = tmp_path / "job"
     job.touch()
-    listener = HeartbeatMonitor(20.0, job)
-    heard(clock, listener, 20.0 + watchdog.MONITOR_MARGIN_SECONDS - 1)
+    monitor = HeartbeatMonitor(20.0, job)
+    poll_for(clock, monitor, 20.0 + watchdog.MONITOR_MARGIN_SECONDS - 1)
     with pytest.raises(HangError, match="no heartbeat for 30 s"):
-        heard(clock, listener, 5.0)
+        poll_for(clock, monitor, 5.0)
 
 
 def test_a_touched_job_and_a_growing_log_are_signs_of_life(clock, tmp_path):
     job, log = tmp_path / "job", tmp_path / "log"
     job.touch()
-    listener = HeartbeatMonitor(5.0, job, log)
+    monitor = HeartbeatMonitor(5.0, job, log)
     for turn in range(10):
-        heard(clock, listener, 14.0)
+        poll_for(clock, monitor, 14.0)
         if turn % 2:
             os.utime(job, (turn, turn))
         else:
@@ -77,25 +77,25 @@ def test_where_the_ranks_have_said_how_they_ended_there_is_little_patience(
 ):
     job = tmp_path / "job"
     job.touch()
-    listener = HeartbeatMonitor(1000.0, job, has_outcome=lambda: True)
+    monitor = HeartbeatMonitor(1000.0, job, has_outcome=lambda: True)
     with pytest.raises(HangError):
-        heard(clock, listener, watchdog.SHUTDOWN_SECONDS + 2)
+        poll_for(clock, monitor, watchdog.SHUTDOWN_SECONDS + 2)
 
 
 def test_ranks_that_cannot_touch_the_file_are_given_more_time(clock, tmp_path):
-    beat = tmp_path / "beat"
-    beat.touch()
-    listener = HeartbeatMonitor(5.0, beat, initial_timeout=100.0)
-    heard(clock, listener, 90.0)
-    os.utime(beat, (1, 1))
-    heard(clock, listener, 14.0)
+    heartbeat_file = tmp_path / "beat"
+    heartbeat_file.touch()
+    monitor = HeartbeatMonitor(5.0, heartbeat_file, initial_timeout=100.0)
+    poll_for(clock, monitor, 90.0)
+    os.utime(heartbeat_file, (1, 1))
+    poll_for(clock, monitor, 14.0)
     with pytest.raises(HangError):
-        heard(clock, listener, 4.0)
+        poll_for(clock, monitor, 4.0)
 
 
-def run(script: str, *words: object) -> subprocess.CompletedProcess[str]:
+def run_script(script: str, *arguments: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-c", textwrap.dedent(script), *map(str, words)],
+        [sys.executable, "-c", textwrap.dedent(script), *map(str, arguments)],
         check=False,
         capture_output=True,
         text=True,
@@ -105,7 +105,7 @@ def run(script: str, *words: object) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow
 def test_a_rank_that_does_not_move_shows_its_stacks_and_ends_the_job(tmp_path):
-    done = run(
+    done = run_script(
         """
         import os, time
         from dsgd_bench.study import watchdog
@@ -123,7 +123,7 @@ def test_a_rank_that_does_not_move_shows_its_stacks_and_ends_the_job(tmp_path):
 
 def test_a_rank_in_which_no_thread_of_python_runs_is_ended_too():
     """The GIL is held throughout, as during MPI_Init and MPI_Finalize."""
-    done = run(
+    done = run_script(
         """
         import ctypes
         from dsgd_bench.study import watchdog
@@ -138,7 +138,7 @@ def test_a_rank_in_which_no_thread_of_python_runs_is_ended_too():
 
 @pytest.mark.slow
 def test_a_rank_that_others_listen_to_is_not_ended_for_having_been_stopped():
-    done = run(
+    done = run_script(
         """
         import os, signal, subprocess, time
         from dsgd_bench.study import watchdog
@@ -157,7 +157,7 @@ def test_a_rank_that_others_listen_to_is_not_ended_for_having_been_stopped():
 
 
 def test_a_process_that_hangs_at_its_very_end_is_ended_by_the_system():
-    done = run(
+    done = run_script(
         """
         import ctypes, faulthandler
         from dsgd_bench.study import watchdog
@@ -169,15 +169,21 @@ def test_a_process_that_hangs_at_its_very_end_is_ended_by_the_system():
 
 
 def test_the_watchdog_touches_its_file_while_the_rank_moves_or_not(tmp_path):
-    beat = tmp_path / "beat"
-    beat.touch()
-    os.utime(beat, (1, 1))
-    signs = iter(range(1000))
+    heartbeat_file = tmp_path / "beat"
+    heartbeat_file.touch()
+    os.utime(heartbeat_file, (1, 1))
+    progress_values = iter(range(1000))
     with watchdog.Watchdog(
-        0.2, lambda: next(signs), print, "rank 0", heartbeat_file=beat
+        0.2,
+        lambda: next(progress_values),
+        print,
+        "rank 0",
+        heartbeat_file=heartbeat_file,
     ):
-        first = Path(beat).stat().st_mtime_ns
+        first = Path(heartbeat_file).stat().st_mtime_ns
         end = time.monotonic() + 20
-        while Path(beat).stat().st_mtime_ns == first and time.monotonic() < end:
+        while (
+            Path(heartbeat_file).stat().st_mtime_ns == first and time.monotonic() < end
+        ):
             time.sleep(0.02)
-    assert Path(beat).stat().st_mtime_ns > first > 10**9
+    assert Path(heartbeat_file).stat().st_mtime_ns > first > 10**9
