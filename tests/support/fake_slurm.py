@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.batch import records
+from dsgd_bench.batch.slurm import commands
 from dsgd_bench.cli import dispatch
 from tests.support.paths import ROOT
 
@@ -116,3 +117,9 @@ def install_fake_slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeS
     Path("study.toml").write_text(STUDY)
     Path("machine.toml").write_text(MACHINE)
     return FakeSlurm(folder)
+
+
+def shorten_timeout(response, monkeypatch):
+    """Shorten the timeout only for the command that does not respond."""
+    if response.startswith("sleep"):
+        monkeypatch.setattr(commands, "TIMEOUT_SECONDS", 4.0)

@@ -59,7 +59,7 @@ def start(hosts, folder, *arguments):
 
 
 @pytest.mark.timeout(300)
-def test_the_bytes_that_a_trace_claims_are_those_on_the_links(hosts, tmp_path):
+def test_traced_bytes_match_the_nic_counters(hosts, tmp_path):
     kinds = ("allreduce", "sgp", "dpsgd", "adpsgd", "adpsgd-waitfree", "ssgd")
     run = start(hosts, tmp_path, "steps = 10", *kinds)
     output, _ = run.communicate(timeout=250)

@@ -37,14 +37,14 @@ def rates(hosts: Hosts) -> dict[str, str]:
     return {name: rate for name, _, rate, *_ in lines}
 
 
-def test_hosts_have_the_rates_that_were_asked_for(two_hosts):
+def test_hosts_have_the_requested_bandwidths(two_hosts):
     assert rates(two_hosts) == {"host1": "100Mbit", "host2": "10Mbit", "ctl": "none"}
     two_hosts.script("shape", "host2", "50mbit")
     two_hosts.script("shape", "host1", "none")
     assert rates(two_hosts) == {"host1": "none", "host2": "50Mbit", "ctl": "none"}
 
 
-def test_up_twice_is_up_once_with_the_new_rates(two_hosts):
+def test_repeated_up_only_changes_the_bandwidths(two_hosts):
     before = two_hosts.namespaces()
     two_hosts.script("up", "-n", 2, "--bandwidth", "1gbit")
     assert two_hosts.namespaces() == before
@@ -52,7 +52,7 @@ def test_up_twice_is_up_once_with_the_new_rates(two_hosts):
     assert "run down before" in two_hosts.script("up", "-n", 3, check=False)
 
 
-def test_a_host_has_its_own_name_memory_boot_and_network(two_hosts):
+def test_each_host_has_its_own_name_boot_id_and_network(two_hosts):
     look = "hostname; cat /proc/sys/kernel/random/boot_id; ls /sys/class/net /dev/shm"
     seen = [
         two_hosts.script("run", host, "sh", "-c", look) for host in ("host1", "host2")
@@ -64,7 +64,7 @@ def test_a_host_has_its_own_name_memory_boot_and_network(two_hosts):
     assert seen[1].split()[:2] != [name, boot]
 
 
-def test_the_stand_in_for_ssh_drops_options_and_joins_words(two_hosts):
+def test_rsh_ignores_ssh_options_and_joins_arguments(two_hosts):
     arguments = (
         "-x",
         "-o",
@@ -76,7 +76,7 @@ def test_the_stand_in_for_ssh_drops_options_and_joins_words(two_hosts):
     assert two_hosts.script("rsh", *arguments).split()[-1] == "host2"
 
 
-def test_down_ends_what_runs_and_leaves_nothing(all_hosts):
+def test_down_kills_processes_and_removes_everything(all_hosts):
     own = Hosts(f"{all_hosts.prefix}y-")
     before = devices(), configured()
     start_hosts(own, "-n", 1)
@@ -103,14 +103,14 @@ def test_down_ends_what_runs_and_leaves_nothing(all_hosts):
         (["run", "host1"], "run HOST COMMAND"),
     ],
 )
-def test_bad_words_are_answered_in_one_sentence(all_hosts, arguments, output):
+def test_invalid_arguments_give_a_one_line_error(all_hosts, arguments, output):
     done = all_hosts.attempt(*arguments)
     assert output in done.stdout
     assert done.stdout.count("\n") == 1
     assert done.returncode == 2
 
 
-def test_without_root_it_says_that_root_is_needed(all_hosts):
+def test_reports_that_root_is_required(all_hosts):
     if not ROOT.stat().st_mode & 0o005:
         pytest.skip("others may not read this folder")
     done = all_hosts.attempt("up", user=65534, group=65534, extra_groups=[])
@@ -121,7 +121,7 @@ def test_without_root_it_says_that_root_is_needed(all_hosts):
 @pytest.mark.parametrize(
     ("rate", "held"), [("200mbit", 2**19), ("1gbit", 2_500_000), ("none", 2**22)]
 )
-def test_sockets_of_a_slow_link_hold_no_whole_model(hosts, rate, held):
+def test_socket_buffers_are_limited_on_slow_links(hosts, rate, held):
     hosts.script("shape", "host2", rate)
     output = hosts.script("run", "host2", "cat", "/proc/sys/net/ipv4/tcp_wmem")
     assert int(output.split()[-1]) == held

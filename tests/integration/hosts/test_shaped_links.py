@@ -24,7 +24,7 @@ def averaged(all_hosts, tmp_path_factory):
     return all_hosts.answer(tmp_path_factory.mktemp("met"), "meet", 4 * MIB)
 
 
-def test_an_average_over_hosts_crosses_their_links(averaged):
+def test_all_reduce_traffic_crosses_the_links(averaged):
     hosts = [f"host{number}" for number in (1, 2, 3, 4)]
     assert [rank["host"] for rank in averaged] == hosts
     for rank in averaged:
@@ -38,7 +38,7 @@ def test_an_average_over_hosts_crosses_their_links(averaged):
     assert 6 * 4 * MIB < sent < 1.05 * 12 * 4 * MIB
 
 
-def test_bare_traffic_crosses_the_links_as_its_form_says(job):
+def test_raw_mpi_traffic_matches_its_pattern(job):
     ranks = job("bare", 2 * MIB)
     chosen_by_the_library = {"all-reduce"}
     for name in TRAFFIC_PATTERNS.keys() - chosen_by_the_library:
@@ -49,15 +49,15 @@ def test_bare_traffic_crosses_the_links_as_its_form_says(job):
         assert np.round(counted[:, 1]).tolist() == models.sum(axis=0).tolist(), name
 
 
-def test_a_long_vector_that_is_put_in_pieces_arrives_whole(job):
+def test_chunked_put_of_a_long_vector_arrives_intact(job):
     assert job("put_around", 300_001) == [[], [], [], []]
 
 
-def test_ranks_on_emulated_hosts_know_that_they_share_cores(averaged):
+def test_emulated_hosts_are_detected_as_oversubscribed(averaged):
     assert all(rank["crowded"] for rank in averaged)
 
 
-def test_clocks_of_hosts_are_compared_and_these_are_one(averaged):
+def test_measured_clock_offsets_are_zero_within_their_error(averaged):
     first, *others = averaged
     assert first["offset"] == [0.0, 0.0]
     for rank in others:
@@ -71,7 +71,7 @@ def rate(seconds, nbytes):
     return 8 * 2 * nbytes / PAYLOAD / min(seconds)
 
 
-def test_a_link_is_as_fast_as_it_was_made(job):
+def test_link_has_the_configured_bandwidth(job):
     # initiators time the round trip
     first, _, third, _ = job("there_and_back", 2 * MIB, 12)
     for seconds in (first, third):
@@ -79,7 +79,7 @@ def test_a_link_is_as_fast_as_it_was_made(job):
         assert 0.7 * RATE < rate(seconds, 2 * MIB) < 1.1 * RATE
 
 
-def test_a_slow_host_slows_its_partner_and_nobody_else(hosts, job):
+def test_slow_link_affects_only_its_own_traffic(hosts, job):
     hosts.script("shape", "host3", "20mbit")
     first, _, slow, _ = job("there_and_back", MIB, 8)
     assert 0.7 * RATE / 10 < rate(slow, MIB) < 1.1 * RATE / 10
@@ -102,7 +102,7 @@ def preflight(job, mode):
     return result[0]["thread"], operations
 
 
-def test_without_a_thread_every_operation_waits_for_a_busy_target(job):
+def test_rma_blocks_on_a_busy_target_without_a_progress_thread(job):
     thread, operations = preflight(job, "none")
     assert not thread
     for name, result in operations.items():
@@ -110,7 +110,7 @@ def test_without_a_thread_every_operation_waits_for_a_busy_target(job):
         assert result["seconds"] > 0.6 * BUSY, name
 
 
-def test_with_a_thread_a_busy_target_answers_in_milliseconds(job):
+def test_rma_completes_in_milliseconds_with_a_progress_thread(job):
     thread, operations = preflight(job, "thread")
     assert thread
     for name, result in operations.items():
@@ -118,7 +118,7 @@ def test_with_a_thread_a_busy_target_answers_in_milliseconds(job):
         assert result["seconds"] < BUSY / 10, name
 
 
-def test_the_preflight_finds_by_itself_that_a_thread_is_needed(job):
+def test_preflight_detects_that_a_progress_thread_is_needed(job):
     thread, operations = preflight(job, "auto")
     assert thread
     for name, result in operations.items():
@@ -128,7 +128,7 @@ def test_the_preflight_finds_by_itself_that_a_thread_is_needed(job):
 
 
 @pytest.mark.timeout(300)
-def test_exchanges_over_links_are_whole_and_lose_nothing(hosts, tmp_path):
+def test_exchanges_lose_no_data_over_tcp(hosts, tmp_path):
     """Run the replica, inbox and fabric tests over TCP.
 
     Reusing a buffer too early loses a message between hosts, but goes unnoticed on a

@@ -62,7 +62,7 @@ def seconds_per_step(hosts, folder: Path, links: str) -> dict[str, float]:
 
 
 @pytest.mark.timeout(500)
-def test_a_slow_link_in_software_costs_what_a_real_one_does(hosts, tmp_path):
+def test_software_emulated_link_matches_a_shaped_link(hosts, tmp_path):
     results = []
     for name, links, slow in (
         ("software", SLOW, ()),

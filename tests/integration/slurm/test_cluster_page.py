@@ -91,7 +91,7 @@ def parse_job_id(output: str) -> str:
 
 @pytest.mark.skipif(FAMILY != "mpich", reason="the page takes the environment of MPICH")
 @pytest.mark.timeout(400, method="signal")
-def test_the_ten_commands_lead_from_login_node_to_report(slurm):
+def test_documented_commands_lead_from_login_node_to_report(slurm):
     user = NewUser(slurm)
     assert len(user.left) == 10
     user.clone_and_install()

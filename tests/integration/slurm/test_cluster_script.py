@@ -39,7 +39,7 @@ def processes(folder: str) -> list[str]:
     return matches
 
 
-def test_up_and_down_may_be_repeated_and_leave_nothing(second_cluster):
+def test_up_and_down_are_idempotent_and_leave_no_files(second_cluster):
     folder = second_cluster["STATE_DIR"]
     before = HOSTS.read_text()
     assert "up: 4 nodes" in run_cluster_script("up", **second_cluster).stdout
@@ -55,7 +55,7 @@ def test_up_and_down_may_be_repeated_and_leave_nothing(second_cluster):
     assert run_cluster_script("status", check=False, **second_cluster).returncode == 1
 
 
-def test_a_cluster_that_came_up_in_part_is_taken_down_whole(second_cluster, tmp_path):
+def test_down_removes_a_partly_started_cluster(second_cluster, tmp_path):
     folder = second_cluster["STATE_DIR"]
     before = HOSTS.read_text()
     with socket.create_server(("127.0.0.1", 17820)):  # even if just released
@@ -78,7 +78,7 @@ def test_a_cluster_that_came_up_in_part_is_taken_down_whole(second_cluster, tmp_
     wait_until(lambda: not processes(folder), 10)
 
 
-def test_a_folder_with_other_things_in_it_is_left_alone(second_cluster):
+def test_rejects_a_folder_with_unrelated_files(second_cluster):
     precious = Path(second_cluster["STATE_DIR"], "precious")
     precious.touch()
     for command in ("up", "down"):
@@ -88,7 +88,7 @@ def test_a_folder_with_other_things_in_it_is_left_alone(second_cluster):
     assert precious.exists()
 
 
-def test_a_process_that_took_over_a_number_is_not_killed(second_cluster):
+def test_does_not_kill_a_process_that_reused_a_pid(second_cluster):
     folder = Path(second_cluster["STATE_DIR"])
     (folder / "made-by-slurm.sh").touch()
     (folder / "run").mkdir()
@@ -98,7 +98,7 @@ def test_a_process_that_took_over_a_number_is_not_killed(second_cluster):
     assert not folder.exists()
 
 
-def test_a_wrong_word_shows_how_it_is_used():
+def test_unknown_command_prints_usage():
     done = run_cluster_script("upp", check=False)
     assert done.returncode == 2
     assert "install | up | down" in done.stderr

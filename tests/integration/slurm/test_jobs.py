@@ -15,7 +15,7 @@ RUN = "$PYTHON -m dsgd_bench run {study} --machine {machine}"
 
 
 @pytest.mark.library
-def test_a_rank_that_raises_ends_its_job_and_those_that_depend_on_it(slurm):
+def test_exception_on_a_rank_fails_the_job_and_cancels_dependents(slurm):
     study = slurm.write("tiny.toml", on_two_nodes(budget="seconds = 60"))
     machine = slurm.machine(LAUNCHER)
     (trial,) = read_study(study).trials
@@ -44,7 +44,7 @@ done'
 """Job step that corrupts the shared memory left by killed MPICH ranks on both nodes."""
 
 
-def test_a_requeued_job_runs_only_what_is_not_finished(slurm):
+def test_requeued_job_runs_only_unfinished_trials(slurm):
     """Segments left by killed ranks must not break new segments of the same name.
 
     The job's steps are: corruption, the first trial, and the second trial, which is

@@ -36,7 +36,7 @@ def test_a_tiny_study_runs_over_two_nodes(slurm, launcher):
 
 @pytest.mark.library
 @pytest.mark.parametrize("option", [[], ["--mpi=none"]], ids=["no-mpi", "mpi-none"])
-def test_srun_that_starts_worlds_of_one_is_refused_in_a_sentence(slurm, option):
+def test_srun_without_mpi_support_gives_a_clear_error(slurm, option):
     machine = slurm.machine(["srun", *option, "-n", "{ranks}"])
     study = slurm.write("tiny.toml", on_two_nodes())
     job = slurm.submit(f"$PYTHON -m dsgd_bench run {study} --machine {machine}")

@@ -76,7 +76,7 @@ def long_study(slurm: Slurm, algorithm: str, step: float = 0.015) -> tuple[Path,
 @pytest.mark.library
 @pytest.mark.timeout(700, method="signal")  # 100 s on two busy cores
 @pytest.mark.parametrize("name", LAUNCHERS)
-def test_the_smoke_study_goes_from_template_to_ready(slurm, name):
+def test_submitted_smoke_study_finishes(slurm, name):
     study = ROOT / "configs" / "smoke.toml"
     # Open MPI runs the study unchanged; for MPICH, test_cluster_page.py does so
     short = ["study.budget={seconds=0.5}", "slowdown.factor=1"]
@@ -112,7 +112,7 @@ def test_jobs_of_an_array_share_a_folder_and_run_every_trial_once(slurm):
 
 @pytest.mark.library
 @pytest.mark.parametrize("algorithm", ["allreduce", "adpsgd"])
-def test_a_job_that_is_told_to_stop_is_requeued_and_resumed(slurm, algorithm):
+def test_signalled_job_is_requeued_and_resumed(slurm, algorithm):
     study, folder = long_study(slurm, algorithm)
     (job,) = submit(slurm, study, machine(slurm, LAUNCHER, restarts=1))
     wait_until(lambda: is_in_progress(folder), JOB_SECONDS, slurm.report(job))
@@ -150,7 +150,7 @@ def assert_complete(folder: Path, algorithm: str) -> None:
         assert 4 * STEPS <= steps.sum() <= 4 * (STEPS + 2)
 
 
-def test_a_job_stops_before_its_time_limit_and_what_is_left_is_sent_again(slurm):
+def test_job_stops_before_its_time_limit_and_can_be_resubmitted(slurm):
     """The time limit is brought forward once the trial runs, however slow its start.
 
     Slurm checks limits every 30 s and then sends its signal; the trial takes 48 s.
@@ -178,7 +178,7 @@ exit 1
 """
 
 
-def test_a_job_whose_number_got_lost_is_found_by_its_name(slurm):
+def test_job_with_a_lost_id_is_found_by_name(slurm):
     study, _ = long_study(slurm, "allreduce")
     wrapper = slurm.write(
         "sbatch", SBATCH_WITH_LOST_RESPONSE.format(sbatch=shutil.which("sbatch"))

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.host import cgroups, placement
+from dsgd_bench.host import cgroups
 
 V1 = "cgroup cgroup rw,{}"
 V2 = "cgroup2 cgroup2 rw,nsdelegate"
@@ -49,14 +49,14 @@ def tree(tmp_path):
     return FakeRoot(tmp_path)
 
 
-def test_half_a_core_by_version_two(tree):
+def test_reads_a_v2_cpu_quota(tree):
     tree.mounted(("/", "/sys/fs/cgroup", V2))
     tree.within("0::/job/step")
     tree.group("/sys/fs/cgroup/job/step", cpu__max="50000 100000")
     assert tree.cores == 0.5
 
 
-def test_half_a_core_by_version_one(tree):
+def test_reads_a_v1_cpu_quota(tree):
     tree.mounted(
         ("/", "/sys/fs/cgroup/memory", V1.format("memory")),
         ("/", "/sys/fs/cgroup/cpu,cpuacct", V1.format("cpu,cpuacct")),
@@ -67,7 +67,7 @@ def test_half_a_core_by_version_one(tree):
     assert tree.cores == 0.5
 
 
-def test_the_tightest_group_around_counts(tree):
+def test_smallest_quota_of_all_ancestors_applies(tree):
     tree.mounted(("/", "/sys/fs/cgroup", V2))
     tree.within("0::/slice/job/step")
     tree.group("/sys/fs/cgroup/slice", cpu__max="150000 100000")
@@ -77,7 +77,7 @@ def test_the_tightest_group_around_counts(tree):
     assert tree.cores == 1.5
 
 
-def test_a_hybrid_host_has_its_quota_where_the_controller_is(tree):
+def test_hybrid_host_uses_the_hierarchy_with_the_controller(tree):
     tree.mounted(
         ("/", "/sys/fs/cgroup/cpu", V1.format("cpu")),
         ("/", "/sys/fs/cgroup/unified", V2),
@@ -90,7 +90,7 @@ def test_a_hybrid_host_has_its_quota_where_the_controller_is(tree):
 
 
 @pytest.mark.parametrize("path", ["/", "/../other", "/docker/abc"])
-def test_a_container_sees_its_own_group_as_the_one_that_is_mounted(tree, path):
+def test_container_uses_the_mounted_cgroup(tree, path):
     inside = path if path == "/docker/abc" else "/"
     tree.mounted((inside, "/sys/fs/cgroup", V2))
     tree.within(f"0::{path}")
@@ -98,7 +98,7 @@ def test_a_container_sees_its_own_group_as_the_one_that_is_mounted(tree, path):
     assert tree.cores == 2.0
 
 
-def test_a_group_below_the_one_that_is_mounted_is_found(tree):
+def test_finds_a_cgroup_below_the_mount_point(tree):
     tree.mounted(("/docker/abc", "/sys/fs/cgroup", V2))
     tree.within("0::/docker/abc/inner")
     tree.group("/sys/fs/cgroup/inner", cpu__max="100000 100000")
@@ -108,7 +108,7 @@ def test_a_group_below_the_one_that_is_mounted_is_found(tree):
 @pytest.mark.parametrize(
     "text", ["max 100000", "", "-1", "0 100000", "50000 0", "x y", "1 2 3"]
 )
-def test_no_quota_and_nonsense_are_no_quota(tree, text):
+def test_unlimited_and_malformed_quotas_are_ignored(tree, text):
     tree.mounted(("/", "/sys/fs/cgroup", V2))
     tree.within("0::/")
     tree.group("/sys/fs/cgroup", cpu__max=text)
@@ -116,7 +116,7 @@ def test_no_quota_and_nonsense_are_no_quota(tree, text):
 
 
 @pytest.mark.parametrize("missing", ["cgroup", "mountinfo", "both"])
-def test_where_nothing_tells_there_is_no_limit(tree, missing):
+def test_no_limits_without_cgroup_files(tree, missing):
     if missing != "mountinfo":
         tree.mounted()
     if missing != "cgroup":
@@ -125,7 +125,7 @@ def test_where_nothing_tells_there_is_no_limit(tree, missing):
     assert cgroups.available_memory(tree.root) is None
 
 
-def test_memory_of_nested_groups_by_version_two(tree):
+def test_reads_nested_v2_memory_limits(tree):
     tree.mounted(("/", "/sys/fs/cgroup", V2))
     tree.within("0::/job/step")
     used = "anon 300\nfile 500\nshmem 100"
@@ -135,7 +135,7 @@ def test_memory_of_nested_groups_by_version_two(tree):
     assert cgroups.available_memory(tree.root) == 600
 
 
-def test_memory_by_version_one_and_of_a_group_that_is_not_seen(tree):
+def test_reads_v1_memory_limits_including_hidden_ancestors(tree):
     tree.mounted(("/a/b", "/sys/fs/cgroup/memory", V1.format("memory")))
     tree.within("4:memory:/a/b")
     stat = "total_rss 300\ntotal_shmem 100\nhierarchical_memory_limit 900"
@@ -146,23 +146,6 @@ def test_memory_by_version_one_and_of_a_group_that_is_not_seen(tree):
     files["memory__stat"] = "total_rss 300"
     tree.group("/sys/fs/cgroup/memory", **files)
     assert cgroups.memory_limit(tree.root) is None
-
-
-@pytest.mark.parametrize(
-    ("quotas", "threads", "sharing", "cores"),
-    [
-        ([{"job": 0.5}, {"job": 0.5}], [1, 1], {0, 1}, 0.5),
-        ([{"job": 2.0}, {"job": 2.0}], [1, 1], set(), 2),
-        ([{"job": 2.0}, {"job": 2.0}], [2, 1], {0, 1}, 2),
-        ([{"a": 1.0}, {"b": 0.5}], [1, 1], {1}, 1.5),
-        ([{"a": 1.0, "job": 1.5}, {"b": 1.0, "job": 1.5}], [1, 1], {0, 1}, 1.5),
-        ([{}, {"b": 0.25}], [1, 1], {1}, 4),
-    ],
-)
-def test_ranks_share_a_quota_as_they_share_cores(quotas, threads, sharing, cores):
-    allowed = [{0, 1, 2, 3}] * 2
-    assert placement.oversubscribed_ranks(allowed, threads, quotas) == sharing
-    assert placement.usable_cores(allowed, quotas) == cores
 
 
 def real_group(version: int) -> Path:
@@ -187,7 +170,7 @@ def real_group(version: int) -> Path:
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_real_group_is_seen_from_within(version):
+def test_detects_the_quota_of_a_real_cgroup(version):
     folder = real_group(version)
     code = (
         f"open({str(folder / 'cgroup.procs')!r}, 'w').write('0');"

@@ -6,7 +6,7 @@ from dsgd_bench.host import cma
 
 
 @pytest.mark.parametrize("forbidden", [False, True])
-def test_cma_is_turned_off_only_if_forbidden_and_not_set(monkeypatch, forbidden):
+def test_disables_cma_only_if_forbidden_and_not_configured(monkeypatch, forbidden):
     monkeypatch.setattr(cma, "is_forbidden", lambda: forbidden)
     variables = {"OMPI_MCA_smsc": "xpmem"}
     cma.disable_if_forbidden(variables)
@@ -23,5 +23,5 @@ def test_cma_is_turned_off_only_if_forbidden_and_not_set(monkeypatch, forbidden)
         ("Segmentation fault", False),
     ],
 )
-def test_errors_of_mpi_libraries_are_recognized(line, explained):
+def test_recognizes_cma_errors_of_mpi_libraries(line, explained):
     assert ("CAP_SYS_PTRACE" in cma.explain_failure(["first line", line])) == explained

@@ -53,7 +53,7 @@ def system(tmp_path):
     return System()
 
 
-def test_packages_and_memory_add_up_and_their_parts_do_not(system):
+def test_sums_package_and_dram_zones_but_not_subzones(system):
     for place, name in (
         ("intel-rapl:0", "package-0"),
         ("intel-rapl:0:0", "core"),
@@ -72,7 +72,7 @@ def test_packages_and_memory_add_up_and_their_parts_do_not(system):
     assert energy.unavailable_reason(system.powercap) == ""
 
 
-def test_a_counter_that_begins_anew_goes_on(system):
+def test_corrects_for_counter_wraparound(system):
     system.zone("intel-rapl:0", "package-0", 990)
     meter = system.meter()
     for used, total in ((995, 5), (15, 25), (900, 910), (10, 1020)):
@@ -80,7 +80,7 @@ def test_a_counter_that_begins_anew_goes_on(system):
         assert meter.read() == pytest.approx(total)
 
 
-def test_what_is_not_counted_or_closed_is_unknown_and_said(system):
+def test_missing_or_unreadable_counters_give_nan_and_a_reason(system):
     assert math.isnan(system.meter().read())
     assert "no CPU energy counters" in energy.unavailable_reason(system.powercap)
     system.zone("intel-rapl:0", "package-0", 1)
@@ -162,7 +162,7 @@ def test_a_gpu_run_without_nvml_reports_no_energy(system):
     assert math.isnan(meter.read())
 
 
-def test_a_ledger_tells_what_was_used_since_the_clock_started():
+def test_step_timers_report_energy_since_timing_started():
     used = iter([100.0, 160.0])
     timers = StepTimers(lambda: 0.0, energy=lambda: next(used))
     timers.open()
@@ -170,7 +170,7 @@ def test_a_ledger_tells_what_was_used_since_the_clock_started():
 
 
 @pytest.mark.parametrize("target", [0.5, None])
-def test_every_host_counts_once_and_by_the_time_it_took(target):
+def test_aggregates_energy_once_per_host_weighted_by_time(target):
     toy = synthetic.make_trace(synthetic.make_trial(ranks=4, target=target), moments=50)
     assert summarize(toy).energy is None
     toy.arrays["node_rank"][:] = [0, 1, 0, 1]

@@ -5,7 +5,8 @@ import json
 import msgspec
 import pytest
 
-from dsgd_bench.host import placement
+from dsgd_bench.host import identity, placement
+from dsgd_bench.host.identity import HostIdentity
 from dsgd_bench.host.placement import (
     LocalPlacement,
     combine_placements,
@@ -24,7 +25,7 @@ from dsgd_bench.host.placement import (
         ({5, 1, 2, 9, 10}, "1-2,5,9-10"),
     ],
 )
-def test_sets_of_cores_are_written_as_the_kernel_writes_them(numbers, text):
+def test_formats_cpu_lists_as_the_kernel_does(numbers, text):
     assert format_cpu_list(numbers) == text
     assert parse_cpu_list(text) == numbers
 
@@ -41,9 +42,7 @@ def test_sets_of_cores_are_written_as_the_kernel_writes_them(numbers, text):
         ([{0, 1}, {2, 3}], [2, 3], {1}),
     ],
 )
-def test_ranks_share_cores_where_there_is_not_one_for_every_thread(
-    cores, threads, sharing
-):
+def test_detects_more_threads_than_cores(cores, threads, sharing):
     assert oversubscribed_ranks(cores, threads) == sharing
 
 
@@ -55,7 +54,7 @@ def make_placement(
     )
 
 
-def test_ranks_are_counted_on_every_node_and_only_those_that_share_are_marked():
+def test_counts_ranks_per_node_and_marks_oversubscribed_ones():
     places = combine_placements(
         [
             make_placement("a", "0"),
@@ -74,7 +73,7 @@ def test_ranks_are_counted_on_every_node_and_only_those_that_share_are_marked():
     )
 
 
-def test_emulated_hosts_are_one_machine():
+def test_emulated_hosts_share_cores():
     apart = [
         make_placement("a", "0", emulated=True),
         make_placement("b", "1", emulated=True),
@@ -87,7 +86,7 @@ def test_emulated_hosts_are_one_machine():
     assert all(p.shares for p in combine_placements(same))
 
 
-def test_the_map_groups_ranks_of_a_node_that_have_the_same():
+def test_node_description_groups_ranks_with_the_same_binding():
     places = combine_placements(
         [
             make_placement("a", "0-3"),
@@ -101,7 +100,7 @@ def test_the_map_groups_ranks_of_a_node_that_have_the_same():
     }
 
 
-def test_gpus_carry_their_pci_address(tmp_path):
+def test_gpu_description_has_the_pci_address(tmp_path):
     for address, name in (("0000:1b:00.0", "GPU-aa"), ("0000:1c:00.0", "GPU-bb")):
         (tmp_path / address).mkdir()
         text = f"Model: \t X\nGPU UUID: \t {name}\n"
@@ -111,7 +110,7 @@ def test_gpus_carry_their_pci_address(tmp_path):
     assert placement.describe_gpus("", tmp_path) == ""
 
 
-def test_a_process_knows_where_it_is(monkeypatch):
+def test_local_placement_describes_this_process(monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
     result = placement.local_placement("me")
@@ -123,7 +122,7 @@ def test_a_process_knows_where_it_is(monkeypatch):
     }
 
 
-def test_a_trace_keeps_every_place_and_gives_it_back():
+def test_placements_round_trip_through_provenance():
     places = combine_placements(
         [make_placement("a", "0-3"), make_placement("b", "0", gpu="1")]
     )
@@ -148,11 +147,56 @@ def test_a_trace_keeps_every_place_and_gives_it_back():
     assert placement.from_provenance(written) == places
 
 
-def test_simulated_ranks_are_nowhere():
+def test_simulated_ranks_have_no_placement():
     assert placement.from_provenance(None) == []
 
 
 @pytest.mark.parametrize("written", ["node1", [1, 2], [{"host": "node1"}]])
-def test_what_is_no_list_of_places_is_refused(written):
+def test_rejects_malformed_placements(written):
     with pytest.raises(msgspec.ValidationError):
         placement.from_provenance(written)
+
+
+@pytest.mark.parametrize(
+    ("quotas", "threads", "sharing", "cores"),
+    [
+        ([{"job": 0.5}, {"job": 0.5}], [1, 1], {0, 1}, 0.5),
+        ([{"job": 2.0}, {"job": 2.0}], [1, 1], set(), 2),
+        ([{"job": 2.0}, {"job": 2.0}], [2, 1], {0, 1}, 2),
+        ([{"a": 1.0}, {"b": 0.5}], [1, 1], {1}, 1.5),
+        ([{"a": 1.0, "job": 1.5}, {"b": 1.0, "job": 1.5}], [1, 1], {0, 1}, 1.5),
+        ([{}, {"b": 0.25}], [1, 1], {1}, 4),
+    ],
+)
+def test_ranks_oversubscribe_a_shared_cpu_quota(quotas, threads, sharing, cores):
+    allowed = [{0, 1, 2, 3}] * 2
+    assert placement.oversubscribed_ranks(allowed, threads, quotas) == sharing
+    assert placement.usable_cores(allowed, quotas) == cores
+
+
+def placement_on(host, kernel, cores="0-1"):
+    return LocalPlacement(
+        host=host, kernel=kernel, cpus=cores, cores=cores, threads=1, gpu=""
+    )
+
+
+def test_machines_with_the_same_name_share_no_cores():
+    known = [HostIdentity("node", "1")] * 2 + [HostIdentity("node", "2")] * 2
+    names = identity.unique_names(known)
+    places = combine_placements(
+        [
+            placement_on(name, host.kernel)
+            for name, host in zip(names, known, strict=True)
+        ]
+    )
+    assert [p.node for p in places] == [0, 0, 1, 1]
+    assert [p.node_rank for p in places] == [0, 1, 0, 1]
+    assert not any(p.shares for p in places)
+
+
+def test_containers_on_one_kernel_are_separate_hosts_that_share_cores():
+    places = combine_placements(
+        [placement_on("c1", "1", "0"), placement_on("c2", "1", "0")]
+    )
+    assert [p.node for p in places] == [0, 1]
+    assert all(p.shares for p in places)

@@ -40,15 +40,15 @@ def log(tmp_path):
 
 
 @pytest.mark.parametrize("status", [0, 1, 75])
-def test_the_exit_status_is_the_commands(log, status):
+def test_returns_the_exit_status(log, status):
     assert processes.run(["sh", "-c", f"exit {status}"], os.environ, log) == status
 
 
-def test_death_by_a_signal_is_a_negative_status(log):
+def test_returns_a_negative_status_for_a_signal(log):
     assert processes.run(["sh", "-c", "kill -9 $$"], os.environ, log) == -signal.SIGKILL
 
 
-def test_both_outputs_go_to_the_log_and_line_by_line_to_the_listener(log):
+def test_stdout_and_stderr_go_to_the_log_and_the_callback(log):
     lines = []
     script = "echo first; echo second >&2; printf unfinished"
     processes.run(["sh", "-c", script], os.environ, log, lines.append)
@@ -56,23 +56,23 @@ def test_both_outputs_go_to_the_log_and_line_by_line_to_the_listener(log):
     assert log.read_text() == "first\nsecond\nunfinished"
 
 
-def test_the_environment_is_the_one_given(log):
+def test_uses_the_given_environment(log):
     processes.run(["/bin/sh", "-c", "echo $FLAVOR$HOME"], {"FLAVOR": "sour"}, log)
     assert log.read_text() == "sour\n"
 
 
-def test_an_earlier_log_is_replaced(log):
+def test_overwrites_an_existing_log(log):
     log.write_text("of another run\n")
     processes.run(["true"], os.environ, log)
     assert log.read_text() == ""
 
 
-def test_a_command_that_does_not_exist_is_one_sentence(log):
+def test_missing_command_raises_launch_error(log):
     with pytest.raises(LaunchError, match="no-such-launcher cannot be started"):
         processes.run(["no-such-launcher"], os.environ, log)
 
 
-def test_a_log_that_cannot_be_written_is_one_sentence(tmp_path):
+def test_unwritable_log_raises_launch_error(tmp_path):
     with pytest.raises(LaunchError, match="true cannot be started"):
         processes.run(["true"], os.environ, tmp_path / "missing" / "log.txt")
 
@@ -99,9 +99,7 @@ def listen_then_stop(pids: list[int]):
 @pytest.mark.skipif(not Path("/proc/self/environ").exists(), reason="needs /proc")
 @pytest.mark.parametrize("ignores_sigterm", ["", "trap '' TERM;"])
 @pytest.mark.slow
-def test_an_exception_ends_all_children_even_deaf_ones_in_other_sessions(
-    log, ignores_sigterm
-):
+def test_exception_kills_descendants_that_ignore_sigterm(log, ignores_sigterm):
     pids: list[int] = []
     command = spawn_sleepers_command(ignores_sigterm)
     with pytest.raises(StopError):
@@ -109,7 +107,7 @@ def test_an_exception_ends_all_children_even_deaf_ones_in_other_sessions(
     assert wait_until_exited(pids)
 
 
-def test_children_that_outlive_their_parent_are_ended(log):
+def test_kills_children_that_outlive_their_parent(log):
     # the child prints its own PID, because its marker is not visible during exec
     child = "setsid sh -c 'echo $$; while :; do sleep 1; done'"
     command = ["sh", "-c", f"{{ {child} & }} | head -n 1"]
@@ -117,7 +115,7 @@ def test_children_that_outlive_their_parent_are_ended(log):
     assert wait_until_exited([int(log.read_text())])
 
 
-def test_other_launches_are_left_alone(log, tmp_path):
+def test_does_not_kill_other_launches(log, tmp_path):
     other = subprocess.Popen(
         ["sleep", "600"],
         env={**os.environ, processes.MARKER_VARIABLE: "another launch"},
@@ -130,7 +128,7 @@ def test_other_launches_are_left_alone(log, tmp_path):
         other.wait()
 
 
-def test_what_a_killed_run_has_left_is_ended_by_the_next_one(log):
+def test_next_launch_kills_the_orphans_of_a_killed_run(log):
     """The launcher ignores its parent-death signal."""
     ignores_sigterm = spawn_sleepers_command("trap '' TERM;")
     script = textwrap.dedent(
@@ -154,7 +152,7 @@ def test_what_a_killed_run_has_left_is_ended_by_the_next_one(log):
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 @pytest.mark.slow
-def test_an_interrupted_run_leaves_no_orphans_and_says_it_was_interrupted(log, number):
+def test_interrupted_run_leaves_no_orphans_and_exits_130(log, number):
     script = textwrap.dedent(
         f"""
         import os, signal, sys
@@ -182,7 +180,7 @@ def test_an_interrupted_run_leaves_no_orphans_and_says_it_was_interrupted(log, n
         runner.wait()
 
 
-def test_signal_handlers_are_put_back(log):
+def test_restores_signal_handlers(log):
     before = signal.getsignal(signal.SIGTERM)
     processes.run(["true"], os.environ, log)
     assert signal.getsignal(signal.SIGTERM) is before

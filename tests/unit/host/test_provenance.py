@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.host import environment, placement, provenance
+from dsgd_bench.host import placement, provenance
 from dsgd_bench.io.redaction import WITHHELD
 
 
@@ -38,18 +38,18 @@ def test_the_time_is_utc_to_the_second():
         "PMIX_MCA_auth",
     ],
 )
-def test_variables_whose_name_says_secret_are_withheld(name):
+def test_withholds_variables_with_secret_names(name):
     assert provenance.recorded_variables({name: "hunter2"}) == {name: WITHHELD}
 
 
-def test_a_login_within_an_address_is_withheld():
+def test_withholds_logins_in_urls():
     recorded = provenance.recorded_variables(
         {"PMIX_SERVER": "tcp4://me:hunter2@host:80/x"}
     )
     assert recorded == {"PMIX_SERVER": f"tcp4://{WITHHELD}@host:80/x"}
 
 
-def test_only_variables_that_change_a_measurement_are_recorded():
+def test_records_only_variables_that_affect_measurements():
     variables = {
         "AWS_SECRET_ACCESS_KEY": "x",
         "HOME": "/home/me",
@@ -66,7 +66,7 @@ def test_only_variables_that_change_a_measurement_are_recorded():
     }
 
 
-def test_the_cores_are_those_this_process_may_use():
+def test_cores_follow_the_cpu_affinity():
     host = provenance.describe_host()
     assert set(host.cpus_allowed) == os.sched_getaffinity(0)
     assert 1 <= host.cores_allowed <= len(host.cpus_allowed)
@@ -93,23 +93,6 @@ def test_no_mpi_library_is_loaded_or_reported_without_mpi():
     assert done.stdout.split() == ["None", "False"]
 
 
-@pytest.mark.parametrize(
-    ("line", "path"),
-    [
-        ("7f00-7f01 r-xp 0 08:01 42   /opt/mpich/lib/libmpi.so.12", "libmpi.so.12"),
-        ("7f00-7f01 r-xp 0 08:01 42   /o/lib/libmpi.so.40.40.7", "libmpi.so.40.40.7"),
-        ("7f00-7f01 r-xp 0 08:01 42   /opt/cray/libmpi_gnu_123.so.12", "libmpi_gnu"),
-        ("7f00-7f01 r-xp 0 08:01 42   /usr/lib/libmpi_cxx.so.40", None),
-        ("7f00-7f01 r-xp 0 08:01 42   /usr/lib/libmpicxx.so.12", None),
-        ("7f00-7f01 rw-p 0 00:00 0    [heap]", None),
-    ],
-)
-def test_the_mpi_library_is_found_by_its_mapping(monkeypatch, line, path):
-    monkeypatch.setattr(Path, "read_text", lambda self, **_: line + "\n")
-    result = environment.libmpi_path()
-    assert result is None if path is None else path in result
-
-
 def git(folder: Path, *arguments: str) -> None:
     identity = ["-c", "user.name=A", "-c", "user.email=a@b"]
     subprocess.run(
@@ -129,7 +112,7 @@ def checkout(tmp_path):
     return package
 
 
-def test_a_clean_checkout_is_its_commit(checkout):
+def test_clean_checkout_reports_its_commit(checkout):
     result = provenance.git_commit(checkout)
     assert re.fullmatch("[0-9a-f]{40}", result.hash)
     assert result.dirty is False
@@ -140,7 +123,7 @@ def test_a_changed_checkout_is_dirty(checkout):
     assert provenance.git_commit(checkout).dirty is True
 
 
-def test_an_environment_inside_somebody_elses_checkout_has_no_commit(checkout):
+def test_installation_inside_an_unrelated_checkout_has_no_commit(checkout):
     installed = checkout.parent / "venv" / "dsgd_bench"
     installed.mkdir(parents=True)
     (installed / "provenance.py").write_text("installed\n")

@@ -31,3 +31,17 @@ def test_markdown_escapes_html_links_and_emphasis():
 def test_csv_cell_is_never_a_formula(text):
     assert escape.csv_cell(text) == f"'{text}"
     assert escape.csv_cell(-1.5) == -1.5
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("Grüße, 漢字 🙂", "Grüße, 漢字 🙂"),
+        ("a\nFOM loss 0 1", "a\\nFOM loss 0 1"),
+        ("\x1b[2J", "\\x1b[2J"),
+        ("\u202etxt.exe", "\\u202etxt.exe"),
+        ("\udc80", "\\udc80"),
+    ],
+)
+def test_printable_escapes_line_breaks_and_invisible_characters(text, shown):
+    assert escape.printable(text) == shown

@@ -56,7 +56,7 @@ BINARY = {
 
 @pytest.mark.parametrize("reader", READERS)
 @pytest.mark.parametrize("kind", BINARY)
-def test_a_binary_file_is_called_what_it_is(tmp_path, reader, kind):
+def test_error_names_the_binary_file_type(tmp_path, reader, kind):
     path = tmp_path / "data"
     path.write_bytes(BINARY[kind])
     with pytest.raises(ConfigError, match=f" is .*{kind}.*: (unpack|export)"):
@@ -81,7 +81,7 @@ def test_a_compressed_text_is_read_up_to_the_limit(tmp_path, pack):
         user_text.read_data(path, limit=399)
 
 
-def test_a_text_may_begin_like_a_signature():
+def test_accepts_text_that_starts_like_a_signature():
     assert user_text.decode(b"MATLAB is a language") == "MATLAB is a language"
 
 
@@ -94,7 +94,7 @@ def test_a_text_may_begin_like_a_signature():
         b"# caf\xe9\r" + LIBSVM.replace(b"\n", b"\r"),
     ],
 )
-def test_libsvm_is_read_whatever_its_name_and_line_ends(tmp_path, content):
+def test_reads_libsvm_with_any_name_and_line_endings(tmp_path, content):
     path = tmp_path / "data.gz"
     path.write_bytes(content)
     rows, labels, _ = formats.read_libsvm(path, FLOAT)

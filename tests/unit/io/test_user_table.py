@@ -64,13 +64,13 @@ def values(rows):
         pytest.param(lzma.compress(PLAIN.encode()), id="xz"),
     ],
 )
-def test_the_form_of_a_table_changes_no_trial(tmp_path, content):
+def test_table_format_does_not_change_the_trial(tmp_path, content):
     assert read(tmp_path, content) == ROWS
 
 
 @pytest.mark.parametrize("delimiter", [" ", ",", "\t"])
 @pytest.mark.parametrize("comments", ["# ", ""])
-def test_savetxt_is_read_to_the_last_digit(tmp_path, delimiter, comments):
+def test_reads_savetxt_output_at_full_precision(tmp_path, delimiter, comments):
     table, text = [[0.1 + 0.2, 1, 4 / 3], [1e5, 2, 2]], io.StringIO()
     header = delimiter.join(["seconds", "rank", "factor"])
     np.savetxt(text, table, delimiter=delimiter, header=header, comments=comments)
@@ -99,7 +99,7 @@ def test_numbers_are_read_in_any_locale(tmp_path, seconds, rate):
     assert RecordedBandwidths(rows).last == 1200.5
 
 
-def test_other_cells_decide_an_ambiguous_number(tmp_path):
+def test_other_cells_resolve_an_ambiguous_number(tmp_path):
     rows = read(tmp_path, "seconds;rank;factor\n0;3;1,125\n0,5;3;2\n")
     assert rows == ["0,3,1.125", "0.5,3,2"]
     rows = read(tmp_path, "seconds;node;rate\n1.200;3;1.000.000\n", RATES)
@@ -125,7 +125,7 @@ def test_rows_in_a_study_may_have_any_number_that_float_reads():
         "Cables from nodes to switches\nfrom,to,note\n0,A,old\n1,A,new\n",
     ],
 )
-def test_a_cable_needs_no_rate(tmp_path, text):
+def test_link_bandwidth_is_optional(tmp_path, text):
     assert read(tmp_path, text, CABLES) == ["0,A", "1,A"]
 
 
@@ -141,7 +141,7 @@ def test_switch_names_may_have_accents(tmp_path, encoding):
 @pytest.mark.parametrize("error", ["#N/A", "#DIV/0!", "#NV", "#\xa1VALOR!", "#####"])
 @pytest.mark.parametrize("separator", user_table.SEPARATORS)
 @pytest.mark.parametrize("column", range(3))
-def test_an_error_cell_is_never_dropped(tmp_path, error, separator, column):
+def test_spreadsheet_error_cell_is_not_a_comment(tmp_path, error, separator, column):
     for key, header in ((SPEEDS, "seconds,rank,factor"), (CABLES, "from,to,bandwidth")):
         cells = ["1", "3", "4000"]
         cells[column] = error
@@ -178,7 +178,7 @@ def test_an_error_cell_is_never_dropped(tmp_path, error, separator, column):
         pytest.param("1" * 200_000, "has .* save it as CSV", id="endless"),
     ],
 )
-def test_what_could_be_misread_is_refused(tmp_path, text, message):
+def test_rejects_ambiguous_tables(tmp_path, text, message):
     with pytest.raises(ConfigError, match=f"slowdown.speeds: table.csv {message}"):
         read(tmp_path, text)
 
@@ -196,7 +196,7 @@ def test_what_could_be_misread_is_refused(tmp_path, text, message):
         ('from,to,rate\n0,"A,B"', '"A,B" at line 2 in column to'),
     ],
 )
-def test_cables_that_could_be_misread_are_rejected(tmp_path, text, message):
+def test_rejects_ambiguous_link_tables(tmp_path, text, message):
     with pytest.raises(ConfigError, match=message):
         read(tmp_path, text, CABLES)
 
@@ -212,5 +212,5 @@ def test_a_file_name_may_have_a_comma(tmp_path):
     assert read(tmp_path, PLAIN, name="speeds, final.csv") == ROWS
 
 
-def test_rows_reads_the_columns_of_a_heading():
+def test_parse_rows_returns_the_named_columns():
     assert user_table.parse_rows(PLAIN, "factor,seconds", "4,60") == ["1.5,0", "4,60"]

@@ -52,7 +52,7 @@ def set_free_shm(monkeypatch):
     return leave
 
 
-def test_half_a_core_is_as_crowded_as_one(set_cores):
+def test_warns_of_oversubscription_under_a_cpu_quota(set_cores):
     set_cores(2)
     assert capacity.oversubscription_warning(2, Machine()) == ""
     set_cores(1)
@@ -65,12 +65,14 @@ def test_half_a_core_is_as_crowded_as_one(set_cores):
     assert launch.oversubscribes_cores(1, Machine())
 
 
-def test_a_quota_beyond_the_cores_adds_none(set_cores):
+def test_quota_above_the_core_count_adds_no_cores(set_cores):
     set_cores(2, 16.0)
     assert provenance.usable_cores() == 2
 
 
-def test_a_plan_names_what_there_is_too_little_of(study, set_cores, set_free_shm):
+def test_plan_warns_of_too_few_cores_and_too_little_shared_memory(
+    study, set_cores, set_free_shm
+):
     set_cores(2, 0.5)
     set_free_shm(8)
     crowded, small = plan.capacity_warnings(study, Machine())
@@ -81,7 +83,7 @@ def test_a_plan_names_what_there_is_too_little_of(study, set_cores, set_free_shm
     assert "8.0 MiB free" in small
 
 
-def test_a_plan_of_ranks_elsewhere_says_nothing_of_this_machine(
+def test_plan_ignores_this_machine_if_ranks_run_elsewhere(
     study, set_cores, set_free_shm
 ):
     set_cores(1)
@@ -105,5 +107,5 @@ def test_a_plan_of_ranks_elsewhere_says_nothing_of_this_machine(
         (137, "", False),
     ],
 )
-def test_the_ends_of_ranks_without_shared_memory_are_known(status, message, killed):
+def test_recognizes_failures_from_full_shared_memory(status, message, killed):
     assert capacity.indicates_full_shared_memory(status, [message]) is killed

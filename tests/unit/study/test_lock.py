@@ -68,7 +68,7 @@ def start_lock_holder(folder: Path) -> multiprocessing.process.BaseProcess:
 
 
 @pytest.mark.timeout(60)
-def test_a_folder_is_held_once_and_given_back(tmp_path: Path) -> None:
+def test_lock_is_exclusive_and_released(tmp_path: Path) -> None:
     with lock.lock_folder(tmp_path) as first, lock.lock_folder(tmp_path) as second:
         assert first
         assert not second
@@ -79,7 +79,7 @@ def test_a_folder_is_held_once_and_given_back(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(60)
-def test_who_was_refused_does_not_take_the_claim_away(tmp_path: Path) -> None:
+def test_failed_attempt_keeps_the_lease_of_the_owner(tmp_path: Path) -> None:
     with lock.lock_folder(tmp_path):
         with lock.lock_folder(tmp_path):
             pass
@@ -88,7 +88,9 @@ def test_who_was_refused_does_not_take_the_claim_away(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(60)
 @pytest.mark.slow
-def test_a_killed_holder_on_this_host_is_replaced_at_once(tmp_path: Path) -> None:
+def test_lease_of_a_killed_local_owner_is_taken_over_immediately(
+    tmp_path: Path,
+) -> None:
     holder = start_lock_holder(tmp_path)
     with lock.lock_folder(tmp_path) as while_it_lives:
         assert not while_it_lives
@@ -101,7 +103,7 @@ def test_a_killed_holder_on_this_host_is_replaced_at_once(tmp_path: Path) -> Non
 
 
 @pytest.mark.timeout(60)
-def test_a_claim_of_another_host_counts_while_it_is_touched(tmp_path: Path) -> None:
+def test_lease_of_another_host_is_valid_while_refreshed(tmp_path: Path) -> None:
     write_foreign_lease(tmp_path)
     with lock.lock_folder(tmp_path) as acquired:
         assert not acquired
@@ -112,7 +114,7 @@ def test_a_claim_of_another_host_counts_while_it_is_touched(tmp_path: Path) -> N
 
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("process", [0, -1, "me", None])
-def test_a_claim_without_a_process_counts_until_it_is_too_old(
+def test_lease_without_a_valid_pid_is_valid_until_stale(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, process: object
 ) -> None:
     """PIDs 0 and -1 address groups of processes, some of which are always running."""
@@ -125,7 +127,7 @@ def test_a_claim_without_a_process_counts_until_it_is_too_old(
 
 
 @pytest.mark.timeout(60)
-def test_the_claim_of_an_earlier_start_of_the_same_job_does_not_count(
+def test_lease_from_before_a_job_restart_is_stale(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A requeued job may run on other nodes, and its previous instance is dead."""
@@ -143,7 +145,7 @@ def test_the_claim_of_an_earlier_start_of_the_same_job_does_not_count(
 
 
 @pytest.mark.timeout(60)
-def test_a_holder_touches_its_claim(
+def test_owner_refreshes_its_lease(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 0.02)
@@ -156,7 +158,7 @@ def test_a_holder_touches_its_claim(
 
 
 @pytest.mark.timeout(60)
-def test_of_many_who_take_over_from_a_dead_one_at_once_one_succeeds(
+def test_exactly_one_concurrent_takeover_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No locks are used, as on a file system that does not support them."""
@@ -176,7 +178,7 @@ def test_of_many_who_take_over_from_a_dead_one_at_once_one_succeeds(
 
 
 @pytest.mark.timeout(60)
-def test_a_folder_that_cannot_be_written_is_said_in_a_sentence(tmp_path: Path) -> None:
+def test_unwritable_folder_raises_trace_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with (
         pytest.raises(TraceError, match="choose another with --results"),
@@ -187,7 +189,7 @@ def test_a_folder_that_cannot_be_written_is_said_in_a_sentence(tmp_path: Path) -
 
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("name", [trial_folder.LOCK, trial_folder.LEASE])
-def test_a_fifo_where_a_claim_belongs_is_a_sentence_and_no_wait(
+def test_fifo_in_place_of_the_lease_raises_without_blocking(
     tmp_path: Path, name: str
 ) -> None:
     os.mkfifo(tmp_path / name)
@@ -358,3 +360,14 @@ def test_four_concurrent_runs_execute_each_trial_once(
     }
     kept = {READY, JOB, TRACE, LOCK}
     assert {path.name for folder in folders for path in folder.iterdir()} == kept
+
+
+def test_pid_from_another_container_is_not_checked_for_liveness(tmp_path, monkeypatch):
+    """The PID does not exist here, but is valid in the owner's PID namespace."""
+    lease = tmp_path / trial_folder.LEASE
+    with monkeypatch.context() as there:
+        there.setattr(identity, "read_namespace", lambda _: "pid:[1]")
+        there.setattr(os, "getpid", lambda: 2**22 + 1)
+        lease.write_text(lock._current_owner().to_json())
+    assert lock._owner_may_be_alive(lease, has_host_lock=False)
+    assert not lock._owner_may_be_alive(lease, has_host_lock=True)

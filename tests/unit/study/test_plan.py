@@ -40,7 +40,7 @@ def trial(kind="adpsgd", *, ranks=4, **changes):
     return Trial(ranks=ranks, **(made | changes))
 
 
-def test_memory_counts_models_copies_velocity_and_data():
+def test_memory_includes_models_snapshots_momentum_and_data():
     cost = plan.estimate_cost(
         trial(
             measure=MeasureSpec(snapshots=7),
@@ -56,7 +56,7 @@ def test_memory_counts_models_copies_velocity_and_data():
     assert cost.memory_per_rank == models * 4000 + plan.INTERPRETER_BYTES
 
 
-def test_only_servers_hold_a_gradient_of_every_worker():
+def test_only_servers_store_a_gradient_per_worker():
     network = NetworkSpec(name="ideal")
 
     def memory(kind, ranks):
@@ -67,7 +67,7 @@ def test_only_servers_hold_a_gradient_of_every_worker():
     assert tables < more < 1.1 * tables + 257 * 4000
 
 
-def test_a_slow_worker_is_waited_for_where_the_others_may_be_some_steps_ahead():
+def test_bounded_staleness_runs_at_the_speed_of_the_straggler():
     def seconds(kind):
         slow = SlowdownSpec("constant", ranks=(0,), factor=10.0)
         more = {"compute": QUICK, "budget": BudgetSpec(steps=20), "slowdown": slow}
@@ -78,7 +78,7 @@ def test_a_slow_worker_is_waited_for_where_the_others_may_be_some_steps_ahead():
 
 @pytest.mark.parametrize("kind", ["mlp", "lenet", "resnet20", "transformer"])
 @pytest.mark.slow
-def test_memory_counts_what_lies_between_the_layers_of_a_network(kind):
+def test_memory_includes_network_activations(kind):
     generated = {"data": "generated", "samples": 800}
     settings = {} if kind == "transformer" else generated
 
@@ -100,14 +100,14 @@ def test_memory_counts_what_lies_between_the_layers_of_a_network(kind):
     assert planned > 0
 
 
-def test_traffic_is_a_model_per_gradient_a_result_or_nothing():
+def test_traffic_per_step_is_one_model_unknown_or_zero():
     assert plan.estimate_cost(trial()).bytes_per_step == 4000
     assert plan.estimate_cost(trial("adpsgd-waitfree")).bytes_per_step is None
     assert plan.estimate_cost(trial(ranks=1)).bytes_per_step == 0
 
 
 @pytest.mark.parametrize(("kind", "rounds"), [("allreduce", 10), ("adpsgd", 16 / 15.1)])
-def test_duration_follows_who_waits_for_whom(kind, rounds):
+def test_duration_depends_on_synchronization(kind, rounds):
     """One of 16 ranks is 10x slower: all wait, or time scales by n/((n - m) + m/s)."""
     cost = plan.estimate_cost(
         trial(
@@ -123,17 +123,17 @@ def test_duration_follows_who_waits_for_whom(kind, rounds):
     )
 
 
-def test_duration_is_unknown_where_nothing_tells():
+def test_duration_is_unknown_without_time_budget_or_emulation():
     assert plan.estimate_cost(trial(budget=BudgetSpec(steps=5))).seconds is None
 
 
-def test_what_cannot_be_dealt_out_is_refused():
+def test_rejects_data_that_cannot_be_sharded():
     problem = ProblemSpec("quadratic", batch=64, settings={"samples": 100})
     with pytest.raises(ConfigError):
         plan.estimate_cost(trial(problem=problem))
 
 
-def test_a_graph_is_named_with_its_gap_and_messages():
+def test_reports_graph_name_spectral_gap_and_messages():
     cost = plan.estimate_cost(
         trial(ranks=8, algorithm=AlgorithmSpec("dpsgd", {"graph": "hypercube"}))
     )
@@ -202,7 +202,7 @@ def test_ten_thousand_repeats_are_planned_within_seconds(tmp_path):
     assert time.process_time() - began < 20  # 0.4 s on a quiet machine
 
 
-def test_a_problem_larger_than_the_memory_is_refused_with_its_settings():
+def test_out_of_memory_error_names_the_problem_settings():
     spec = ProblemSpec("mlp", settings={"hidden": (10**6, 10**6, 10**6)})
     with pytest.raises(ConfigError, match=r"mlp with .*hidden.*memory of this"):
         plan.estimate_cost(trial(problem=spec))
@@ -238,14 +238,14 @@ QUICK = ComputeSpec(mode="emulated", seconds=0.1)
     ],
     ids=["emulated", "constant", "transient", "heavy-tailed", "drawn", "late links"],
 )
-def test_a_watchdog_shorter_than_a_step_that_is_asked_for_is_refused(compute, slow):
+def test_rejects_a_watchdog_shorter_than_an_emulated_step(compute, slow):
     asked = Study("s", Path("s.toml"), (trial(compute=compute, slowdown=slow),))
     with pytest.raises(ConfigError, match=r"s\.toml: a step of adpsgd.* watchdog"):
         plan.check_watchdog(asked, Machine(watchdog=1.9))
     plan.check_watchdog(asked, Machine(watchdog=100.0))
 
 
-def test_a_watchdog_means_nothing_in_virtual_time():
+def test_watchdog_is_not_checked_for_simulated_trials():
     asked = trial(compute=EMULATED, network=NetworkSpec())
     plan.check_watchdog(Study("s", Path("s.toml"), (asked,)), Machine(watchdog=1.0))
 
@@ -274,7 +274,7 @@ def evaluation_line(capsys, *, sample=8192, copies=40, epochs=1.0, **settings) -
     )
 
 
-def test_what_will_be_evaluated_is_announced(capsys):
+def test_prints_the_amount_of_evaluation(capsys):
     assert "at most 41 points, on all 1,536 " in evaluation_line(capsys)
     large = {"data": "generated", "samples": 20_000, "features": 3}
     assert "at most 11 points, on a subset of" in evaluation_line(capsys, **large)

@@ -65,7 +65,7 @@ def simulate(folder: Path, *trials: Trial) -> list[Trace]:
     ]
 
 
-def test_a_model_that_stands_for_a_larger_one_is_accounted_as_that(
+def test_traffic_is_counted_at_the_configured_wire_size(
     tmp_path: Path,
 ) -> None:
     large = structs.replace(preset("ethernet-10"), wire_bytes=10_000_000)
@@ -79,7 +79,7 @@ def test_a_model_that_stands_for_a_larger_one_is_accounted_as_that(
 
 
 @pytest.mark.parametrize("dimension", [1, 1000])
-def test_the_report_says_where_the_weight_is_much_of_a_message(
+def test_report_warns_if_the_weight_dominates_a_message(
     dimension: int, tmp_path: Path
 ) -> None:
     large = structs.replace(preset("ethernet-10"), wire_bytes=100_000)
@@ -94,9 +94,7 @@ def test_the_report_says_where_the_weight_is_much_of_a_message(
     ["allreduce", "allreduce-bucketed", "dpsgd", "adpsgd", "sgp", "asgd", "dasgd"],
 )
 @pytest.mark.slow
-def test_a_simulated_trial_is_valid_as_a_measured_one_is(
-    kind: str, tmp_path: Path
-) -> None:
+def test_simulated_trace_satisfies_the_invariants(kind: str, tmp_path: Path) -> None:
     (trace,) = simulate(tmp_path, trial(kind))
     assert trace.fabric == "virtual"
     assert [check.name for check in verify_trace(trace).failed] == []
@@ -104,7 +102,7 @@ def test_a_simulated_trial_is_valid_as_a_measured_one_is(
     assert losses[-1] < losses[0]
 
 
-def test_one_problem_for_all_ranks_computes_what_one_each_would(tmp_path: Path) -> None:
+def test_shared_problem_gives_the_same_results_as_one_per_rank(tmp_path: Path) -> None:
     """Ranks share a neural network's workspaces and must not corrupt each other's.
 
     With synchronous steps, a single rank with all samples gives the same result.
@@ -130,7 +128,7 @@ def test_one_problem_for_all_ranks_computes_what_one_each_would(tmp_path: Path) 
         )
 
 
-def test_a_trial_is_the_same_bit_by_bit_whatever_ran_before(tmp_path: Path) -> None:
+def test_trial_is_bit_identical_regardless_of_earlier_trials(tmp_path: Path) -> None:
     once, _, other = simulate(tmp_path / "a", trial(), trial("dpsgd"), trial(seed=1))
     (again,) = simulate(tmp_path / "b", trial())
     for name in ("start", "compute", "loss", "staleness", "local_loss", "exchanges"):
@@ -138,14 +136,14 @@ def test_a_trial_is_the_same_bit_by_bit_whatever_ran_before(tmp_path: Path) -> N
     assert not np.array_equal(once["compute"], other["compute"])
 
 
-def test_gradients_last_as_the_distribution_says(tmp_path: Path) -> None:
+def test_gradient_times_follow_the_distribution(tmp_path: Path) -> None:
     (trace,) = simulate(tmp_path, trial("adpsgd", budget=BudgetSpec(seconds=2.0)))
     times = trace["compute"][np.isfinite(trace["compute"])]
     assert times.mean() == pytest.approx(LOGNORMAL.seconds, rel=0.05)
     assert times.std() / times.mean() == pytest.approx(LOGNORMAL.variation, rel=0.1)
 
 
-def test_slowdowns_come_on_top_of_drawn_times(tmp_path: Path) -> None:
+def test_slowdowns_multiply_the_sampled_gradient_times(tmp_path: Path) -> None:
     slow = SlowdownSpec("constant", ranks=(1,), factor=4.0)
     (trace,) = simulate(tmp_path, trial(slowdown=slow))
     assert np.nansum(trace["injected"][0]) == 0.0
@@ -153,7 +151,7 @@ def test_slowdowns_come_on_top_of_drawn_times(tmp_path: Path) -> None:
     assert ratio == pytest.approx(3.0, rel=1e-3)
 
 
-def test_of_many_ranks_a_sample_is_evaluated_itself(tmp_path: Path) -> None:
+def test_evaluates_only_a_sample_of_many_ranks(tmp_path: Path) -> None:
     (trace,) = simulate(tmp_path, trial(ranks=200, budget=BudgetSpec(steps=3)))
     evaluated = np.isfinite(trace["local_loss"])
     assert np.flatnonzero(evaluated[:, 0]).tolist() == list(range(0, 200, 3))
@@ -164,14 +162,14 @@ def test_of_many_ranks_a_sample_is_evaluated_itself(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(60)
 @pytest.mark.slow
-def test_a_thousand_ranks_are_simulated_in_no_time(tmp_path: Path) -> None:
+def test_simulates_a_thousand_ranks_quickly(tmp_path: Path) -> None:
     (trace,) = simulate(tmp_path, trial(ranks=1024, budget=BudgetSpec(steps=3)))
     assert trace["steps_done"].sum() >= 3 * 1024
     assert trace["exchanges"].sum() > 1024
     assert [check.name for check in verify_trace(trace).failed] == []
 
 
-def test_what_needs_more_memory_than_there_is_is_refused_with_the_figure(
+def test_out_of_memory_error_states_the_required_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     (cost,) = plan.estimate_costs(Study("virtual", Path(), (trial(ranks=1000),)))
@@ -195,7 +193,7 @@ def test_what_needs_more_memory_than_there_is_is_refused_with_the_figure(
     ],
 )
 @pytest.mark.slow
-def test_the_announced_memory_suffices_and_is_not_far_too_much(
+def test_memory_estimate_is_a_tight_upper_bound(
     kind: str, ranks: int, budget: BudgetSpec, tmp_path: Path
 ) -> None:
     network = structs.replace(preset("ethernet-10"), wire_bytes=2_000_000)
@@ -224,7 +222,7 @@ def test_the_announced_memory_suffices_and_is_not_far_too_much(
     assert taken < announced < 4 * taken
 
 
-def test_a_hundred_thousand_ranks_without_models_are_announced_to_fit_16_gib() -> None:
+def test_estimate_for_100000_ranks_without_models_fits_in_16_gib() -> None:
     message = ProblemSpec(
         "message", batch=1, settings={"dimension": 1, "samples": 10**5}
     )
@@ -233,7 +231,7 @@ def test_a_hundred_thousand_ranks_without_models_are_announced_to_fit_16_gib() -
     assert 7 < (plan.estimate_cost(many).memory or 0) / plan.GIB < 12
 
 
-def test_the_announced_memory_grows_with_ranks_models_and_records() -> None:
+def test_memory_estimate_grows_with_ranks_model_size_and_steps() -> None:
     def memory(**changes: Any) -> int:
         return plan.estimate_cost(trial(**changes)).memory or 0
 
@@ -247,7 +245,7 @@ def test_the_announced_memory_grows_with_ranks_models_and_records() -> None:
     assert plan.estimate_cost(trial(network=None)).memory is None
 
 
-def test_a_trial_that_cannot_be_run_is_marked_and_the_others_go_on(
+def test_failed_trial_is_marked_and_the_others_continue(
     tmp_path: Path,
 ) -> None:
     bad = trial(problem=ProblemSpec("quadratic", batch=4096))

@@ -17,14 +17,16 @@ def no_batch_job(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(VARIABLES.end, raising=False)
 
 
-def test_outside_of_jobs_nobody_stops() -> None:
+def test_no_stop_outside_batch_jobs() -> None:
     assert not stopping.may_be_stopped()
     assert not stopping.is_stop_due(MARGIN)
     with stopping.StopMonitor(MARGIN) as watch:
         assert not watch()
 
 
-def test_a_file_says_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_file_triggers_a_stop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     file = tmp_path / "STOP"
     monkeypatch.setenv(stopping.STOP_VARIABLE, str(file))
     assert stopping.may_be_stopped()
@@ -34,7 +36,7 @@ def test_a_file_says_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.parametrize(("left", "due"), [(MARGIN + 20, False), (MARGIN - 20, True)])
-def test_it_is_time_so_many_seconds_before_the_end_of_the_job(
+def test_stop_is_due_within_the_margin_before_the_job_ends(
     left: float, due: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(VARIABLES.end, str(int(time.time() + left)))
@@ -42,13 +44,13 @@ def test_it_is_time_so_many_seconds_before_the_end_of_the_job(
     assert stopping.is_stop_due(MARGIN) is due
 
 
-def test_an_end_that_is_no_time_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_non_numeric_end_time_means_no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Slurm reports such values for jobs without a time limit."""
     monkeypatch.setenv(VARIABLES.end, "Unknown")
     assert not stopping.is_stop_due(MARGIN)
 
 
-def test_a_watch_notices_the_file_by_itself(
+def test_monitor_detects_the_stop_file_in_the_background(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "STOP"

@@ -28,7 +28,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return Clock(monkeypatch)
 
 
-def test_silence_lasts_until_the_sign_changes(clock):
+def test_stall_timer_resets_when_the_value_changes(clock):
     stall_timer = StallTimer()
     for second in range(1, 6):
         clock.now = float(second)
@@ -37,7 +37,7 @@ def test_silence_lasts_until_the_sign_changes(clock):
     assert stall_timer("other") == 0.0
 
 
-def test_time_in_which_we_ourselves_stood_still_is_nobodys_silence(clock):
+def test_stall_timer_ignores_time_spent_suspended(clock):
     stall_timer = StallTimer()
     stall_timer("same")
     clock.now = 3600.0
@@ -51,7 +51,7 @@ def poll_for(clock, monitor, seconds: float) -> None:
         monitor()
 
 
-def test_a_launch_may_be_silent_longer_than_a_rank_but_not_for_ever(clock, tmp_path):
+def test_monitor_times_out_later_than_the_rank_watchdog(clock, tmp_path):
     job = tmp_path / "job"
     job.touch()
     monitor = HeartbeatMonitor(20.0, job)
@@ -60,7 +60,7 @@ def test_a_launch_may_be_silent_longer_than_a_rank_but_not_for_ever(clock, tmp_p
         poll_for(clock, monitor, 5.0)
 
 
-def test_a_touched_job_and_a_growing_log_are_signs_of_life(clock, tmp_path):
+def test_heartbeat_and_log_growth_reset_the_monitor(clock, tmp_path):
     job, log = tmp_path / "job", tmp_path / "log"
     job.touch()
     monitor = HeartbeatMonitor(5.0, job, log)
@@ -72,9 +72,7 @@ def test_a_touched_job_and_a_growing_log_are_signs_of_life(clock, tmp_path):
             log.write_text("x" * (turn + 1))
 
 
-def test_where_the_ranks_have_said_how_they_ended_there_is_little_patience(
-    clock, tmp_path
-):
+def test_monitor_timeout_is_short_once_the_outcome_is_recorded(clock, tmp_path):
     job = tmp_path / "job"
     job.touch()
     monitor = HeartbeatMonitor(1000.0, job, has_outcome=lambda: True)
@@ -82,7 +80,7 @@ def test_where_the_ranks_have_said_how_they_ended_there_is_little_patience(
         poll_for(clock, monitor, watchdog.SHUTDOWN_SECONDS + 2)
 
 
-def test_ranks_that_cannot_touch_the_file_are_given_more_time(clock, tmp_path):
+def test_monitor_waits_longer_for_the_first_heartbeat(clock, tmp_path):
     heartbeat_file = tmp_path / "beat"
     heartbeat_file.touch()
     monitor = HeartbeatMonitor(5.0, heartbeat_file, initial_timeout=100.0)
@@ -104,7 +102,7 @@ def run_script(script: str, *arguments: object) -> subprocess.CompletedProcess[s
 
 
 @pytest.mark.slow
-def test_a_rank_that_does_not_move_shows_its_stacks_and_ends_the_job(tmp_path):
+def test_stalled_rank_dumps_its_stacks_and_aborts(tmp_path):
     done = run_script(
         """
         import os, time
@@ -121,7 +119,7 @@ def test_a_rank_that_does_not_move_shows_its_stacks_and_ends_the_job(tmp_path):
     assert "most recent call first" in done.stderr
 
 
-def test_a_rank_in_which_no_thread_of_python_runs_is_ended_too():
+def test_rank_exits_if_no_python_thread_can_run():
     """The GIL is held throughout, as during MPI_Init and MPI_Finalize."""
     done = run_script(
         """
@@ -137,7 +135,7 @@ def test_a_rank_in_which_no_thread_of_python_runs_is_ended_too():
 
 
 @pytest.mark.slow
-def test_a_rank_that_others_listen_to_is_not_ended_for_having_been_stopped():
+def test_monitored_rank_survives_being_suspended():
     done = run_script(
         """
         import os, signal, subprocess, time
@@ -156,7 +154,7 @@ def test_a_rank_that_others_listen_to_is_not_ended_for_having_been_stopped():
     assert (done.returncode, done.stdout) == (0, "goes on\n"), done.stderr
 
 
-def test_a_process_that_hangs_at_its_very_end_is_ended_by_the_system():
+def test_kernel_kills_a_process_that_hangs_at_shutdown():
     done = run_script(
         """
         import ctypes, faulthandler
@@ -168,7 +166,7 @@ def test_a_process_that_hangs_at_its_very_end_is_ended_by_the_system():
     assert done.returncode == -signal.SIGALRM
 
 
-def test_the_watchdog_touches_its_file_while_the_rank_moves_or_not(tmp_path):
+def test_watchdog_touches_the_heartbeat_file(tmp_path):
     heartbeat_file = tmp_path / "beat"
     heartbeat_file.touch()
     os.utime(heartbeat_file, (1, 1))

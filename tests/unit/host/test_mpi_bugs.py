@@ -34,7 +34,7 @@ def issues(facts: MpiJobFacts) -> set[str]:
         ("some other library", ("unknown", ())),
     ],
 )
-def test_a_library_is_known_by_what_it_says_of_itself(library, result):
+def test_identifies_a_library_by_its_version_string(library, result):
     assert identify_library(library) == result
 
 
@@ -49,7 +49,7 @@ def test_a_library_is_known_by_what_it_says_of_itself(library, result):
         ((5, 0, 11), False),
     ],
 )
-def test_lock_words_crash_in_old_open_mpi_only_where_ranks_share_a_node(number, warned):
+def test_old_open_mpi_cas_bug_needs_ranks_that_share_a_node(number, warned):
     together = MpiJobFacts("openmpi", number, nodes=1, node_ranks=2)
     assert ("open-mpi/ompi#7027" in issues(together)) is warned
     apart = MpiJobFacts("openmpi", number, nodes=2, node_ranks=1)
@@ -70,9 +70,7 @@ def test_lock_words_crash_in_old_open_mpi_only_where_ranks_share_a_node(number, 
         ({"family": "mpich"}, False),
     ],
 )
-def test_windows_over_libfabric_are_warned_of_only_in_the_bad_combination(
-    change, warned
-):
+def test_libfabric_window_bug_applies_only_to_the_affected_setup(change, warned):
     bad = {
         "family": "openmpi",
         "version": (5, 0, 8),
@@ -83,7 +81,7 @@ def test_windows_over_libfabric_are_warned_of_only_in_the_bad_combination(
     assert ("open-mpi/ompi#14203" in issues(MpiJobFacts(**{**bad, **change}))) is warned
 
 
-def test_settings_that_cause_harm_are_named():
+def test_warns_of_harmful_settings():
     ucx = {"OMPI_MCA_osc_ucx_enable_nonblocking_accumulate": "true"}
     assert issues(MpiJobFacts("openmpi", (5, 0, 6), variables=ucx)) == {
         "open-mpi/ompi#13064"
@@ -95,7 +93,7 @@ def test_settings_that_cause_harm_are_named():
     assert "MPIR_CVAR_CH4_OFI_ENABLE_INJECT" in version_string
 
 
-def test_the_open_mpi_wheel_between_nodes_is_told_to_leave_ucx_out():
+def test_advises_disabling_ucx_for_the_multi_node_open_mpi_wheel():
     wheel: dict[str, Any] = {"nodes": 2, "wheel": True}
     (version_string,) = matching_bugs(MpiJobFacts("openmpi", (5, 0, 11), **wheel))
     assert "OMPI_MCA_osc=^ucx" in version_string
@@ -106,7 +104,7 @@ def test_the_open_mpi_wheel_between_nodes_is_told_to_leave_ucx_out():
     )
 
 
-def test_current_libraries_on_one_node_are_left_in_peace():
+def test_no_warnings_for_current_libraries_on_one_node():
     for family, number in (
         ("mpich", (5, 0, 2)),
         ("openmpi", (5, 0, 11)),
@@ -116,7 +114,7 @@ def test_current_libraries_on_one_node_are_left_in_peace():
         assert matching_bugs(MpiJobFacts(family, number, nodes=1, node_ranks=8)) == []
 
 
-def test_every_bug_names_its_source_and_a_way_out():
+def test_every_bug_has_a_source_and_a_workaround():
     for bug in mpi_bugs.BUGS:
         assert "#" in bug.issue or bug.issue == "observed with dsgd-bench"
         assert any(
@@ -124,14 +122,14 @@ def test_every_bug_names_its_source_and_a_way_out():
         )
 
 
-def test_networks_are_known_by_their_devices(tmp_path):
+def test_detects_networks_by_their_devices(tmp_path):
     assert detect_networks(tmp_path) == frozenset()
     (tmp_path / "sys/class/infiniband/mlx5_0").mkdir(parents=True)
     (tmp_path / "sys/class/cxi/cxi0").mkdir(parents=True)
     assert detect_networks(tmp_path) == {"infiniband", "slingshot"}
 
 
-def test_a_plan_looks_at_the_wheel_of_its_environment(monkeypatch):
+def test_planned_job_is_checked_against_the_installed_wheel(monkeypatch):
     monkeypatch.setattr(mpi_bugs, "installed_wheel", lambda: ("openmpi", (4, 1, 2)))
     (version_string,) = mpi_bugs.bugs_of_planned_job(4, 1, {})
     assert "4.1.5" in version_string

@@ -1,4 +1,4 @@
-"""User-written text files: other content is rejected, and its type is named."""
+"""Reading of user-written text and TOML: encodings, size limits and syntax errors."""
 
 import os
 import threading
@@ -60,17 +60,18 @@ def error_message(tmp_path):
         ),
     ],
 )
-def test_what_is_not_utf_8_is_named(error_message, content, message):
+def test_error_names_the_wrong_encoding(error_message, content, message):
     assert message in error_message(content)
 
 
-def test_a_mark_before_utf_8_is_no_fault(tmp_path):
+def test_accepts_a_utf_8_byte_order_mark(tmp_path):
     path = tmp_path / "study.toml"
     path.write_bytes(b"\xef\xbb\xbf" + STUDY.encode())
     assert len(config.read_study(path).trials) == 1
 
 
 NINES = "9" * 5000
+
 DEEP = "[" * 2000 + "]" * 2000
 
 
@@ -90,13 +91,15 @@ DEEP = "[" * 2000 + "]" * 2000
         ("seed = 1.0e3", "study.seed is 1000.0 but must be an integer"),
     ],
 )
-def test_big_numbers_and_deep_brackets_are_refused_by_key(error_message, line, message):
+def test_huge_numbers_and_deep_nesting_errors_name_the_key(
+    error_message, line, message
+):
     text = STUDY.replace("ranks = 2", f"ranks = 2\n{line}")
     assert message in error_message(text)
 
 
 @pytest.mark.parametrize("change", [f"study.seed={NINES}", f"study.zip={DEEP}"])
-def test_big_numbers_in_an_override_are_refused_by_key(error_message, change):
+def test_huge_number_in_an_override_error_names_the_key(error_message, change):
     assert f"the override {change[:20]}" in error_message(STUDY, [change])
 
 
@@ -112,11 +115,11 @@ def test_big_numbers_in_an_override_are_refused_by_key(error_message, change):
         (["problem.kind=\"a\\u0000b\""], "problem.kind contains a NUL character"),
     ],
 )  # fmt: skip
-def test_big_numbers_are_refused_with_both_ends(error_message, changes, message):
+def test_out_of_range_error_states_both_limits(error_message, changes, message):
     assert message in error_message(STUDY, changes)
 
 
-def test_a_sweep_of_a_billion_trials_is_counted_and_refused(error_message):
+def test_rejects_a_sweep_of_a_billion_trials(error_message):
     thousand = list(range(1, 1001))
     changes = [
         f"optimizer.lr={thousand}",
@@ -129,7 +132,7 @@ def test_a_sweep_of_a_billion_trials_is_counted_and_refused(error_message):
     assert "limit is 10,000" in message
 
 
-def test_alternatives_that_explode_are_counted_and_refused(error_message):
+def test_rejects_too_many_combinations_of_alternatives(error_message):
     two = "[{kind = 'none'}, {kind = 'none'}]"
     tables = "\n".join(f"t{k} = {two}" for k in range(60))
     assert "more than 10^15 trials" in error_message(
@@ -138,7 +141,7 @@ def test_alternatives_that_explode_are_counted_and_refused(error_message):
 
 
 @pytest.mark.parametrize("kind", ["folder", "FIFO", "device"])
-def test_what_is_no_file_is_named_and_not_waited_for(tmp_path, kind):
+def test_rejects_special_files_without_blocking(tmp_path, kind):
     path = tmp_path / kind
     if kind == "folder":
         path.mkdir()
@@ -156,7 +159,7 @@ def test_what_is_no_file_is_named_and_not_waited_for(tmp_path, kind):
         gradient_time.mean_seconds(spec)
 
 
-def test_a_name_that_no_file_can_have_is_refused(tmp_path):
+def test_rejects_invalid_file_names(tmp_path):
     long = "a" * 300
     with pytest.raises(ConfigError, match="neither a file nor a network"):
         named(long, 4)
@@ -185,13 +188,13 @@ def read_through_pipe(content: bytes) -> str:
         writer.join()
 
 
-def test_a_pipe_of_a_shell_is_read_to_its_end_and_no_further_than_the_limit():
+def test_reads_a_shell_pipe_up_to_the_size_limit():
     assert read_through_pipe(STUDY.encode() * 1000) == STUDY * 1000
     with pytest.raises(ConfigError, match="it has more than"):
         read_through_pipe(b"#" * (2 * user_text.MAX_FILE_BYTES))
 
 
-def test_a_pipe_that_says_nothing_is_given_up(monkeypatch):
+def test_idle_pipe_times_out(monkeypatch):
     monkeypatch.setattr(user_text, "PIPE_TIMEOUT_SECONDS", 0.05)
     out, into = os.pipe()
     with pytest.raises(ConfigError, match="no data received for"):
@@ -216,7 +219,7 @@ def test_a_pipe_that_says_nothing_is_given_up(monkeypatch):
     ["bench", "recording", "-n", "100000000000000000000"],
     ["probe", "-i", NINES],
 ])  # fmt: skip
-def test_big_numbers_on_the_command_line_are_refused(arguments, command, tmp_path):
+def test_rejects_huge_numbers_on_the_command_line(arguments, command, tmp_path):
     (tmp_path / "study.toml").write_text(STUDY)
     status, message = command(
         *(word.replace("STUDY", "study.toml") for word in arguments)
@@ -226,3 +229,21 @@ def test_big_numbers_on_the_command_line_are_refused(arguments, command, tmp_pat
     assert arguments[-2] in last
     assert len(last) < 300
     assert sorted(p.name for p in tmp_path.iterdir()) == ["study.toml"]
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("[study]\rranks = 4\r", "carriage return"),
+        ("```toml\n[study]\n```\n", "Markdown code fence"),
+        ("[study]\r\nranks =\xa04\r\n", r"line 2.*U\+00A0 \(no-break space\)"),
+        ("kind = \u201csoftmax\u201d", "left double quotation mark"),
+        ("lr = 1e\u20133\n", "en dash"),
+        ("lr = 0,1 # tuned\n", "decimal point"),
+        ('file = "C:\\data\\book.txt"\n', "single quotes"),
+        ('name = "caf\xe9" 4\n', r"column \d+\)$"),
+    ],
+)
+def test_toml_syntax_error_names_its_cause(text, cause):
+    with pytest.raises(ConfigError, match=f"is not TOML: .*{cause}"):
+        user_text.parse_toml(text)

@@ -35,21 +35,21 @@ def system(tmp_path):
     return System()
 
 
-def test_all_devices_but_the_loopback_count(system):
+def test_counts_all_devices_except_loopback(system):
     system.device("lo", 1000, 1000)
     system.device("eth0", 1, 2)
     system.device("eth1", 10, 20)
     assert system.read() == (11, 22)
 
 
-def test_bridges_over_physical_devices_do_not_count_again(system):
+def test_does_not_count_bridges_over_physical_devices(system):
     system.device("eth0", 5, 7, physical=True)
     system.device("br0", 5, 7)
     (system.devices / "bonding_masters").write_text("")
     assert system.read() == (5, 7)
 
 
-def test_infiniband_ports_count_words_and_their_ip_device_not_at_all(system):
+def test_counts_infiniband_ports_in_words_and_skips_ipoib(system):
     system.device("eth0", 1, 2, physical=True)
     system.device("ib0", 100, 100, physical=True, kind=32)
     assert system.read() == (101, 102)
@@ -57,7 +57,7 @@ def test_infiniband_ports_count_words_and_their_ip_device_not_at_all(system):
     assert system.read() == (4001, 8002)
 
 
-def test_what_the_system_does_not_tell_is_nan(system):
+def test_unavailable_counters_give_nan(system):
     assert all(map(math.isnan, system.read()))
     system.device("eth0", 1, 2)
     (system.devices / "eth0/statistics/tx_bytes").unlink()
@@ -66,7 +66,7 @@ def test_what_the_system_does_not_tell_is_nan(system):
     assert received == 2
 
 
-def test_a_ledger_tells_what_devices_moved_since_the_clock_started():
+def test_step_timers_report_traffic_since_timing_started():
     reported = iter([(100.0, 200.0), (160.0, 230.0)])
     timers = StepTimers(lambda: 0.0, lambda: next(reported))
     timers.open()
@@ -85,7 +85,7 @@ def test_a_ledger_tells_what_devices_moved_since_the_clock_started():
     )
 
 
-def test_a_run_that_goes_on_after_a_stop_does_not_know_its_links():
+def test_resumed_run_has_no_traffic_counts():
     timers = StepTimers(lambda: 0.0, lambda: (1.0, 1.0))
     timers.open(step=3, elapsed=1.0)
     assert math.isnan(timers.drained()["link_bytes_out"])

@@ -69,7 +69,7 @@ def names(folder: Path) -> set[str]:
     return {path.name for path in folder.iterdir()}
 
 
-def test_what_a_killed_rank_had_mapped_is_removed_once_it_is_dead(shm):
+def test_removes_files_mapped_by_a_killed_rank(shm):
     rank = start_rank(shm, "recorded")
     try:
         assert shared_memory.remove_leftovers(shm) == []
@@ -95,13 +95,13 @@ def test_what_a_killed_rank_had_mapped_is_removed_once_it_is_dead(shm):
     ],
 )
 @pytest.mark.slow
-def test_a_file_that_a_killed_rank_had_not_yet_noted_is_removed(shm, stage, name):
+def test_removes_a_file_that_a_killed_rank_had_not_recorded(shm, stage, name):
     stop_rank(start_rank(shm, stage, name))
     assert shared_memory.remove_leftovers(shm) == [str(shm / name)]
     assert names(shm) == {"mpich_shm_another_0"}
 
 
-def test_files_that_no_note_names_stay_if_old_in_use_or_not_of_a_window(shm):
+def test_keeps_unrecorded_files_that_are_old_in_use_or_unrelated(shm):
     stop_rank(start_rank(shm, "allocating", "precious"))
     (shm / "mpich_shm_another_0").rename(shm / "Intel_MPI_old")
     (shm / "mpich_shm_new_0").touch()
@@ -109,14 +109,14 @@ def test_files_that_no_note_names_stay_if_old_in_use_or_not_of_a_window(shm):
         assert shared_memory.remove_leftovers(shm) == []
 
 
-def test_a_container_removes_only_what_a_note_names(shm, monkeypatch):
+def test_removes_only_recorded_files_in_a_container(shm, monkeypatch):
     monkeypatch.setattr(shared_memory, "sees_all_processes", lambda: False)
     stop_rank(start_rank(shm, "recorded"))
     (shm / "Intel_MPI_another").touch()
     assert shared_memory.remove_leftovers(shm) == [str(shm / "mpich_shm_ours_0")]
 
 
-def test_a_rank_that_is_killed_while_it_writes_its_note_keeps_the_former(shm):
+def test_record_survives_a_kill_during_its_update(shm):
     killed_by_writing = """
 import resource, signal
 signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
@@ -132,7 +132,7 @@ shared_memory.update_record(folder)
 
 
 @pytest.mark.slow
-def test_a_rank_is_dead_while_the_kernel_still_frees_its_memory(shm):
+def test_exiting_rank_counts_as_dead(shm):
     with start_rank(shm, "recorded", code="model = b'x' * 2**29" + RANK) as rank:
         rank.kill()
         with suppress(OSError):  # the launcher waits only this long for its ranks
@@ -142,7 +142,7 @@ def test_a_rank_is_dead_while_the_kernel_still_frees_its_memory(shm):
     assert names(shm) == {"mpich_shm_another_0"}
 
 
-def test_what_a_living_process_uses_stays_though_a_dead_one_names_it(shm):
+def test_keeps_files_that_a_live_process_uses(shm):
     dead, living = start_rank(shm, "recorded"), start_rank(shm, "recorded")
     stop_rank(dead)
     try:
@@ -154,7 +154,7 @@ def test_what_a_living_process_uses_stays_though_a_dead_one_names_it(shm):
     assert names(shm) == {"mpich_shm_another_0"}
 
 
-def test_a_file_that_took_the_name_meanwhile_is_not_ours(shm):
+def test_keeps_a_new_file_with_a_recorded_name(shm):
     stop_rank(start_rank(shm, "recorded"))
     ours, new = shm / "mpich_shm_ours_0", shm / "new"
     new.write_bytes(b"of another program")
@@ -174,7 +174,7 @@ def write_dead_rank_record(shm: Path, **changes: object) -> Path:
 @pytest.mark.parametrize(
     "changes", [{"kernel": "another boot"}, {"processes": "pid:[1]"}, {"more": 1}]
 )
-def test_notes_from_elsewhere_are_left_alone(shm, changes):
+def test_ignores_records_from_other_boots_and_namespaces(shm, changes):
     place = write_dead_rank_record(shm, **changes)
     assert shared_memory.remove_leftovers(shm) == []
     assert place.exists()
@@ -184,12 +184,12 @@ def test_notes_from_elsewhere_are_left_alone(shm, changes):
 @pytest.mark.parametrize(
     "text", ["", "[]", "{", '{"files": 7}', "\0" * 100, "x" * 70000]
 )
-def test_notes_that_are_none_do_no_harm(shm, text):
+def test_ignores_malformed_records(shm, text):
     (shm / f"{shared_memory.RECORD_PREFIX}1").write_text(text)
     assert shared_memory.remove_leftovers(shm) == []
 
 
-def test_a_note_names_nothing_outside_of_shared_memory(shm, tmp_path_factory):
+def test_never_removes_files_outside_shared_memory(shm, tmp_path_factory):
     other = tmp_path_factory.mktemp("other") / "precious"
     other.write_text("kept")
     status = other.stat()
@@ -198,7 +198,7 @@ def test_a_note_names_nothing_outside_of_shared_memory(shm, tmp_path_factory):
     assert other.read_text() == "kept"
 
 
-def test_the_folder_of_a_killed_launcher_of_open_mpi_is_removed(
+def test_removes_the_session_directory_of_a_killed_launcher(
     shm, tmp_path_factory, monkeypatch
 ):
     temporary = tmp_path_factory.mktemp("tmp")
@@ -215,7 +215,7 @@ def test_the_folder_of_a_killed_launcher_of_open_mpi_is_removed(
     assert [session.exists() for session in sessions] == [False, True, True]
 
 
-def test_the_folder_of_a_launcher_killed_before_its_ranks_began_is_removed(tmp_path):
+def test_removes_a_session_directory_that_no_rank_recorded(tmp_path):
     from dsgd_bench.host import processes
 
     (tmp_path / "ompi.1").mkdir()  # belongs to another launcher
@@ -228,9 +228,7 @@ def test_the_folder_of_a_launcher_killed_before_its_ranks_began_is_removed(tmp_p
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_a_rank_that_ends_well_takes_its_note_along_unless_its_starter_looks(
-    shm, waits
-):
+def test_clean_exit_removes_the_record_unless_the_parent_is_local(shm, waits):
     code = RANK.replace("time.sleep(60)", "file.unlink()")
     starter = {"DSGD_BENCH_LAUNCH": f"{os.getpid()}-1"} if waits else {}
     subprocess.run(
@@ -245,7 +243,7 @@ def test_a_rank_that_ends_well_takes_its_note_along_unless_its_starter_looks(
     assert names(shm) == {"mpich_shm_another_0", "Intel_MPI_another"}
 
 
-def test_a_run_removes_what_its_killed_command_left(shm, tmp_path_factory, monkeypatch):
+def test_launch_cleans_up_after_its_killed_command(shm, tmp_path_factory, monkeypatch):
     from dsgd_bench.host import processes
 
     monkeypatch.setattr(shared_memory.remove_leftovers, "__defaults__", (shm,))

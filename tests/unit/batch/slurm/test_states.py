@@ -31,13 +31,13 @@ def fake(tmp_path, monkeypatch):
     return fake_slurm.install_fake_slurm(tmp_path, monkeypatch)
 
 
-def test_the_table_has_every_state_that_the_manuals_name():
+def test_covers_every_state_in_the_slurm_manuals():
     assert set(states.STATES) == set(DOCUMENTED_STATES.split())
     codes = [code for code, _ in states.STATES.values() if code]
     assert len(set(codes)) == len(codes) == 24, "no code stands for two states"
 
 
-def test_the_page_has_the_table_of_the_code():
+def test_documentation_matches_the_state_table():
     rows = re.findall(
         r"^\| `([A-Z_]+)` \| `?([A-Z]*)`? \| ([a-z ]+) \|", PAGE.read_text(), re.M
     )
@@ -46,7 +46,7 @@ def test_the_page_has_the_table_of_the_code():
 
 @pytest.mark.parametrize("state", states.STATES)
 @pytest.mark.parametrize("form", ["{0}", "{1}", "{2}", "{0} by 1000", "{0}+"])
-def test_a_state_counts_as_the_table_says_whatever_its_form(state, form):
+def test_classifies_every_spelling_of_a_state(state, form):
     code, kind = states.STATES[state]
     word = form.format(state, code or state, state.lower())
     reported = states.combine_states([word], listed=True)
@@ -60,7 +60,7 @@ def test_a_state_counts_as_the_table_says_whatever_its_form(state, form):
 
 
 @pytest.mark.parametrize("word", ["OUT_OF_ME+", "CANCELL+", "REQUEUE_H+", "SPECIA+"])
-def test_a_word_that_a_table_has_cut_is_still_known(word):
+def test_recognizes_truncated_state_names(word):
     reported = states.combine_states([word], listed=False)
     (name,) = [name for name in states.STATES if name.startswith(word[:-1])]
     assert reported == states.combine_states([name], listed=False)
@@ -68,7 +68,7 @@ def test_a_word_that_a_table_has_cut_is_still_known(word):
 
 @pytest.mark.parametrize("word", ["HIBERNATING", "?", "RE+", "7", "+", "[red]x"])
 @pytest.mark.slow
-def test_an_unknown_state_is_taken_for_alive_and_named(word, fake, capsys):
+def test_unknown_state_counts_as_active_and_is_reported(word, fake, capsys):
     assert fake.submit() == 0
     fake.queue(word)
     assert fake.submit() == 0
@@ -82,7 +82,7 @@ def test_an_unknown_state_is_taken_for_alive_and_named(word, fake, capsys):
 
 @pytest.mark.parametrize("state", states.STATES)
 @pytest.mark.slow
-def test_what_may_go_on_or_come_back_is_not_sent_again(state, fake):
+def test_does_not_resubmit_jobs_that_may_continue(state, fake):
     assert fake.submit() == 0
     fake.queue(state)
     assert fake.submit() == 0
@@ -90,7 +90,7 @@ def test_what_may_go_on_or_come_back_is_not_sent_again(state, fake):
     assert fake.sbatch_calls() == (2 if ended else 1)
 
 
-def test_a_preempted_job_is_over_once_the_queue_has_forgotten_it(fake, capsys):
+def test_preempted_job_has_ended_once_squeue_drops_it(fake, capsys):
     assert fake.submit() == 0
     fake.queue("PREEMPTED")
     assert list(queue.query_records(fake.records()).values()) == [
@@ -116,5 +116,5 @@ def test_a_preempted_job_is_over_once_the_queue_has_forgotten_it(fake, capsys):
         ([], "gone"),
     ],
 )
-def test_of_several_elements_the_liveliest_counts(words, reported):
+def test_most_active_array_task_determines_the_state(words, reported):
     assert states.combine_states(words, listed=True) == reported

@@ -35,7 +35,9 @@ class Line:
 """
 
 GRADIENT = "def gradient(self, x, i, out): loss, g = self.both(x, i); "
+
 UNSEEDED_DATA = "def draw(self): return np.random.default_rng().normal(size=(64, 3))"
+
 PRIVATE_NOISE = (
     GRADIENT + "out[:] = g + np.random.default_rng().normal(size=3); return loss"
 )

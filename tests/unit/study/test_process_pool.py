@@ -50,7 +50,6 @@ def fine(x, worker):
         worker.update(x, g)
 """
 
-
 WORK = """
 import os
 import time
@@ -118,7 +117,7 @@ def trace_arrays(path: Path) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-def test_several_processes_leave_what_one_leaves(tmp_path: Path) -> None:
+def test_parallel_results_equal_serial_results(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(FAILING_PLUGIN)
     (tmp_path / "tiny.toml").write_text(STUDY)
     study, traces = read_study(tmp_path / "tiny.toml"), {}
@@ -138,7 +137,7 @@ def test_several_processes_leave_what_one_leaves(tmp_path: Path) -> None:
             np.testing.assert_array_equal(values, one[variable], err_msg=variable)
 
 
-def test_a_trial_that_a_helper_finishes_just_before_its_turn_counts_as_finished(
+def test_trial_just_finished_by_a_helper_counts_as_finished(
     tmp_path: Path,
 ) -> None:
     study = read_study("smoke")
@@ -166,7 +165,7 @@ def test_a_trial_that_a_helper_finishes_just_before_its_turn_counts_as_finished(
     ("number", "output"), [(signal.SIGINT, "interrupted\n"), (signal.SIGKILL, "")]
 )
 @pytest.mark.slow
-def test_helpers_end_with_who_started_them_and_say_nothing(
+def test_helpers_exit_silently_with_their_parent(
     tmp_path: Path, number: int, output: str
 ) -> None:
     """Ctrl-C reaches all processes while a helper is still importing modules."""

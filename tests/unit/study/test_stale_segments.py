@@ -1,4 +1,4 @@
-"""Cleanup of shared memory left by killed ranks: when it runs and what it removes."""
+"""Cleanup of stale MPICH segments on the nodes of a requeued job."""
 
 import mmap
 import subprocess
@@ -9,10 +9,11 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import stale_segments
 
 PMI2_MACHINE = Machine(launcher=("srun", "--mpi=pmi2", "-n", "{ranks}"))
+
 REQUEUED_JOB = {"SLURM_RESTART_COUNT": "1", "SLURM_JOB_NUM_NODES": "3"}
 
 
-def test_every_node_is_visited_once():
+def test_cleanup_runs_once_on_every_node():
     message = stale_segments.cleanup_command(PMI2_MACHINE, REQUEUED_JOB)
     assert message[0] == "srun"
     assert {"--nodes=3", "--ntasks=3", "--ntasks-per-node=1"} < set(message)
@@ -27,11 +28,11 @@ def test_every_node_is_visited_once():
     ],
     ids=["no-job", "first-time", "mpiexec"],
 )
-def test_nothing_is_started_where_there_can_be_none(machine, variables):
+def test_no_cleanup_without_pmi2_or_a_requeue(machine, variables):
     assert stale_segments.cleanup_command(machine, variables) == []
 
 
-def test_only_what_no_process_uses_is_removed(tmp_path):
+def test_removes_only_unused_segments(tmp_path):
     # Avoid the real /dev/shm, where the ranks of other tests create and remove such
     # files.
     remove = stale_segments.REMOVE_SCRIPT.replace("/dev/shm", str(tmp_path))
@@ -43,7 +44,7 @@ def test_only_what_no_process_uses_is_removed(tmp_path):
     assert (used.exists(), left.exists(), other.exists()) == (True, False, True)
 
 
-def test_a_failure_is_said_and_does_not_stop_the_run(monkeypatch, capsys, tmp_path):
+def test_failed_cleanup_warns_and_continues(monkeypatch, capsys, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))  # srun is not on this PATH
     for name, value in REQUEUED_JOB.items():
         monkeypatch.setenv(name, value)

@@ -1,14 +1,45 @@
 """Options and variables that would alter a submission are rejected or removed."""
 
+import shutil
 from pathlib import Path
 
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.batch.slurm import commands, options
+from dsgd_bench.batch.slurm import options
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
 from tests.support import fake_slurm
+from tests.support.slurm_jobs import MACHINE, STUDY, TEMPLATES_FOLDER
+
+
+@pytest.fixture
+def submit_folder(tmp_path, monkeypatch):
+    """Put a study, a machine and the templates into the working folder."""
+    place = tmp_path / "work"
+    place.mkdir()
+    monkeypatch.chdir(place)
+    for path in TEMPLATES_FOLDER.glob("*.j2"):
+        shutil.copy(path, place)
+    (place / "study.toml").write_text(STUDY)
+    (place / "machine.toml").write_text(MACHINE)
+    return place
+
+
+@pytest.mark.parametrize(
+    ("option", "message"),
+    [
+        ("mem=0", "every item is an option"),
+        ("--wrap=a'b", "every item is an option"),
+        ("--nodes=7", "already sets: use slurm.ranks_per_node"),
+        ("--time=7", "already sets: use slurm.time"),
+    ],
+)
+def test_rejects_malformed_and_reserved_options(submit_folder, option, message):
+    path = submit_folder / "machine.toml"
+    path.write_text(MACHINE + f'options = ["{option}"]\n')
+    with pytest.raises(ConfigError, match=message):
+        read_machine(path)
 
 
 @pytest.fixture
@@ -50,9 +81,7 @@ def with_options(*arguments):
 
 
 @pytest.mark.parametrize(("option", "message"), REJECTED.items())
-def test_an_option_that_changes_what_submit_means_is_refused(
-    option, message, fake, capsys
-):
+def test_rejects_forbidden_options(option, message, fake, capsys):
     with_options(option)
     assert fake.submit() == cli.USAGE_ERROR
     assert message in capsys.readouterr().err
@@ -60,13 +89,13 @@ def test_an_option_that_changes_what_submit_means_is_refused(
 
 
 @pytest.mark.parametrize("option", RESERVED)
-def test_an_option_that_is_cut_short_is_still_one_that_is_set_already(option, fake):
+def test_rejects_abbreviations_of_reserved_options(option, fake):
     with_options(option)
     with pytest.raises(ConfigError, match="the job script already sets"):
         read_machine("machine.toml")
 
 
-def test_other_options_of_a_machine_file_stand_in_the_script(fake):
+def test_allowed_options_appear_in_the_script(fake):
     with_options(*ALLOWED)
     assert fake.submit() == 0
     (folder,) = fake.records()
@@ -91,9 +120,7 @@ REJECTED_LINES = {
 
 @pytest.mark.parametrize(("line", "message"), REJECTED_LINES.items())
 @pytest.mark.slow
-def test_a_line_of_a_template_that_changes_what_submit_means_is_refused(
-    line, message, fake, capsys
-):
+def test_rejects_forbidden_directives_in_a_template(line, message, fake, capsys):
     path = Path("base.sbatch.j2")
     path.write_text(
         path.read_text().replace("#SBATCH --chdir", f"{line}\n#SBATCH --chdir")
@@ -107,7 +134,7 @@ def test_a_line_of_a_template_that_changes_what_submit_means_is_refused(
     assert not fake.records()
 
 
-def test_what_stands_behind_the_first_command_is_no_option(fake):
+def test_ignores_directives_after_the_first_command(fake):
     path = Path("base.sbatch.j2")
     path.write_text(path.read_text() + "\n#SBATCH --wait\n")
     assert fake.submit() == 0
@@ -115,16 +142,14 @@ def test_what_stands_behind_the_first_command_is_no_option(fake):
 
 @pytest.mark.parametrize("name", options.HIDDEN_VARIABLES)
 @pytest.mark.slow
-def test_a_variable_that_changes_what_submit_means_is_named_and_not_passed_on(
-    name, fake, monkeypatch, capsys
-):
+def test_hides_conflicting_variables_and_warns(name, fake, monkeypatch, capsys):
     monkeypatch.setenv(name, "")  # for some, sbatch checks only that they are set
     assert fake.submit() == 0
     assert f"{name} is not passed to sbatch: " in capsys.readouterr().err
     assert name not in fake.environment_of("sbatch")
 
 
-def test_what_a_script_says_is_not_undone_by_a_variable(fake, monkeypatch, capsys):
+def test_hides_variables_that_would_override_the_script(fake, monkeypatch, capsys):
     message = {
         "SBATCH_ACCOUNT": "b",
         "SBATCH_MEM_PER_NODE": "1G",
@@ -148,36 +173,8 @@ def test_what_a_script_says_is_not_undone_by_a_variable(fake, monkeypatch, capsy
         assert f"{name} is not passed to sbatch: the job script sets {option}" in err
 
 
-def test_a_cluster_for_sbatch_alone_is_refused(fake, monkeypatch, capsys):
+def test_rejects_sbatch_clusters(fake, monkeypatch, capsys):
     monkeypatch.setenv("SBATCH_CLUSTERS", "north")
     assert fake.submit() == cli.USAGE_ERROR
     assert "select the cluster with SLURM_CLUSTERS" in capsys.readouterr().err
     assert fake.sbatch_calls() == 0
-
-
-def test_filters_of_the_user_hide_no_jobs(fake, monkeypatch):
-    for name in ("SQUEUE_PARTITION", "SQUEUE_STATES", "SACCT_FORMAT", "SQUEUE_FORMAT2"):
-        monkeypatch.setenv(name, "x")
-    assert fake.submit() == 0
-    assert fake.submit() == 0
-    seen = fake.environment_of("squeue")
-    assert not [name for name in seen if name.startswith(("SQUEUE_", "SACCT_"))]
-
-
-def test_what_a_job_left_in_the_shell_does_not_reach_jobs_and_wishes_of_users_do(
-    monkeypatch,
-):
-    monkeypatch.delenv("SLURM_JOB_ID", raising=False)
-    left = ("SLURM_JOB_END_TIME", "SLURM_RESTART_COUNT", "SLURM_HET_SIZE")
-    for name in (*left, "SLURM_ARRAY_TASK_ID", "SLURM_EXIT_ERROR", "SLURM_MPI_TYPE"):
-        monkeypatch.setenv(name, "7")
-    monkeypatch.setenv("SLURM_CONF", "/etc/x")
-    seen = {
-        name for name in commands.sanitized_environment() if name.startswith("SLURM_")
-    }
-    assert seen == {"SLURM_MPI_TYPE", "SLURM_CONF"}
-    monkeypatch.setenv("SLURM_JOB_ID", "7")
-    seen = {
-        name for name in commands.sanitized_environment() if name.startswith("SLURM_")
-    }
-    assert seen == {"SLURM_CONF"}

@@ -1,0 +1,20 @@
+"""Helpers shared by several test files."""
+
+from pathlib import Path
+
+from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
+
+TRIAL = Trial(
+    ranks=2,
+    algorithm=AlgorithmSpec("allreduce"),
+    problem=ProblemSpec("softmax"),
+    budget=BudgetSpec(steps=1),
+)
+
+STUDY = Study("tiny", Path("tiny.toml"), (TRIAL,))
+
+
+class QuietDisplay:
+    def starting(self, trial: Trial, number: int, total: int, /) -> None: ...
+    def evaluating(self, done: int, total: int, /) -> None: ...
+    def ended(self, trial: Trial, outcome: str, /) -> None: ...

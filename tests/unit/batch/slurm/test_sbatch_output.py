@@ -1,0 +1,65 @@
+"""Classification of sbatch's output as accepted, rejected or inconclusive."""
+
+import os
+
+import pytest
+
+from dsgd_bench import cli
+from dsgd_bench.io import trial_folder
+
+ACCEPTED = {
+    "the number": "echo $job",
+    "the number and the cluster": 'echo "$job;north"',
+    "a banner before it": 'echo "Welcome to North, 2026"; echo; echo $job',
+    "a banner after it": 'echo $job; echo "12 jobs are before yours"',
+    "banners around it": 'printf "== 7 ==\\n%s\\r\\n== 8 ==\\n" $job',
+    "a banner that is not UTF-8": 'printf "\\377\\376 \\200\\n%s\\n" $job',
+    "a sentence": 'echo "Submitted batch job $job"',
+    "a sentence with a cluster": 'echo "Submitted batch job $job on cluster north"',
+    "a sentence beside other numbers": 'echo 2026; echo "Submitted batch job $job"',
+    "retries": 'echo "sbatch: error: timed out, sleeping and retrying" >&2; echo $job',
+}
+"""Responses that mean that a job was accepted."""
+
+REJECTED = {
+    "sbatch: error: Batch job submission failed: Invalid partition name specified": (
+        "check slurm.partition"
+    ),
+    "sbatch: error: Unable to contact slurm controller (connect failure)": (
+        "the batch system may be down"
+    ),
+    "sbatch: error: QOSMaxSubmitJobPerUserLimit": "check slurm.qos",
+    "sbatch: unrecognized option '--x'": "check the machine file",
+    "\x1b[31mPermission denied\x1b[0m\nDSGD_BENCH_RESULT OK id=1": r"\x1b[31m",
+}
+
+
+@pytest.mark.parametrize("response", ACCEPTED.values(), ids=ACCEPTED)
+@pytest.mark.slow
+def test_finds_the_job_id_among_other_output(fake, response, capsys):
+    fake.set_sbatch_script(f"queued; {response}")
+    assert fake.submit() == 0
+    assert "job 101: 3 trials on 2 ranks" in capsys.readouterr().out
+    (record,) = fake.records().values()
+    assert record.job == "101"
+    assert record.cluster == ("north" if "north" in response else "")
+    assert fake.submit() == 0
+    assert "nothing to submit: 3 in pending" in capsys.readouterr().out
+    assert fake.sbatch_calls() == 1
+
+
+@pytest.mark.parametrize(("words", "remedy"), REJECTED.items())
+@pytest.mark.slow
+def test_rejected_job_leaves_no_files(fake, words, remedy, capsys):
+    (fake.folder / "words").write_text(words)
+    fake.set_sbatch_script(f"cat {fake.folder}/words >&2; exit 1")
+    assert fake.submit() == cli.USAGE_ERROR
+    message = capsys.readouterr().err
+    assert message.startswith("dsgd-bench: Slurm rejected the job 0001-2-ranks: ")
+    assert remedy in message
+    assert message.count("\n") == 1
+    assert "\x1b" not in message
+    assert os.listdir(fake.results / "jobs") == [trial_folder.LOCK]  # noqa: PTH208 - names
+    fake.set_sbatch_script("queued; echo $job")
+    assert fake.submit() == 0
+    assert fake.sbatch_calls() == 2

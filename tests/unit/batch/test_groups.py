@@ -1,0 +1,112 @@
+"""Grouping of trials into jobs, and their estimated cost."""
+
+import os
+import shutil
+
+import pytest
+
+from dsgd_bench import cli
+from dsgd_bench.study import submit
+from tests.support.slurm_jobs import (
+    FAKE_COMMANDS,
+    MACHINE,
+    STUDY,
+    TEMPLATES_FOLDER,
+    build_submission,
+    replace_in_file,
+    run_submit,
+)
+
+TRIAL_SECONDS = 38.0  # per trial: 100 steps of 0.36 s, plus 2 s of start-up
+
+
+@pytest.fixture
+def slurm_control(tmp_path, monkeypatch):
+    """Install fake Slurm commands; return their control folder."""
+    folder, programs = tmp_path / "slurm", tmp_path / "bin"
+    folder.mkdir()
+    programs.mkdir()
+    for name, body in FAKE_COMMANDS.items():
+        path = programs / name
+        path.write_text("#!/bin/bash\n" + body.format(folder) + "\n")
+        path.chmod(0o755)
+    (folder / "queue").touch()
+    (folder / "end").touch()
+    (folder / "status").write_text("0")
+    monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
+    for name in [name for name in os.environ if name.startswith("SLURM_")]:
+        monkeypatch.delenv(name)
+    return folder
+
+
+@pytest.fixture
+def submit_folder(tmp_path, monkeypatch):
+    """Put a study, a machine and the templates into the working folder."""
+    place = tmp_path / "work"
+    place.mkdir()
+    monkeypatch.chdir(place)
+    for path in TEMPLATES_FOLDER.glob("*.j2"):
+        shutil.copy(path, place)
+    (place / "study.toml").write_text(STUDY)
+    (place / "machine.toml").write_text(MACHINE)
+    return place
+
+
+def test_groups_trials_by_rank_count_in_study_order(submit_folder):
+    submission = build_submission(submit_folder)
+    groups = submit.plan_submission(submission).groups
+    assert [group.ranks for group in groups] == [1, 4]
+    for group in groups:
+        same = [
+            trial for trial in submission.study.trials if trial.ranks == group.ranks
+        ]
+        assert list(group.trials) == same
+
+
+def test_core_hours_are_cores_times_hours(submit_folder):
+    one, four = submit.plan_submission(build_submission(submit_folder)).groups
+    assert four.seconds == pytest.approx(3 * TRIAL_SECONDS)
+    # 4 ranks of 2 cores; the jobs may last an hour
+    assert four.core_hours == pytest.approx(3 * TRIAL_SECONDS * 8 / 3600)
+    assert four.max_core_hours == pytest.approx(8.0)
+    assert one.max_core_hours == pytest.approx(2.0)
+    replace_in_file(
+        submit_folder / "machine.toml",
+        ("cores_per", "exclusive = true\narray = 2\ncores_per"),
+    )
+    _, four = submit.plan_submission(build_submission(submit_folder)).groups
+    # two whole nodes, each with room for 3 ranks of 2 cores; two such jobs
+    assert four.core_hours == pytest.approx(3 * TRIAL_SECONDS * 12 / 3600)
+    assert four.max_core_hours == pytest.approx(24.0)
+
+
+def test_unknown_duration_gives_no_estimate(submit_folder, slurm_control, capsys):
+    replace_in_file(
+        submit_folder / "study.toml", ('mode = "emulated"\nseconds = 0.36', "")
+    )
+    run_submit("--dry-run")
+    out = capsys.readouterr().out
+    assert "unknown core-hours estimated, 10 at most" in out
+    assert "warning" not in out
+
+
+def test_warns_if_a_group_exceeds_the_time_limit(submit_folder, slurm_control, capsys):
+    # 114 s must fit into a job of 180 s minus a stop margin of 90 s
+    replace_in_file(submit_folder / "machine.toml", ("01:00:00", "00:03:00"))
+    run_submit("--dry-run")
+    warning = " ".join(capsys.readouterr().out.split())
+    assert (
+        "3 trials on 4 ranks take about 114 s in total, more than 1 x (180 s" in warning
+    )
+    replace_in_file(
+        submit_folder / "machine.toml",
+        ("cores_per_rank", "restarts = 1\ncores_per_rank"),
+    )
+    run_submit("--dry-run")
+    assert "warning" not in capsys.readouterr().out
+
+
+def test_rejects_a_machine_without_a_batch_system(submit_folder, slurm_control, capsys):
+    (submit_folder / "machine.toml").write_text("watchdog = 60")
+    run_submit(expected=cli.USAGE_ERROR)
+    assert "machine.toml has no [slurm] or [local] table" in capsys.readouterr().err

@@ -1,0 +1,55 @@
+"""Progress display of a running study."""
+
+import queue
+import threading
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from rich.progress import Progress
+
+from dsgd_bench.study import progress as display
+from dsgd_bench.study.progress import BarProgress
+from tests.support.tiny_trial import TRIAL
+
+
+def test_bar_shows_evaluation_progress() -> None:
+    progress = Progress()
+    bar = BarProgress(progress, trials=2)
+    bar.starting(TRIAL, 1, 2)
+    bar.evaluating(16, 41)
+    (task,) = progress.tasks
+    assert task.description.endswith(", evaluated 16 of 41 points")
+    assert task.completed == 0
+
+
+@pytest.mark.parametrize(("seconds", "more"), [(0.01, ""), (7.04, " (7.0 s)")])
+def test_omits_the_duration_of_a_trial_run_by_another_process(
+    monkeypatch, capsys, seconds, more
+):
+    clock = iter([0.0, 0.0, seconds])
+    monkeypatch.setattr(display.time, "monotonic", lambda: next(clock))
+    lines = display.LogProgress()
+    lines.starting(TRIAL, 1, 2)
+    lines.ended(TRIAL, "finished")
+    monkeypatch.undo()
+    assert capsys.readouterr().err.endswith(f"repeat 0: finished{more}\n")
+
+
+def test_log_shows_the_progress_of_a_long_simulation(monkeypatch):
+    written = queue.Queue()
+    monkeypatch.setattr(display, "LOG_INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr(display.printing, "print_stderr", written.put)
+    progress: Any = SimpleNamespace(
+        trial=TRIAL, fraction_done=0.25, time=2.0, steps=5000, steps_per_second=80.0
+    )
+    before, lines = set(threading.enumerate()), display.LogProgress()
+    lines.starting(TRIAL, 1, 2)
+    lines.running(progress)
+    (watching,) = set(threading.enumerate()) - before
+    first = written.get(timeout=30)
+    lines.ended(TRIAL, "finished")
+    watching.join(30)
+    assert first.startswith("[1/2] allreduce")
+    assert first.endswith(": 25% done, 2 virtual s, 5,000 steps, 80 steps/s")
+    assert not watching.is_alive()

@@ -1,0 +1,19 @@
+"""Diagnosis of a launched trial that fails."""
+
+import sys
+from pathlib import Path
+
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import runner
+from tests.support.tiny_trial import STUDY, QuietDisplay
+
+
+def test_explains_ranks_that_hang_in_native_code(tmp_path: Path) -> None:
+    """Mimic `faulthandler` ending a process whose library holds the GIL."""
+    script = (
+        "import faulthandler, time; faulthandler.dump_traceback_later(0.1, exit=True); "
+        "time.sleep(60)"
+    )
+    hangs = Machine(launcher=(sys.executable, "-c", script, "{ranks}"))
+    [(_, reason)] = runner.run_study(STUDY, hangs, tmp_path, QuietDisplay()).failed
+    assert "the launcher exited with status 1: a rank hung" in reason
