@@ -150,7 +150,7 @@ class Lane:
     signals : int
         Descriptor of a pipe that holds one byte for every signal that is to be sent;
         lanes of one library share it.
-    apart : bool
+    private_shm : bool
         Whether this lane has a private /dev/shm.
     end : float
         Deadline on the monotonic clock.
@@ -159,29 +159,29 @@ class Lane:
     random: random.Random
     folder: Path
     signals: int
-    apart: bool
+    private_shm: bool
     end: float
     counts: Counts = field(default_factory=Counts)
     durations: list[float] = field(default_factory=list)
     algorithm: str = ""
-    empty: bool = False
+    out_of_signals: bool = False
 
-    def work(self, first: int, step: int) -> None:
+    def run(self, first: int, step: int) -> None:
         """Create, signal and complete studies until the time or signals run out."""
-        self.undisturbed(self.make(first))
+        self.run_undisturbed(self.write_study(first))
         number = first
-        while not self.over():
+        while not self.is_done():
             number += step
-            study, before = self.make(number), shared_memory_files()
+            study, before = self.write_study(number), shared_memory_files()
             for _ in range(MAX_SIGNALS_PER_STUDY):
-                if self.over() or any(study.parent.glob("results/chaos/*/READY")):
+                if self.is_done() or any(study.parent.glob("results/chaos/*/READY")):
                     break
-                self.hit(study)
+                self.run_and_signal(study)
             self.complete(study, before)
             shutil.rmtree(study.parent)
 
-    def over(self) -> bool:
-        return self.empty or time.monotonic() >= self.end
+    def is_done(self) -> bool:
+        return self.out_of_signals or time.monotonic() >= self.end
 
     @property
     def watchdog(self) -> float:
@@ -197,7 +197,7 @@ class Lane:
         """The time limit of a run, in seconds."""
         return max(self.durations) + self.watchdog + SLACK_SECONDS
 
-    def make(self, number: int) -> Path:
+    def write_study(self, number: int) -> Path:
         """Write a study in a new folder."""
         self.algorithm = ALGORITHMS[number % len(ALGORITHMS)]
         folder = self.folder / f"{number:03d}-{self.algorithm}"
@@ -225,7 +225,7 @@ class Lane:
                 preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
             )
 
-    def blame(self, study: Path, description: str) -> None:
+    def record_violation(self, study: Path, description: str) -> None:
         kept = self.folder.with_name(
             f"{self.folder.name}-{study.parent.name}-{len(self.counts.violations)}"
         )
@@ -235,13 +235,13 @@ class Lane:
         )
         print(f"VIOLATION: {self.counts.violations[-1]}", flush=True)
 
-    def undisturbed(self, study: Path) -> None:
+    def run_undisturbed(self, study: Path) -> None:
         """Run a study without signals and record its duration."""
         started_at = time.monotonic()
         limit = self.limit if self.durations else 2 * INITIAL_WATCHDOG_SECONDS
-        status = self.wait(self.start(study), study, limit, "being left alone")
+        status = self.wait(self.start(study), study, limit, "no signal")
         if status:
-            self.blame(study, f"left alone, it ended with {status}")
+            self.record_violation(study, f"exit status {status} without a signal")
         self.durations.append(time.monotonic() - started_at)
 
     def wait(
@@ -251,7 +251,7 @@ class Lane:
         try:
             status = run.wait(limit)
         except subprocess.TimeoutExpired:
-            self.blame(study, f"hangs for {limit:.0f} s after {description}")
+            self.record_violation(study, f"hangs for {limit:.0f} s after {description}")
             run.kill()
             status = run.wait()
         self.counts.ends[str(status)] += 1
@@ -262,17 +262,19 @@ class Lane:
             time.sleep(0.05)
         if leftovers:
             orphans = "; ".join(f"{p.pid} {' '.join(p.words)[:80]}" for p in leftovers)
-            self.blame(study, f"left alive after {description}: {orphans}")
-            self.clear()
+            self.record_violation(
+                study, f"processes still running after {description}: {orphans}"
+            )
+            self.kill_leftovers()
         return status
 
-    def clear(self) -> None:
+    def kill_leftovers(self) -> None:
         """Kill the remaining processes of a run."""
         for process in marked_processes(self.folder):
             with suppress(ProcessLookupError):  # it has already exited
                 os.kill(process.pid, signal.SIGKILL)
 
-    def hit(self, study: Path) -> None:
+    def run_and_signal(self, study: Path) -> None:
         """Start a run, signal it once at a random time, and check the result."""
         target, sequence = (
             self.random.choice(TARGETS),
@@ -281,9 +283,9 @@ class Lane:
         share = 1.0 if target == "run" else 0.5  # ranks and launcher exit sooner
         moment = self.random.uniform(0.0, share * statistics.median(self.durations))
         run = self.start(study)
-        self.victim(run, target)  # wait until the target exists
+        self.wait_for_target(run, target)  # wait until the target exists
         time.sleep(moment)
-        victim = self.victim(run, target)
+        victim = self.wait_for_target(run, target)
         description = f"{sequence} to {target} after {moment:.2f} s"
         if victim is not None and self.take_signal():
             self.counts.sent[f"{sequence} to {target}"] += 1
@@ -293,17 +295,17 @@ class Lane:
                 time.sleep(PAUSE_SECONDS)
                 run.kill()
         self.wait(run, study, self.limit, description)
-        self.look(study, description)
+        self.check_files(study, description)
 
     def take_signal(self) -> bool:
         """Take one signal from the shared budget; return whether one was left."""
         try:
-            self.empty = not os.read(self.signals, 1)
+            self.out_of_signals = not os.read(self.signals, 1)
         except BlockingIOError:
-            self.empty = True
-        return not self.empty
+            self.out_of_signals = True
+        return not self.out_of_signals
 
-    def victim(self, run: subprocess.Popen[str], target: str) -> int | None:
+    def wait_for_target(self, run: subprocess.Popen[str], target: str) -> int | None:
         """Wait for a process of the given role; return None if the run ends first."""
         while run.poll() is None:
             if target == "run":
@@ -322,7 +324,7 @@ class Lane:
                 time.sleep(PAUSE_SECONDS)
                 os.kill(pid, getattr(signal, f"SIG{then}"))
 
-    def look(self, study: Path, description: str) -> None:
+    def check_files(self, study: Path, description: str) -> None:
         """Check that all files left by the run are readable."""
         from dsgd_bench.errors import TraceError
         from dsgd_bench.trace.reader import open_trace
@@ -335,21 +337,25 @@ class Lane:
                 elif path.stat().st_size and not path.name.startswith("."):
                     Shard.read(path)
             except (OSError, KeyError, ValueError, TraceError) as error:
-                self.blame(study, f"{path} cannot be read after {description}: {error}")
+                self.record_violation(
+                    study, f"{path} cannot be read after {description}: {error}"
+                )
         logs = study.parent.glob("results/chaos/*/log.txt")
         for path in (study.parent / "output.txt", *logs):
             if "Traceback" in path.read_text(errors="replace"):
-                self.blame(study, f"a traceback in {path.name} after {description}")
+                self.record_violation(
+                    study, f"a traceback in {path.name} after {description}"
+                )
 
     def complete(self, study: Path, before: set[str]) -> None:
         """Run a study to the end and check that it is complete."""
-        self.undisturbed(study)
+        self.run_undisturbed(study)
         if not any(study.parent.glob("results/chaos/*/READY")):
-            self.blame(study, "did not complete")
-        if self.apart and (leftovers := shared_memory_files() - before):
+            self.record_violation(study, "did not complete")
+        if self.private_shm and (leftovers := shared_memory_files() - before):
             size = sum((SHM / name).stat().st_size for name in leftovers)
             names = ", ".join(sorted(leftovers))
-            self.blame(study, f"left in {SHM}, {size} bytes: {names}")
+            self.record_violation(study, f"left in {SHM}, {size} bytes: {names}")
             for name in leftovers:
                 (SHM / name).unlink()
 
@@ -365,14 +371,14 @@ def run_lane(options: argparse.Namespace) -> None:
         random.Random(f"{options.seed}-{options.folder.name}"),
         options.folder,
         signals,
-        options.apart,
+        options.private_shm,
         time.monotonic() + options.seconds,
     )
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        worker.work(number, LANES)
+        worker.run(number, LANES)
     finally:
-        worker.clear()
+        worker.kill_leftovers()
         text = json.dumps(vars(worker.counts))
         (options.folder / "counts.json").write_text(text)
 
@@ -402,7 +408,7 @@ def start_lanes(
         command = [*shm_prefix, str(python), __file__, "--seed", str(options.seed)]
         command += ["--seconds", str(options.seconds), "--folder", str(folder)]
         command += ["--lane", str(number), str(reading)]
-        command += ["--apart"] if shm_prefix else []
+        command += ["--private-shm"] if shm_prefix else []
         yield folder, subprocess.Popen(command, pass_fds=[reading])
     os.close(reading)
 
@@ -432,11 +438,12 @@ def run_lanes(options: argparse.Namespace) -> int:
     print(
         f"chaos: seed {options.seed}, {total.sent.total()} of {options.signals} "
         f"signals sent ({', '.join(shares)}), {len(total.violations)} violations, "
-        f"{time.monotonic() - started_at:.0f} s, {SHM} {'apart' if shm_prefix else 'common'}"
+        f"{time.monotonic() - started_at:.0f} s, {SHM} "
+        f"{'private' if shm_prefix else 'shared'}"
     )
     incomplete = total.sent.total() < options.signals
     if incomplete:
-        print("chaos fell short of its signals: it needs more time (TIME=)")
+        print("chaos ran out of time before all signals were sent: increase TIME=")
     if not total.violations:
         shutil.rmtree(options.folder)
     return 1 if incomplete or total.violations else 0
@@ -455,7 +462,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--lane", type=int, nargs=2, help=argparse.SUPPRESS)
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
-    parser.add_argument("--apart", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--private-shm", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.lane is None:
         return run_lanes(options)

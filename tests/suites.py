@@ -123,7 +123,9 @@ SUITES: dict[str, tuple[Launch, ...]] = {
         Launch(ON_DEVICE[1:], ranks=3, device="stand-in:gpu-aware"),
     ),
     "slurm-sample": (replace(SLURM, keywords="tiny_study or test_array_requeue"),),
-    "hosts-sample": (replace(HOSTS, keywords="trace_claims or crosses_their_links"),),
+    "hosts-sample": (
+        replace(HOSTS, keywords="traced_bytes or all_reduce_traffic_crosses"),
+    ),
     "page-sample": (replace(PAGE, keywords="without_an_error"),),
     "wheel-sample": (replace(WHEEL, keywords="runs_by_its_name"),),
     # subsets of the above, for working on one area

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Submission of small scripts to the local job queue."""
 
 import platform
 import time

@@ -1,11 +1,14 @@
-"""Helpers shared by several test files."""
+"""A study, a Slurm machine file and minimal fake commands, for tests of submission."""
 
+import os
 import re
 import shlex
+import shutil
 import time
 from pathlib import Path
 
 import h5py
+import pytest
 
 from dsgd_bench.batch.groups import Submission
 from dsgd_bench.batch.slurm import script
@@ -132,3 +135,35 @@ def write_marker(submission, trial, name, text=""):
     if name == "READY":
         with h5py.File(folder / "trace.h5", "w") as trace:
             trace.attrs["dsgd_fabric"] = "mpi"
+
+
+@pytest.fixture
+def slurm_control(tmp_path, monkeypatch):
+    """Install fake Slurm commands; return their control folder."""
+    folder, programs = tmp_path / "slurm", tmp_path / "bin"
+    folder.mkdir()
+    programs.mkdir()
+    for name, body in FAKE_COMMANDS.items():
+        path = programs / name
+        path.write_text("#!/bin/bash\n" + body.format(folder) + "\n")
+        path.chmod(0o755)
+    (folder / "queue").touch()
+    (folder / "end").touch()
+    (folder / "status").write_text("0")
+    monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
+    for name in [name for name in os.environ if name.startswith("SLURM_")]:
+        monkeypatch.delenv(name)
+    return folder
+
+
+@pytest.fixture
+def submit_folder(tmp_path, monkeypatch):
+    """Put a study, a machine and the templates into the working folder."""
+    place = tmp_path / "work"
+    place.mkdir()
+    monkeypatch.chdir(place)
+    for path in TEMPLATES_FOLDER.glob("*.j2"):
+        shutil.copy(path, place)
+    (place / "study.toml").write_text(STUDY)
+    (place / "machine.toml").write_text(MACHINE)
+    return place

@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""A one-step trial and its study, for tests that start no ranks."""
 
 from pathlib import Path
 

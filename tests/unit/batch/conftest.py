@@ -1,8 +1,11 @@
-"""Shared fixtures."""
+"""Fixtures that install fake Slurm commands."""
 
 import pytest
 
 from tests.support import fake_slurm
+from tests.support.slurm_jobs import slurm_control, submit_folder
+
+__all__ = ["slurm_control", "submit_folder"]
 
 
 @pytest.fixture

@@ -17,3 +17,9 @@ def test_phases_are_the_intervals_between_milestones_of_rank_0(tmp_path, monkeyp
         "imports": 2.0,
         "MPI_Init": 3.0,
     }
+
+
+def test_durations_of_a_repeated_phase_are_summed(tmp_path):
+    path = tmp_path / "milestones"
+    path.write_text("imports 11.0\nwarm up 13.0\nimports 13.5\n")
+    assert milestones.read_durations(path, 10.0) == {"imports": 1.5, "warm up": 2.0}

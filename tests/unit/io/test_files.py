@@ -42,7 +42,7 @@ def make_device_link(path):
 
 
 each_special_file = pytest.mark.parametrize(
-    ("make", "said"),
+    ("make", "message"),
     [
         (make_fifo, "a FIFO"),
         (make_folder, "a folder"),

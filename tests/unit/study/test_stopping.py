@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from dsgd_bench.batch import local
 from dsgd_bench.batch.slurm import VARIABLES
 from dsgd_bench.study import stopping
 
@@ -63,3 +64,9 @@ def test_monitor_detects_the_stop_file_in_the_background(
         while not watch():
             assert time.monotonic() < until
             time.sleep(0.01)
+
+
+def test_reads_the_end_time_of_a_local_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(local.VARIABLES.end, str(int(time.time()) + 100))
+    assert not stopping.is_stop_due(60.0)
+    assert stopping.is_stop_due(140.0)

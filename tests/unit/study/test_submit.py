@@ -1,7 +1,6 @@
 """Submission of a study's missing trials, tested with fake Slurm commands."""
 
 import os
-import shutil
 import subprocess
 import sys
 
@@ -18,8 +17,6 @@ from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.study import status, submit
 from tests.support.slurm_jobs import (
-    FAKE_COMMANDS,
-    MACHINE,
     STUDY,
     TEMPLATES_FOLDER,
     build_submission,
@@ -29,38 +26,6 @@ from tests.support.slurm_jobs import (
     wait_for,
     write_marker,
 )
-
-
-@pytest.fixture
-def slurm_control(tmp_path, monkeypatch):
-    """Install fake Slurm commands; return their control folder."""
-    folder, programs = tmp_path / "slurm", tmp_path / "bin"
-    folder.mkdir()
-    programs.mkdir()
-    for name, body in FAKE_COMMANDS.items():
-        path = programs / name
-        path.write_text("#!/bin/bash\n" + body.format(folder) + "\n")
-        path.chmod(0o755)
-    (folder / "queue").touch()
-    (folder / "end").touch()
-    (folder / "status").write_text("0")
-    monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
-    for name in [name for name in os.environ if name.startswith("SLURM_")]:
-        monkeypatch.delenv(name)
-    return folder
-
-
-@pytest.fixture
-def submit_folder(tmp_path, monkeypatch):
-    """Put a study, a machine and the templates into the working folder."""
-    place = tmp_path / "work"
-    place.mkdir()
-    monkeypatch.chdir(place)
-    for path in TEMPLATES_FOLDER.glob("*.j2"):
-        shutil.copy(path, place)
-    (place / "study.toml").write_text(STUDY)
-    (place / "machine.toml").write_text(MACHINE)
-    return place
 
 
 def test_dry_run_prints_scripts_and_writes_nothing(

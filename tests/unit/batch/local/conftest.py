@@ -1,4 +1,4 @@
-"""Shared fixtures."""
+"""Fixture for a private local job queue."""
 
 import os
 import signal

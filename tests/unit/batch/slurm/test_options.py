@@ -1,6 +1,5 @@
 """Options and variables that would alter a submission are rejected or removed."""
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -10,20 +9,7 @@ from dsgd_bench.batch.slurm import options
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
 from tests.support import fake_slurm
-from tests.support.slurm_jobs import MACHINE, STUDY, TEMPLATES_FOLDER
-
-
-@pytest.fixture
-def submit_folder(tmp_path, monkeypatch):
-    """Put a study, a machine and the templates into the working folder."""
-    place = tmp_path / "work"
-    place.mkdir()
-    monkeypatch.chdir(place)
-    for path in TEMPLATES_FOLDER.glob("*.j2"):
-        shutil.copy(path, place)
-    (place / "study.toml").write_text(STUDY)
-    (place / "machine.toml").write_text(MACHINE)
-    return place
+from tests.support.slurm_jobs import MACHINE
 
 
 @pytest.mark.parametrize(

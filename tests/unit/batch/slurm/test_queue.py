@@ -1,32 +1,10 @@
 """Queries of job states with squeue, sacct and scontrol."""
 
-import os
-
 import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.batch.slurm import queue
 from tests.support.fake_slurm import shorten_timeout
-from tests.support.slurm_jobs import FAKE_COMMANDS
-
-
-@pytest.fixture
-def slurm_control(tmp_path, monkeypatch):
-    """Install fake Slurm commands; return their control folder."""
-    folder, programs = tmp_path / "slurm", tmp_path / "bin"
-    folder.mkdir()
-    programs.mkdir()
-    for name, body in FAKE_COMMANDS.items():
-        path = programs / name
-        path.write_text("#!/bin/bash\n" + body.format(folder) + "\n")
-        path.chmod(0o755)
-    (folder / "queue").touch()
-    (folder / "end").touch()
-    (folder / "status").write_text("0")
-    monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
-    for name in [name for name in os.environ if name.startswith("SLURM_")]:
-        monkeypatch.delenv(name)
-    return folder
 
 
 def test_queries_squeue_then_sacct_then_scontrol(

@@ -16,9 +16,7 @@ from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.batch import SlurmSpec
 from tests.support.slurm_jobs import (
-    FAKE_COMMANDS,
     MACHINE,
-    STUDY,
     TEMPLATES_FOLDER,
     build_submission,
     parse_sbatch_options,
@@ -33,38 +31,6 @@ TEMPLATES = sorted(
     for path in TEMPLATES_FOLDER.glob("*.sbatch.j2")
     if path.name != "base.sbatch.j2"
 )
-
-
-@pytest.fixture
-def slurm_control(tmp_path, monkeypatch):
-    """Install fake Slurm commands; return their control folder."""
-    folder, programs = tmp_path / "slurm", tmp_path / "bin"
-    folder.mkdir()
-    programs.mkdir()
-    for name, body in FAKE_COMMANDS.items():
-        path = programs / name
-        path.write_text("#!/bin/bash\n" + body.format(folder) + "\n")
-        path.chmod(0o755)
-    (folder / "queue").touch()
-    (folder / "end").touch()
-    (folder / "status").write_text("0")
-    monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
-    for name in [name for name in os.environ if name.startswith("SLURM_")]:
-        monkeypatch.delenv(name)
-    return folder
-
-
-@pytest.fixture
-def submit_folder(tmp_path, monkeypatch):
-    """Put a study, a machine and the templates into the working folder."""
-    place = tmp_path / "work"
-    place.mkdir()
-    monkeypatch.chdir(place)
-    for path in TEMPLATES_FOLDER.glob("*.j2"):
-        shutil.copy(path, place)
-    (place / "study.toml").write_text(STUDY)
-    (place / "machine.toml").write_text(MACHINE)
-    return place
 
 
 def is_valid_bash(text):

@@ -1,0 +1,24 @@
+"""Diagnostics for a machine on which no MPI job can start."""
+
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import doctor, rank_process
+
+
+def test_reports_the_error_of_a_failed_test_job(monkeypatch):
+    def fail(_machine, _ranks, _arguments, on_line):
+        on_line("dsgd-bench: no MPI library can be loaded")
+        on_line("launcher: cleaning up")
+        return 2
+
+    monkeypatch.setattr(rank_process, "launch_subcommand", fail)
+    launcher, ranks = doctor._check_mpi_job(Machine(launcher=("srun", "{ranks}")), 2)
+    assert launcher.verdict == doctor.OK
+    assert ranks.verdict == doctor.BAD
+    assert ranks.detail == "exit status 2: dsgd-bench: no MPI library can be loaded"
+
+
+def test_too_little_shared_memory_is_a_note(monkeypatch):
+    monkeypatch.setattr(doctor.shared_memory, "free_bytes", lambda *_: 2**20)
+    diagnostic = doctor._check_shared_memory(2)
+    assert diagnostic.verdict == doctor.NOTE
+    assert "need about 16 MiB" in diagnostic.detail
