@@ -158,10 +158,8 @@ def compare_pairs(
     )
     first_censored = np.array([not first.done for first, _ in informative])
     second_censored = np.array([not second.done for _, second in informative])
-    lower, upper = (
-        np.where(second_censored, -INFINITE_LOG_RATIO, logs),
-        np.where(first_censored, INFINITE_LOG_RATIO, logs),
-    )
+    lower = np.where(second_censored, -INFINITE_LOG_RATIO, logs)
+    upper = np.where(first_censored, INFINITE_LOG_RATIO, logs)
     censored_as_infinite = np.where(first_censored, INFINITE_LOG_RATIO, lower)
     lower_averages, averages, upper_averages = _walsh_averages(
         lower, censored_as_infinite, upper

@@ -52,7 +52,7 @@ def execute(arguments: argparse.Namespace) -> int:
         output_file.check_extension(arguments.figure)
     histories = trends.select_histories(
         archive.read_archive(*archive.split_selectors(arguments.of)),
-        arguments.config_index,
+        arguments.point,
     )
     for trend in histories:
         table = renderers.render_text(

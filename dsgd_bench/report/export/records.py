@@ -183,8 +183,14 @@ def _setting_fields(row: RunMetrics, names: Sequence[str]) -> Record:
 
 
 def _config_record(study: StudyReport, summary: ConfigSummary) -> Record:
+    return _comparison_fields(study, summary) | _metric_fields(summary)
+
+
+def _comparison_fields(study: StudyReport, summary: ConfigSummary) -> Record:
+    """Return a configuration's identity, its times, and their ratios to others."""
     group, row = summary.group, summary.group.first
-    record: Record = {
+    significance = summary.significance
+    return {
         FieldHeading("study"): study.name,
         FieldHeading("case"): summary.case,
         **identity_fields(summary),
@@ -195,17 +201,20 @@ def _config_record(study: StudyReport, summary: ConfigSummary) -> Record:
         FieldHeading("reached"): group.reached,
         **estimate_fields("time_to_target", "s", group.time_to_target),
         **estimate_fields("against_reference", "1", summary.relative_to_reference),
-        FieldHeading("told", ""): summary.significance.value
-        if summary.significance
-        else None,
+        FieldHeading("told", ""): significance.value if significance else None,
         FieldHeading("more_repeats", "count"): summary.more_repeats,
         **estimate_fields("time_per_epoch", "s", group.time_per_epoch),
         **estimate_fields("own_slowdown", "1", summary.relative_to_baseline),
         FieldHeading("model_slowdown", "1"): summary.predicted_slowdown,
         FieldHeading("paper_slowdown", "1"): summary.paper,
     }
+
+
+def _metric_fields(summary: ConfigSummary) -> Record:
+    """Return a configuration's time breakdown, other metrics and failure counts."""
+    group, row = summary.group, summary.group.first
     bound = row.limits.bound
-    record |= {FieldHeading(span, "1"): group.shares.get(span) for span in SPANS}
+    record: Record = {FieldHeading(span, "1"): group.shares.get(span) for span in SPANS}
     record |= {
         FieldHeading(metric.name, metric.unit): median
         for metric, median in medians(group).items()

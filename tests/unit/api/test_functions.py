@@ -26,13 +26,18 @@ def _in_temporary_folder(tmp_path, monkeypatch):
     monkeypatch.setenv("MPLBACKEND", "agg")
 
 
-def test_import_loads_no_other_module():
+def test_import_loads_only_the_import_hook():
     code = "import sys; old = {*sys.modules}; import dsgd_bench as db; "
-    code += "print({*sys.modules} - old)"
+    code += "print(*{*sys.modules} - old)"
     done = subprocess.run(
         [sys.executable, "-c", code], check=True, capture_output=True, text=True
     )
-    assert done.stdout == "{'dsgd_bench'}\n"
+    loaded = {
+        name
+        for name in done.stdout.split()
+        if name.partition(".")[0] not in ("importlib", "types", "warnings")
+    }
+    assert loaded == {"dsgd_bench", "dsgd_bench.compat", "dsgd_bench.compat.imports"}
 
 
 def test_all_public_names_are_available():
@@ -112,7 +117,7 @@ def test_rejects_recursive_tables_and_invalid_names():
     table["problem"] = table
     with pytest.raises(db.ConfigError, match="a table contains itself"):
         db.read_study(table)
-    with pytest.raises(db.ConfigError, match="the name of the study is"):
+    with pytest.raises(db.ConfigError, match="the study name"):
         db.read_study(STUDY, name="../x")
 
 

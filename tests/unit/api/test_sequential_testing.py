@@ -251,5 +251,5 @@ def test_no_repeats_after_a_failure_or_without_the_option(tmp_path):
         return run_until_significant(study, lambda _: outcome, most) == (outcome, study)
 
     assert left(9, failed=[(study.trials[0], "why")])
-    assert left(9, elsewhere=1)
+    assert left(9, locked=1)
     assert left(None, finished=2)

@@ -52,7 +52,7 @@ def test_winner_map_changes_with_the_straggler(two_algorithms, tmp_path, capsys)
         ("latency,profile", "'profile' is not a map axis"),
         ("latencies,rate", "did you mean 'latency'?"),
         ("latency", "does not name two axes"),
-        ("latency,bandwidth=fast:1G", "'fast' is not a number"),
+        ("latency,bandwidth=fast:1G", "'fast' is not a bit rate"),
         ("latency,bandwidth=1G", "bandwidth has one value"),
     ],
 )

@@ -28,7 +28,7 @@ def test_every_line_has_a_name_a_number_and_a_unit(tmp_path):
         synthetic.make_trial("localsgd", settings={"every": 4}),
         synthetic.make_trial("dpsgd", settings={"graph": "random-regular:2"}, repeat=1),
     )
-    lines = list(shown.lines())
+    lines = list(shown.fom_lines())
     matches = [FOM.match(line) for line in lines]
     assert all(matches), [line for line in lines if not FOM.match(line)]
     result = {match[1]: (float(match[2]), match[3]) for match in matches}
@@ -49,7 +49,7 @@ def test_every_line_has_a_name_a_number_and_a_unit(tmp_path):
 
 
 def test_no_time_to_target_without_a_target(tmp_path):
-    text = "\n".join(standing(tmp_path, synthetic.make_trial(target=None)).lines())
+    text = "\n".join(standing(tmp_path, synthetic.make_trial(target=None)).fom_lines())
     assert "time_per_epoch[" in text
     assert "target" not in text
 
@@ -71,7 +71,7 @@ def test_crashed_trial_is_counted_and_the_status_is_fail(tmp_path):
     (broken / "READY").unlink()
     (broken / "ERROR").write_text("rank 1 was killed")
     shown = read_report(folder).status()
-    assert "FOM trials_failed 1 count" in list(shown.lines())
+    assert "FOM trials_failed 1 count" in list(shown.fom_lines())
     assert SENTINEL.match(shown.sentinel())[1] == "FAIL"
 
 
