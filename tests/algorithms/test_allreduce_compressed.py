@@ -32,7 +32,7 @@ def run(
 def test_uncompressed_matches_allreduce_bit_for_bit(size: int) -> None:
     ours = World(size).run(
         lambda fabric: run_rank(
-            fabric, "allreduce-compressed", settings={"codec": "whole"}
+            fabric, "allreduce-compressed", settings={"codec": "none"}
         )
     )
     theirs = World(size).run(lambda fabric: run_rank(fabric, "allreduce"))
@@ -45,7 +45,7 @@ def test_model_reflects_all_gradients_except_residuals(
     world: Ranks, size: int, name: CodecName
 ) -> None:
     """x_T = x_0 - lr (sum of mean gradients - mean e_i - e)."""
-    settings = {"codec": name, "share": 0.3}
+    settings = {"codec": name, "density": 0.3}
     records = run(world, size, "allreduce-compressed", settings=settings)
     spent = np.mean([w.gradient_sum for w in records], axis=0)
     kept = [w.state.arrays for w in records if w.state.arrays.get("lost") is not None]
@@ -65,7 +65,7 @@ def distance_from_optimum(feedback: bool) -> float:
     def slope(rank: int, step: int, x: Array) -> Array:
         return 0.5 * (x - 3 * np.cos(np.arange(x.size) + 2 * rank))
 
-    settings = {"codec": "top", "share": 0.15, "feedback": feedback}
+    settings = {"codec": "topk", "density": 0.15, "feedback": feedback}
     more: dict[str, Any] = {"slope": slope, "optimizer": OptimizerSpec(lr=0.02)}
 
     def work(fabric: Fabric) -> RankRecord:

@@ -312,7 +312,7 @@ def _build_conditions(arguments: argparse.Namespace) -> "Conditions":
     from dsgd_bench.config.conditions import Conditions
 
     slow_ranks, slow, speeds = arguments.slow
-    slow_links, link_rate = arguments.links
+    slow_links, link_bandwidth = arguments.links
     return Conditions(
         ranks=arguments.ranks,
         profile=arguments.profile,
@@ -323,7 +323,7 @@ def _build_conditions(arguments: argparse.Namespace) -> "Conditions":
         speeds=speeds,
         latency=arguments.latency,
         bandwidth=arguments.bandwidth,
-        link_bandwidth=link_rate,
+        link_bandwidth=link_bandwidth,
         slow_links=slow_links,
         study=arguments.study,
         target=arguments.target,

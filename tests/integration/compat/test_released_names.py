@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 import dsgd_bench
 from dsgd_bench.cli import dispatch
+from dsgd_bench.compat.renamed_settings import ALGORITHM_SETTINGS
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
@@ -99,7 +100,11 @@ def test_imports_keep_their_members_and_parameters(release):
     def lost_members(value, members):
         if inspect.ismodule(value):  # dir() does not list the old names of a module
             return [name for name in members if not hasattr(value, name)]
-        return missing(members, released_names.interface(value))
+        current = released_names.interface(value)
+        # A renamed parameter keeps its position; its former keyword is listed itself.
+        for old, new in ALGORITHM_SETTINGS.items():
+            current += [member.replace(f"={new}", f"={old}") for member in current]
+        return missing(members, current)
 
     lost = {
         path: lost_members(released_names.resolve(path), members)

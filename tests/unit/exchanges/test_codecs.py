@@ -44,7 +44,7 @@ def test_codec_never_increases_norm(name: CodecName, size: int, dtype: Any) -> N
 
 
 @pytest.mark.parametrize(
-    ("name", "digits"), [("whole", 0.0), ("half", 2**-11), ("bfloat16", 2**-8)]
+    ("name", "digits"), [("none", 0.0), ("fp16", 2**-11), ("bfloat16", 2**-8)]
 )
 def test_sixteen_bit_codecs_have_expected_precision(
     name: CodecName, digits: float
@@ -62,12 +62,12 @@ def test_sign_preserves_mean_absolute_value() -> None:
 
 def test_topk_keeps_largest_elements_in_place() -> None:
     x = random_vector(LONG)
-    kept = round_trip("top", x)
+    kept = round_trip("topk", x)
     largest = np.argsort(-np.abs(x))[: round(SHARE * LONG)]
     expected = np.zeros_like(x)
     expected[largest] = x[largest]
     np.testing.assert_array_equal(kept, expected)
-    same = round_trip("top", np.ones(100, np.float32))
+    same = round_trip("topk", np.ones(100, np.float32))
     assert same.sum() == 10, "no more than asked for, though all are as large"
 
 
@@ -76,9 +76,9 @@ def test_topk_keeps_largest_elements_despite_ties(dtype: Any) -> None:
     """Zeros that tie at the top-k threshold must not displace later large entries."""
     x = np.zeros(LONG, dtype)
     x[[5, LONG // 2, -1]] = 1.0, -3.0, np.inf
-    np.testing.assert_array_equal(round_trip("top", x), x)
+    np.testing.assert_array_equal(round_trip("topk", x), x)
     x[-2] = np.nan
-    np.testing.assert_array_equal(round_trip("top", x), x)
+    np.testing.assert_array_equal(round_trip("topk", x), x)
 
 
 @pytest.mark.parametrize("zeros", [0.0, 0.5, 0.89, 0.95, 1.0])
@@ -89,13 +89,13 @@ def test_topk_prefers_first_of_equal_elements(dtype: Any, zeros: float) -> None:
     largest = np.argsort(-np.abs(x), kind="stable")[: round(SHARE * LONG)]
     expected = np.zeros_like(x)
     expected[largest] = x[largest]
-    np.testing.assert_array_equal(round_trip("top", x), expected)
+    np.testing.assert_array_equal(round_trip("topk", x), expected)
 
 
 def test_topk_rejects_indices_beyond_int32() -> None:
     huge = np.broadcast_to(np.float32(0), 2**31)
     with pytest.raises(ConfigError, match=r"32-bit indices .* 2,147,483,648 elements"):
-        CODECS["top"](huge, SHARE)
+        CODECS["topk"](huge, SHARE)
 
 
 def test_stride_covers_every_element_in_turn() -> None:
@@ -108,11 +108,11 @@ def test_stride_covers_every_element_in_turn() -> None:
 def test_encoded_size_matches_declared_fraction() -> None:
     shares = {name: compressed_fraction(name, SHARE) for name in CODECS}
     expected = {
-        "whole": 1.0,
+        "none": 1.0,
         "bfloat16": 0.5,
-        "half": 0.5,
+        "fp16": 0.5,
         "sign": 1 / 32,
-        "top": 2 * SHARE,
+        "topk": 2 * SHARE,
         "stride": SHARE,
     }
     assert shares == pytest.approx(expected, rel=0.01)

@@ -45,16 +45,16 @@ def test_lists_differences_between_machine_files(tmp_path):
     [
         ("allreduce", {}, "Lower optimizer.lr"),
         ("allreduce-compressed", {"codec": "bfloat16"}, "Lower optimizer.lr"),
-        ("choco", {"codec": "whole"}, "Lower optimizer.lr"),
+        ("choco", {"codec": "none"}, "Lower optimizer.lr"),
         *(
-            (kind, {"codec": "half"}, "overflows above 65,504")
+            (kind, {"codec": "fp16"}, "overflows above 65,504")
             for kind in ("allreduce-compressed", "ef21", "choco", "sgp-compressed")
         ),
-        ("choco", {"codec": "top", "gamma": 0.5}, "algorithm.gamma"),
+        ("choco", {"codec": "topk", "gamma": 0.5}, "algorithm.gamma"),
         ("adpsgd-quantized", {"theta": 1.0}, "algorithm.theta"),
         (
             "allreduce-compressed",
-            {"codec": "top", "feedback": False},
+            {"codec": "topk", "feedback": False},
             "algorithm.feedback",
         ),
     ],

@@ -151,7 +151,7 @@ def test_a_message_costs_what_it_was_measured_to():
     for link, factor in ((spec.intra_node, 1.0), (spec.inter_node, 10.0)):
         assert link.overhead == 1e-7
         assert link.latency + link.overhead == pytest.approx(factor * 1e-6)
-        assert link.rate == 1e9
+        assert link.bandwidth == 1e9
     network = Interconnect(spec, 8)
     nbytes = 1_000_000
     assert network.message(0, 1, nbytes, 0.0)[1] == pytest.approx(1e-6 + 8e-3)
