@@ -2,9 +2,9 @@
 
 from dsgd_bench.algorithms.base import Algorithm, from_plugin
 from dsgd_bench.compat.renamed_settings import ALGORITHM_NAMES
-from dsgd_bench.plugins.registry import Offers
+from dsgd_bench.plugins.registry import Registry
 
-ALGORITHMS = Offers[Algorithm](
+ALGORITHMS = Registry[Algorithm](
     __name__,
     {
         "allreduce": "allreduce.allreduce",

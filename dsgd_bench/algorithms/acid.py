@@ -41,7 +41,7 @@ from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, OtherTraffic
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.accelerated_replicas import AcceleratedReplicas
 from dsgd_bench.graphs import Graph
-from dsgd_bench.spec.ranges import GraphName, NotNegative
+from dsgd_bench.spec.ranges import GraphName, NonNegativeFloat
 
 
 @lru_cache(maxsize=2)  # thousands of simulated workers request the same constants
@@ -103,7 +103,7 @@ def acid(
     worker: Worker,
     *,
     graph: GraphName = "ring",
-    kappa: NotNegative | None = None,
+    kappa: NonNegativeFloat | None = None,
 ) -> Steps:
     """Yield the copy of this worker's model at which each gradient is computed.
 

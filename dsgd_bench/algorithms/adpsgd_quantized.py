@@ -33,7 +33,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas, RemainderType
-from dsgd_bench.spec.ranges import GraphName, Positive
+from dsgd_bench.spec.ranges import GraphName, PositiveFloat
 
 
 def models_sent(setup: Setup) -> tuple[float, float]:
@@ -84,7 +84,7 @@ def adpsgd_quantized(
     worker: Worker,
     *,
     word: RemainderType = "int16",
-    theta: Positive = 1.0,
+    theta: PositiveFloat = 1.0,
     graph: GraphName = "complete",
 ) -> Steps:
     """Yield the copy of this worker's model at which each gradient is computed.

@@ -27,7 +27,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.bucketed_allreduce import BucketedAllReduce
-from dsgd_bench.spec.ranges import Many
+from dsgd_bench.spec.ranges import LargePositiveInt
 
 
 @algorithm(
@@ -47,7 +47,7 @@ from dsgd_bench.spec.ranges import Many
     ),
 )
 def allreduce_bucketed(
-    x: Array, worker: Worker, *, bucket_bytes: Many = 256 * 1024
+    x: Array, worker: Worker, *, bucket_bytes: LargePositiveInt = 256 * 1024
 ) -> Steps:
     """Yield the model before the first step and after every step.
 

@@ -32,7 +32,7 @@ from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import CodecName, codec_settings, compressed_fraction
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
-from dsgd_bench.spec.ranges import Share
+from dsgd_bench.spec.ranges import Fraction
 
 
 def lower_bound(case: BoundInputs) -> Bound:
@@ -63,7 +63,7 @@ def allreduce_compressed(
     worker: Worker,
     *,
     codec: CodecName = "bfloat16",
-    density: Share = 0.01,
+    density: Fraction = 0.01,
     feedback: bool = True,
 ) -> Steps:
     """Yield the model before the first step and after every step.

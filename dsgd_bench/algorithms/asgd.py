@@ -25,7 +25,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import ParameterServer
-from dsgd_bench.spec.ranges import Servers
+from dsgd_bench.spec.ranges import ServerCount
 
 
 @algorithm(
@@ -41,7 +41,7 @@ from dsgd_bench.spec.ranges import Servers
         bound=bounds.after_server,
     ),
 )
-def asgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
+def asgd(x: Array, worker: Worker, *, servers: ServerCount = 1) -> Steps:
     """Yield the model that this worker last received.
 
     Parameters

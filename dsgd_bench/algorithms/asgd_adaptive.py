@@ -21,7 +21,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import ParameterServer
-from dsgd_bench.spec.ranges import Ratio, Servers
+from dsgd_bench.spec.ranges import RatioAtLeastOne, ServerCount
 
 
 @algorithm(
@@ -39,7 +39,11 @@ from dsgd_bench.spec.ranges import Ratio, Servers
     ),
 )
 def asgd_adaptive(
-    x: Array, worker: Worker, *, servers: Servers = 1, allowed: Ratio = 1.0
+    x: Array,
+    worker: Worker,
+    *,
+    servers: ServerCount = 1,
+    allowed: RatioAtLeastOne = 1.0,
 ) -> Steps:
     """Yield the model that this worker last received.
 

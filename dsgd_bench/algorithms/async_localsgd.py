@@ -35,7 +35,12 @@ from dsgd_bench.arrays import Array, SgdRule, axpy, copy
 from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
 from dsgd_bench.exchanges.parameter_server import ParameterServer
-from dsgd_bench.spec.ranges import Count, Positive, Servers, ShareBelowOne
+from dsgd_bench.spec.ranges import (
+    FractionBelowOne,
+    PositiveFloat,
+    PositiveInt,
+    ServerCount,
+)
 
 
 @algorithm(
@@ -58,11 +63,11 @@ def async_localsgd(  # noqa: PLR0913 (every setting is an argument)
     x: Array,
     worker: Worker,
     *,
-    servers: Servers = 1,
-    every: Count = 50,
-    outer_lr: Positive = 0.7,
-    outer_momentum: ShareBelowOne = 0.9,
-    delay: Count | None = None,
+    servers: ServerCount = 1,
+    every: PositiveInt = 50,
+    outer_lr: PositiveFloat = 0.7,
+    outer_momentum: FractionBelowOne = 0.9,
+    delay: PositiveInt | None = None,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

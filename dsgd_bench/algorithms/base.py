@@ -34,8 +34,8 @@ from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.graphs import Graph
 from dsgd_bench.plugins import loader
-from dsgd_bench.spec.arguments import settings_of
-from dsgd_bench.spec.ranges import GraphName, Servers
+from dsgd_bench.spec.ranges import GraphName, ServerCount
+from dsgd_bench.spec.signatures import settings_of
 
 
 class Worker(Protocol):
@@ -194,7 +194,7 @@ class Algorithm(Facts):
             (
                 settings.get(key, default)
                 for key, (type_, default) in self.settings.items()
-                if type_ == Servers
+                if type_ == ServerCount
             ),
             0,
         )
@@ -293,7 +293,7 @@ def from_plugin(name: str, plugin: Any) -> Algorithm:
         return replace(plugin, name=name)
     if not inspect.isgeneratorfunction(plugin):
         raise ConfigError(
-            f"{loader.place_of(name)}: {name.partition('@')[0]} is not an "
+            f"{loader.location_of(name)}: {name.partition('@')[0]} is not an "
             "algorithm: write a generator function that takes the model and the worker"
         )
     return algorithm(name, Facts())(plugin)

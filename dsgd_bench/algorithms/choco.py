@@ -35,7 +35,7 @@ from dsgd_bench.algorithms.facts import (
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import CodecName, codec_settings, compressed_fraction
 from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
-from dsgd_bench.spec.ranges import GraphName, Share
+from dsgd_bench.spec.ranges import Fraction, GraphName
 
 
 def default_gamma(codec: CodecName, density: float) -> float:
@@ -82,8 +82,8 @@ def choco(
     worker: Worker,
     *,
     codec: CodecName = "bfloat16",
-    density: Share = 0.01,
-    gamma: Share | None = None,
+    density: Fraction = 0.01,
+    gamma: Fraction | None = None,
     graph: GraphName = "ring",
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.

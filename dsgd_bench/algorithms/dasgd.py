@@ -28,7 +28,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
-from dsgd_bench.spec.ranges import Index
+from dsgd_bench.spec.ranges import NonNegativeInt
 
 
 def gradients_per_sum(setup: Setup) -> int:
@@ -64,7 +64,7 @@ def models_sent(setup: Setup) -> tuple[float, float]:
         claims={"slow-network"},
     ),
 )
-def dasgd(x: Array, worker: Worker, *, every: Index = 1) -> Steps:
+def dasgd(x: Array, worker: Worker, *, every: NonNegativeInt = 1) -> Steps:
     """Yield the copy of this worker's model at which each gradient is computed.
 
     Parameters

@@ -25,7 +25,7 @@ from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.delay_compensation import DelayCompensation
 from dsgd_bench.exchanges.parameter_server import ParameterServer
-from dsgd_bench.spec.ranges import NotNegative, Servers, ShareBelowOne
+from dsgd_bench.spec.ranges import FractionBelowOne, NonNegativeFloat, ServerCount
 
 
 def server_vectors(setup: Setup) -> int:
@@ -52,10 +52,10 @@ def dcasgd(
     x: Array,
     worker: Worker,
     *,
-    servers: Servers = 1,
+    servers: ServerCount = 1,
     variant: Literal["constant", "adaptive"] = "adaptive",
-    strength: NotNegative = 2.0,
-    memory: ShareBelowOne = 0.95,
+    strength: NonNegativeFloat = 2.0,
+    memory: FractionBelowOne = 0.95,
 ) -> Steps:
     """Yield the model that this worker last received.
 

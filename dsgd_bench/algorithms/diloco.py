@@ -44,7 +44,14 @@ from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, one_per_perio
 from dsgd_bench.arrays import Array, SgdRule, copy
 from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
-from dsgd_bench.spec.ranges import Count, Few, Index, Positive, Share, ShareBelowOne
+from dsgd_bench.spec.ranges import (
+    Fraction,
+    FractionBelowOne,
+    NonNegativeInt,
+    PositiveFloat,
+    PositiveInt,
+    SmallPositiveInt,
+)
 
 
 def lower_bound(case: BoundInputs) -> Bound:
@@ -75,13 +82,13 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     x: Array,
     worker: Worker,
     *,
-    every: Count = 50,
-    outer_lr: Positive = 0.7,
-    outer_momentum: ShareBelowOne = 0.9,
+    every: PositiveInt = 50,
+    outer_lr: PositiveFloat = 0.7,
+    outer_momentum: FractionBelowOne = 0.9,
     nesterov: bool = True,
-    fragments: Few = 1,
-    tau: Index = 0,
-    alpha: Share = 0.0,
+    fragments: SmallPositiveInt = 1,
+    tau: NonNegativeInt = 0,
+    alpha: Fraction = 0.0,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

@@ -24,7 +24,12 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import ParameterServer
-from dsgd_bench.spec.ranges import Count, NotNegative, Servers, ShareBelowOne
+from dsgd_bench.spec.ranges import (
+    FractionBelowOne,
+    NonNegativeFloat,
+    PositiveInt,
+    ServerCount,
+)
 
 
 @algorithm(
@@ -45,10 +50,10 @@ def eamsgd(
     x: Array,
     worker: Worker,
     *,
-    servers: Servers = 1,
-    every: Count = 1,
-    beta: NotNegative = 0.9,
-    mu: ShareBelowOne = 0.9,
+    servers: ServerCount = 1,
+    every: PositiveInt = 1,
+    beta: NonNegativeFloat = 0.9,
+    mu: FractionBelowOne = 0.9,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

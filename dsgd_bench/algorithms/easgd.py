@@ -26,7 +26,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import ParameterServer
-from dsgd_bench.spec.ranges import Count, NotNegative, Servers
+from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt, ServerCount
 
 
 @algorithm(
@@ -47,9 +47,9 @@ def easgd(
     x: Array,
     worker: Worker,
     *,
-    servers: Servers = 1,
-    every: Count = 1,
-    beta: NotNegative = 0.9,
+    servers: ServerCount = 1,
+    every: PositiveInt = 1,
+    beta: NonNegativeFloat = 0.9,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

@@ -33,7 +33,7 @@ from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array, copy
 from dsgd_bench.exchanges.codecs import CodecName
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
-from dsgd_bench.spec.ranges import Share
+from dsgd_bench.spec.ranges import Fraction
 
 
 @algorithm(
@@ -52,7 +52,7 @@ from dsgd_bench.spec.ranges import Share
     ),
 )
 def ef21(
-    x: Array, worker: Worker, *, codec: CodecName = "bfloat16", density: Share = 0.01
+    x: Array, worker: Worker, *, codec: CodecName = "bfloat16", density: Fraction = 0.01
 ) -> Steps:
     """Yield the model before the first step and after every step.
 

@@ -32,7 +32,7 @@ from dsgd_bench.algorithms.facts import (
 )
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.mixer import create_mixer
-from dsgd_bench.spec.ranges import Count, GraphName
+from dsgd_bench.spec.ranges import GraphName, PositiveInt
 
 
 def models_sent(setup: Setup) -> float:
@@ -64,7 +64,7 @@ def lower_bound(case: BoundInputs) -> Bound:
     ),
 )
 def gossip_pga(
-    x: Array, worker: Worker, *, graph: GraphName = "ring", every: Count = 6
+    x: Array, worker: Worker, *, graph: GraphName = "ring", every: PositiveInt = 6
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

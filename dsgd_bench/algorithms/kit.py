@@ -4,8 +4,9 @@
 
 It re-exports the metadata types (`algorithm`, `Facts` and their helpers), the
 communication building blocks (such as `create_mixer` and `SynchronousParameterServer`),
-and the types of settings (such as `Count` and `Share`). Built-in algorithms import each
-name from its defining module instead, so that a rank loads only the modules it needs.
+and the types of settings (such as `PositiveInt` and `Fraction`). Built-in algorithms
+import each name from its defining module instead, so that a rank loads only the modules
+it needs.
 """
 
 from dsgd_bench.algorithms import bounds
@@ -43,15 +44,15 @@ from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.exchanges.restarting_server import RestartingParameterServer
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
 from dsgd_bench.spec.ranges import (
-    Count,
-    Few,
+    Fraction,
+    FractionBelowOne,
     GraphName,
-    Index,
-    NotNegative,
-    Positive,
-    Servers,
-    Share,
-    ShareBelowOne,
+    NonNegativeFloat,
+    NonNegativeInt,
+    PositiveFloat,
+    PositiveInt,
+    ServerCount,
+    SmallPositiveInt,
 )
 
 __all__ = [
@@ -61,29 +62,29 @@ __all__ = [
     "CodecName",
     "CompressedAllReduce",
     "CompressedGossip",
-    "Count",
     "DeferredAllReduce",
     "Facts",
-    "Few",
+    "Fraction",
+    "FractionBelowOne",
     "GatedParameterServer",
     "GradientTable",
     "GraphName",
     "Inbox",
-    "Index",
     "LatestMailbox",
     "LowRankAllReduce",
     "MinibatchAccumulator",
-    "NotNegative",
+    "NonNegativeFloat",
+    "NonNegativeInt",
     "OverlappedPushSum",
     "PaperTimes",
     "ParameterServer",
-    "Positive",
+    "PositiveFloat",
+    "PositiveInt",
     "Replicas",
     "RestartingParameterServer",
-    "Servers",
+    "ServerCount",
     "Setup",
-    "Share",
-    "ShareBelowOne",
+    "SmallPositiveInt",
     "Steps",
     "SumReplicas",
     "SynchronousParameterServer",

@@ -21,7 +21,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period, period
 from dsgd_bench.arrays import Array
-from dsgd_bench.spec.ranges import Count
+from dsgd_bench.spec.ranges import PositiveInt
 
 
 @algorithm(
@@ -41,7 +41,7 @@ from dsgd_bench.spec.ranges import Count
         checked_with={"every": 2},
     ),
 )
-def localsgd(x: Array, worker: Worker, *, every: Count = 8) -> Steps:
+def localsgd(x: Array, worker: Worker, *, every: PositiveInt = 8) -> Steps:
     """Yield this worker's model before the first step and after every step.
 
     Parameters

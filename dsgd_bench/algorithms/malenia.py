@@ -29,7 +29,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.gradient_table import GradientTable
 from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.exchanges.restarting_server import RestartingParameterServer
-from dsgd_bench.spec.ranges import Servers
+from dsgd_bench.spec.ranges import ServerCount
 
 
 @algorithm(
@@ -48,7 +48,7 @@ from dsgd_bench.spec.ranges import Servers
     ),
 )
 def malenia(
-    x: Array, worker: Worker, *, servers: Servers = 1, restart: bool = True
+    x: Array, worker: Worker, *, servers: ServerCount = 1, restart: bool = True
 ) -> Steps:
     """Yield the model that this worker last received.
 

@@ -40,7 +40,12 @@ from dsgd_bench.algorithms.facts import (
 from dsgd_bench.arrays import Array, SgdRule, copy
 from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.mixer import create_mixer
-from dsgd_bench.spec.ranges import Count, GraphName, Positive, ShareBelowOne
+from dsgd_bench.spec.ranges import (
+    FractionBelowOne,
+    GraphName,
+    PositiveFloat,
+    PositiveInt,
+)
 
 
 def models_sent(setup: Setup) -> tuple[float, float]:
@@ -78,9 +83,9 @@ def noloco(
     worker: Worker,
     *,
     graph: GraphName = "one-peer-random",
-    every: Count = 50,
-    outer_lr: Positive = 0.7,
-    outer_momentum: ShareBelowOne = 0.5,
+    every: PositiveInt = 50,
+    outer_lr: PositiveFloat = 0.7,
+    outer_momentum: FractionBelowOne = 0.5,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

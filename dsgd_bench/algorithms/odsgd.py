@@ -30,7 +30,12 @@ from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.delay_compensation import DelayCompensation
 from dsgd_bench.exchanges.parameter_server import SynchronousParameterServer
-from dsgd_bench.spec.ranges import Index, NotNegative, Servers, ShareBelowOne
+from dsgd_bench.spec.ranges import (
+    FractionBelowOne,
+    NonNegativeFloat,
+    NonNegativeInt,
+    ServerCount,
+)
 
 
 @algorithm(
@@ -56,12 +61,12 @@ def odsgd(  # noqa: PLR0913 (every setting is an argument)
     x: Array,
     worker: Worker,
     *,
-    servers: Servers = 1,
-    warmup: Index = 200,
+    servers: ServerCount = 1,
+    warmup: NonNegativeInt = 200,
     local: Literal["none", "constant", "adaptive"] = "adaptive",
-    local_lr: NotNegative = 1.0,
-    strength: NotNegative = 2.0,
-    memory: ShareBelowOne = 0.0,
+    local_lr: NonNegativeFloat = 1.0,
+    strength: NonNegativeFloat = 2.0,
+    memory: FractionBelowOne = 0.0,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

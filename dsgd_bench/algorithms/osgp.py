@@ -51,7 +51,7 @@ from dsgd_bench.algorithms.facts import (
 )
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.overlapped_push_sum import OverlappedPushSum
-from dsgd_bench.spec.ranges import GraphName, Index
+from dsgd_bench.spec.ranges import GraphName, NonNegativeInt
 
 
 def lower_bound(case: BoundInputs) -> Bound:
@@ -90,7 +90,7 @@ def osgp(
     worker: Worker,
     *,
     graph: GraphName = "one-peer-exponential",
-    tau: Index = 1,
+    tau: NonNegativeInt = 1,
     weights: bool = True,
     split_first: bool = False,
 ) -> Steps:

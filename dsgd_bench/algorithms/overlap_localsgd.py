@@ -33,7 +33,7 @@ from dsgd_bench.algorithms.facts import Facts, one_per_period
 from dsgd_bench.arrays import Array, SgdRule, axpy, copy
 from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
-from dsgd_bench.spec.ranges import Count, ShareBelowOne
+from dsgd_bench.spec.ranges import FractionBelowOne, PositiveInt
 
 
 @algorithm(
@@ -57,9 +57,9 @@ def overlap_localsgd(
     x: Array,
     worker: Worker,
     *,
-    every: Count = 8,
-    alpha: ShareBelowOne = 0.6,
-    beta: ShareBelowOne = 0.7,
+    every: PositiveInt = 8,
+    alpha: FractionBelowOne = 0.6,
+    beta: FractionBelowOne = 0.7,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

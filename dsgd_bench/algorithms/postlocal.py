@@ -18,7 +18,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, period
 from dsgd_bench.arrays import Array
-from dsgd_bench.spec.ranges import Count, NotNegative
+from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt
 
 
 @algorithm(
@@ -37,7 +37,7 @@ from dsgd_bench.spec.ranges import Count, NotNegative
     ),
 )
 def postlocal(
-    x: Array, worker: Worker, *, every: Count = 8, after: NotNegative = 1.0
+    x: Array, worker: Worker, *, every: PositiveInt = 8, after: NonNegativeFloat = 1.0
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

@@ -31,7 +31,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.low_rank_allreduce import LowRankAllReduce
-from dsgd_bench.spec.ranges import Few
+from dsgd_bench.spec.ranges import SmallPositiveInt
 
 FLOAT32_BYTES = 4
 """Bytes per model element that the lower bound assumes (float32)."""
@@ -65,7 +65,9 @@ def lower_bound(case: BoundInputs) -> Bound | None:
         bound=lower_bound,
     ),
 )
-def powersgd(x: Array, worker: Worker, *, r: Few = 4, by_layer: bool = False) -> Steps:
+def powersgd(
+    x: Array, worker: Worker, *, r: SmallPositiveInt = 4, by_layer: bool = False
+) -> Steps:
     """Yield the model before the first step and after every step.
 
     Parameters

@@ -36,7 +36,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, dissemination_time, to_neighbors
 from dsgd_bench.arrays import Array, Scratch, axpy, copy
 from dsgd_bench.exchanges.mixer import create_mixer
-from dsgd_bench.spec.ranges import GraphName, ShareBelowOne
+from dsgd_bench.spec.ranges import FractionBelowOne, GraphName
 
 
 @algorithm(
@@ -59,7 +59,7 @@ def qgm(
     worker: Worker,
     *,
     graph: GraphName = "ring",
-    mu: ShareBelowOne = 0.9,
+    mu: FractionBelowOne = 0.9,
     nesterov: bool = False,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.

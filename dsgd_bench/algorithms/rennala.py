@@ -28,7 +28,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
 from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.exchanges.restarting_server import RestartingParameterServer
-from dsgd_bench.spec.ranges import Count, Servers
+from dsgd_bench.spec.ranges import PositiveInt, ServerCount
 
 
 @algorithm(
@@ -49,8 +49,8 @@ def rennala(
     x: Array,
     worker: Worker,
     *,
-    servers: Servers = 1,
-    batch: Count | None = None,
+    servers: ServerCount = 1,
+    batch: PositiveInt | None = None,
     restart: bool = True,
 ) -> Steps:
     """Yield the model that this worker last received.

@@ -30,7 +30,7 @@ from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.gradient_table import GradientTable
 from dsgd_bench.exchanges.parameter_server import ParameterServer
-from dsgd_bench.spec.ranges import Servers
+from dsgd_bench.spec.ranges import ServerCount
 
 
 @algorithm(
@@ -48,7 +48,7 @@ from dsgd_bench.spec.ranges import Servers
         bound=bounds.after_server,
     ),
 )
-def ringleader(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
+def ringleader(x: Array, worker: Worker, *, servers: ServerCount = 1) -> Steps:
     """Yield the model that this worker last received.
 
     Parameters

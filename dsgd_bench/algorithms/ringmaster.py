@@ -25,7 +25,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import ParameterServer
-from dsgd_bench.spec.ranges import Count, Servers
+from dsgd_bench.spec.ranges import PositiveInt, ServerCount
 
 
 @algorithm(
@@ -43,7 +43,11 @@ from dsgd_bench.spec.ranges import Count, Servers
     ),
 )
 def ringmaster(
-    x: Array, worker: Worker, *, servers: Servers = 1, limit: Count | None = None
+    x: Array,
+    worker: Worker,
+    *,
+    servers: ServerCount = 1,
+    limit: PositiveInt | None = None,
 ) -> Steps:
     """Yield the model that this worker last received.
 

@@ -38,7 +38,7 @@ from dsgd_bench.algorithms.facts import (
 )
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.push_sum import push_sum
-from dsgd_bench.spec.ranges import GraphName, NotNegative
+from dsgd_bench.spec.ranges import GraphName, NonNegativeFloat
 
 
 def models_sent(setup: Setup) -> float | tuple[float, float]:
@@ -81,7 +81,7 @@ def sgp(  # noqa: PLR0913 (every setting is an argument)
     graph: GraphName = "one-peer-exponential",
     early_graph: GraphName = "",
     early_all_reduce: bool = False,
-    early_epochs: NotNegative = 0.0,
+    early_epochs: NonNegativeFloat = 0.0,
     weights: bool = True,
 ) -> Steps:
     """Yield this worker's model z, at which its next gradient is computed.

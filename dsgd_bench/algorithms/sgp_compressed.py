@@ -35,7 +35,7 @@ from dsgd_bench.algorithms.choco import lower_bound, models_sent
 from dsgd_bench.algorithms.facts import Facts, Setup, dissemination_time
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.compressed_push_sum import CompressedPushSum
-from dsgd_bench.spec.ranges import GraphName, Share
+from dsgd_bench.spec.ranges import Fraction, GraphName
 
 Codec = Literal["none", "bfloat16", "fp16", "topk", "stride"]
 
@@ -74,8 +74,8 @@ def sgp_compressed(
     worker: Worker,
     *,
     codec: Codec = "bfloat16",
-    density: Share = 0.01,
-    gamma: Share | None = None,
+    density: Fraction = 0.01,
+    gamma: Fraction | None = None,
     graph: GraphName = "one-peer-exponential",
 ) -> Steps:
     """Yield this worker's model z, at which its next gradient is computed.

@@ -22,7 +22,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup
 from dsgd_bench.arrays import Array
-from dsgd_bench.spec.ranges import Share
+from dsgd_bench.spec.ranges import Fraction
 
 
 def models_sent(setup: Setup) -> float:
@@ -58,7 +58,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         checked_with={"density": 0.5},
     ),
 )
-def sparta(x: Array, worker: Worker, *, density: Share = 0.01) -> Steps:
+def sparta(x: Array, worker: Worker, *, density: Fraction = 0.01) -> Steps:
     """Yield this worker's model before the first step and after every step.
 
     Parameters

@@ -22,7 +22,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import SynchronousParameterServer
-from dsgd_bench.spec.ranges import Servers
+from dsgd_bench.spec.ranges import ServerCount
 
 
 @algorithm(
@@ -38,7 +38,7 @@ from dsgd_bench.spec.ranges import Servers
         bound=bounds.after_round,
     ),
 )
-def ssgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
+def ssgd(x: Array, worker: Worker, *, servers: ServerCount = 1) -> Steps:
     """Yield the model before the first step and after every step.
 
     Parameters

@@ -25,7 +25,7 @@ from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.gated_server import GatedParameterServer
 from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
-from dsgd_bench.spec.ranges import Index, Servers
+from dsgd_bench.spec.ranges import NonNegativeInt, ServerCount
 
 
 @algorithm(
@@ -41,7 +41,7 @@ from dsgd_bench.spec.ranges import Index, Servers
     ),
 )
 def ssgd_backup(
-    x: Array, worker: Worker, *, servers: Servers = 1, backups: Index = 1
+    x: Array, worker: Worker, *, servers: ServerCount = 1, backups: NonNegativeInt = 1
 ) -> Steps:
     """Yield the model that this worker last received.
 

@@ -24,7 +24,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, Range, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.gated_server import GatedParameterServer
-from dsgd_bench.spec.ranges import Index, Servers
+from dsgd_bench.spec.ranges import NonNegativeInt, ServerCount
 
 
 def staleness_limits(setup: Setup) -> Range:
@@ -50,7 +50,9 @@ def staleness_limits(setup: Setup) -> Range:
         bound=bounds.after_server,
     ),
 )
-def ssp(x: Array, worker: Worker, *, servers: Servers = 1, slack: Index = 3) -> Steps:
+def ssp(
+    x: Array, worker: Worker, *, servers: ServerCount = 1, slack: NonNegativeInt = 3
+) -> Steps:
     """Yield the model that this worker last received.
 
     Parameters

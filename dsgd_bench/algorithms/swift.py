@@ -46,7 +46,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, to_neighbors
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.latest_mailbox import LatestMailbox
-from dsgd_bench.spec.ranges import Count, GraphName
+from dsgd_bench.spec.ranges import GraphName, PositiveInt
 
 
 @algorithm(
@@ -70,7 +70,7 @@ def swift(
     worker: Worker,
     *,
     graph: GraphName = "ring",
-    every: Count = 1,
+    every: PositiveInt = 1,
     send_first: bool = False,
 ) -> Steps:
     """Yield this worker's model, at which its next gradient is computed.

@@ -13,9 +13,9 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm, placeholder_algorithm
 from dsgd_bench.algorithms.facts import OtherTraffic, PaperTimes, Range
 from dsgd_bench.config.plugin_facts import (
-    AMOUNTS,
-    FLAGS,
-    TEXTS,
+    BOOLEAN_FACTS,
+    NUMERIC_FACTS,
+    STRING_FACTS,
     algorithm_plugins,
     has_graph_file,
 )
@@ -80,7 +80,10 @@ def algorithm_facts(trial: Trial) -> Algorithm | None:
 
 
 def _from_stored(name: str, stored: AlgorithmFacts) -> StoredAlgorithm:
-    values = {key: getattr(stored, key) for key in (*TEXTS, *AMOUNTS, *FLAGS)}
+    values = {
+        key: getattr(stored, key)
+        for key in (*STRING_FACTS, *NUMERIC_FACTS, *BOOLEAN_FACTS)
+    }
     if stored.models_sent:
         values["models_sent"] = _to_range(stored.models_sent)
     if stored.other_traffic:

@@ -10,7 +10,7 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.slowdowns.facts import slowed_workers
 from dsgd_bench.spec.input_file import short_hashes
-from dsgd_bench.spec.strict import exact
+from dsgd_bench.spec.schema import format_exact
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import MeasureSpec, SlowdownSpec, Trial
@@ -26,7 +26,7 @@ def slowdown_label(trial: "Trial") -> str:
     """Return the label of the slowdown; "none" if no worker or link is slowed."""
     if not slowed_workers(trial, trial.ranks):
         return trial.slowdown.links.label or "none"
-    return naming.slowdown(trial)
+    return naming.slowdown_label(trial)
 
 
 def slow_factor(spec: "SlowdownSpec") -> float | None:
@@ -42,9 +42,9 @@ def target_label(measure: "MeasureSpec") -> str | None:
     """Return the label of the target, or None if there is no target."""
     parts = []
     if measure.target_loss is not None:
-        parts.append(f"loss ≤ {exact(measure.target_loss)}")
+        parts.append(f"loss ≤ {format_exact(measure.target_loss)}")
     if measure.target_accuracy is not None:
-        parts.append(f"accuracy ≥ {exact(measure.target_accuracy)}")
+        parts.append(f"accuracy ≥ {format_exact(measure.target_accuracy)}")
     return " or ".join(parts) or None
 
 
@@ -147,7 +147,7 @@ def format_settings(settings: Mapping[str, Any], names: list[str]) -> str:
 def format_value(value: Any) -> str:
     """Format the value of a setting as short text that is unique to the value."""
     if isinstance(value, float):
-        return exact(value)
+        return format_exact(value)
     if isinstance(value, list | tuple):
         return " ".join(format_value(item) for item in value)
     return str(value)

@@ -8,7 +8,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.io import frames
 from dsgd_bench.report.export.records import Record
-from dsgd_bench.spec.strict import nearest
+from dsgd_bench.spec.schema import did_you_mean
 
 if TYPE_CHECKING:
     from xarray import Dataset
@@ -53,7 +53,7 @@ class ResultTable(Mapping[str, NDArray[Any]]):
 
     def __getitem__(self, name: str) -> NDArray[Any]:
         if name not in self._arrays:
-            hint = nearest(name, self._arrays)
+            hint = did_you_mean(name, self._arrays)
             raise KeyError(f"there is no column {name!r}{hint}")
         return self._arrays[name]
 

@@ -5,8 +5,8 @@ from pathlib import Path
 from dsgd_bench.api.results import Results
 from dsgd_bench.config import from_dict
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.spec.ranges import Few
-from dsgd_bench.spec.strict import read_value
+from dsgd_bench.spec.ranges import SmallPositiveInt
+from dsgd_bench.spec.schema import read_value
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.outcomes import StudyOutcome
 
@@ -43,5 +43,5 @@ def results_of(outcome: StudyOutcome, study: Study) -> Results:
 
 def positive_int(value: int, name: str) -> int:
     """Validate that the argument called `name` is a positive integer."""
-    checked: int = read_value(from_dict.builtin(value), Few, name)
+    checked: int = read_value(from_dict.to_builtins(value), SmallPositiveInt, name)
     return checked

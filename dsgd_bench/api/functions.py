@@ -168,7 +168,9 @@ def simulate(  # noqa: PLR0913 (mirrors the command-line options)
     """
     environment.check_working_directory()
     network = None if profile is None else str(profile)
-    resolved = networks.simulated(_resolve_study(study, ranks), network, seed)
+    resolved = networks.with_simulated_network(
+        _resolve_study(study, ranks), network, seed
+    )
     jobs = positive_int(jobs, "jobs")
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))

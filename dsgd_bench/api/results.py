@@ -11,7 +11,7 @@ from dsgd_bench.report import Report, read_report
 from dsgd_bench.report.export import records
 from dsgd_bench.report.html import page
 from dsgd_bench.report.verdict import Verdict
-from dsgd_bench.spec.strict import nearest
+from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.reader import Trace, open_trace
 
@@ -40,7 +40,7 @@ class LazyMapping(Mapping[str, Item], Generic[Item]):
 
     def __getitem__(self, name: str) -> Item:
         if name not in self._factories:
-            hint = nearest(name, self._factories)
+            hint = did_you_mean(name, self._factories)
             raise KeyError(f"there is no {self._noun} {name!r}{hint}")
         return self._factories[name]()
 

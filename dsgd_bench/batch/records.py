@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 from dsgd_bench.batch.script import TRIALS_FILE
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
-from dsgd_bench.spec.batch import System
+from dsgd_bench.spec.batch import BatchSystemName
 
 RECORD_FILE = "submitted.json"
 
@@ -57,7 +57,7 @@ class JobRecord(Struct, frozen=True):
     trials: tuple[str, ...]
     name: str = ""
     cluster: str = ""
-    system: System = "slurm"
+    system: BatchSystemName = "slurm"
     restarts: int = 0
 
     def write(self, folder: Path) -> None:

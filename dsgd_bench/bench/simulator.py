@@ -35,7 +35,7 @@ from dsgd_bench.spec.argument_types import (
     parse_rank_count,
     parse_rank_counts,
 )
-from dsgd_bench.spec.network import preset
+from dsgd_bench.spec.network import get_preset
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -215,7 +215,7 @@ def _measure_digits(options: SimulatorOptions) -> list[float]:
     """Return the seconds per worker-step on handwritten digits, one per run."""
     size, timings = options.digits, []
     for number in range(options.iterations + options.warm_up):
-        world = World(size, Interconnect(preset(NETWORK), size), seed=number)
+        world = World(size, Interconnect(get_preset(NETWORK), size), seed=number)
         timings.append(
             _time_training(world, options, DIGITS_PROBLEM) / (size * options.steps)
         )
@@ -226,12 +226,12 @@ def _measure(size: int, options: SimulatorOptions) -> SimulatorTimings:
     settings = {"dimension": options.dimension, "samples": max(SAMPLES, size)}
     quadratic = ProblemSpec("quadratic", batch=1, settings=settings)
     timing_network = structs.replace(
-        preset(NETWORK), wire_bytes=ELEMENT_BYTES * options.dimension
+        get_preset(NETWORK), wire_bytes=ELEMENT_BYTES * options.dimension
     )
     timings = SimulatorTimings()
     for number in range(options.iterations + options.warm_up):
         kept = timings if number >= options.warm_up else SimulatorTimings()
-        world = World(size, Interconnect(preset(NETWORK), size), seed=number)
+        world = World(size, Interconnect(get_preset(NETWORK), size), seed=number)
         elapsed = _time_training(world, options, quadratic)
         kept.seconds.append(elapsed / (size * options.steps))
         kept.events.append(elapsed / world.events)
@@ -243,7 +243,7 @@ def _measure(size: int, options: SimulatorOptions) -> SimulatorTimings:
         kept.timing_only.append(
             _time_training(world, options, TIMING_PROBLEM) / (size * options.steps)
         )
-        idle = World(size, Interconnect(preset(NETWORK), size), seed=number)
+        idle = World(size, Interconnect(get_preset(NETWORK), size), seed=number)
         kept.sleeps.append(_time_sleeps(idle) / idle.events)
         elapsed = simulator_baseline.simulate_gossip(
             size, options.dimension, options.steps, STEP_SECONDS

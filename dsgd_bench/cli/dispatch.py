@@ -14,9 +14,9 @@ from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.escape import printable
-from dsgd_bench.plugins.registry import Offers
+from dsgd_bench.plugins.registry import Registry
 
-COMMANDS = Offers[Callable[[Subparsers], None]](
+COMMANDS = Registry[Callable[[Subparsers], None]](
     "dsgd_bench.cli.commands",
     {
         "run": "run.add_parser",

@@ -25,9 +25,9 @@ def read_study_and_machine(arguments: argparse.Namespace) -> tuple["Study", Mach
 
     study = loader.read_study(arguments.study, arguments.set)
     if getattr(arguments, "ranks", None):
-        study = config.on_ranks(study, arguments.ranks)
+        study = config.select_ranks(study, arguments.ranks)
     if getattr(arguments, "trials", None):
-        study = config.listed(study, arguments.trials)
+        study = config.select_listed(study, arguments.trials)
     machine_file = getattr(arguments, "machine", None)
     machine = config.read_machine(machine_file) if machine_file else Machine()
     plan.check(study, machine)

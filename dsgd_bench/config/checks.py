@@ -7,33 +7,33 @@ from dsgd_bench import algorithms, slowdowns
 from dsgd_bench.config import network_checks
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.trial_folder import TRACE
-from dsgd_bench.spec.strict import keys_of
+from dsgd_bench.spec.schema import keys_of
 from dsgd_bench.spec.trial import BudgetSpec, Trial
 
-PLACE = ("device", "precision")
+DEVICE_KEYS = ("device", "precision")
 """Keys of [compute] that apply in every mode."""
 
-SHARED = ("lr", "clip", "weight_decay", "schedule", "raw_lr")
-ADAM = ("beta1", "beta2", "epsilon")
+COMMON_OPTIMIZER_KEYS = ("lr", "clip", "weight_decay", "schedule", "raw_lr")
+ADAM_KEYS = ("beta1", "beta2", "epsilon")
 """Keys of [optimizer] that apply to all optimizers, and only to Adam and AdamW."""
 
-EFFECTIVE: dict[str, tuple[str, dict[str, tuple[str, ...]]]] = {
+EFFECTIVE_KEYS: dict[str, tuple[str, dict[str, tuple[str, ...]]]] = {
     "problem.shards": ("by", {"dirichlet": ("alpha",)}),
     "compute": (
         "mode",
         {
-            "measured": PLACE,
-            "emulated": ("seconds", "distribution", "variation", *PLACE),
-            "resampled": ("trace", *PLACE),
+            "measured": DEVICE_KEYS,
+            "emulated": ("seconds", "distribution", "variation", *DEVICE_KEYS),
+            "resampled": ("trace", *DEVICE_KEYS),
         },
     ),
     "slowdown": ("kind", {}),  # each kind declares its own settings
     "optimizer": (
         "kind",
         {
-            "sgd": ("momentum", "nesterov", *SHARED),
-            "adam": (*ADAM, *SHARED),
-            "adamw": (*ADAM, *SHARED),
+            "sgd": ("momentum", "nesterov", *COMMON_OPTIMIZER_KEYS),
+            "adam": (*ADAM_KEYS, *COMMON_OPTIMIZER_KEYS),
+            "adamw": (*ADAM_KEYS, *COMMON_OPTIMIZER_KEYS),
         },
     ),
     "optimizer.schedule": (
@@ -48,7 +48,7 @@ EFFECTIVE: dict[str, tuple[str, dict[str, tuple[str, ...]]]] = {
 """Table -> (selector key, {selector value: other keys that then have an effect})."""
 
 
-def check(trial: Trial) -> None:
+def check_trial(trial: Trial) -> None:
     """Reject a trial that no machine can run, or that has settings with no effect.
 
     Raises
@@ -57,99 +57,99 @@ def check(trial: Trial) -> None:
         If a check fails. The message names the key and suggests a fix.
     """
     rules = (
-        _without_effect,
-        _optimizer,
-        _plain,
-        _clipping,
-        _servers,
-        _slowdown,
-        _times,
-        _precision,
-        _links,
+        _ineffective_key_rules,
+        _optimizer_rules,
+        _plain_sgd_rules,
+        _clipping_rules,
+        _server_rules,
+        _slowdown_rules,
+        _gradient_time_rules,
+        _precision_rules,
+        _slow_link_rules,
         *network_checks.RULES,
-        _ends,
+        _stopping_rules,
     )
     for rule in rules:
-        for broken, sentence in rule(trial):
-            if broken:
-                raise ConfigError(sentence)
+        for violated, message in rule(trial):
+            if violated:
+                raise ConfigError(message)
     algorithms.ALGORITHMS[trial.algorithm.kind].graphs(
         trial.algorithm.settings, trial.ranks
     )
 
 
-def _without_effect(trial: Trial) -> Iterator[tuple[object, str]]:
-    for name, (decider, effective) in EFFECTIVE.items():
+def _ineffective_key_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    for name, (selector, effective) in EFFECTIVE_KEYS.items():
         spec = attrgetter(name)(trial)
-        choice = getattr(spec, decider)
-        counting = effective.get(choice, ())
+        choice = getattr(spec, selector)
+        active_keys = effective.get(choice, ())
         if name == "slowdown":
-            counting = (*slowdowns.KINDS[choice].settings, "links")
+            active_keys = (*slowdowns.KINDS[choice].settings, "links")
         for key, (_, default) in keys_of(type(spec)).items():
-            counts = key == decider or key in counting
+            has_effect = key == selector or key in active_keys
             yield (
-                not counts and getattr(spec, key) != default,
-                f"{name}.{key} has no effect when {name}.{decider} is {choice}: "
-                f"remove it, or choose another {decider}",
+                not has_effect and getattr(spec, key) != default,
+                f"{name}.{key} has no effect when {name}.{selector} is {choice}: "
+                f"remove it, or choose another {selector}",
             )
 
 
-def _optimizer(trial: Trial) -> Iterator[tuple[object, str]]:
-    o, s = trial.optimizer, trial.optimizer.schedule
+def _optimizer_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    optimizer, schedule = trial.optimizer, trial.optimizer.schedule
     yield (
-        o.nesterov and not o.momentum,
+        optimizer.nesterov and not optimizer.momentum,
         "optimizer.nesterov needs momentum: set optimizer.momentum above 0",
     )
     yield (
-        s.kind == "step" and not s.at,
+        schedule.kind == "step" and not schedule.at,
         "optimizer.schedule.at is missing for kind step: list the epochs at which the "
         "learning rate drops",
     )
     yield (
-        list(s.at) != sorted(set(s.at)),
+        list(schedule.at) != sorted(set(schedule.at)),
         "optimizer.schedule.at must be strictly increasing: sort the epochs and "
         "remove duplicates",
     )
     yield (
-        s.kind == "cosine" and not s.length,
+        schedule.kind == "cosine" and not schedule.length,
         "optimizer.schedule.length is missing for kind cosine: set it to a positive "
         "number of epochs",
     )
     yield (
-        s.kind == "warmup-step" and not s.warmup,
+        schedule.kind == "warmup-step" and not schedule.warmup,
         "optimizer.schedule.warmup is missing for kind warmup-step: set it to a "
         "positive number of epochs",
     )
 
 
-def _plain(trial: Trial) -> Iterator[tuple[object, str]]:
-    o, kind = trial.optimizer, trial.algorithm.kind
+def _plain_sgd_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    optimizer, kind = trial.optimizer, trial.algorithm.kind
     extras = {
-        "optimizer.kind": o.kind != "sgd",
-        "optimizer.momentum": o.momentum,
-        "optimizer.clip": o.clip,
-        "optimizer.weight_decay": o.weight_decay,
-        "optimizer.schedule": o.schedule.kind != "constant",
+        "optimizer.kind": optimizer.kind != "sgd",
+        "optimizer.momentum": optimizer.momentum,
+        "optimizer.clip": optimizer.clip,
+        "optimizer.weight_decay": optimizer.weight_decay,
+        "optimizer.schedule": optimizer.schedule.kind != "constant",
     }
-    asked = [key for key, value in extras.items() if value]
+    used = [key for key, value in extras.items() if value]
     yield (
-        "plain" in algorithms.ALGORITHMS[kind].traits and asked,
-        f"algorithm {kind} needs plain SGD: remove {' and '.join(asked)}",
+        "plain" in algorithms.ALGORITHMS[kind].traits and used,
+        f"algorithm {kind} needs plain SGD: remove {' and '.join(used)}",
     )
     yield (
         {"own-momentum", "sgd"} & algorithms.ALGORITHMS[kind].traits
-        and o.kind != "sgd",
+        and optimizer.kind != "sgd",
         f"algorithm {kind} needs SGD: remove optimizer.kind, or add "
         'optimizer = { kind = "sgd" } to the table of this algorithm',
     )
     yield (
-        "own-momentum" in algorithms.ALGORITHMS[kind].traits and o.momentum,
+        "own-momentum" in algorithms.ALGORITHMS[kind].traits and optimizer.momentum,
         f"algorithm {kind} has its own momentum: remove optimizer.momentum, or add "
         "optimizer = { momentum = 0 } to the table of this algorithm",
     )
 
 
-def _clipping(trial: Trial) -> Iterator[tuple[object, str]]:
+def _clipping_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     kind = trial.algorithm.kind
     algorithm = algorithms.ALGORITHMS[kind]
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
@@ -166,7 +166,7 @@ def _clipping(trial: Trial) -> Iterator[tuple[object, str]]:
     )
 
 
-def _servers(trial: Trial) -> Iterator[tuple[object, str]]:
+def _server_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     algorithm = algorithms.ALGORITHMS[trial.algorithm.kind]
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
     workers = trial.ranks - servers
@@ -175,104 +175,108 @@ def _servers(trial: Trial) -> Iterator[tuple[object, str]]:
         f"algorithm.servers is {servers} but study.ranks is {trial.ranks}, which "
         f"leaves no worker: set algorithm.servers to at most {trial.ranks - 1}",
     )
-    beyond = [rank for rank in trial.slowdown.ranks if workers <= rank < trial.ranks]
+    slow_servers = [
+        rank for rank in trial.slowdown.ranks if workers <= rank < trial.ranks
+    ]
     yield (
-        beyond,
-        f"slowdown.ranks contains rank {max(beyond, default=0)}, which is a server of "
+        slow_servers,
+        f"slowdown.ranks contains rank {max(slow_servers, default=0)}, which is a server of "
         f"{trial.algorithm.kind} and computes no gradients: use worker ranks, from 0 "
         f"to {workers - 1}",
     )
 
 
-def _slowdown(trial: Trial) -> Iterator[tuple[object, str]]:
-    s, c = trial.slowdown, trial.compute
-    missing = slowdowns.kind_of(s).missing
+def _slowdown_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    slowdown, compute = trial.slowdown, trial.compute
+    missing = slowdowns.kind_of(slowdown).missing
     yield (
-        c.mode == "emulated" and not c.seconds,
+        compute.mode == "emulated" and not compute.seconds,
         "compute.seconds is missing for mode emulated: set it to the time per gradient",
     )
     yield (
-        any(rank >= trial.ranks for rank in s.ranks),
-        f"slowdown.ranks contains rank {max(s.ranks, default=0)} but study.ranks is "
+        any(rank >= trial.ranks for rank in slowdown.ranks),
+        f"slowdown.ranks contains rank {max(slowdown.ranks, default=0)} but study.ranks is "
         f"{trial.ranks}: use ranks from 0 to {trial.ranks - 1}",
     )
     yield (
-        len(set(s.ranks)) < len(s.ranks),
+        len(set(slowdown.ranks)) < len(slowdown.ranks),
         "slowdown.ranks contains a rank twice: remove the duplicate",
     )
     yield (
         missing,
-        f"slowdown.{missing} is missing for kind {s.kind}: set it above 0",
+        f"slowdown.{missing} is missing for kind {slowdown.kind}: set it above 0",
     )
     yield (
-        s.kind != "none" and s.mode == "minimum" and c.mode == "measured",
+        slowdown.kind != "none"
+        and slowdown.mode == "minimum"
+        and compute.mode == "measured",
         "slowdown.mode minimum needs compute.mode emulated: set compute.mode to "
         "emulated, or slowdown.mode to added",
     )
 
 
-def _times(trial: Trial) -> Iterator[tuple[object, str]]:
-    c = trial.compute
+def _gradient_time_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    compute = trial.compute
     yield (
-        c.distribution != "constant" and not c.variation,
-        f"compute.variation is missing for distribution {c.distribution}: set it to a "
+        compute.distribution != "constant" and not compute.variation,
+        f"compute.variation is missing for distribution {compute.distribution}: set it to a "
         "positive coefficient of variation (standard deviation divided by mean)",
     )
     yield (
-        c.distribution == "constant" and c.variation,
+        compute.distribution == "constant" and compute.variation,
         "compute.variation has no effect when compute.distribution is constant: remove "
         "it, or choose lognormal or gamma",
     )
     yield (
-        c.mode == "resampled" and not c.trace,
+        compute.mode == "resampled" and not compute.trace,
         f"compute.trace is missing for mode resampled: set it to the {TRACE} of a "
         "real run",
     )
 
 
-def _precision(trial: Trial) -> Iterator[tuple[object, str]]:
-    c = trial.compute
-    reduced = c.precision != "float32"
+def _precision_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    compute = trial.compute
+    reduced = compute.precision != "float32"
     yield (
-        reduced and c.device == "cpu",
-        f"compute.precision {c.precision} needs compute.device cuda: set the device, "
+        reduced and compute.device == "cpu",
+        f"compute.precision {compute.precision} needs compute.device cuda: set the device, "
         "or remove compute.precision",
     )
     yield (
         reduced and trial.problem.dtype != "float32",
-        f"compute.precision {c.precision} needs a float32 model, but problem.dtype "
+        f"compute.precision {compute.precision} needs a float32 model, but problem.dtype "
         f"is {trial.problem.dtype}: remove one of them",
     )
 
 
-def _links(trial: Trial) -> Iterator[tuple[object, str]]:
+def _slow_link_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     links = trial.slowdown.links
-    ends = [tuple(map(int, pair.split("-"))) for pair in links.pairs]
-    named = {*links.ranks, *(rank for pair in ends for rank in pair)}
-    beyond = [rank for rank in named if rank >= trial.ranks]
+    pairs = [tuple(map(int, pair.split("-"))) for pair in links.pairs]
+    ranks = {*links.ranks, *(rank for pair in pairs for rank in pair)}
+    out_of_range = [rank for rank in ranks if rank >= trial.ranks]
     yield (
-        beyond,
-        f"slowdown.links contains rank {max(beyond, default=0)} but study.ranks is "
+        out_of_range,
+        f"slowdown.links contains rank {max(out_of_range, default=0)} but study.ranks is "
         f"{trial.ranks}: use ranks from 0 to {trial.ranks - 1}",
     )
     yield (
-        any(one == other for one, other in ends),
+        any(first == second for first, second in pairs),
         "slowdown.links.pairs links a rank to itself: use two different ranks, as in "
         '["0-1", "1-2"]',
     )
     yield (
         len(set(links.ranks)) < len(links.ranks)
-        or len({frozenset(pair) for pair in ends}) < len(ends),
+        or len({frozenset(pair) for pair in pairs}) < len(pairs),
         "slowdown.links contains a rank or a pair twice: remove the duplicate",
     )
     yield (
-        named and not links.seconds and not links.bandwidth,
+        ranks and not links.seconds and not links.bandwidth,
         "slowdown.links has neither seconds nor bandwidth: set at least one, such as "
         "bandwidth = 20e6 for 20 Mbit/s",
     )
 
 
-def _ends(trial: Trial) -> Iterator[tuple[object, str]]:
+def _stopping_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     measure = trial.measure
     yield (
         trial.budget == BudgetSpec(),

@@ -17,46 +17,46 @@ from dsgd_bench.compat.renamed_settings import (
     former_name,
 )
 from dsgd_bench.config import from_dict, networks, pinning, sweep
-from dsgd_bench.config.machine import load
+from dsgd_bench.config.machine import load_toml
 from dsgd_bench.config.shipped import study_file
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.network import DEFAULT, LinkSpec, NetworkSpec, OperationSpec
+from dsgd_bench.spec.network import DEFAULT_PRESET, LinkSpec, NetworkSpec, OperationSpec
 from dsgd_bench.spec.ranges import (
-    AnyNumber,
-    Count,
-    Duration,
-    KnownRate,
-    Many,
-    Ranks,
+    FiniteFloat,
+    LargePositiveInt,
+    PositiveBitRate,
+    PositiveInt,
+    PositiveSeconds,
+    RankCount,
     Seconds,
-    Slower,
+    SlowdownFactor,
 )
-from dsgd_bench.spec.strict import read_value
+from dsgd_bench.spec.schema import read_value
 from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Study, Trial
 
-STUDY = "recommend"
+TEMPLATE_STUDY = "recommend"
 """Name of the bundled template study, which defines the default proxy workload."""
 
-MODEL_BYTES = 10**8
+DEFAULT_MODEL_BYTES = 10**8
 """Default model size on the wire: ResNet-50 in single precision."""
 
-MACHINE = ("ranks", "compute.", "slowdown.", "network.")
+MACHINE_KEY_PREFIXES = ("ranks", "compute.", "slowdown.", "network.")
 """Prefixes of the keys in a user's study that the conditions replace."""
 
-SAMPLES = 2
+MIN_SAMPLES_PER_WORKER = 2
 """Minimum number of samples per worker: one batch of the proxy workload."""
 
-SMALL_SET, LARGE_SET = 256, 10_000
+SMALL_SET_SAMPLES, LARGE_SET_SAMPLES = 256, 10_000
 """Default size of the proxy training set, and its minimum size once it is enlarged."""
 
 LARGE_SET_TARGET = 0.6
 """Target loss on the large set, which the proxy model cannot fit as closely."""
 
-STEP_SAMPLES = 8
+MIN_GLOBAL_BATCH = 8
 """Smallest global batch size at which the proxy workload trains stably."""
 
-VALUES: dict[str, tuple[float, ...]] = {
+DEFAULT_AXIS_VALUES: dict[str, tuple[float, ...]] = {
     "latency": (1e-5, 1e-4, 1e-3, 1e-2),
     "bandwidth": (1e8, 1e9, 1e10, 1e11),
     "slow": (1.0, 2.0, 4.0, 10.0),
@@ -67,8 +67,8 @@ VALUES: dict[str, tuple[float, ...]] = {
 """Conditions that a map can vary, with the default values of each axis."""
 
 
-VARIATION = 4.0
-"""Factor by which `variations` scales a condition up or down."""
+SENSITIVITY_FACTOR = 4.0
+"""Factor by which `sensitivity_variants` scales a condition up or down."""
 
 
 @former_attributes(CONDITIONS)
@@ -83,7 +83,8 @@ class Conditions:
     profile : str or path-like
         Name of a network preset, or path of a machine profile.
     bytes : int, optional
-        Model size in bytes. Defaults to 100 MB, or to the size of the model in `study`.
+        Model size in bytes. Defaults to 100 MB, or to the size of the model in
+        `build_study`.
     gradient_time : float
         Time per gradient in seconds.
     slow : float
@@ -110,29 +111,29 @@ class Conditions:
         If a parameter has the wrong type or is out of range.
     """
 
-    ranks: Ranks
-    profile: str = DEFAULT
-    bytes: Many | None = None
-    gradient_time: Duration = 0.3
-    slow: Slower = 1.0
-    slow_ranks: Count = 1
+    ranks: RankCount
+    profile: str = DEFAULT_PRESET
+    bytes: LargePositiveInt | None = None
+    gradient_time: PositiveSeconds = 0.3
+    slow: SlowdownFactor = 1.0
+    slow_ranks: PositiveInt = 1
     speeds: str = ""
     latency: Seconds | None = None
-    bandwidth: KnownRate | None = None
-    link_bandwidth: KnownRate | None = None
-    slow_links: Count = 1
+    bandwidth: PositiveBitRate | None = None
+    link_bandwidth: PositiveBitRate | None = None
+    slow_links: PositiveInt = 1
     study: str = ""
-    target: AnyNumber | None = None
+    target: FiniteFloat | None = None
 
     def __post_init__(self) -> None:
         for field in fields(self):
             name, kind = field.name, field.type
             value = getattr(self, name)
             plain = fspath(value) if isinstance(value, PathLike) else value
-            read = read_value(from_dict.builtin(plain), kind, name)
+            read = read_value(from_dict.to_builtins(plain), kind, name)
             object.__setattr__(self, name, read)
         if self.bytes is None and not self.study:
-            object.__setattr__(self, "bytes", MODEL_BYTES)
+            object.__setattr__(self, "bytes", DEFAULT_MODEL_BYTES)
 
     def __repr__(self) -> str:
         values = ((field, getattr(self, field.name)) for field in fields(self))
@@ -153,21 +154,25 @@ class Conditions:
             If the profile does not exist or does not fit the number of ranks, or if
             `latency` or `bandwidth` is given although all ranks are on one node.
         """
-        found = networks.named(self.profile, self.ranks)
+        network = networks.resolve_network(self.profile, self.ranks)
         changes = {"latency": self.latency, "bandwidth": self.bandwidth}
-        given = {name: value for name, value in changes.items() if value is not None}
-        if given and self.ranks <= found.ranks_per_node:
+        overrides = {
+            name: value for name, value in changes.items() if value is not None
+        }
+        if overrides and self.ranks <= network.ranks_per_node:
             raise ConfigError(
-                f"{' and '.join(given)} can only be set for inter-node links, but with "
+                f"{' and '.join(overrides)} can only be set for inter-node links, but with "
                 f"the profile {self.profile} all {self.ranks} ranks are on one node: "
-                f"remove the option, or use more than {found.ranks_per_node} ranks"
+                f"remove the option, or use more than {network.ranks_per_node} ranks"
             )
-        if given:
-            found = _with_far(found, structs.replace(found.inter_node, **given))
-        return structs.replace(found, wire_bytes=self.bytes or 0)
+        if overrides:
+            network = _with_inter_node_link(
+                network, structs.replace(network.inter_node, **overrides)
+            )
+        return structs.replace(network, wire_bytes=self.bytes or 0)
 
 
-def _with_far(network: NetworkSpec, far: LinkSpec) -> NetworkSpec:
+def _with_inter_node_link(network: NetworkSpec, link: LinkSpec) -> NetworkSpec:
     """Return a network with a different inter-node latency and bandwidth.
 
     Measured costs are adjusted to match: bandwidths scale with the link bandwidth, and
@@ -176,30 +181,34 @@ def _with_far(network: NetworkSpec, far: LinkSpec) -> NetworkSpec:
     account for a higher latency.
     """
     old, measured = network.inter_node, network.allreduce
-    times = far.bandwidth / old.bandwidth if old.bandwidth else 1.0
-    later = far.latency - old.latency
+    bandwidth_ratio = link.bandwidth / old.bandwidth if old.bandwidth else 1.0
+    added_latency = link.latency - old.latency
     operations = {
-        kind: OperationSpec(max(0.0, cost.seconds + 2 * later), cost.bandwidth * times)
+        kind: OperationSpec(
+            max(0.0, cost.seconds + 2 * added_latency), cost.bandwidth * bandwidth_ratio
+        )
         for kind, cost in old.operations.items()
     }
-    share = 1 + later / (old.latency + old.overhead) if later < 0 else 1.0
+    latency_ratio = (
+        1 + added_latency / (old.latency + old.overhead) if added_latency < 0 else 1.0
+    )
     return structs.replace(
         network,
-        inter_node=structs.replace(far, operations=operations),
+        inter_node=structs.replace(link, operations=operations),
         allreduce=structs.replace(
             measured,
-            seconds=measured.seconds * share,
-            bandwidth=measured.bandwidth * times,
+            seconds=measured.seconds * latency_ratio,
+            bandwidth=measured.bandwidth * bandwidth_ratio,
         ),
     )
 
 
-def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
+def build_study(conditions: Conditions, repeats: int, samples: int = 0) -> Study:
     """Return the study that compares the algorithms under the given conditions.
 
     Parameters
     ----------
-    asked : Conditions
+    conditions : Conditions
         The conditions to simulate.
     repeats : int
         Number of repetitions of each algorithm.
@@ -211,45 +220,53 @@ def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
     ConfigError
         If the conditions cannot be simulated.
     """
-    network = asked.network()
-    for what, count in (("workers", asked.slow_ranks), ("links", asked.slow_links)):
-        if count > asked.ranks:
+    network = conditions.network()
+    for noun, count in (
+        ("workers", conditions.slow_ranks),
+        ("links", conditions.slow_links),
+    ):
+        if count > conditions.ranks:
             raise ConfigError(
-                f"{count} slow {what} were requested, but there are only "
-                f"{asked.ranks} ranks: request fewer, or use more ranks"
+                f"{count} slow {noun} were requested, but there are only "
+                f"{conditions.ranks} ranks: request fewer, or use more ranks"
             )
     changes = {
-        "study.ranks": asked.ranks,
+        "study.ranks": conditions.ranks,
         "study.repeats": repeats,
-        "compute.seconds": asked.gradient_time,
-        **_slowdown(asked),
+        "compute.seconds": conditions.gradient_time,
+        **_straggler_overrides(conditions),
     }
-    if asked.link_bandwidth is not None:
-        ranks = list(range(asked.slow_links))
-        changes["slowdown.links"] = {"ranks": ranks, "bandwidth": asked.link_bandwidth}
-    if asked.target is not None:
-        changes["measure.target.loss"] = asked.target
-    if asked.study:
-        found = _with_control(_own_study(asked, changes))
+    if conditions.link_bandwidth is not None:
+        ranks = list(range(conditions.slow_links))
+        changes["slowdown.links"] = {
+            "ranks": ranks,
+            "bandwidth": conditions.link_bandwidth,
+        }
+    if conditions.target is not None:
+        changes["measure.target.loss"] = conditions.target
+    if conditions.study:
+        base = _with_control(_user_study(conditions, changes))
     else:
-        found = read_study(STUDY, _stand_in(asked, samples) | changes)
-    found = structs.replace(found, former_names=False)  # the ranking is not parsed
-    return networks.over(found, lambda _: network)
+        base = read_study(
+            TEMPLATE_STUDY, _proxy_overrides(conditions, samples) | changes
+        )
+    base = structs.replace(base, former_names=False)  # the ranking is not parsed
+    return networks.with_networks(base, lambda _: network)
 
 
-def _stand_in(asked: Conditions, samples: int) -> dict[str, Any]:
+def _proxy_overrides(conditions: Conditions, samples: int) -> dict[str, Any]:
     """Return the overrides that adapt the proxy workload to the number of ranks.
 
     A map that varies the number of ranks passes `samples`, the minimum size of the
     training set, so that all of its cells train on the same problem.
     """
-    if not samples and SAMPLES * asked.ranks < STEP_SAMPLES:
-        return {"problem.batch": math.ceil(STEP_SAMPLES / asked.ranks)}
-    samples = max(SAMPLES * asked.ranks, samples)
-    if samples <= SMALL_SET:
+    if not samples and MIN_SAMPLES_PER_WORKER * conditions.ranks < MIN_GLOBAL_BATCH:
+        return {"problem.batch": math.ceil(MIN_GLOBAL_BATCH / conditions.ranks)}
+    samples = max(MIN_SAMPLES_PER_WORKER * conditions.ranks, samples)
+    if samples <= SMALL_SET_SAMPLES:
         return {}
     return {
-        "problem.samples": max(LARGE_SET, samples),
+        "problem.samples": max(LARGE_SET_SAMPLES, samples),
         "measure.target.loss": LARGE_SET_TARGET,
     }
 
@@ -277,8 +294,8 @@ def _with_control(study: Study) -> Study:
     if len(others) < len(study.trials):
         return study
     references = (t for t in others if ALGORITHMS[t.algorithm.kind].reference)
-    model = next(references, others[0])
-    controls = (_as_control(t) for t in others if t.algorithm == model.algorithm)
+    template = next(references, others[0])
+    controls = (_as_control(t) for t in others if t.algorithm == template.algorithm)
     return structs.replace(study, trials=(*others, *controls))
 
 
@@ -289,7 +306,7 @@ def _as_control(trial: Trial) -> Trial:
         trial,
         algorithm=AlgorithmSpec(control),
         plugin_facts=None,  # the slowdowns of `Conditions` are built in
-        inputs=tuple(each for each in trial.inputs if each.section != "algorithm"),
+        inputs=tuple(file for file in trial.inputs if file.section != "algorithm"),
     )
 
 
@@ -299,7 +316,7 @@ def without_control(study: Study) -> Study:
     return structs.replace(study, trials=trials)
 
 
-def _own_study(asked: Conditions, changes: Mapping[str, Any]) -> Study:
+def _user_study(conditions: Conditions, changes: Mapping[str, Any]) -> Study:
     """Return the user's study, with its machine settings replaced by the conditions.
 
     Raises
@@ -307,94 +324,109 @@ def _own_study(asked: Conditions, changes: Mapping[str, Any]) -> Study:
     ConfigError
         If the study cannot be read, or its trials cannot be ranked against each other.
     """
-    own, ours = read_study(asked.study), load(study_file(STUDY))
-    tables = own.tables | {name: ours[name] for name in ("compute", "slowdown")}
+    user_study, template = (
+        read_study(conditions.study),
+        load_toml(study_file(TEMPLATE_STUDY)),
+    )
+    tables = user_study.tables | {
+        name: template[name] for name in ("compute", "slowdown")
+    }
     tables.pop("network", None)
     zipped = [
-        [key for key in keys if not key.removeprefix("study.").startswith(MACHINE)]
+        [
+            key
+            for key in keys
+            if not key.removeprefix("study.").startswith(MACHINE_KEY_PREFIXES)
+        ]
         for keys in tables["study"].get("zip", [])
     ]
     tables["study"] = tables["study"] | {"zip": [keys for keys in zipped if keys]}
-    if asked.target is not None:  # clear first, so that no accuracy target remains
+    if conditions.target is not None:  # clear first, so that no accuracy target remains
         tables = sweep.override(tables, {"measure.target": []})
-    name = f"recommend-{own.name}"
-    found = read_study(structs.replace(own, name=name, tables=tables), changes)
-    first = found.trials[0]
+    name = f"recommend-{user_study.name}"
+    result = read_study(structs.replace(user_study, name=name, tables=tables), changes)
+    first = result.trials[0]
     for table in ("problem", "budget", "measure"):
-        if any(getattr(each, table) != getattr(first, table) for each in found.trials):
+        if any(
+            getattr(trial, table) != getattr(first, table) for trial in result.trials
+        ):
             raise ConfigError(
-                f"{own.path} sweeps its {table}, but algorithms can only be ranked on "
+                f"{user_study.path} sweeps its {table}, but algorithms can only be ranked on "
                 f"a single {table}: keep one value, or use dsgd-bench simulate"
             )
     if first.measure.target_loss is None and first.measure.target_accuracy is None:
         raise ConfigError(
-            f"{own.path} has no target by which to rank algorithms: add "
+            f"{user_study.path} has no target by which to rank algorithms: add "
             "measure.target, or give a target loss with --target"
         )
-    return found
+    return result
 
 
-def _slowdown(asked: Conditions) -> dict[str, Any]:
+def _straggler_overrides(conditions: Conditions) -> dict[str, Any]:
     """Return the study overrides that inject the stragglers."""
-    if not asked.speeds:
-        ranks = list(range(asked.slow_ranks))
-        return {"slowdown.ranks": ranks, "slowdown.factor": asked.slow}
-    lines = pinning.pinned(asked.speeds, None, ("slowdown", "speeds"))
+    if not conditions.speeds:
+        ranks = list(range(conditions.slow_ranks))
+        return {"slowdown.ranks": ranks, "slowdown.factor": conditions.slow}
+    lines = pinning.pin_references(conditions.speeds, None, ("slowdown", "speeds"))
     try:
         slowdowns.kind_of(SlowdownSpec("recorded", speeds=tuple(lines)))
     except ConfigError as error:
-        raise ConfigError(f"{asked.speeds}: {error}") from None
+        raise ConfigError(f"{conditions.speeds}: {error}") from None
     recorded = {"kind": "recorded", "speeds": lines}
     return {"slowdown": {"ranks": [], "factor": 1.0, **recorded}}
 
 
-def variations(asked: Conditions) -> list[Conditions]:
+def sensitivity_variants(conditions: Conditions) -> list[Conditions]:
     """Return three variants of the conditions for a sensitivity check.
 
-    Two have gradients that are `VARIATION` times faster and slower. The third removes
-    the stragglers, or adds one if there are none. The network is not varied, because a
-    uniformly slower network is equivalent to faster gradients.
+    Two have gradients that are `SENSITIVITY_FACTOR` times faster and slower. The third
+    removes the stragglers, or adds one if there are none. The network is not varied,
+    because a uniformly slower network is equivalent to faster gradients.
     """
-    slow = 1.0 if asked.slows else VARIATION
+    slow = 1.0 if conditions.slows else SENSITIVITY_FACTOR
     return [
-        replace(asked, gradient_time=asked.gradient_time / VARIATION),
-        replace(asked, gradient_time=asked.gradient_time * VARIATION),
-        replace(asked, slow=slow, slow_ranks=1, speeds=""),
+        replace(
+            conditions, gradient_time=conditions.gradient_time / SENSITIVITY_FACTOR
+        ),
+        replace(
+            conditions, gradient_time=conditions.gradient_time * SENSITIVITY_FACTOR
+        ),
+        replace(conditions, slow=slow, slow_ranks=1, speeds=""),
     ]
 
 
-def slower(asked: Conditions, other: Conditions) -> float:
-    """Return an upper bound on the ratio of run times, `other` to `asked`.
+def max_time_ratio(conditions: Conditions, other: Conditions) -> float:
+    """Return an upper bound on the ratio of run times, `other` to `conditions`.
 
     The result is at least 1.
     """
-    slow = 1.0 if asked.slows else other.slow
-    return max(1.0, slow * other.gradient_time / asked.gradient_time)
+    slow = 1.0 if conditions.slows else other.slow
+    return max(1.0, slow * other.gradient_time / conditions.gradient_time)
 
 
-def ending(study: Study, seconds: float) -> Study:
+def with_time_limit(study: Study, seconds: float) -> Study:
     """Return the study with every trial's time budget capped at `seconds`."""
 
     def ended(trial: Trial) -> Trial:
-        first = min(seconds, trial.budget.seconds or seconds)
-        budget = structs.replace(trial.budget, seconds=first)
+        limit = min(seconds, trial.budget.seconds or seconds)
+        budget = structs.replace(trial.budget, seconds=limit)
         return structs.replace(trial, budget=budget)
 
     return structs.replace(study, trials=tuple(map(ended, study.trials)))
 
 
-def map_of(
-    asked: Conditions, axes: Mapping[str, Sequence[float]], repeats: int
+def build_map_study(
+    conditions: Conditions, axes: Mapping[str, Sequence[float]], repeats: int
 ) -> Study:
     """Return the study for a map: a grid over two conditions, with the others fixed.
 
     Parameters
     ----------
-    asked : Conditions
+    conditions : Conditions
         The base conditions.
     axes : mapping
         Values of each varied condition, by name. An empty sequence selects the defaults
-        in `VALUES` plus the value in `asked`.
+        in `DEFAULT_AXIS_VALUES` plus the value in `conditions`.
     repeats : int
         Number of repetitions of each algorithm.
 
@@ -403,21 +435,26 @@ def map_of(
     ConfigError
         If a cell cannot be simulated, or `slow` is varied although `speeds` is given.
     """
-    if asked.speeds and "slow" in axes:
+    if conditions.speeds and "slow" in axes:
         raise ConfigError(
-            f"{asked.speeds} already sets the slowdown of each worker, so a map cannot "
+            f"{conditions.speeds} already sets the slowdown of each worker, so a map cannot "
             "vary it: remove --speeds or the axis slow"
         )
-    asked = on_map(asked, axes)
-    values = {name: given or _around(asked, name) for name, given in axes.items()}
-    samples = SAMPLES * int(max(values.get("ranks", [0])))
+    conditions = with_model_size(conditions, axes)
+    values = {
+        name: axis_values or _default_axis_values(conditions, name)
+        for name, axis_values in axes.items()
+    }
+    samples = MIN_SAMPLES_PER_WORKER * int(max(values.get("ranks", [0])))
     cells = [
-        study(
-            replace(asked, **dict[str, Any](zip(values, each, strict=True))),
+        build_study(
+            replace(
+                conditions, **dict[str, Any](zip(values, cell_values, strict=True))
+            ),
             repeats,
             samples,
         )
-        for each in itertools.product(*values.values())
+        for cell_values in itertools.product(*values.values())
     ]
     trials = tuple(trial for cell in cells for trial in cell.trials)
     # The results folder is named as in earlier versions, so that its trials are found.
@@ -425,18 +462,18 @@ def map_of(
     return structs.replace(cells[0], name=name, trials=trials, tables={})
 
 
-def on_map(asked: Conditions, axes: Container[str]) -> Conditions:
+def with_model_size(conditions: Conditions, axes: Container[str]) -> Conditions:
     """Return the conditions with the model size filled in if it is one of the axes."""
-    if asked.bytes or "bytes" not in axes:
-        return asked
-    trial = study(asked, 1).trials[0]
+    if conditions.bytes or "bytes" not in axes:
+        return conditions
+    trial = build_study(conditions, 1).trials[0]
     problem = problems.make(trial.problem, trial.seed)
-    return replace(asked, bytes=problem.dimension * problem.dtype.itemsize)
+    return replace(conditions, bytes=problem.dimension * problem.dtype.itemsize)
 
 
-def _around(asked: Conditions, name: str) -> Sequence[float]:
-    """Return the default values of an axis, including the value in `asked`."""
-    own = getattr(asked, name)
-    if own is None:  # not overridden, so use the profile's value
-        own = getattr(asked.network().inter_node, name)
-    return sorted({*VALUES[name], own})
+def _default_axis_values(conditions: Conditions, name: str) -> Sequence[float]:
+    """Return the default values of an axis, including the value in `conditions`."""
+    current = getattr(conditions, name)
+    if current is None:  # not overridden, so use the profile's value
+        current = getattr(conditions.network().inter_node, name)
+    return sorted({*DEFAULT_AXIS_VALUES[name], current})

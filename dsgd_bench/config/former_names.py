@@ -61,7 +61,7 @@ def without_overridden_settings(tables: Table, overrides: Table) -> Table:
     return tables
 
 
-def zipped_path(path: sweep.Path, swept: Container[sweep.Path]) -> sweep.Path:
+def zipped_path(path: sweep.KeyPath, swept: Container[sweep.KeyPath]) -> sweep.KeyPath:
     """Return a key of ``study.zip`` under the name by which it is swept."""
     path = tuple(renamed_settings.current_key(".".join(path)).split("."))
     other = ("algorithm", OTHER_NAME.get(path[-1], ""))
@@ -89,7 +89,7 @@ def _has_former_setting(table: Table) -> bool:
     )
 
 
-def _paths(value: Any, path: sweep.Path = ()) -> Iterator[sweep.Path]:
+def _paths(value: Any, path: sweep.KeyPath = ()) -> Iterator[sweep.KeyPath]:
     if isinstance(value, dict):
         for key, item in value.items():
             yield from _paths(item, (*path, key))

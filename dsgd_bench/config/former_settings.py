@@ -9,11 +9,11 @@ from typing import Any
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.strict import Keys, read_value
+from dsgd_bench.spec.schema import Keys, read_value
 from dsgd_bench.spec.trial import AlgorithmSpec
 
 
-def converted(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
+def convert_table(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
     """Return an ``[algorithm]`` table with former settings replaced by current ones.
 
     Raises
@@ -22,7 +22,7 @@ def converted(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
         If the table gives a setting under both names, or a switch is not a boolean.
     """
     algorithm = ALGORITHMS[kind]
-    for name in switches(kind, {}).keys() & table.keys():
+    for name in equivalent_switches(kind, {}).keys() & table.keys():
         read_value(table[name], bool, f"algorithm.{name}")
     for name, convert in algorithm.former_settings.items():
         if name in table and (both := convert(table[name]).keys() & table.keys()):
@@ -33,7 +33,7 @@ def converted(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
     return algorithm.convert_legacy_settings(table)
 
 
-def switches(kind: str, settings: Mapping[str, Any]) -> dict[str, bool]:
+def equivalent_switches(kind: str, settings: Mapping[str, Any]) -> dict[str, bool]:
     """Return the former boolean settings that are equivalent to `settings`."""
     if kind not in list(ALGORITHMS):  # looking up a plug-in would import it
         return {}
@@ -48,27 +48,34 @@ def switches(kind: str, settings: Mapping[str, Any]) -> dict[str, bool]:
     }
 
 
-def flat(kind: str, settings: Mapping[str, Any]) -> dict[str, bool]:
-    """Return `switches` under their dotted names, to extend `Trial.flat`."""
-    return {f"algorithm.{name}": on for name, on in switches(kind, settings).items()}
-
-
-def keys() -> Keys:
-    """Return the dotted names of all former boolean settings, for ``[[exclude]]``."""
+def flat_switches(kind: str, settings: Mapping[str, Any]) -> dict[str, bool]:
+    """Return `equivalent_switches` under their dotted names, to extend `Trial.flat`."""
     return {
-        name: (bool, on) for kind in ALGORITHMS for name, on in flat(kind, {}).items()
+        f"algorithm.{name}": on
+        for name, on in equivalent_switches(kind, settings).items()
     }
 
 
-def respelled(kind: str, settings: Mapping[str, Any]) -> AlgorithmSpec | None:
+def switch_keys() -> Keys:
+    """Return the dotted names of all former boolean settings, for ``[[exclude]]``."""
+    return {
+        name: (bool, on)
+        for kind in ALGORITHMS
+        for name, on in flat_switches(kind, {}).items()
+    }
+
+
+def with_former_switches(
+    kind: str, settings: Mapping[str, Any]
+) -> AlgorithmSpec | None:
     """Return an algorithm under its former settings, or None if its label is the same.
 
     Labels omit settings that have their default value.
     """
-    defaults = switches(kind, {})
+    defaults = equivalent_switches(kind, {})
     changed = {
         name: value
-        for name, value in switches(kind, settings).items()
+        for name, value in equivalent_switches(kind, settings).items()
         if value != defaults.get(name)
     }
     if not changed:
@@ -81,11 +88,13 @@ def respelled(kind: str, settings: Mapping[str, Any]) -> AlgorithmSpec | None:
 
 def are_used(tables: Mapping[str, Any]) -> bool:
     """Return whether the tables of a study use a former setting."""
-    given = tables.get("algorithm", [])
-    alternatives = [given] if isinstance(given, Mapping) else given
+    algorithms = tables.get("algorithm", [])
+    alternatives = [algorithms] if isinstance(algorithms, Mapping) else algorithms
     names = {name for table in alternatives for name in table}
     kinds = [table.get("kind") for table in alternatives]
     swept = [
-        kind for each in kinds for kind in (each if isinstance(each, list) else [each])
+        kind
+        for value in kinds
+        for kind in (value if isinstance(value, list) else [value])
     ]
-    return any(names & switches(str(kind), {}).keys() for kind in swept)
+    return any(names & equivalent_switches(str(kind), {}).keys() for kind in swept)

@@ -5,10 +5,10 @@ from typing import Any
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
-from dsgd_bench.spec.strict import show
+from dsgd_bench.spec.schema import format_value
 
 
-def tables(source: Mapping[str, Any]) -> dict[str, Any]:
+def to_tables(source: Mapping[str, Any]) -> dict[str, Any]:
     """Return nested dictionaries with the types that a TOML file would produce.
 
     Values with no TOML equivalent are left unchanged, to be rejected during validation.
@@ -19,7 +19,7 @@ def tables(source: Mapping[str, Any]) -> dict[str, Any]:
         If a key is not a string, or the tables are nested too deeply.
     """
     try:
-        table: dict[str, Any] = builtin(source)
+        table: dict[str, Any] = to_builtins(source)
     except RecursionError:
         raise ConfigError(
             "a table contains itself or is nested too deeply: remove the cycle"
@@ -37,12 +37,12 @@ def check_name(name: object) -> None:
     """
     if not isinstance(name, str) or not name.strip(".") or set(name) & set("/\0"):
         raise ConfigError(
-            f"the study name {show(name)} cannot be used for its results folder: "
+            f"the study name {format_value(name)} cannot be used for its results folder: "
             "choose a valid folder name"
         )
 
 
-def builtin(value: Any) -> Any:
+def to_builtins(value: Any) -> Any:
     """Convert NumPy values, tuples and ranges to built-in numbers and lists.
 
     Raises
@@ -53,8 +53,10 @@ def builtin(value: Any) -> Any:
     if isinstance(value, Mapping):
         for key in value:
             if not isinstance(key, str):
-                raise ConfigError(f"the key {show(key)} is not a string: quote it")
-        return {key: builtin(item) for key, item in value.items()}
+                raise ConfigError(
+                    f"the key {format_value(key)} is not a string: quote it"
+                )
+        return {key: to_builtins(item) for key, item in value.items()}
     if isinstance(value, list | tuple | range):
-        return [builtin(item) for item in value]
-    return builtin(value.tolist()) if hasattr(value, "tolist") else value
+        return [to_builtins(item) for item in value]
+    return to_builtins(value.tolist()) if hasattr(value, "tolist") else value

@@ -19,8 +19,8 @@ from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.plugins import loader
-from dsgd_bench.spec.input_file import identifying
-from dsgd_bench.spec.strict import Keys, keys_of
+from dsgd_bench.spec.input_file import identifying_inputs
+from dsgd_bench.spec.schema import Keys, keys_of
 from dsgd_bench.spec.trial import AlgorithmSpec, ProblemSpec, Trial
 
 
@@ -30,9 +30,9 @@ def trial_id(trial: Trial) -> str:
         trial,
         sources={},  # pinned plug-in names already contain the source hashes
         plugin_facts=None,
-        inputs=identifying(trial.inputs),
+        inputs=identifying_inputs(trial.inputs),
     )
-    table = asked(today(trial))
+    table = non_default_values(with_current_settings(trial))
     kind, algorithm = renamed_settings.former_algorithm(
         trial.algorithm.kind, table["algorithm"]
     )
@@ -47,33 +47,35 @@ def unhashed_id(trial: Trial) -> str:
     return trial_id(structs.replace(trial, inputs=()))
 
 
-def today(trial: Trial) -> Trial:
+def with_current_settings(trial: Trial) -> Trial:
     """Return a stored trial with former setting names converted to the current ones."""
     spec = trial.algorithm
-    known = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
-    if known is None or known.former_settings.keys().isdisjoint(spec.settings):
+    builtin = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
+    if builtin is None or builtin.former_settings.keys().isdisjoint(spec.settings):
         return trial
-    spec = structs.replace(spec, settings=known.convert_legacy_settings(spec.settings))
+    spec = structs.replace(
+        spec, settings=builtin.convert_legacy_settings(spec.settings)
+    )
     return structs.replace(trial, algorithm=spec)
 
 
-def runnable(trial: Trial) -> Trial:
+def to_runnable(trial: Trial) -> Trial:
     """Return a stored trial in a form that runs the same method in this version.
 
     An earlier `rule` becomes the current one, with the settings that select the earlier
     method. Without this the current method would run under the earlier label.
     """
-    trial = today(trial)
+    trial = with_current_settings(trial)
     spec = trial.algorithm
-    known = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
-    if known is None or spec.rule not in known.earlier_rules:
+    builtin = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
+    if builtin is None or spec.rule not in builtin.earlier_rules:
         return trial
-    settings = {**spec.settings, **known.earlier_rules[spec.rule]}
-    spec = structs.replace(spec, settings=settings, rule=known.rule)
+    settings = {**spec.settings, **builtin.earlier_rules[spec.rule]}
+    spec = structs.replace(spec, settings=settings, rule=builtin.rule)
     return structs.replace(trial, algorithm=spec)
 
 
-def asked(value: Any) -> Any:
+def non_default_values(value: Any) -> Any:
     """Return the non-default values of a trial, or of a part of it, as nested dicts.
 
     Fields have the names under which they are stored. Algorithm and problem settings
@@ -84,29 +86,32 @@ def asked(value: Any) -> Any:
         table = {name: getattr(value, name) for name in fields}
         settings = table.pop("settings", {})
         tag = value.__struct_config__
-        own = {str(tag.tag_field): tag.tag} if tag.tag is not None else {}
+        values = {str(tag.tag_field): tag.tag} if tag.tag is not None else {}
         stored = dict(
             zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True)
         )
-        own |= {stored[name]: item for name, item in _unusual(table, fields).items()}
-        return own | _unusual(settings, _settings(value))
+        values |= {
+            stored[name]: item
+            for name, item in _non_default_entries(table, fields).items()
+        }
+        return values | _non_default_entries(settings, _builtin_settings(value))
     if isinstance(value, Mapping):
-        return {key: asked(item) for key, item in value.items()}
+        return {key: non_default_values(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [asked(item) for item in value]
+        return [non_default_values(item) for item in value]
     return value
 
 
-def _unusual(table: Mapping[str, Any], keys: Keys) -> dict[str, Any]:
+def _non_default_entries(table: Mapping[str, Any], keys: Keys) -> dict[str, Any]:
     """Return the entries of a table that differ from their defaults."""
     return {
-        name: asked(value)
+        name: non_default_values(value)
         for name, value in table.items()
         if name not in keys or keys[name][1] != value
     }
 
 
-def _settings(value: Struct) -> Keys:
+def _builtin_settings(value: Struct) -> Keys:
     """Return the settings of a built-in algorithm or problem.
 
     Plug-ins yield none, so that the id does not depend on whether they are available.

@@ -29,18 +29,20 @@ DIRECTORY_WORDS = frozenset(
 """A plug-in setting with one of these words in its name may name a directory."""
 
 
-def candidates(trial: Trial) -> Iterator[tuple[str, str, str]]:
+def candidate_paths(trial: Trial) -> Iterator[tuple[str, str, str]]:
     """Yield (section, setting, text) for every string that may be an input's path."""
     problem, algorithm = trial.problem, trial.algorithm
-    for setting, text in _texts(problem.settings):
+    for setting, text in _nested_strings(problem.settings):
         if loader.is_pinned(problem.kind) or setting == "file":
             yield "problem", setting, text
-    for setting, text in _texts(algorithm.settings):
+    for setting, text in _nested_strings(algorithm.settings):
         graph, _, arguments = text.partition(":")
         if graph == "file":
             yield "algorithm", setting, arguments
         elif loader.is_pinned(graph):
-            yield from (("algorithm", setting, word) for word in arguments.split(":"))
+            yield from (
+                ("algorithm", setting, argument) for argument in arguments.split(":")
+            )
         elif loader.is_pinned(algorithm.kind):
             yield "algorithm", setting, text
     if trial.compute.trace:
@@ -58,7 +60,7 @@ def with_inputs(trials: Iterable[Trial]) -> tuple[Trial, ...]:
     hash_once = cache(_hash)
 
     def inputs_of(trial: Trial) -> Iterator[InputFile]:
-        for section, setting, text in candidates(trial):
+        for section, setting, text in candidate_paths(trial):
             path = resolve(text, trial)
             if path and _is_input(setting, text, path) and hash_once(path):
                 yield InputFile(section, text, hash_once(path))
@@ -76,8 +78,11 @@ def resolve(text: str, trial: Trial) -> Path | None:
     plug-ins, which may open it relative to their ``__file__``.
     """
     path = Path(os.path.expanduser(text))  # noqa: PTH111 (Path's raises for "~word")
-    places = (Path(source.place) for source in trial.sources.values())
-    folders = [Path(), *(place.parent for place in places if place.is_absolute())]
+    locations = (Path(source.place) for source in trial.sources.values())
+    folders = [
+        Path(),
+        *(location.parent for location in locations if location.is_absolute()),
+    ]
     paths = (folder / path for folder in folders) if text else ()
     return next(filter(os.path.exists, paths), None)
 
@@ -123,16 +128,18 @@ def _has_hash(path: Path | None, sha256: str) -> bool:
     return False
 
 
-def _texts(value: Any, setting: str = "") -> Iterator[tuple[str, str]]:
+def _nested_strings(value: Any, setting: str = "") -> Iterator[tuple[str, str]]:
     """Yield every string in nested settings, with the name of its setting."""
     if isinstance(value, str):
         yield setting, value
     elif isinstance(value, Mapping):
         for key in sorted(value, key=str):
-            yield from _texts(value[key], f"{setting}.{key}" if setting else str(key))
+            yield from _nested_strings(
+                value[key], f"{setting}.{key}" if setting else str(key)
+            )
     elif isinstance(value, list | tuple):
         for item in value:
-            yield from _texts(item, setting)
+            yield from _nested_strings(item, setting)
 
 
 def _is_input(setting: str, text: str, path: Path) -> bool:

@@ -10,7 +10,7 @@ from dsgd_bench.config.shipped import MACHINES, machine_file
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
-from dsgd_bench.spec import strict
+from dsgd_bench.spec import schema
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.machine import Machine
 
@@ -25,10 +25,10 @@ def read_machine(path: str | PathLike[str]) -> Machine:
     """
     path = machine_file(path)
     try:
-        tables = current_tables(load(path), MACHINE_KEYS)
-        machine = Machine(**strict.read_table(tables, strict.keys_of(Machine), ""))
-        _check_names(machine)
-        if not any("{ranks}" in word for word in machine.launcher):
+        tables = current_tables(load_toml(path), MACHINE_KEYS)
+        machine = Machine(**schema.read_table(tables, schema.keys_of(Machine), ""))
+        _check_env_names(machine)
+        if not any("{ranks}" in argument for argument in machine.launcher):
             raise ConfigError(
                 "launcher must contain the placeholder {ranks} for the number of ranks"
             )
@@ -36,14 +36,14 @@ def read_machine(path: str | PathLike[str]) -> Machine:
         if machine.slurm is None:
             return machine
         _check_options(machine.slurm)
-        template = str(_template(path.resolve().parent, machine.slurm.template))
+        template = str(_find_template(path.resolve().parent, machine.slurm.template))
         slurm = structs.replace(machine.slurm, template=template)
         return structs.replace(machine, slurm=slurm)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
 
 
-def _check_names(machine: Machine) -> None:
+def _check_env_names(machine: Machine) -> None:
     """Reject invalid environment variable names."""
     for name in machine.env:
         if not name or "=" in name:
@@ -60,10 +60,10 @@ def _check_batch(machine: Machine) -> None:
             "both [slurm] and [local] are given, but a study is submitted to one batch "
             "system: remove one of them"
         )
-    asked = machine.batch
-    if asked and asked.seconds <= machine.stop_margin:
+    batch = machine.batch
+    if batch and batch.seconds <= machine.stop_margin:
         raise ConfigError(
-            f"{asked.system}.time is {asked.time}, not longer than stop_margin "
+            f"{batch.system}.time is {batch.time}, not longer than stop_margin "
             f"({machine.stop_margin:g} s), so jobs would stop immediately: increase "
             "the time limit"
         )
@@ -75,20 +75,22 @@ def _check_options(slurm: SlurmSpec) -> None:
     options.check(slurm.options)
 
 
-def _template(folder: Path, name: str) -> Path:
+def _find_template(folder: Path, name: str) -> Path:
     """Return the path of a job template in `folder`, or else of a bundled one."""
-    for place in (folder, MACHINES):
-        path = place / name
-        if path.parent == place and user_text.exists(path) and path.is_file():
+    for directory in (folder, MACHINES):
+        path = directory / name
+        if path.parent == directory and user_text.exists(path) and path.is_file():
             return path
-    known = {path.name for place in (folder, MACHINES) for path in place.glob("*.j2")}
+    known = {
+        path.name for directory in (folder, MACHINES) for path in directory.glob("*.j2")
+    }
     raise ConfigError(
         f"slurm.template is {name}, but the machine file's folder has no such file: "
         f"put it there, or choose one of {', '.join(sorted(known))}"
     )
 
 
-def load(path: Path) -> Table:
+def load_toml(path: Path) -> Table:
     """Return the tables of a TOML file.
 
     Raises

@@ -16,15 +16,15 @@ def label(algorithm: AlgorithmSpec, *, former_names: bool = False) -> str:
     is included if it is not the current one. With `former_names`, renamed algorithms,
     settings and codecs appear under their former names.
     """
-    known = ALGORITHMS.get(algorithm.kind)
-    if known is None:
+    builtin = ALGORITHMS.get(algorithm.kind)
+    if builtin is None:
         return _label(algorithm, ())
     defaults = [
         key
-        for key, (_, default) in known.settings.items()
+        for key, (_, default) in builtin.settings.items()
         if key in algorithm.settings and algorithm.settings[key] == default
     ]
-    old_rule = algorithm.rule != known.rule
+    old_rule = algorithm.rule != builtin.rule
     return _label(algorithm, defaults, old_rule=old_rule, former_names=former_names)
 
 
@@ -47,28 +47,28 @@ def _label(
     shown = {k: v for k, v in algorithm.settings.items() if k not in omitted}
     if former_names:
         kind, shown = former_algorithm(kind, shown)
-    words = [kind, *[f"rule {algorithm.rule}"] * old_rule]
+    parts = [kind, *[f"rule {algorithm.rule}"] * old_rule]
     for key, value in sorted(shown.items()):
-        words.append(value if isinstance(value, str) else f"{key} {value}")
-    return ", ".join(words)
+        parts.append(value if isinstance(value, str) else f"{key} {value}")
+    return ", ".join(parts)
 
 
-def description(trial: Trial) -> str:
+def describe_trial(trial: Trial) -> str:
     """Return a short description of a trial."""
-    named = slowdown(trial)
-    slow = "" if named == "none" else f", slow {named}"
-    over = f", {trial.network.name or 'a network'}" if trial.network else ""
-    ranks = f"{trial.ranks} ranks{over}{slow}"
+    slowdown_text = slowdown_label(trial)
+    slowdown_note = "" if slowdown_text == "none" else f", slow {slowdown_text}"
+    network_note = f", {trial.network.name or 'a network'}" if trial.network else ""
+    ranks = f"{trial.ranks} ranks{network_note}{slowdown_note}"
     return f"{algorithm_label(trial)} on {ranks}, repeat {trial.repeat}"
 
 
-def slowdown(trial: Trial) -> str:
+def slowdown_label(trial: Trial) -> str:
     """Return a short description of a trial's slowdown, for tables."""
-    s = trial.slowdown
-    kind = slowdown_facts(trial)
-    if not kind.slows:
-        return s.links.label or "none"
-    where = f"rank{'s' * (len(kind.named) > 1)} {', '.join(map(str, kind.named))}"
-    on = f"on {where if kind.named else 'all ranks'}{', added' * (s.mode == 'added')}"
-    words = " ".join(filter(None, (kind.amount, kind.words, on)))
-    return ", ".join(filter(None, (words, s.links.label)))
+    spec = trial.slowdown
+    facts = slowdown_facts(trial)
+    if not facts.slows:
+        return spec.links.label or "none"
+    where = f"rank{'s' * (len(facts.named) > 1)} {', '.join(map(str, facts.named))}"
+    scope = f"on {where if facts.named else 'all ranks'}{', added' * (spec.mode == 'added')}"
+    text = " ".join(filter(None, (facts.amount, facts.words, scope)))
+    return ", ".join(filter(None, (text, spec.links.label)))

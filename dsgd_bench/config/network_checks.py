@@ -9,52 +9,52 @@ from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.virtual.link_graph import LinkGraph
 from dsgd_bench.fabric.virtual.varying_bandwidth import RecordedBandwidths
 from dsgd_bench.spec.network import NetworkSpec, TopologySpec
-from dsgd_bench.spec.strict import keys_of
+from dsgd_bench.spec.schema import keys_of
 from dsgd_bench.spec.trial import Trial
 
-GROUPS = ("group", "oversubscription")
+GROUP_KEYS = ("group", "oversubscription")
 TOPOLOGY_KEYS = {
     "switch": (),
-    "two-level": GROUPS,
-    "fat-tree": (*GROUPS, "spines"),
-    "dragonfly": GROUPS,
+    "two-level": GROUP_KEYS,
+    "fat-tree": (*GROUP_KEYS, "spines"),
+    "dragonfly": GROUP_KEYS,
     "cables": ("cables",),
 }
 """The keys that apply to each kind of topology, besides ``kind``."""
 
 
-def _simulated(trial: Trial) -> Iterator[tuple[object, str]]:
-    c = trial.compute
+def _simulation_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    compute = trial.compute
     yield (
-        trial.network is not None and c.mode == "measured",
+        trial.network is not None and compute.mode == "measured",
         "compute.mode is measured, but a simulation needs a gradient time: set "
         "compute.mode to emulated with compute.seconds, or draw times from the trace "
         "of a real run with simulate --compute-from TRACE",
     )
     yield (
-        trial.network is not None and c.device != "cpu",
-        f"compute.device is {c.device}, but simulated ranks compute in one process on "
+        trial.network is not None and compute.device != "cpu",
+        f"compute.device is {compute.device}, but simulated ranks compute in one process on "
         "the CPU: remove compute.device",
     )
-    n = trial.network or NetworkSpec()
-    shared = next(_of_shared_links(n), "")
+    network = trial.network or NetworkSpec()
+    flow_key = next(_flow_model_keys(network), "")
     yield (
-        n.model == "ports" and shared,
-        f"network.{shared} has no effect when network.model is ports: set "
+        network.model == "ports" and flow_key,
+        f"network.{flow_key} has no effect when network.model is ports: set "
         "network.model to flows, or remove the key",
     )
     yield (
-        n.model == "flows"
-        and not n.inter_node.bandwidth
-        and n.topology.kind != "switch",
+        network.model == "flows"
+        and not network.inter_node.bandwidth
+        and network.topology.kind != "switch",
         "network.topology needs the NIC bandwidth: set network.inter_node.bandwidth",
     )
     yield (
-        n.update.busy_rate and not n.update.rate,
+        network.update.busy_rate and not network.update.rate,
         "network.update.busy_rate (update throughput during transfers) needs "
         "network.update.rate (throughput without transfers): set both",
     )
-    unknown = [name for name in n.update.codecs if name not in CODECS]
+    unknown = [name for name in network.update.codecs if name not in CODECS]
     yield (
         unknown,
         f"network.update.codecs has {next(iter(unknown), '')!r}, which is not a "
@@ -62,13 +62,13 @@ def _simulated(trial: Trial) -> Iterator[tuple[object, str]]:
     )
 
 
-def _topology(trial: Trial) -> Iterator[tuple[object, str]]:
+def _topology_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     topology = (trial.network or NetworkSpec()).topology
     for key in keys_of(TopologySpec):
         kinds = [f'"{kind}"' for kind, keys in TOPOLOGY_KEYS.items() if key in keys]
-        counts = key == "kind" or key in TOPOLOGY_KEYS[topology.kind]
+        has_effect = key == "kind" or key in TOPOLOGY_KEYS[topology.kind]
         yield (
-            not counts and _differ(topology, TopologySpec(), key),
+            not has_effect and _differ(topology, TopologySpec(), key),
             f"network.topology.{key} has no effect when network.topology.kind is "
             f"{topology.kind}: set the kind to {' or '.join(kinds)}, or remove the key",
         )
@@ -79,33 +79,33 @@ def _topology(trial: Trial) -> Iterator[tuple[object, str]]:
     )
 
 
-def _ports(trial: Trial) -> Iterator[tuple[object, str]]:
-    n = trial.network or NetworkSpec()
+def _nic_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    network = trial.network or NetworkSpec()
     yield (
-        n.background.share and not n.background.probability,
+        network.background.share and not network.background.probability,
         "network.background.share has no effect when network.background.probability "
         "is 0: set the probability that a NIC is congested, or set the share to 0",
     )
     yield (
-        n.rails > n.ranks_per_node,
-        f"network.rails is {n.rails} but network.ranks_per_node is "
-        f"{n.ranks_per_node}, and each rank uses one NIC: use at least one rank per "
+        network.rails > network.ranks_per_node,
+        f"network.rails is {network.rails} but network.ranks_per_node is "
+        f"{network.ranks_per_node}, and each rank uses one NIC: use at least one rank per "
         "rail, or fewer rails and a higher network.inter_node.bandwidth",
     )
     yield (
-        n.rates and not n.inter_node.bandwidth,
+        network.rates and not network.inter_node.bandwidth,
         "network.rates needs the NIC bandwidth: set network.inter_node.bandwidth",
     )
     yield (
-        n.cpu_rate and not n.inter_node.bandwidth,
+        network.cpu_rate and not network.inter_node.bandwidth,
         "network.cpu_rate needs the NIC bandwidth: set network.inter_node.bandwidth",
     )
-    RecordedBandwidths(n.rates)  # the constructors validate their input
-    if n.topology.kind == "cables":
-        LinkGraph(n, trial.ranks)
+    RecordedBandwidths(network.rates)  # the constructors validate their input
+    if network.topology.kind == "cables":
+        LinkGraph(network, trial.ranks)
 
 
-def _slow_links(trial: Trial) -> Iterator[tuple[object, str]]:
+def _slow_link_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     """Check that slow links are inter-node, as intra-node messages use no NIC."""
     links = trial.slowdown.links
     per_node = trial.network.ranks_per_node if trial.network else 1
@@ -124,19 +124,19 @@ def _slow_links(trial: Trial) -> Iterator[tuple[object, str]]:
         )
 
 
-def _of_shared_links(network: NetworkSpec) -> Iterator[str]:
+def _flow_model_keys(network: NetworkSpec) -> Iterator[str]:
     """Yield the non-default network keys that have no effect in the ``ports`` model."""
-    usual = NetworkSpec()
+    default = NetworkSpec()
     for key in ("duplex", "crowded", "cpu_rate"):
-        if _differ(network, usual, key):
+        if _differ(network, default, key):
             yield key
     for key in keys_of(TopologySpec):
-        if _differ(network.topology, usual.topology, key):
+        if _differ(network.topology, default.topology, key):
             yield f"topology.{key}"
 
 
-def _differ(one: object, other: object, key: str) -> bool:
-    return bool(getattr(one, key) != getattr(other, key))
+def _differ(first: object, second: object, key: str) -> bool:
+    return bool(getattr(first, key) != getattr(second, key))
 
 
-RULES = (_simulated, _topology, _ports, _slow_links)
+RULES = (_simulation_rules, _topology_rules, _nic_rules, _slow_link_rules)

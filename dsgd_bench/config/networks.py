@@ -6,16 +6,16 @@ from pathlib import Path
 from msgspec import structs
 
 from dsgd_bench.config import from_dict
-from dsgd_bench.config.checks import check
+from dsgd_bench.config.checks import check_trial
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
-from dsgd_bench.spec.network import DEFAULT, PRESETS, NetworkSpec
+from dsgd_bench.spec.network import DEFAULT_PRESET, PRESETS, NetworkSpec
 from dsgd_bench.spec.ranges import Seed
-from dsgd_bench.spec.strict import nearest, read_value
+from dsgd_bench.spec.schema import did_you_mean, read_value
 from dsgd_bench.spec.trial import Study, Trial
 
 
-def named(profile: str, ranks: int) -> NetworkSpec:
+def resolve_network(profile: str, ranks: int) -> NetworkSpec:
     """Return the named preset, or the network that a machine profile describes.
 
     Raises
@@ -26,15 +26,15 @@ def named(profile: str, ranks: int) -> NetworkSpec:
     if profile in PRESETS:
         return PRESETS[profile]
     if not user_text.exists(Path(profile)):
-        meant = nearest(profile, PRESETS)
+        suggestion = did_you_mean(profile, PRESETS)
         raise ConfigError(
-            f"the profile {profile[:80]}{meant} is neither a file nor a network "
+            f"the profile {profile[:80]}{suggestion} is neither a file nor a network "
             "preset: give the path of a machine profile, or one of "
             f"{', '.join(PRESETS)}"
         )
     from dsgd_bench.spec import machine_profile
 
-    return machine_profile.read(Path(profile)).network(ranks)
+    return machine_profile.read_profile(Path(profile)).network(ranks)
 
 
 def has_network(study: Study) -> bool:
@@ -42,7 +42,7 @@ def has_network(study: Study) -> bool:
     return any(trial.network is not None for trial in study.trials)
 
 
-def simulated(
+def with_simulated_network(
     study: Study,
     profile: str | None = None,
     seed: int | None = None,
@@ -55,7 +55,7 @@ def simulated(
         The study to simulate.
     profile : str, optional
         Preset name or machine profile for a study that specifies no network. Defaults
-        to `DEFAULT`.
+        to `DEFAULT_PRESET`.
     seed : int, optional
         Seed of the scheduler; different seeds give different interleavings.
 
@@ -65,20 +65,20 @@ def simulated(
         If a trial cannot be simulated, or the network cannot be built.
     """
     if not has_network(study):
-        name = profile or DEFAULT
-        study = over(study, lambda trial: named(name, trial.ranks))
+        name = profile or DEFAULT_PRESET
+        study = with_networks(study, lambda trial: resolve_network(name, trial.ranks))
     elif profile is not None:
         raise ConfigError(
             f"{study.path}: the study has its own [network] table: omit the profile, "
             "or change the keys of that table"
         )
     if seed is not None:
-        seed = read_value(from_dict.builtin(seed), Seed, "the scheduler seed")
-        study = over(study, lambda trial: _changed(trial, seed=seed))
+        seed = read_value(from_dict.to_builtins(seed), Seed, "the scheduler seed")
+        study = with_networks(study, lambda trial: _network_with(trial, seed=seed))
     return study
 
 
-def on_cpu(study: Study, profile: str | None) -> Study:
+def with_cpu_cost(study: Study, profile: str | None) -> Study:
     """Return a simulated study with the profile's measured CPU cost of transfers.
 
     Raises
@@ -90,17 +90,19 @@ def on_cpu(study: Study, profile: str | None) -> Study:
 
     sharing = None
     if profile is not None and profile not in PRESETS:
-        sharing = machine_profile.read(Path(profile)).sharing
+        sharing = machine_profile.read_profile(Path(profile)).sharing
     if sharing is None:
         raise ConfigError(
             "--on-cpu needs the measured CPU cost of transfers: give a --profile that "
             "this version has probed on several nodes, or set "
             "network.cpu_rate instead"
         )
-    return over(study, lambda trial: _changed(trial, cpu_rate=sharing.cpu_rate))
+    return with_networks(
+        study, lambda trial: _network_with(trial, cpu_rate=sharing.cpu_rate)
+    )
 
 
-def over(study: Study, network: Callable[[Trial], NetworkSpec]) -> Study:
+def with_networks(study: Study, network: Callable[[Trial], NetworkSpec]) -> Study:
     """Return the study with each trial simulated over ``network(trial)``.
 
     Raises
@@ -111,7 +113,7 @@ def over(study: Study, network: Callable[[Trial], NetworkSpec]) -> Study:
 
     def changed(trial: Trial) -> Trial:
         trial = structs.replace(trial, network=network(trial))
-        check(trial)
+        check_trial(trial)
         return trial
 
     try:
@@ -121,6 +123,6 @@ def over(study: Study, network: Callable[[Trial], NetworkSpec]) -> Study:
     return structs.replace(study, trials=trials)
 
 
-def _changed(trial: Trial, **keys: float) -> NetworkSpec:
+def _network_with(trial: Trial, **keys: float) -> NetworkSpec:
     """Return a trial's network with the given keys replaced."""
     return structs.replace(trial.network or NetworkSpec(), **keys)

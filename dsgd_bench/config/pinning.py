@@ -12,11 +12,11 @@ from dsgd_bench.config import table_files
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs import GRAPHS
 from dsgd_bench.plugins import loader
-from dsgd_bench.plugins.registry import Offers
+from dsgd_bench.plugins.registry import Registry
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.slowdowns import KINDS
 
-TABLES: dict[tuple[str, ...], Offers[Any]] = {
+REGISTRIES: dict[tuple[str, ...], Registry[Any]] = {
     ("algorithm", "kind"): ALGORITHMS,
     ("problem", "kind"): PROBLEMS,
     ("slowdown", "kind"): KINDS,
@@ -24,7 +24,7 @@ TABLES: dict[tuple[str, ...], Offers[Any]] = {
 """The registry in which the value of each study key is looked up."""
 
 
-def pinned(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -> Any:
+def pin_references(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -> Any:
     """Return a table or value with all plug-in references and table files pinned.
 
     Parameters
@@ -43,26 +43,29 @@ def pinned(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -> Any:
     """
     if isinstance(value, dict):
         return {
-            name: pinned(item, folder, (*key, name)) for name, item in value.items()
+            name: pin_references(item, folder, (*key, name))
+            for name, item in value.items()
         }
     if isinstance(value, list):
-        return [pinned(item, folder, key) for item in value]
+        return [pin_references(item, folder, key) for item in value]
     if not isinstance(value, str):
         return value
     last = tuple(".".join(key).split("."))[-2:]  # exclude.when has dots in its keys
     if last in table_files.LAYOUTS:
         return table_files.resolve(value, folder, ".".join(key))
-    table = TABLES.get(last, GRAPHS if key[0] == "algorithm" else None)
+    registry = REGISTRIES.get(last, GRAPHS if key[0] == "algorithm" else None)
     try:
-        name = offered(table, value, folder)
-        if last in TABLES and name != value:
-            TABLES[last][name]  # the lookup rejects an invalid plug-in
+        name = resolve_name(registry, value, folder)
+        if last in REGISTRIES and name != value:
+            REGISTRIES[last][name]  # the lookup rejects an invalid plug-in
     except ConfigError as error:
         raise ConfigError(f"{'.'.join(key)}: {error}") from None
     return name
 
 
-def offered(table: Offers[Any] | None, name: str, folder: Path | None = None) -> str:
+def resolve_name(
+    registry: Registry[Any] | None, name: str, folder: Path | None = None
+) -> str:
     """Return the name that trials use for a user-supplied component name.
 
     Plug-ins get their pinned name, whether they are given by location or by a name that
@@ -73,10 +76,10 @@ def offered(table: Offers[Any] | None, name: str, folder: Path | None = None) ->
     ConfigError
         If the plug-in's code is not found.
     """
-    base, colon, more = name.partition(":")
-    place = ""
-    if table is not None and base and base not in table:
-        place = table.installed().get(base, "")
-    if not (place or loader.is_reference(name)):
-        return name if table is None else table.current_name(name)
-    return loader.pin(f"{place}{colon}{more}" if place else name, folder)
+    base, colon, arguments = name.partition(":")
+    location = ""
+    if registry is not None and base and base not in registry:
+        location = registry.installed().get(base, "")
+    if not (location or loader.is_reference(name)):
+        return name if registry is None else registry.current_name(name)
+    return loader.pin(f"{location}{colon}{arguments}" if location else name, folder)

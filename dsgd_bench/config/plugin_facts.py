@@ -13,9 +13,9 @@ from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.spec.plugin_facts import PluginFacts
 from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Trial
 
-TEXTS = ("waits_for", "traffic", "staleness", "overlapped_form_of")
-AMOUNTS = ("all_reduced", "warm_up", "summed", "weighted")
-FLAGS = ("one_sided", "loses_messages", "in_turn", "reference", "control")
+STRING_FACTS = ("waits_for", "traffic", "staleness", "overlapped_form_of")
+NUMERIC_FACTS = ("all_reduced", "warm_up", "summed", "weighted")
+BOOLEAN_FACTS = ("one_sided", "loses_messages", "in_turn", "reference", "control")
 
 
 def algorithm_plugins(spec: AlgorithmSpec) -> list[str]:
@@ -53,7 +53,7 @@ def evaluate_plugin_facts(trial: Trial) -> PluginFacts | None:
     except Exception as error:  # user code may raise anything
         raise ConfigError(
             f"the facts of {loader.reference_to(name)} cannot be evaluated "
-            f"({loader.said(error)}): fix them or remove them"
+            f"({loader.describe_exception(error)}): fix them or remove them"
         ) from error
 
 
@@ -72,10 +72,11 @@ def _algorithm_table(trial: Trial) -> dict[str, Any]:
         "claims": sorted(algorithm.claims),
         "staleness_limits": _interval(algorithm.stale(setup)),
     }
-    table |= {key: getattr(algorithm, key) for key in TEXTS}
-    table |= {key: bool(getattr(algorithm, key)) for key in FLAGS}
+    table |= {key: getattr(algorithm, key) for key in STRING_FACTS}
+    table |= {key: bool(getattr(algorithm, key)) for key in BOOLEAN_FACTS}
     table |= {
-        key: float(evaluate_amount(getattr(algorithm, key), setup)) for key in AMOUNTS
+        key: float(evaluate_amount(getattr(algorithm, key), setup))
+        for key in NUMERIC_FACTS
     }
     if algorithm.models_sent is not None:
         table["models_sent"] = _interval(algorithm.models(setup))

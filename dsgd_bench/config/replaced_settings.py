@@ -12,7 +12,7 @@ from dsgd_bench.config import study_keys
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.problems import PROBLEMS
 
-GENERATED_DATA = {"samples", "features", "classes"}
+GENERATED_DATA_KEYS = {"samples", "features", "classes"}
 """Problem settings that describe generated data."""
 
 
@@ -36,15 +36,17 @@ def without_replaced_problem(tables: Table, overrides: Table) -> Table:
     unused: set[str] = set()
     kind = problem.get("kind")
     if "kind" in changed and isinstance(kind, str) and kind in PROBLEMS:
-        unused |= problem.keys() - study_keys.keys("problem", [kind]).keys()
+        unused |= problem.keys() - study_keys.section_keys("problem", [kind]).keys()
     if changed.get("file") or "data" in unused:
-        unused |= {"data", *GENERATED_DATA}
+        unused |= {"data", *GENERATED_DATA_KEYS}
     if isinstance(changed.get("data"), str) and changed["data"] != "generated":
-        unused |= GENERATED_DATA
+        unused |= GENERATED_DATA_KEYS
     unused = (unused & problem.keys()) - changed.keys()
     if not unused:
         return tables
-    unused &= study_keys.keys("problem", PROBLEMS).keys()  # misspelled keys are errors
+    unused &= study_keys.section_keys(
+        "problem", PROBLEMS
+    ).keys()  # misspelled keys are errors
     kept = {key: value for key, value in problem.items() if key not in unused}
     return tables | {"problem": kept}
 

@@ -10,30 +10,34 @@ from pathlib import Path
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
-from dsgd_bench.spec.strict import nearest
+from dsgd_bench.spec.schema import did_you_mean
 
 STUDIES, MACHINES = (Path(__file__).parent / name for name in ("studies", "machines"))
 """Directories of the bundled studies and machine files."""
 
-OWN = STUDIES / "own"
+PLUGIN_TEMPLATES = STUDIES / "own"
 """Directory of the plug-in templates: an algorithm and a problem."""
 
-EMULATED = ("emulated-hosts", "emulated-hosts-slow")
+EMULATED_MACHINES = ("emulated-hosts", "emulated-hosts-slow")
 """Former paths of the machine files in ``jobs/emulate/``, which need a checkout."""
 
 
 def studies() -> dict[str, Path]:
     """Return the paths of the bundled studies, by name."""
-    return _named(STUDIES)
+    return _toml_files(STUDIES)
 
 
 def machines() -> dict[str, Path]:
     """Return the paths of the bundled machine files, by name."""
-    named = _named(MACHINES)
-    return {name: path for name, path in named.items() if name not in EMULATED}
+    name_or_path = _toml_files(MACHINES)
+    return {
+        name: path
+        for name, path in name_or_path.items()
+        if name not in EMULATED_MACHINES
+    }
 
 
-def study_file(named: str | PathLike[str]) -> Path:
+def study_file(name_or_path: str | PathLike[str]) -> Path:
     """Resolve a path, or the name of a bundled study, to a file.
 
     Raises
@@ -41,10 +45,10 @@ def study_file(named: str | PathLike[str]) -> Path:
     ConfigError
         If it is neither a file nor the name of a bundled study.
     """
-    return _file(Path(named), studies(), "studies")
+    return _resolve_file(Path(name_or_path), studies(), "studies")
 
 
-def machine_file(named: str | PathLike[str]) -> Path:
+def machine_file(name_or_path: str | PathLike[str]) -> Path:
     """Resolve a path, or the name of a bundled machine file, to a file.
 
     Raises
@@ -52,14 +56,14 @@ def machine_file(named: str | PathLike[str]) -> Path:
     ConfigError
         If it is neither a file nor the name of a bundled machine file.
     """
-    return _file(Path(named), machines(), "machines")
+    return _resolve_file(Path(name_or_path), machines(), "machines")
 
 
-def _named(folder: Path) -> dict[str, Path]:
+def _toml_files(folder: Path) -> dict[str, Path]:
     return {path.stem: path for path in sorted(folder.glob("*.toml"))}
 
 
-def _file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
+def _resolve_file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
     """Return `path` if it is a file, or else the bundled file with that name."""
     if user_text.exists(path) and not path.is_dir():
         return path
@@ -67,7 +71,7 @@ def _file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
         return shipped[str(path)]
     if path.stem == str(path) or path.stem in shipped:
         raise ConfigError(
-            f"{path} is not a file{nearest(path.stem, shipped)}: give a path, or one "
+            f"{path} is not a file{did_you_mean(path.stem, shipped)}: give a path, or one "
             f"of the {kinds} that come with dsgd-bench: {', '.join(shipped)}"
         )
     return path  # the caller reports the error when it reads the file

@@ -25,21 +25,21 @@ from dsgd_bench.config import (
     study_keys,
     sweep,
 )
-from dsgd_bench.config.checks import check
+from dsgd_bench.config.checks import check_trial
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.config.inputs import with_inputs
-from dsgd_bench.config.machine import load
-from dsgd_bench.config.pinning import pinned
+from dsgd_bench.config.machine import load_toml
+from dsgd_bench.config.pinning import pin_references
 from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
 from dsgd_bench.config.shipped import study_file
-from dsgd_bench.config.study_keys import NETWORK, SECTIONS, STUDY, home
+from dsgd_bench.config.study_keys import NETWORK, SECTIONS, STUDY_TABLE_KEYS, locate_key
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files, user_text
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import KINDS
-from dsgd_bench.spec import strict
-from dsgd_bench.spec.network import NetworkSpec, preset
+from dsgd_bench.spec import schema
+from dsgd_bench.spec.network import NetworkSpec, get_preset
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -66,7 +66,7 @@ __all__ = [
     "SlowdownSpec",
     "Study",
     "Trial",
-    "check",
+    "check_trial",
     "read_study",
 ]
 
@@ -77,7 +77,7 @@ class Exclusion(Struct, frozen=True, forbid_unknown_fields=True):
     when: dict[str, Any]
     reason: Annotated[str, Meta(min_length=1)]
 
-    def covers(self, values: dict[str, Any]) -> bool:
+    def matches(self, values: dict[str, Any]) -> bool:
         """Return whether a trial with these flattened values is excluded."""
         return all(
             name in values and values[name] in wanted
@@ -137,10 +137,10 @@ def read_study(
                 "the study name, which names its results folder, is not valid UTF-8: "
                 "rename the file"
             )
-        written = _tables(source)
-        tables = _overridden(written, changes, path.parent)
+        written = _load_tables(source)
+        tables = _apply_overrides(written, changes, path.parent)
         former = any(map(former_names.are_used, (written, sweep.override({}, changes))))
-        kept, excluded, seed = _trials(tables)
+        kept, excluded, seed = _expand_trials(tables)
         trials = with_inputs(kept)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
@@ -150,7 +150,7 @@ def read_study(
     return Study(name, path, shuffled, tuple(excluded), tables, former)
 
 
-def _overridden(
+def _apply_overrides(
     tables: Table, changes: Sequence[str] | Mapping[str, Any], folder: Path
 ) -> Table:
     """Return the pinned tables of a study in `folder`, with the changes applied."""
@@ -158,20 +158,24 @@ def _overridden(
     tables = former_names.convert(tables)
     tables = former_names.without_overridden_settings(tables, overrides)
     tables = replaced_settings.without_replaced_control(tables, overrides)
-    tables = pinned(sweep.override(tables, changes, former_names.convert), folder)
+    tables = pin_references(
+        sweep.override(tables, changes, former_names.convert), folder
+    )
     return replaced_settings.without_replaced_problem(tables, overrides)
 
 
-def _tables(source: str | PathLike[str] | Mapping[str, Any] | Study) -> Table:
+def _load_tables(source: str | PathLike[str] | Mapping[str, Any] | Study) -> Table:
     """Return the tables of a study given as a file, a mapping or a `Study`."""
     if isinstance(source, Study):
         return source.tables
     return (
-        from_dict.tables(source) if isinstance(source, Mapping) else load(Path(source))
+        from_dict.to_tables(source)
+        if isinstance(source, Mapping)
+        else load_toml(Path(source))
     )
 
 
-def on_ranks(study: Study, ranks: Sequence[int]) -> Study:
+def select_ranks(study: Study, ranks: Sequence[int]) -> Study:
     """Return the study restricted to trials with one of the given rank counts.
 
     Raises
@@ -181,15 +185,15 @@ def on_ranks(study: Study, ranks: Sequence[int]) -> Study:
     """
     kept = tuple(trial for trial in study.trials if trial.ranks in ranks)
     if not kept:
-        known = ", ".join(map(str, sorted({trial.ranks for trial in study.trials})))
-        asked = " or ".join(map(str, ranks))
+        available = ", ".join(map(str, sorted({trial.ranks for trial in study.trials})))
+        requested = " or ".join(map(str, ranks))
         raise ConfigError(
-            f"{study.path}: there is no trial on {asked} ranks: choose from {known}"
+            f"{study.path}: there is no trial on {requested} ranks: choose from {available}"
         )
     return structs.replace(study, trials=kept)
 
 
-def listed(study: Study, path: Path) -> Study:
+def select_listed(study: Study, path: Path) -> Study:
     """Return the study restricted to trials whose id starts a line of the file.
 
     Raises
@@ -226,35 +230,42 @@ def check_measured(study: Study) -> None:
         )
 
 
-def _trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
+def _expand_trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
     """Return the trials, the excluded trials with reasons, and the study's seed."""
     table = dict(table)
-    exclusions = _exclusions(table.pop("exclude", []))
+    exclusions = _read_exclusions(table.pop("exclude", []))
     for name in table:
         tables = (*SECTIONS, NETWORK, "exclude")
-        strict.choose(name, tables, f"the table {name}")
+        schema.check_choice(name, tables, f"the table {name}")
     for name in ("study", "problem", "algorithm"):
         if name not in table:
             raise ConfigError(f"the table {name} is missing: add [{name}]")
-    head = strict.read_table(table["study"], STUDY, "study", home=home)
-    table["study"] = {key: head[key] for key in ("ranks", "budget")}
+    study_table = schema.read_table(
+        table["study"], STUDY_TABLE_KEYS, "study", locate_key=locate_key
+    )
+    table["study"] = {key: study_table[key] for key in ("ranks", "budget")}
     kept: dict[str, Trial] = {}
-    left_out: dict[str, tuple[Trial, str]] = {}
-    for single in _combinations(table, head["zip"], head["repeats"]):
-        first, checked = _trial(single, repeat=0, seed=head["seed"]), False
-        for repeat in range(head["repeats"]):
-            trial = structs.replace(first, repeat=repeat, seed=head["seed"] + repeat)
+    excluded: dict[str, tuple[Trial, str]] = {}
+    for combination in _combinations(table, study_table["zip"], study_table["repeats"]):
+        first, checked = (
+            _build_trial(combination, repeat=0, seed=study_table["seed"]),
+            False,
+        )
+        for repeat in range(study_table["repeats"]):
+            trial = structs.replace(
+                first, repeat=repeat, seed=study_table["seed"] + repeat
+            )
             values = trial.flat() if exclusions else {}
             if exclusions:
                 spec = trial.algorithm
                 values = renamed_settings.former_trial_values(values) | values
-                values |= former_settings.flat(spec.kind, spec.settings)
-            reasons = [e.reason for e in exclusions if e.covers(values)]
+                values |= former_settings.flat_switches(spec.kind, spec.settings)
+            reasons = [e.reason for e in exclusions if e.matches(values)]
             if reasons:
-                left_out[trial_id(trial)] = (trial, reasons[0])
+                excluded[trial_id(trial)] = (trial, reasons[0])
                 continue
             if not checked:  # the result is the same for all repeats
-                check(trial)
+                check_trial(trial)
                 facts = evaluate_plugin_facts(trial)
                 first = structs.replace(first, plugin_facts=facts)
                 trial = structs.replace(trial, plugin_facts=facts)
@@ -262,98 +273,102 @@ def _trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
             kept[trial_id(trial)] = trial
     if not kept:
         raise ConfigError("exclude matches every trial: narrow its conditions")
-    return list(kept.values()), list(left_out.values()), head["seed"]
+    return list(kept.values()), list(excluded.values()), study_table["seed"]
 
 
-def _exclusions(tables: Any) -> list[Exclusion]:
+def _read_exclusions(tables: Any) -> list[Exclusion]:
     """Read [[exclude]], turning each value of `when` into a tuple of alternatives."""
     if not isinstance(tables, list):
         raise ConfigError("exclude must be a list of tables: write [[exclude]]")
-    known = study_keys.known() | former_settings.keys()
+    known = study_keys.all_keys() | former_settings.switch_keys()
     for old, new in renamed_settings.ALGORITHM_SETTINGS.items():
         known[f"algorithm.{old}"] = known[f"algorithm.{new}"]
-    found = []
+    exclusions = []
     for table in tables:
-        read = strict.read_table(table, strict.keys_of(Exclusion), "exclude")
+        fields = schema.read_table(table, schema.keys_of(Exclusion), "exclude")
         when = {}
-        for path, value in sweep.leaves(read["when"]):
+        for path, value in sweep.leaves(fields["when"]):
             name = renamed_settings.current_key(".".join(path).removeprefix("study."))
-            strict.choose(name, known, f"exclude.when: the key {name}")
+            schema.check_choice(name, known, f"exclude.when: the key {name}")
             type_ = known[name][0]
-            several = sweep.is_swept(value, strict.is_list(type_))
-            values = former_names.exclusion_values(name, value if several else [value])
+            is_sweep = sweep.is_swept(value, schema.is_list(type_))
+            values = former_names.exclusion_values(name, value if is_sweep else [value])
             if name in when:
                 raise ConfigError(f"exclude.when gives {name} twice: remove one")
             when[name] = tuple(
-                strict.read_value(item, type_, f"exclude.when: {name}")
+                schema.read_value(item, type_, f"exclude.when: {name}")
                 for item in values
             )
-        found.append(Exclusion(when, read["reason"]))
-    return found
+        exclusions.append(Exclusion(when, fields["reason"]))
+    return exclusions
 
 
 def _combinations(
     table: Table, zips: Sequence[Sequence[str]], repeats: int
 ) -> Iterator[Table]:
     """Yield one table per configuration, with all alternatives and sweeps expanded."""
-    sweep.check_count(sweep.how_many(table), "its lists of tables")
-    choices = [_with_own_optimizer(choice) for choice in sweep.alternatives(table)]
+    sweep.check_count(sweep.count_alternatives(table), "its lists of tables")
+    choices = [
+        _merge_algorithm_optimizer(choice) for choice in sweep.alternatives(table)
+    ]
     swept = [sweep.axes(choice, _takes_list) for choice in choices]
     paths = {path for axes in swept for path in axes}
     groups = [
-        [former_names.zipped_path(_path(name), paths) for name in names]
+        [former_names.zipped_path(_key_path(name), paths) for name in names]
         for names in zips
     ]
     sweep.check_zips(groups, paths)
-    columns = [sweep.columns(axes, groups) for axes in swept]
-    counted = sum(math.prod(map(len, each)) for each in columns)
+    columns = [sweep.dimensions(axes, groups) for axes in swept]
+    count = sum(math.prod(map(len, dimensions)) for dimensions in columns)
     names = sorted({".".join(path) for axes in swept for path in axes})
     sources = [*names[:8], *["..."][: len(names) > 8], f"study.repeats = {repeats}"]
-    sweep.check_count(counted * repeats, ", ".join(sources))
-    for choice, each in zip(choices, columns, strict=True):
-        yield from sweep.expand(choice, each)
+    sweep.check_count(count * repeats, ", ".join(sources))
+    for choice, dimensions in zip(choices, columns, strict=True):
+        yield from sweep.expand(choice, dimensions)
 
 
-def _path(name: str) -> sweep.Path:
+def _key_path(name: str) -> sweep.KeyPath:
     """Return the key path of a dotted name, in which ``study.`` is optional."""
     path = tuple(name.split("."))
     return ("study", *path) if path[0] in ("ranks", "budget") else path
 
 
-def _takes_list(path: sweep.Path, table: Table) -> bool:
+def _takes_list(path: sweep.KeyPath, table: Table) -> bool:
     """Return whether the key at `path` has a list type."""
     section = table[path[0]]
     sections = (*SECTIONS, NETWORK)
     if path[0] not in sections or not isinstance(section, dict):
         return False
     kind = section.get("kind")
-    keys = study_keys.keys(path[0], kind if isinstance(kind, list) else [kind])
+    keys = study_keys.section_keys(path[0], kind if isinstance(kind, list) else [kind])
     for key in path[1:-1]:
-        if key not in keys or not strict.is_struct(keys[key][0]):
+        if key not in keys or not schema.is_struct(keys[key][0]):
             return False
-        keys = strict.keys_of(keys[key][0])
-    return path[-1] in keys and strict.is_list(keys[path[-1]][0])
+        keys = schema.keys_of(keys[key][0])
+    return path[-1] in keys and schema.is_list(keys[path[-1]][0])
 
 
-def _with_own_optimizer(table: Table) -> Table:
+def _merge_algorithm_optimizer(table: Table) -> Table:
     """Return the table with ``algorithm.optimizer`` merged into ``optimizer``."""
     algorithm = table["algorithm"]
     if not isinstance(algorithm, dict) or "optimizer" not in algorithm:
         return table
-    general, own = table.get("optimizer", {}), algorithm["optimizer"]
-    for name, value in (("optimizer", general), ("algorithm.optimizer", own)):
+    general, specific = table.get("optimizer", {}), algorithm["optimizer"]
+    for name, value in (("optimizer", general), ("algorithm.optimizer", specific)):
         if not isinstance(value, dict):
-            raise ConfigError(f"{name} is {strict.show(value)} but must be a table")
+            raise ConfigError(
+                f"{name} is {schema.format_value(value)} but must be a table"
+            )
     algorithm = {key: algorithm[key] for key in algorithm if key != "optimizer"}
-    return {**table, "algorithm": algorithm, "optimizer": {**general, **own}}
+    return {**table, "algorithm": algorithm, "optimizer": {**general, **specific}}
 
 
-def _trial(table: Table, *, repeat: int, seed: int) -> Trial:
+def _build_trial(table: Table, *, repeat: int, seed: int) -> Trial:
     """Build a trial from a table, validating all values and filling in defaults."""
-    values = {name: _section(name, table.get(name, {})) for name in SECTIONS}
+    values = {name: _read_section(name, table.get(name, {})) for name in SECTIONS}
     slowdown = table.get("slowdown", {})
-    counting = KINDS[slowdown.get("kind", "none")].settings
-    if "factor" in counting and "factor" not in slowdown:
+    slowdown_keys = KINDS[slowdown.get("kind", "none")].settings
+    if "factor" in slowdown_keys and "factor" not in slowdown:
         raise ConfigError("the key slowdown.factor is missing: set it to 1 or more")
     del values["algorithm"]["optimizer"]
     target = values["measure"].pop("target")
@@ -361,54 +376,60 @@ def _trial(table: Table, *, repeat: int, seed: int) -> Trial:
         **values["study"],
         seed=seed,
         repeat=repeat,
-        algorithm=_algorithm(values["algorithm"]),
+        algorithm=_build_algorithm(values["algorithm"]),
         problem=_with_settings(ProblemSpec, values["problem"]),
         measure=MeasureSpec(target.loss, target.accuracy, **values["measure"]),
         optimizer=OptimizerSpec(**values["optimizer"]),
         compute=ComputeSpec(**values["compute"]),
         slowdown=SlowdownSpec(**values["slowdown"]),
-        network=_network(table[NETWORK]) if NETWORK in table else None,
+        network=_read_network(table[NETWORK]) if NETWORK in table else None,
     )
-    return structs.replace(trial, sources=loader.used(trial.flat().values()))
+    return structs.replace(trial, sources=loader.sources_used_by(trial.flat().values()))
 
 
-def _algorithm(values: dict[str, Any]) -> AlgorithmSpec:
+def _build_algorithm(values: dict[str, Any]) -> AlgorithmSpec:
     """Return the algorithm with its settings and its current `rule`."""
     spec: AlgorithmSpec = _with_settings(AlgorithmSpec, values)
     return structs.replace(spec, rule=ALGORITHMS[spec.kind].rule)
 
 
-def _network(table: Any) -> NetworkSpec:
+def _read_network(table: Any) -> NetworkSpec:
     """Read a [network] table, whose keys override the preset that it names."""
     if isinstance(table, dict) and "preset" in table:
-        name = strict.read_value(table["preset"], str, "network.preset")
-        stored = msgspec.to_builtins(preset(name))
+        name = schema.read_value(table["preset"], str, "network.preset")
+        stored = msgspec.to_builtins(get_preset(name))
         base = renamed_settings.current_tables(stored, prefix=f"{NETWORK}.")
-        given = {key: value for key, value in table.items() if key != "preset"}
-        table = sweep.merged(base, given)
-    keys = strict.keys_of(NetworkSpec)
-    return NetworkSpec(**strict.read_table(table, keys, NETWORK))
+        overrides = {key: value for key, value in table.items() if key != "preset"}
+        table = sweep.merge(base, overrides)
+    keys = schema.keys_of(NetworkSpec)
+    return NetworkSpec(**schema.read_table(table, keys, NETWORK))
 
 
-def _section(name: str, table: Any) -> dict[str, Any]:
+def _read_section(name: str, table: Any) -> dict[str, Any]:
     """Read and validate one section of a trial."""
     if name not in ("problem", "algorithm") or not isinstance(table, dict):
-        return strict.read_table(table, study_keys.keys(name, []), name, home=home)
-    given = {key: table[key] for key in table if key == "kind"}
-    kind = strict.read_table(given, {"kind": study_keys.keys(name, [])["kind"]}, name)[
-        "kind"
-    ]
+        return schema.read_table(
+            table, study_keys.section_keys(name, []), name, locate_key=locate_key
+        )
+    kind_table = {key: table[key] for key in table if key == "kind"}
+    kind = schema.read_table(
+        kind_table, {"kind": study_keys.section_keys(name, [])["kind"]}, name
+    )["kind"]
     if name == "algorithm":
         _, table = renamed_settings.current_algorithm(kind, table)
-        table = former_settings.converted(kind, table)
-    return strict.read_table(
-        table, study_keys.keys(name, [kind]), name, kind=kind, home=home
+        table = former_settings.convert_table(kind, table)
+    return schema.read_table(
+        table,
+        study_keys.section_keys(name, [kind]),
+        name,
+        kind=kind,
+        locate_key=locate_key,
     )
 
 
 def _with_settings(struct: type[Any], values: dict[str, Any]) -> Any:
     """Build a struct, putting the values that are not fields into its `settings`."""
-    fields = strict.keys_of(struct)
+    fields = schema.keys_of(struct)
     settings = {key: value for key, value in values.items() if key not in fields}
-    own = {key: value for key, value in values.items() if key in fields}
-    return struct(**own, settings=settings)
+    field_values = {key: value for key, value in values.items() if key in fields}
+    return struct(**field_values, settings=settings)

@@ -9,25 +9,25 @@ from typing import Any
 from msgspec import Struct
 
 from dsgd_bench import algorithms, graphs, problems
-from dsgd_bench.plugins.registry import Offers
+from dsgd_bench.plugins.registry import Registry
 from dsgd_bench.spec.network import PRESETS, NetworkSpec
 from dsgd_bench.spec.ranges import (
-    AnyNumber,
+    FiniteFloat,
     FirstSeed,
+    Fraction,
     GraphName,
-    Index,
-    Ranks,
-    Repeats,
+    NonNegativeInt,
+    RankCount,
+    RepeatCount,
     Seed,
-    Share,
 )
-from dsgd_bench.spec.strict import (
+from dsgd_bench.spec.schema import (
     REQUIRED,
     Keys,
     is_struct,
     keys_of,
     one_of,
-    one_of_or_own,
+    one_of_or_plugin,
 )
 from dsgd_bench.spec.trial import (
     BudgetSpec,
@@ -39,33 +39,33 @@ from dsgd_bench.spec.trial import (
 )
 
 
-class Target(Struct, frozen=True, forbid_unknown_fields=True):
+class TargetTable(Struct, frozen=True, forbid_unknown_fields=True):
     """The ``measure.target`` table of a study file."""
 
-    loss: AnyNumber | None = None
-    accuracy: Share | None = None
+    loss: FiniteFloat | None = None
+    accuracy: Fraction | None = None
 
 
-STUDY: Keys = {
+STUDY_TABLE_KEYS: Keys = {
     "ranks": (Any, REQUIRED),
     "budget": (Any, REQUIRED),
-    "repeats": (Repeats, 1),
+    "repeats": (RepeatCount, 1),
     "seed": (FirstSeed, 0),
     "zip": (tuple[tuple[str, ...], ...], ()),
 }
 """Keys of [study]. ``ranks`` and ``budget`` can be swept and are read per trial."""
 
-PLAIN: dict[str, type[Struct]] = {
+STRUCT_SECTIONS: dict[str, type[Struct]] = {
     "optimizer": OptimizerSpec,
     "compute": ComputeSpec,
     "slowdown": SlowdownSpec,
 }
 """Tables that map directly to a struct."""
 
-SECTIONS = ("study", "problem", "algorithm", *PLAIN, "measure")
+SECTIONS = ("study", "problem", "algorithm", *STRUCT_SECTIONS, "measure")
 """Tables that describe every trial."""
 
-KINDS: Mapping[str, Offers[Any]] = {
+SECTION_REGISTRIES: Mapping[str, Registry[Any]] = {
     "problem": problems.PROBLEMS,
     "algorithm": algorithms.ALGORITHMS,
 }
@@ -74,24 +74,26 @@ KINDS: Mapping[str, Offers[Any]] = {
 NETWORK = "network"
 """Name of the table that is present only in simulated studies."""
 
-GRAPH = {
-    needless: one_of_or_own(graphs.GRAPHS, arguments=True, empty=needless)
+GRAPH_TYPES = {
+    needless: one_of_or_plugin(graphs.GRAPHS, arguments=True, empty=needless)
     for needless in (False, True)
 }
 """Type of a graph setting, keyed by whether the setting may be empty."""
 
 
-def settings(section: str, kind: str) -> Keys:
+def kind_settings(section: str, kind: str) -> Keys:
     """Return the settings of a kind of ``algorithm`` or ``problem``."""
     if section == "problem":
         return problems.settings(kind)
     return {
-        key: (GRAPH[default == ""], default) if type_ == GraphName else (type_, default)
+        key: (GRAPH_TYPES[default == ""], default)
+        if type_ == GraphName
+        else (type_, default)
         for key, (type_, default) in algorithms.ALGORITHMS[kind].settings.items()
     }
 
 
-def keys(section: str, kinds: Iterable[Any]) -> Keys:
+def section_keys(section: str, kinds: Iterable[Any]) -> Keys:
     """Return the keys of one table of a trial.
 
     Parameters
@@ -103,52 +105,52 @@ def keys(section: str, kinds: Iterable[Any]) -> Keys:
         are ignored, as is this argument for other tables. A setting whose type differs
         between the kinds accepts any type.
     """
-    if section in PLAIN:
-        return keys_of(PLAIN[section])
+    if section in STRUCT_SECTIONS:
+        return keys_of(STRUCT_SECTIONS[section])
     if section == NETWORK:
         return {"preset": (one_of(["", *PRESETS]), ""), **keys_of(NetworkSpec)}
     if section == "study":
-        return {"ranks": (Ranks, REQUIRED), "budget": (BudgetSpec, REQUIRED)}
+        return {"ranks": (RankCount, REQUIRED), "budget": (BudgetSpec, REQUIRED)}
     if section == "measure":
-        own = keys_of(MeasureSpec)
-        del own["target_loss"], own["target_accuracy"]
-        return {"target": (Target, Target()), **own}
-    known = KINDS[section]
-    found: Keys = {"kind": (one_of_or_own(known), REQUIRED)}
+        fields = keys_of(MeasureSpec)
+        del fields["target_loss"], fields["target_accuracy"]
+        return {"target": (TargetTable, TargetTable()), **fields}
+    registry = SECTION_REGISTRIES[section]
+    schema: Keys = {"kind": (one_of_or_plugin(registry), REQUIRED)}
     if section == "problem":
-        own = keys_of(ProblemSpec)
-        found |= {key: own[key] for key in ("batch", "dtype", "shards")}
+        fields = keys_of(ProblemSpec)
+        schema |= {key: fields[key] for key in ("batch", "dtype", "shards")}
     else:
-        found["optimizer"] = (dict[str, Any], {})
+        schema["optimizer"] = (dict[str, Any], {})
     for kind in kinds:
-        more = settings(section, str(kind)) if str(kind) in known else {}
-        for key, (type_, default) in more.items():
-            same = found.get(key, (type_,))[0] == type_
-            found[key] = (type_ if same else Any, default)
-    return found
+        kind_keys = kind_settings(section, str(kind)) if str(kind) in registry else {}
+        for key, (type_, default) in kind_keys.items():
+            same_type = schema.get(key, (type_,))[0] == type_
+            schema[key] = (type_ if same_type else Any, default)
+    return schema
 
 
-def known() -> Keys:
+def all_keys() -> Keys:
     """Return the type and default of every trial key, by dotted name."""
-    found: Keys = {"repeat": (Index, 0), "seed": (Seed, 0)}
+    schema: Keys = {"repeat": (NonNegativeInt, 0), "seed": (Seed, 0)}
 
     def add(table: Keys, prefix: str) -> None:
         for key, (type_, default) in table.items():
             if is_struct(type_):
                 add(keys_of(type_), f"{prefix}{key}.")
             else:
-                found[prefix + key] = (type_, default)
+                schema[prefix + key] = (type_, default)
 
     for section in (*SECTIONS, NETWORK):
-        kinds = KINDS.get(section, ())
-        add(keys(section, kinds), "" if section == "study" else f"{section}.")
-    del found["algorithm.optimizer"], found["network.preset"]
-    return found
+        kinds = SECTION_REGISTRIES.get(section, ())
+        add(section_keys(section, kinds), "" if section == "study" else f"{section}.")
+    del schema["algorithm.optimizer"], schema["network.preset"]
+    return schema
 
 
-def home(key: str) -> str:
+def locate_key(key: str) -> str:
     """Return the full dotted name of a misplaced key; empty unless it is unique."""
-    full = [f"study.{name}" if "." not in name else name for name in known()]
+    full = [f"study.{name}" if "." not in name else name for name in all_keys()]
     full += ["study.repeats", "study.zip", "study.budget"]
     names = [name for name in full if name.split(".")[-1] == key]
     return names[0] if len(names) == 1 else ""

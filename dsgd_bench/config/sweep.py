@@ -15,27 +15,29 @@ from typing import Any
 from dsgd_bench.config import from_dict
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
-from dsgd_bench.spec.ranges import MOST_TRIALS
-from dsgd_bench.spec.strict import SHOWN
+from dsgd_bench.spec.ranges import MAX_TRIALS
+from dsgd_bench.spec.schema import MAX_SHOWN_CHARS
 
 Table = dict[str, Any]
-Path = tuple[str, ...]
+KeyPath = tuple[str, ...]
 """Key path of a value in nested tables, such as ``("problem", "shards", "alpha")``."""
 
-Column = list[list[tuple[Path, Any]]]
+Dimension = list[list[tuple[KeyPath, Any]]]
 """One sweep dimension: for each position, the (path, value) pairs of its keys."""
 
 
-def leaves(table: Table, above: Path = ()) -> Iterator[tuple[Path, Any]]:
+def leaves(table: Table, prefix: KeyPath = ()) -> Iterator[tuple[KeyPath, Any]]:
     """Yield every value that is not itself a table, with its path."""
     for key, value in table.items():
         if isinstance(value, dict):
-            yield from leaves(value, (*above, key))
+            yield from leaves(value, (*prefix, key))
         else:
-            yield (*above, key), value
+            yield (*prefix, key), value
 
 
-WORD = re.compile(r"(^[^=]+=\s*)(?!(?:true|false|inf|nan)$)([A-Za-z~./][\w~./:@-]*)$")
+UNQUOTED_ASSIGNMENT = re.compile(
+    r"(^[^=]+=\s*)(?!(?:true|false|inf|nan)$)([A-Za-z~./][\w~./:@-]*)$"
+)
 """An assignment of an unquoted name or path that is not a TOML literal."""
 
 
@@ -57,34 +59,34 @@ def override(
         If a change is not a TOML assignment.
     """
     if isinstance(changes, Mapping):
-        for name, value in from_dict.tables(changes).items():
+        for name, value in from_dict.to_tables(changes).items():
             keys = reversed(name.split("."))
             nested = reduce(lambda inner, key: {key: inner}, keys, value)
-            table = merged(table, convert(nested))
+            table = merge(table, convert(nested))
         return table
     for change in map(str, [changes] if isinstance(changes, str) else changes):
         try:
-            nested = user_text.parse_toml(WORD.sub(r'\1"\2"', change))
+            nested = user_text.parse_toml(UNQUOTED_ASSIGNMENT.sub(r'\1"\2"', change))
         except ConfigError as error:
             raise ConfigError(
-                f"the override {change[:SHOWN]} {error}; write TABLE.KEY=VALUE with a "
+                f"the override {change[:MAX_SHOWN_CHARS]} {error}; write TABLE.KEY=VALUE with a "
                 "TOML value, and put strings in double quotes"
             ) from None
-        table = merged(table, convert(nested))
+        table = merge(table, convert(nested))
     return table
 
 
-def merged(old: Any, new: Any) -> Any:
+def merge(old: Any, new: Any) -> Any:
     """Merge `new` recursively into `old`, or into each table of a list of tables."""
     if isinstance(new, dict) and isinstance(old, dict):
-        changed = {key: merged(old.get(key), value) for key, value in new.items()}
+        changed = {key: merge(old.get(key), value) for key, value in new.items()}
         return {**old, **changed}
-    if isinstance(new, dict) and _is_tables(old):
-        return [merged(item, new) for item in old]
+    if isinstance(new, dict) and _is_table_list(old):
+        return [merge(item, new) for item in old]
     return new
 
 
-def _is_tables(value: Any) -> bool:
+def _is_table_list(value: Any) -> bool:
     """Return whether `value` is a non-empty list of tables."""
     tables = isinstance(value, list) and all(isinstance(item, dict) for item in value)
     return tables and bool(value)
@@ -92,7 +94,7 @@ def _is_tables(value: Any) -> bool:
 
 def alternatives(value: Any) -> list[Any]:
     """Return every choice of one table from each list of tables, at any depth."""
-    if _is_tables(value):
+    if _is_table_list(value):
         return [choice for item in value for choice in alternatives(item)]
     if isinstance(value, dict):
         choices = itertools.product(*(alternatives(item) for item in value.values()))
@@ -100,39 +102,41 @@ def alternatives(value: Any) -> list[Any]:
     return [value]
 
 
-def how_many(value: Any) -> int:
+def count_alternatives(value: Any) -> int:
     """Return the number of `alternatives` without generating them."""
-    if _is_tables(value):
-        return sum(map(how_many, value))
+    if _is_table_list(value):
+        return sum(map(count_alternatives, value))
     if isinstance(value, dict):
-        return math.prod(map(how_many, value.values()))
+        return math.prod(map(count_alternatives, value.values()))
     return 1
 
 
-def check_count(trials: int, of: str) -> None:
+def check_count(trials: int, sources: str) -> None:
     """Reject a study with too many trials, before they are generated.
 
     Parameters
     ----------
     trials : int
         The number of trials.
-    of : str
+    sources : str
         The keys or tables that produce them, for the error message.
 
     Raises
     ------
     ConfigError
-        If there are more than `MOST_TRIALS`.
+        If there are more than `MAX_TRIALS`.
     """
-    if trials > MOST_TRIALS:
-        said = f"{trials:,}" if trials < 10**15 else "more than 10^15"
+    if trials > MAX_TRIALS:
+        count = f"{trials:,}" if trials < 10**15 else "more than 10^15"
         raise ConfigError(
-            f"the study has {said} trials (including excluded ones) from {of}, but the "
-            f"limit is {MOST_TRIALS:,}: sweep fewer values, or split the study"
+            f"the study has {count} trials (including excluded ones) from {sources}, but the "
+            f"limit is {MAX_TRIALS:,}: sweep fewer values, or split the study"
         )
 
 
-def axes(table: Table, is_list: Callable[[Path, Table], bool]) -> dict[Path, list[Any]]:
+def axes(
+    table: Table, is_list: Callable[[KeyPath, Table], bool]
+) -> dict[KeyPath, list[Any]]:
     """Return the swept keys of a table and the values each takes.
 
     Parameters
@@ -148,14 +152,14 @@ def axes(table: Table, is_list: Callable[[Path, Table], bool]) -> dict[Path, lis
     ConfigError
         If a swept list is empty.
     """
-    found = {}
+    swept = {}
     for path, value in leaves(table):
         if not is_swept(value, isinstance(value, list) and is_list(path, table)):
             continue
         if not value:
             raise ConfigError(f"{'.'.join(path)} is an empty list: give it a value")
-        found[path] = value
-    return found
+        swept[path] = value
+    return swept
 
 
 def is_swept(value: Any, takes_list: bool) -> bool:
@@ -165,7 +169,7 @@ def is_swept(value: Any, takes_list: bool) -> bool:
     return bool(value) and all(isinstance(item, list) for item in value)
 
 
-def check_zips(groups: Sequence[Sequence[Path]], swept: set[Path]) -> None:
+def check_zips(groups: Sequence[Sequence[KeyPath]], swept: set[KeyPath]) -> None:
     """Check that every zipped key is swept and is zipped only once.
 
     Raises
@@ -187,9 +191,9 @@ def check_zips(groups: Sequence[Sequence[Path]], swept: set[Path]) -> None:
             )
 
 
-def columns(
-    swept: dict[Path, list[Any]], groups: Sequence[Sequence[Path]]
-) -> list[Column]:
+def dimensions(
+    swept: dict[KeyPath, list[Any]], groups: Sequence[Sequence[KeyPath]]
+) -> list[Dimension]:
     """Return the sweep dimensions: one per zip group and one per other swept key.
 
     Parameters
@@ -206,20 +210,20 @@ def columns(
     """
     zipped = [[path for path in group if path in swept] for group in groups]
     single = [[path] for path in swept if not any(path in group for group in zipped)]
-    return [_column(group, swept) for group in zipped + single if group]
+    return [_zip_dimension(group, swept) for group in zipped + single if group]
 
 
-def expand(table: Table, columns: Sequence[Column]) -> Iterator[Table]:
+def expand(table: Table, sweep_dimensions: Sequence[Dimension]) -> Iterator[Table]:
     """Yield one table per combination of the swept values.
 
     Parameters
     ----------
     table : dict
         A table that contains no lists of tables.
-    columns : sequence of Column
-        The `columns` of its `axes`.
+    sweep_dimensions : sequence of Dimension
+        The `sweep_dimensions` of its `axes`.
     """
-    for combination in itertools.product(*columns):
+    for combination in itertools.product(*sweep_dimensions):
         result = copy.deepcopy(table)
         for path, value in itertools.chain(*combination):
             inner = result
@@ -229,13 +233,13 @@ def expand(table: Table, columns: Sequence[Column]) -> Iterator[Table]:
         yield result
 
 
-def _column(group: list[Path], swept: dict[Path, list[Any]]) -> Column:
+def _zip_dimension(group: list[KeyPath], swept: dict[KeyPath, list[Any]]) -> Dimension:
     """Return the (path, value) pairs of a group of zipped keys at each position."""
     lengths = {".".join(path): len(swept[path]) for path in group}
     if len(set(lengths.values())) > 1:
-        said = ", ".join(f"{name} has {count}" for name, count in lengths.items())
+        counts = ", ".join(f"{name} has {count}" for name, count in lengths.items())
         raise ConfigError(
-            f"study.zip needs keys with the same number of values, but {said}: make "
+            f"study.zip needs keys with the same number of values, but {counts}: make "
             "the lists the same length"
         )
     return [

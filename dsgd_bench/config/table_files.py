@@ -34,8 +34,8 @@ def resolve(value: str, folder: Path | None, key: str) -> str | list[str]:
     """
     table, name = key.split(".")[-2:]
     layout = LAYOUTS[table, name]
-    beside = (folder or Path()) / value
-    path = beside if user_text.exists(beside) else Path(value)
+    in_study_folder = (folder or Path()) / value
+    path = in_study_folder if user_text.exists(in_study_folder) else Path(value)
     if "," in value and not user_text.exists(path):
         if layout is table_layouts.SPEEDS:
             _reject_timestamp(value, key)
@@ -49,7 +49,10 @@ def resolve(value: str, folder: Path | None, key: str) -> str | list[str]:
 def _reject_timestamp(row: str, key: str) -> None:
     """Reject a Unix timestamp; the slowdown itself must accept them in old trials."""
     with suppress(ValueError):  # the slowdown reports malformed rows
-        if float(row.partition(",")[0].replace(" ", "")) > table_layouts.LATEST_SECONDS:
+        if (
+            float(row.partition(",")[0].replace(" ", ""))
+            > table_layouts.MAX_TIME_SECONDS
+        ):
             raise ConfigError(
                 f'{key} has "{row[: user_table.MAX_QUOTED_CHARACTERS]}": write '
                 f"{table_layouts.SECONDS.expected}"

@@ -8,13 +8,13 @@ from dsgd_bench.spec.input_file import INPUT_KEYS
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
 
-UNWRITTEN = ("algorithm.rule", "repeat", "links", *INPUT_KEYS)
+DERIVED_SETTINGS = ("algorithm.rule", "repeat", "links", *INPUT_KEYS)
 """Settings that are derived from the study or the machine and are never written."""
-OF_STUDY = ("ranks", "seed", "budget")
+STUDY_TABLE_SETTINGS = ("ranks", "seed", "budget")
 """Settings that belong in the ``study`` table."""
 
 
-def text(settings: Mapping[str, Any]) -> str:
+def format_study(settings: Mapping[str, Any]) -> str:
     """Return the text of a study file for one trial, omitting default values.
 
     Parameters
@@ -23,16 +23,20 @@ def text(settings: Mapping[str, Any]) -> str:
         The trial's values, keyed by dotted names as in `Trial.flat`.
     """
     tables: dict[str, list[str]] = {"study": []}
-    usual = _defaults(simulated="network.name" in settings)
-    if settings["slowdown.kind"] != usual["slowdown.kind"]:
-        usual.pop("slowdown.factor")  # a slowdown must state its factor explicitly
+    defaults = _defaults(simulated="network.name" in settings)
+    if settings["slowdown.kind"] != defaults["slowdown.kind"]:
+        defaults.pop("slowdown.factor")  # a slowdown must state its factor explicitly
     for name, value in settings.items():
-        if value is None or name in UNWRITTEN or usual.get(name, ...) == value:
+        if (
+            value is None
+            or name in DERIVED_SETTINGS
+            or defaults.get(name, ...) == value
+        ):
             continue
         table, _, key = name.partition(".")
-        if table in OF_STUDY:
+        if table in STUDY_TABLE_SETTINGS:
             table, key = "study", name
-        tables.setdefault(table, []).append(f"{key} = {_value(value)}")
+        tables.setdefault(table, []).append(f"{key} = {_format_value(value)}")
     return "\n\n".join(
         "\n".join([f"[{table}]", *lines]) for table, lines in tables.items()
     )
@@ -40,21 +44,24 @@ def text(settings: Mapping[str, Any]) -> str:
 
 def _defaults(*, simulated: bool) -> dict[str, Any]:
     """Return the default settings of a trial, by dotted name."""
-    nothing = Trial(
+    default_trial = Trial(
         ranks=1,
         algorithm=AlgorithmSpec(""),
         problem=ProblemSpec(""),
         budget=BudgetSpec(),
         network=NetworkSpec() if simulated else None,
     )
-    written = ("ranks", "network.name")  # without a [network] it would be measured
-    return {k: v for k, v in nothing.flat().items() if k not in written}
+    always_written = (
+        "ranks",
+        "network.name",
+    )  # without a [network] it would be measured
+    return {k: v for k, v in default_trial.flat().items() if k not in always_written}
 
 
-def _value(value: Any) -> str:
+def _format_value(value: Any) -> str:
     """Format a value as TOML, which matches JSON for all trial values except floats."""
     if isinstance(value, tuple):
-        return f"[{', '.join(map(_value, value))}]"
+        return f"[{', '.join(map(_format_value, value))}]"
     if isinstance(value, float):
         return repr(value)
     return json.dumps(value, ensure_ascii=False)

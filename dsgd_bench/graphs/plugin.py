@@ -28,7 +28,7 @@ def adapt_plugin(name: str, build: Any) -> Callable[..., Graph]:
     """
     if not callable(build):
         raise ConfigError(
-            f"{loader.place_of(name)}: {name.partition('@')[0]} is a "
+            f"{loader.location_of(name)}: {name.partition('@')[0]} is a "
             f"{type(build).__name__}, not a graph: write a function of the number of "
             "ranks"
         )
@@ -48,7 +48,7 @@ def adapt_plugin(name: str, build: Any) -> Callable[..., Graph]:
             raise
         except Exception as error:  # plug-in code can raise anything
             raise ConfigError(
-                f"fails with {loader.said(error)}: fix the plug-in"
+                f"fails with {loader.describe_exception(error)}: fix the plug-in"
             ) from error
 
     return graph

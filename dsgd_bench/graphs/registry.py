@@ -10,9 +10,9 @@ from dsgd_bench.graphs.base import Graph
 from dsgd_bench.graphs.plugin import adapt_plugin
 from dsgd_bench.io import input_files
 from dsgd_bench.plugins import loader
-from dsgd_bench.plugins.registry import Offers
+from dsgd_bench.plugins.registry import Registry
 
-GRAPHS = Offers[Callable[..., Graph]](
+GRAPHS = Registry[Callable[..., Graph]](
     "dsgd_bench.graphs",
     {
         "ring": "deterministic.ring",
@@ -80,7 +80,7 @@ def make(name: str, size: int) -> Graph:
             f"write {usage(base)}"
         )
     try:
-        if base != "file" and not loader.is_known(base):
+        if base != "file" and not loader.is_trusted(base):
             return _build_cached(name, size)  # connected by construction
         resolved = input_files.apply_redirects(
             [":".join(arguments)] if base == "file" else arguments

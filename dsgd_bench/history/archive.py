@@ -297,7 +297,7 @@ def _decode_string_map(text: str) -> dict[str, str]:
 
 def _to_run_metrics(record: sqlite3.Row) -> RunMetrics:
     """Convert a database record to a `RunMetrics`, like one read from a trace."""
-    trial = identity.today(Trial.from_json(record["trial"]))
+    trial = identity.with_current_settings(Trial.from_json(record["trial"]))
     provenance = _decode_string_map(record["provenance"])
     info = trial_info(trial, record["study"], record["links"])
     if config_id := provenance.pop(ORIGINAL_CONFIG_KEY, ""):

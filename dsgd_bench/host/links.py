@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from dsgd_bench.host import identity
 from dsgd_bench.host.provenance_lookup import find_value
 from dsgd_bench.spec.machine import ETHERNET_MTU
-from dsgd_bench.spec.strict import exact, nearly
+from dsgd_bench.spec.schema import format_exact, format_rounded
 
 Floats = NDArray[np.float64]
 
@@ -136,5 +136,5 @@ def _rate(bits: float) -> str:
     """Format a bandwidth with a suitable unit, such as "200 Mbit/s"."""
     for size, name in PREFIXES:
         if bits >= size:
-            return f"{nearly(bits / size)} {name}"
-    return f"{exact(bits)} bit/s"
+            return f"{format_rounded(bits / size)} {name}"
+    return f"{format_exact(bits)} bit/s"

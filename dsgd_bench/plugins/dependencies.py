@@ -21,9 +21,13 @@ MAX_INSTALLED_FILES = 200
 """An installed package with more Python files is a library, even a plug-in's own."""
 
 
-def extra_folder(place: str, text: str) -> Path | None:
+def extra_folder(location: str, text: str) -> Path | None:
     """Return the folder of a plug-in file that may add it to `sys.path` itself."""
-    return Path(place).parent if place.endswith(".py") and "sys.path" in text else None
+    return (
+        Path(location).parent
+        if location.endswith(".py") and "sys.path" in text
+        else None
+    )
 
 
 def find_module(name: str, extra: Path | None = None) -> Path | None:
@@ -64,30 +68,30 @@ def module_hash(path: Path | None) -> str:
         return ""
 
 
-def user_modules(place: str, text: str) -> dict[str, Path]:
+def user_modules(location: str, text: str) -> dict[str, Path]:
     """Return the user's modules that loading a plug-in may import, by name.
 
     Parameters
     ----------
-    place : str
+    location : str
         The path of the plug-in's file, or the name of its module, which is then
         included with its parent packages.
     text : str
         The source of the file; not used for a module.
     """
-    is_file = place.endswith(".py")
-    own_package = "" if is_file else place.partition(".")[0]
-    pending = list(_imported_names(text, "")) if is_file else [place]
-    extra = extra_folder(place, text)
+    is_file = location.endswith(".py")
+    own_package = "" if is_file else location.partition(".")[0]
+    pending = list(_imported_names(text, "")) if is_file else [location]
+    extra = extra_folder(location, text)
     modules: dict[str, Path] = {}
     seen: set[str] = set()
-    is_users: dict[str, bool] = {}
+    is_user_package: dict[str, bool] = {}
     while pending:
         name = pending.pop()
         top = name.partition(".")[0]
-        if top not in is_users:
-            is_users[top] = _is_user_package(top, own_package, extra)
-        if name in seen or not is_users[top]:
+        if top not in is_user_package:
+            is_user_package[top] = _is_user_package(top, own_package, extra)
+        if name in seen or not is_user_package[top]:
             continue
         seen.add(name)
         pending.append(name.rpartition(".")[0] or name)

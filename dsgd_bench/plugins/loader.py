@@ -9,8 +9,8 @@ A module in a package is imported normally, because it may need the rest of its 
 and its source is compared with the copy in the trial. The hash also covers the user's
 modules that the plug-in imports.
 
-Code is loaded only after `pin`, `trust` or `recognize` has allowed it. Reading results
-never calls these functions.
+Code is loaded only after `pin`, `trust` or `trust_if_unchanged` has allowed it. Reading
+results never calls these functions.
 """
 
 import hashlib
@@ -29,16 +29,16 @@ from typing import Any
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
-from dsgd_bench.spec.source import DIGITS, PINNED, Source
+from dsgd_bench.spec.source import HASH_DIGITS, PINNED_NAME_PATTERN, PluginSource
 
 REFERENCE = re.compile(
     r"(?P<place>[^:]+\.(?i:py)|[A-Za-z_][\w.]*):(?P<name>[A-Za-z_]\w*)(?P<more>:.*)?"
 )
 """A plug-in reference: location, name, and optional arguments such as a graph's."""
 
-NAMED = re.compile(rf"(?P<name>{PINNED})(?P<more>:.*)?")
+PINNED_WITH_ARGUMENTS = re.compile(rf"(?P<name>{PINNED_NAME_PATTERN})(?P<more>:.*)?")
 
-_known: dict[str, Source] = {}
+_trusted_sources: dict[str, PluginSource] = {}
 """Sources that this process is allowed to run, by hash."""
 
 
@@ -48,18 +48,18 @@ def is_reference(text: str) -> bool:
     The location must contain a dot; otherwise the string would look like a graph name
     with an argument. Entry points of installed packages may omit the dot.
     """
-    found = REFERENCE.fullmatch(text)
-    return found is not None and "." in found["place"]
+    match = REFERENCE.fullmatch(text)
+    return match is not None and "." in match["place"]
 
 
 def is_pinned(name: str) -> bool:
     """Return whether a name has the form of a pinned plug-in name."""
-    return re.fullmatch(PINNED, name) is not None
+    return re.fullmatch(PINNED_NAME_PATTERN, name) is not None
 
 
-def is_known(name: str) -> bool:
+def is_trusted(name: str) -> bool:
     """Return whether a pinned name refers to code that this process may run."""
-    return is_pinned(name) and _digest(name) in _known
+    return is_pinned(name) and _digest_of(name) in _trusted_sources
 
 
 def pin(reference: str, folder: Path | None = None) -> str:
@@ -77,30 +77,30 @@ def pin(reference: str, folder: Path | None = None) -> str:
     ConfigError
         If there is no such file or module.
     """
-    found = REFERENCE.fullmatch(reference)
-    if found is None:
+    match = REFERENCE.fullmatch(reference)
+    if match is None:
         raise ConfigError(
             f"{reference!r} is not a plug-in reference: write 'file.py:name' or "
             "'package.module:name'"
         )
-    place, name, more = found["place"], found["name"], found["more"] or ""
-    if place.lower().endswith(".py") and not place.endswith(".py"):
+    location, name, arguments = match["place"], match["name"], match["more"] or ""
+    if location.lower().endswith(".py") and not location.endswith(".py"):
         raise ConfigError(
-            f"the name of the plug-in file {place} must end in lowercase .py: rename it"
+            f"the name of the plug-in file {location} must end in lowercase .py: rename it"
         )
-    source = _current_source(place, folder)
+    source = _current_source(location, folder)
     digest = source_digest(source)
-    _known[digest] = source
-    return f"{name}@{digest}{more}"
+    _trusted_sources[digest] = source
+    return f"{name}@{digest}{arguments}"
 
 
-def source_digest(source: Source) -> str:
+def source_digest(source: PluginSource) -> str:
     """Return the hash for a pinned name, covering the source and imported modules."""
     imports = (
         f"\0{name}\0{value}" for name, value in sorted((source.imports or {}).items())
     )
     content = source.text + "".join(imports)
-    return hashlib.sha256(content.encode()).hexdigest()[:DIGITS]
+    return hashlib.sha256(content.encode()).hexdigest()[:HASH_DIGITS]
 
 
 def load(name: str) -> Any:
@@ -113,78 +113,82 @@ def load(name: str) -> Any:
     """
     if ":" in name:
         name = pin(name)
-    attribute, digest = name.partition("@")[0], _digest(name)
-    if digest not in _known:
+    attribute, digest = name.partition("@")[0], _digest_of(name)
+    if digest not in _trusted_sources:
         raise ConfigError(
             f"the source code of {name} is missing or has changed: run the trial from "
             "its trace, which contains the source"
         )
-    found = getattr(_imported(digest), attribute, None)
-    if found is None:
-        raise ConfigError(f"{_known[digest].place} does not define {attribute}")
-    return found
+    plugin = getattr(_import_source(digest), attribute, None)
+    if plugin is None:
+        raise ConfigError(
+            f"{_trusted_sources[digest].place} does not define {attribute}"
+        )
+    return plugin
 
 
-def place_of(name: str) -> str:
+def location_of(name: str) -> str:
     """Return the file path or module name of a known plug-in, for messages."""
-    return _known[_digest(name)].place
+    return _trusted_sources[_digest_of(name)].place
 
 
 def reference_to(name: str) -> str:
     """Convert a known pinned name to a reference; return other names unchanged."""
-    if not is_known(name):
+    if not is_trusted(name):
         return name
-    return f"{place_of(name)}:{name.partition('@')[0]}"
+    return f"{location_of(name)}:{name.partition('@')[0]}"
 
 
-def used(values: Iterable[Any]) -> dict[str, Source]:
+def sources_used_by(values: Iterable[Any]) -> dict[str, PluginSource]:
     """Return the sources of all plug-ins named in the given values, by hash."""
-    found = {}
-    for value in values if _known else ():
-        if isinstance(value, str) and (match := NAMED.fullmatch(value)):
-            digest = _digest(match["name"])
-            found[digest] = _known[digest]
-    return found
+    sources = {}
+    for value in values if _trusted_sources else ():
+        if isinstance(value, str) and (match := PINNED_WITH_ARGUMENTS.fullmatch(value)):
+            digest = _digest_of(match["name"])
+            sources[digest] = _trusted_sources[digest]
+    return sources
 
 
-def trust(sources: Mapping[str, Source]) -> None:
+def trust(sources: Mapping[str, PluginSource]) -> None:
     """Allow a trial's plug-ins to run; call only if the user asked to run the trial."""
-    _known.update(sources)
+    _trusted_sources.update(sources)
 
 
-def recognize(sources: Mapping[str, Source]) -> None:
+def trust_if_unchanged(sources: Mapping[str, PluginSource]) -> None:
     """Trust those sources whose file or module is on this machine, unchanged.
 
     This imports packages that the sources name. Never call it to read results.
     """
     for digest, source in sources.items():
-        if digest not in _known:
+        if digest not in _trusted_sources:
             with suppress(ConfigError):
-                here = _text_at(source.place)
-                if here == source.text:
-                    _known[digest] = source
+                local_text = _read_source_text(source.place)
+                if local_text == source.text:
+                    _trusted_sources[digest] = source
 
 
-def _digest(name: str) -> str:
+def _digest_of(name: str) -> str:
     return name.partition("@")[2]
 
 
-def _current_source(place: str, folder: Path | None) -> Source:
+def _current_source(location: str, folder: Path | None) -> PluginSource:
     """Return a plug-in as it is on disk, and evict outdated modules that it imports."""
     from dsgd_bench.plugins.dependencies import module_hash
 
-    file = _file(place, folder) if place.endswith(".py") else None
-    modules = _evict_edited(file.place, file.text) if file else _evict_edited(place, "")
-    source = file or _module_text(place)
+    file = _read_file_source(location, folder) if location.endswith(".py") else None
+    modules = (
+        _evict_edited(file.place, file.text) if file else _evict_edited(location, "")
+    )
+    source = file or _read_module_source(location)
     imports = {
         name: module_hash(path)
         for name, path in modules.items()
-        if name != place and path.stat().st_size  # an empty __init__.py adds nothing
+        if name != location and path.stat().st_size  # an empty __init__.py adds nothing
     }
-    return Source(source.place, source.text, imports)
+    return PluginSource(source.place, source.text, imports)
 
 
-def _check_imports(source: Source) -> None:
+def _check_imports(source: PluginSource) -> None:
     """Reject imported modules that differ from those the study was read with.
 
     A module that is missing on this host is accepted; the plug-in fails later if it
@@ -201,7 +205,7 @@ def _check_imports(source: Source) -> None:
             )
 
 
-def _evict_edited(place: str, text: str) -> dict[str, Path]:
+def _evict_edited(location: str, text: str) -> dict[str, Path]:
     """Evict a plug-in's modules if one was edited; return their files by name."""
     from dsgd_bench.plugins import (
         dependencies,
@@ -209,59 +213,61 @@ def _evict_edited(place: str, text: str) -> dict[str, Path]:
     )
 
     importlib.invalidate_caches()  # a module may have been created a moment ago
-    modules = dependencies.user_modules(place, text)
+    modules = dependencies.user_modules(location, text)
     reloading.evict_edited(modules)
     return modules
 
 
-def _file(place: str, folder: Path | None) -> Source:
-    path = Path(place).expanduser()
-    tried = [folder / path] if folder else []
-    for candidate in (*tried, path):
+def _read_file_source(location: str, folder: Path | None) -> PluginSource:
+    path = Path(location).expanduser()
+    candidates = [folder / path] if folder else []
+    for candidate in (*candidates, path):
         if candidate.is_file():
-            whole = candidate.resolve()
-            return Source(str(whole), _text_at(str(whole)))
-    where = " or ".join(dict.fromkeys(str(p.parent.resolve()) for p in (*tried, path)))
-    raise ConfigError(f"there is no file {path.name} in {where}: give its full path")
+            absolute = candidate.resolve()
+            return PluginSource(str(absolute), _read_source_text(str(absolute)))
+    folders = " or ".join(
+        dict.fromkeys(str(p.parent.resolve()) for p in (*candidates, path))
+    )
+    raise ConfigError(f"there is no file {path.name} in {folders}: give its full path")
 
 
-def _text_at(place: str) -> str:
+def _read_source_text(location: str) -> str:
     """Return the source of a file or an installed module."""
-    if not place.endswith(".py"):
-        return _module_text(place).text
+    if not location.endswith(".py"):
+        return _read_module_source(location).text
     try:
-        return user_text.read(Path(place))
+        return user_text.read(Path(location))
     except ConfigError as error:
-        raise ConfigError(f"{place} {error}") from None
+        raise ConfigError(f"{location} {error}") from None
 
 
-def _module_text(place: str) -> Source:
+def _read_module_source(module_name: str) -> PluginSource:
     try:
-        spec = importlib.util.find_spec(place)
+        spec = importlib.util.find_spec(module_name)
     except Exception as error:  # find_spec imports the parent packages
-        absent = error.name if isinstance(error, ModuleNotFoundError) else None
-        if absent is None or not f"{place}.".startswith(f"{absent}."):
-            raise _failure(place, error) from error
+        missing = error.name if isinstance(error, ModuleNotFoundError) else None
+        if missing is None or not f"{module_name}.".startswith(f"{missing}."):
+            raise _plugin_error(module_name, error) from error
         spec = None
     if spec is None or not spec.origin or not spec.origin.endswith(".py"):
         raise ConfigError(
-            f"there is no module {place} in this environment: install it for every "
+            f"there is no module {module_name} in this environment: install it for every "
             "rank, or refer to a file as 'file.py:name'"
         )
-    return Source(place, _text_at(spec.origin))
+    return PluginSource(module_name, _read_source_text(spec.origin))
 
 
 @cache
-def _imported(digest: str) -> ModuleType:
+def _import_source(digest: str) -> ModuleType:
     """Return the module for a source hash, executing it once per process."""
-    source = _known[digest]
+    source = _trusted_sources[digest]
     if source.imports:
         _check_imports(source)
     if not sys.modules.keys().isdisjoint((source.place, *(source.imports or ()))):
         _evict_edited(source.place, source.text)
     if source.place.endswith(".py"):
-        return _run(source, f"dsgd_bench_own_{digest}")
-    if _text_at(source.place) != source.text:
+        return _execute_source(source, f"dsgd_bench_own_{digest}")
+    if _read_source_text(source.place) != source.text:
         raise ConfigError(
             f"the module {source.place} differs from the version with which the study "
             "was read: install the same version for every rank"
@@ -269,10 +275,10 @@ def _imported(digest: str) -> ModuleType:
     try:
         return importlib.import_module(source.place)
     except Exception as error:  # user code may raise anything
-        raise _failure(source.place, error) from error
+        raise _plugin_error(source.place, error) from error
 
 
-def _run(source: Source, name: str) -> ModuleType:
+def _execute_source(source: PluginSource, name: str) -> ModuleType:
     """Execute source as a new module whose lines appear in tracebacks on any host."""
     module = ModuleType(name)
     module.__file__, module.__package__ = source.place, ""
@@ -283,31 +289,33 @@ def _run(source: Source, name: str) -> ModuleType:
         exec(compile(source.text, source.place, "exec"), module.__dict__)
     except (Exception, SystemExit) as error:  # user code may raise anything
         del sys.modules[name]
-        raise _failure(source.place, error) from error
+        raise _plugin_error(source.place, error) from error
     return module
 
 
-def _failure(place: str, error: BaseException) -> ConfigError:
+def _plugin_error(location: str, error: BaseException) -> ConfigError:
     """Return a `ConfigError` that describes a plug-in's failure and names the line."""
     frames = traceback.extract_tb(error.__traceback__)
-    lines = [frame.lineno for frame in frames if frame.filename == place]
+    lines = [frame.lineno for frame in frames if frame.filename == location]
     lines += [error.lineno] if isinstance(error, SyntaxError) else []
-    at = f", line {lines[-1]}," if lines else ""
-    return ConfigError(f"{place}{at} fails with {said(error)}: {_remedy(place, error)}")
+    line_note = f", line {lines[-1]}," if lines else ""
+    return ConfigError(
+        f"{location}{line_note} fails with {describe_exception(error)}: {_remedy(location, error)}"
+    )
 
 
-def _remedy(place: str, error: BaseException) -> str:
+def _remedy(location: str, error: BaseException) -> str:
     """Return advice on how to fix an error in a plug-in."""
-    if not place.endswith(".py") or not isinstance(error, ImportError):
+    if not location.endswith(".py") or not isinstance(error, ImportError):
         return "fix the error"
-    folder, top = Path(place).parent, (error.name or "").partition(".")[0]
+    folder, top = Path(location).parent, (error.name or "").partition(".")[0]
     if not top and "relative import" in str(error):
         return (
             "a plug-in file is not loaded as part of a package; refer to it as "
             "'package.module:name'"
         )
-    beside = top and ((folder / f"{top}.py").is_file() or (folder / top).is_dir())
-    if beside and isinstance(error, ModuleNotFoundError) and top not in sys.modules:
+    is_sibling = top and ((folder / f"{top}.py").is_file() or (folder / top).is_dir())
+    if is_sibling and isinstance(error, ModuleNotFoundError) and top not in sys.modules:
         return (
             f"{top} is in the same folder, but only one file is sent to the ranks; put "
             f"the code in one file, install it as a package, or add {folder} to "
@@ -316,7 +324,7 @@ def _remedy(place: str, error: BaseException) -> str:
     return "fix the error"
 
 
-def said(error: BaseException) -> str:
+def describe_exception(error: BaseException) -> str:
     """Return the type of an exception and the first line of its message."""
     text = str(error).strip().partition("\n")[0]
     return f"{type(error).__name__}: {text}" if text else type(error).__name__

@@ -12,10 +12,10 @@ from typing import Any, TypeVar
 
 from dsgd_bench.plugins import loader
 
-Offer = TypeVar("Offer")
+Entry = TypeVar("Entry")
 
 
-class Offers(MutableMapping[str, Offer]):
+class Registry(MutableMapping[str, Entry]):
     """A lazily imported mapping from names to the components of a package.
 
     Plug-ins can be looked up by their pinned names, but iteration does not list them.
@@ -25,7 +25,7 @@ class Offers(MutableMapping[str, Offer]):
     package : str
         Dotted name of the package. It is also the entry point group through which other
         packages extend the registry.
-    places : mapping of str to str
+    locations : mapping of str to str
         Location of each component within the package, as ``"module.attribute"``.
     adopt : callable, optional
         Called as ``adopt(name, found)`` to convert a plug-in object into a registry
@@ -37,31 +37,32 @@ class Offers(MutableMapping[str, Offer]):
     def __init__(
         self,
         package: str,
-        places: Mapping[str, str],
-        adopt: Callable[[str, Any], Offer] | None = None,
+        locations: Mapping[str, str],
+        adopt: Callable[[str, Any], Entry] | None = None,
         former_names: Mapping[str, str] | None = None,
     ) -> None:
         self.package = package
         self._former_names = former_names or {}
         self._get = {
-            name: partial(_load, package, place) for name, place in places.items()
+            name: partial(_import_entry, package, location)
+            for name, location in locations.items()
         }
-        self._adopt = adopt or (lambda _, found: found)
-        self._adopted: dict[str, Offer] = {}
+        self._adopt = adopt or (lambda _, plugin: plugin)
+        self._adopted: dict[str, Entry] = {}
 
-    def __getitem__(self, name: str) -> Offer:
+    def __getitem__(self, name: str) -> Entry:
         name = self.current_name(name)
         if name in self._get:
-            offer: Offer = self._get[name]()
-            return offer
-        if not loader.is_known(name):
+            entry: Entry = self._get[name]()
+            return entry
+        if not loader.is_trusted(name):
             raise KeyError(name)
         if name not in self._adopted:
             self._adopted[name] = self._adopt(name, loader.load(name))
         return self._adopted[name]
 
-    def __setitem__(self, name: str, offer: Offer) -> None:
-        self._get[name] = partial(_same, offer)
+    def __setitem__(self, name: str, entry: Entry) -> None:
+        self._get[name] = partial(_identity, entry)
 
     def __delitem__(self, name: str) -> None:
         del self._get[name]
@@ -69,7 +70,7 @@ class Offers(MutableMapping[str, Offer]):
     def __contains__(self, name: object) -> bool:
         # The inherited method would import the component.
         return isinstance(name, str) and (
-            self.current_name(name) in self._get or loader.is_known(name)
+            self.current_name(name) in self._get or loader.is_trusted(name)
         )
 
     def __iter__(self) -> Iterator[str]:
@@ -87,20 +88,23 @@ class Offers(MutableMapping[str, Offer]):
 
         They are the entry points in the group named after `package`.
         """
-        return _installed(self.package)
+        return _entry_points(self.package)
 
 
 @cache
-def _installed(group: str) -> dict[str, str]:
+def _entry_points(group: str) -> dict[str, str]:
     from importlib import metadata  # it scans all installed distributions
 
-    return {each.name: each.value for each in metadata.entry_points(group=group)}
+    return {
+        entry_point.name: entry_point.value
+        for entry_point in metadata.entry_points(group=group)
+    }
 
 
-def _load(package: str, place: str) -> Any:
-    module, _, attribute = place.rpartition(".")
+def _import_entry(package: str, location: str) -> Any:
+    module, _, attribute = location.rpartition(".")
     return getattr(import_module(f"{package}.{module}"), attribute)
 
 
-def _same(offer: Any) -> Any:
-    return offer
+def _identity(entry: Any) -> Any:
+    return entry

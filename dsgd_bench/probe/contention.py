@@ -24,9 +24,9 @@ from dsgd_bench.probe.sampling import (
     Sample,
     collect_samples,
 )
-from dsgd_bench.spec.machine_profile import Measured, PatternTime, Sharing
+from dsgd_bench.spec.machine_profile import Contention, OperationTimings, PatternTime
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
-from dsgd_bench.spec.ranges import FASTEST, SLOWEST
+from dsgd_bench.spec.ranges import MAX_BIT_RATE, MIN_BIT_RATE
 
 Pattern: TypeAlias = Sequence[tuple[int, int]]
 """(source, target) nodes of equal-sized messages that start together."""
@@ -130,7 +130,9 @@ def measure_cpu_rate(group: Fabric, size: int, seconds: float) -> float:
             )
     lost = seconds * float(np.median(lost_fractions))
     return (
-        min(max(2 * size * BITS_PER_BYTE / lost, SLOWEST), FASTEST) if lost > 0 else 0.0
+        min(max(2 * size * BITS_PER_BYTE / lost, MIN_BIT_RATE), MAX_BIT_RATE)
+        if lost > 0
+        else 0.0
     )
 
 
@@ -144,7 +146,9 @@ def _measure_compute_speed(group: Fabric, seconds: float) -> float:
     return iterations / (group.now() - started)
 
 
-def fit_nic_parameters(nodes: int, size: int, seconds: Mapping[str, float]) -> Sharing:
+def fit_nic_parameters(
+    nodes: int, size: int, seconds: Mapping[str, float]
+) -> Contention:
     """Fit the NIC parameters `duplex` and `crowded` to the measured pattern times.
 
     Times are normalized by the time of a single message, and the sum of squared log
@@ -178,10 +182,10 @@ def fit_nic_parameters(nodes: int, size: int, seconds: Mapping[str, float]) -> S
         name: PatternTime(seconds[name], time * seconds[SINGLE_MESSAGE])
         for name, time in zip(named, modeled(best), strict=True)
     }
-    return Sharing(nodes, size, times, duplex=best[0], crowded=best[1])
+    return Contention(nodes, size, times, duplex=best[0], crowded=best[1])
 
 
-def warn_about_drift(pair: Measured, sharing: Sharing) -> list[str]:
+def warn_about_drift(pair: OperationTimings, sharing: Contention) -> list[str]:
     """Return a warning if the first and the last timing of a long message disagree.
 
     Simulations take their bandwidth from `pair`, which is timed within a few seconds.

@@ -17,11 +17,11 @@ from dsgd_bench.spec.machine_profile import (
     ALLOCATED,
     CREATED,
     NEEDS_PROGRESS,
-    NONE,
+    NO_PROGRESS,
     PASSIVE,
-    Answer,
-    Busy,
-    Verdict,
+    ProgressClass,
+    ProgressMeasurement,
+    ProgressTable,
 )
 
 if TYPE_CHECKING:
@@ -92,11 +92,11 @@ def _bind_operations(
 
 def classify_operations(
     without_thread: FlavorTimes, with_thread: FlavorTimes
-) -> dict[str, dict[str, Answer]]:
+) -> dict[str, dict[str, ProgressMeasurement]]:
     """Classify each operation by its times without and with the progress thread."""
     return {
         flavor: {
-            name: Answer(before, after, _classify(before, after))
+            name: ProgressMeasurement(before, after, _classify(before, after))
             for name, before, after in (
                 (name, before, with_thread[flavor][name])
                 for name, before in operations.items()
@@ -106,18 +106,18 @@ def classify_operations(
     }
 
 
-def _classify(without_thread: float, with_thread: float) -> Verdict:
+def _classify(without_thread: float, with_thread: float) -> ProgressClass:
     if not preflight.blocked_on_target(without_thread):
         return PASSIVE
-    return NONE if preflight.blocked_on_target(with_thread) else NEEDS_PROGRESS
+    return NO_PROGRESS if preflight.blocked_on_target(with_thread) else NEEDS_PROGRESS
 
 
-def suggest_remedies(busy: Busy, family: str) -> tuple[str, ...]:
+def suggest_remedies(busy: ProgressTable, family: str) -> tuple[str, ...]:
     """Return advice for the operations that wait for the target; empty if none do.
 
     Parameters
     ----------
-    busy : Busy
+    busy : ProgressTable
         Results of the progress test.
     family : str
         Family of the MPI library, one of `mpi_bugs.VERSION_PATTERNS`.
@@ -131,13 +131,13 @@ def suggest_remedies(busy: Busy, family: str) -> tuple[str, ...]:
                 'one automatically (progress = "auto" in the machine file); in other '
                 f"programs, {PROGRESS_ADVICE.get(family, DEFAULT_ADVICE)}"
             )
-        if names := _names_with_verdict(allocated, NONE):
+        if names := _names_with_verdict(allocated, NO_PROGRESS):
             advice.append(
                 f"{pair}: {_format_names(names)} wait for the target even with a "
                 "progress thread: use another MPI library or a network with RDMA, or "
                 "algorithms that do not use RMA"
             )
-        waiting = _names_with_verdict(created, NEEDS_PROGRESS, NONE)
+        waiting = _names_with_verdict(created, NEEDS_PROGRESS, NO_PROGRESS)
         if names := [name for name in waiting if allocated[name].verdict == PASSIVE]:
             advice.append(
                 f"{pair}: {_format_names(names)} wait only in MPI_Win_create windows: "
@@ -146,7 +146,9 @@ def suggest_remedies(busy: Busy, family: str) -> tuple[str, ...]:
     return tuple(advice)
 
 
-def _names_with_verdict(operations: dict[str, Answer], *verdicts: Verdict) -> list[str]:
+def _names_with_verdict(
+    operations: dict[str, ProgressMeasurement], *verdicts: ProgressClass
+) -> list[str]:
     return [name for name, answer in operations.items() if answer.verdict in verdicts]
 
 

@@ -27,15 +27,15 @@ from dsgd_bench.probe.sampling import (
 from dsgd_bench.spec.argument_types import GIB, format_exact_size
 from dsgd_bench.spec.machine_profile import (
     ALLOCATED,
-    FAR,
-    MESSAGES,
-    NEAR,
+    INTER_NODE,
+    INTRA_NODE,
     PASSIVE,
-    VERSION,
-    Busy,
+    SCHEMA_VERSION,
+    SEND_RECEIVE,
+    Contention,
     GradientTime,
-    Profile,
-    Sharing,
+    MachineProfile,
+    ProgressTable,
 )
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ class Probe:
         self.stages += len(self._groups) * len(COLLECTIVE_OPERATIONS) + len(
             UPDATE_OPERATIONS
         )
-        self.stages += len(compute.TIMED_PROBLEMS) + 1 + (FAR in self._pairs)
+        self.stages += len(compute.TIMED_PROBLEMS) + 1 + (INTER_NODE in self._pairs)
 
     def _check_requirements(self) -> str:
         """Return the reason why this rank cannot take part, or "" if it can."""
@@ -112,7 +112,7 @@ class Probe:
         return ""
 
     def report(
-        self, profile: Profile, series: dict[str, dict[str, SampleSeries]]
+        self, profile: MachineProfile, series: dict[str, dict[str, SampleSeries]]
     ) -> list[str]:
         """Return the report lines, which are complete only on rank 0. Collective."""
         options = self._options
@@ -131,7 +131,7 @@ class Probe:
         if profile.sharing is not None:
             lines += ["", *tables.format_contention(profile.sharing)]
             lines += contention.warn_about_drift(
-                profile.pairs[FAR][MESSAGES], profile.sharing
+                profile.pairs[INTER_NODE][SEND_RECEIVE], profile.sharing
             )
         for format_section in (
             tables.format_fits,
@@ -142,14 +142,14 @@ class Probe:
             lines += ["", *format_section(profile)]
         return lines
 
-    def _format_header(self, profile: Profile) -> list[str]:
+    def _format_header(self, profile: MachineProfile) -> list[str]:
         """Return the header lines, which describe the setup. Collective."""
         options = self._options
         measured = ", ".join(
             f"{name} (ranks {first} and {second})"
             for name, (first, second) in self._pairs.items()
         )
-        missing = [name for name in (NEAR, FAR) if name not in self._pairs]
+        missing = [name for name in (INTRA_NODE, INTER_NODE) if name not in self._pairs]
         setup = {
             "MPI library": profile.provenance["mpi_library"],
             "Nodes": f"{profile.nodes}, up to {profile.ranks_per_node} ranks per node",
@@ -166,7 +166,7 @@ class Probe:
 
     def run(
         self, stage: StageDisplay
-    ) -> tuple[Profile, dict[str, dict[str, SampleSeries]]]:
+    ) -> tuple[MachineProfile, dict[str, dict[str, SampleSeries]]]:
         """Run all measurements.
 
         Returns
@@ -202,12 +202,12 @@ class Probe:
         profile = structs.replace(
             self._build_profile(progress_results, series, times), codecs=codecs
         )
-        if FAR in self._pairs:
+        if INTER_NODE in self._pairs:
             with stage("NIC contention"):
                 profile = structs.replace(profile, sharing=self._measure_contention())
         return profile, series
 
-    def _measure_contention(self) -> Sharing | None:
+    def _measure_contention(self) -> Contention | None:
         """Time contention patterns on the first rank of each node; None on others."""
         nodes = [*dict.fromkeys(self._nodes)][: contention.MAX_NODES]
         with self._subgroup(
@@ -220,7 +220,7 @@ class Probe:
         sharing = contention.fit_nic_parameters(len(nodes), size, seconds)
         return structs.replace(sharing, cpu_rate=rate)
 
-    def _test_rma_progress(self, stage: StageDisplay) -> Busy:
+    def _test_rma_progress(self, stage: StageDisplay) -> ProgressTable:
         """Test RMA progress on busy targets, without and with the progress thread.
 
         The result contains only the pairs to which this rank belongs.
@@ -282,10 +282,10 @@ class Probe:
 
     def _build_profile(
         self,
-        progress_results: Busy,
+        progress_results: ProgressTable,
         series: dict[str, dict[str, SampleSeries]],
         times: dict[str, GradientTime],
-    ) -> Profile:
+    ) -> MachineProfile:
         origin = self._fabric.describe()
         family, _ = mpi_bugs.identify_library(origin["mpi_library"])
         measured = {
@@ -304,8 +304,8 @@ class Probe:
             }
             for name in COLLECTIVE_OPERATIONS
         }
-        return Profile(
-            VERSION,
+        return MachineProfile(
+            SCHEMA_VERSION,
             origin | provenance.collect() | {"progress_thread": self._progress_thread},
             ranks=self._fabric.size,
             nodes=len(set(self._nodes)),
@@ -345,7 +345,7 @@ def choose_pairs(nodes: Sequence[Any]) -> dict[str, tuple[int, int]]:
     """
     same_node = [node == nodes[0] for node in nodes]
     chosen = {}
-    for name, same in ((NEAR, True), (FAR, False)):
+    for name, same in ((INTRA_NODE, True), (INTER_NODE, False)):
         if same in same_node[1:]:
             chosen[name] = (0, same_node.index(same, 1))
     return chosen

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.probe import fit
-from dsgd_bench.spec.machine_profile import Measured
+from dsgd_bench.spec.machine_profile import OperationTimings
 
 ELEMENT_BYTES = 4
 """Bytes per element; models are float32."""
@@ -91,7 +91,7 @@ class SampleSeries:
     sizes: tuple[int, ...]
     samples: list[NDArray[np.float64]]
 
-    def measured(self) -> Measured:
+    def measured(self) -> OperationTimings:
         """Return the quantiles and the fitted cost model for the profile."""
         completions = [samples[:, 1] for samples in self.samples]
         medians, p10, p90 = (
@@ -104,7 +104,7 @@ class SampleSeries:
             if size <= max(SMALL_MESSAGE_BYTES, self.sizes[0])
         ]
         model = fit.fit_cost_model(self.sizes, medians)
-        return Measured(
+        return OperationTimings(
             self.sizes,
             medians,
             p10,

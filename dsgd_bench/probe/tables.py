@@ -11,19 +11,19 @@ from dsgd_bench.bench.output import OutputRow, format_table, spread_columns
 from dsgd_bench.probe.sampling import ProbeOptions, SampleSeries
 from dsgd_bench.spec.machine_profile import (
     ALLOCATED,
-    FAR,
-    NEAR,
-    NONE,
+    INTER_NODE,
+    INTRA_NODE,
+    NO_PROGRESS,
     PASSIVE,
-    Measured,
-    Profile,
-    Sharing,
+    Contention,
+    MachineProfile,
+    OperationTimings,
 )
 
 US_PER_SECOND, MS_PER_SECOND = 1e6, 1e3
 WIDTH = 88
 
-PAIR_TITLES = {NEAR: "intra-node pair", FAR: "inter-node pair"}
+PAIR_TITLES = {INTRA_NODE: "intra-node pair", INTER_NODE: "inter-node pair"}
 
 PROGRESS_TITLE = "Asynchronous RMA progress"
 
@@ -77,7 +77,7 @@ def format_details(
     return [f"# {title}", *format_table(rows)]
 
 
-def format_fits(profile: Profile) -> list[str]:
+def format_fits(profile: MachineProfile) -> list[str]:
     """Format the fitted latency, bandwidth and residuals of each operation."""
     rows = [
         _fit_row(pair, name, measured)
@@ -95,7 +95,7 @@ def format_fits(profile: Profile) -> list[str]:
     ]
 
 
-def _fit_row(participants: str, name: str, measured: Measured) -> OutputRow:
+def _fit_row(participants: str, name: str, measured: OperationTimings) -> OutputRow:
     rate = f"{measured.rate / 1e9:.4g}" if measured.rate else "-"
     one_size = len(measured.sizes) == 1
     return {
@@ -109,7 +109,7 @@ def _fit_row(participants: str, name: str, measured: Measured) -> OutputRow:
     }
 
 
-def format_contention(sharing: Sharing) -> list[str]:
+def format_contention(sharing: Contention) -> list[str]:
     """Format the times of the contention patterns and the fitted NIC parameters."""
     rows = [
         {
@@ -131,7 +131,7 @@ def format_contention(sharing: Sharing) -> list[str]:
     ]
 
 
-def format_rma_progress(profile: Profile) -> list[str]:
+def format_rma_progress(profile: MachineProfile) -> list[str]:
     """Format the results of the RMA progress test, with verdicts and advice."""
     rows = [
         {
@@ -159,14 +159,14 @@ def _wrap_comment(text: str) -> list[str]:
     return textwrap.wrap(text, WIDTH, initial_indent="# ", subsequent_indent="#   ")
 
 
-def _summarize_progress(profile: Profile) -> list[tuple[str, str]]:
+def _summarize_progress(profile: MachineProfile) -> list[tuple[str, str]]:
     """Return the overall RMA progress verdict for each pair of ranks."""
     summaries = []
     for pair, flavors in profile.busy.items():
         verdicts = {answer.verdict for answer in flavors[ALLOCATED].values()}
         if verdicts == {PASSIVE}:
             summary = "yes: operations complete while the target computes"
-        elif NONE in verdicts:
+        elif NO_PROGRESS in verdicts:
             summary = "no: some operations wait until the target calls MPI"
         else:
             summary = "only with a progress thread"
@@ -174,7 +174,7 @@ def _summarize_progress(profile: Profile) -> list[tuple[str, str]]:
     return summaries
 
 
-def format_codecs(profile: Profile) -> list[str]:
+def format_codecs(profile: MachineProfile) -> list[str]:
     """Format the encode and decode throughput of the codecs."""
     rows = [
         {
@@ -188,7 +188,7 @@ def format_codecs(profile: Profile) -> list[str]:
     return [title, *format_table(rows)]
 
 
-def format_compute_times(profile: Profile) -> list[str]:
+def format_compute_times(profile: MachineProfile) -> list[str]:
     """Format the gradient times and the timer overhead."""
     rows = [
         {

@@ -29,7 +29,7 @@ from dsgd_bench.problems.layers import (
     SequentialNetwork,
 )
 from dsgd_bench.problems.layers.pooling import PoolingKind, check_pooling
-from dsgd_bench.spec.ranges import Classes, Count, NotNegative
+from dsgd_bench.spec.ranges import ClassCount, NonNegativeFloat, PositiveInt
 
 CONV_CHANNELS = (6, 16)
 """Output channels of the two convolutions."""
@@ -80,10 +80,10 @@ class LeNet(ConvClassifier):
         data: str = "digits",
         folder: str = DEFAULT_FOLDER,
         pooling: PoolingKind = "max",
-        regularization: NotNegative = 1e-4,
+        regularization: NonNegativeFloat = 1e-4,
         augmentation: bool = False,
-        samples: Count = GeneratedSize.samples,
-        classes: Classes = GeneratedSize.classes,
+        samples: PositiveInt = GeneratedSize.samples,
+        classes: ClassCount = GeneratedSize.classes,
         recorded: bool = True,
         seed: int = 0,
         dtype: str = "float32",

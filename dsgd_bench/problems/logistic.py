@@ -28,7 +28,7 @@ from dsgd_bench.problems.base import (
 from dsgd_bench.problems.classifier import EVALUATION_SAMPLES
 from dsgd_bench.problems.data import GeneratedSize, LabeledData, load
 from dsgd_bench.problems.sampling import draw_subsample, summarize_losses
-from dsgd_bench.spec.ranges import Count, NotNegative
+from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt
 
 
 @dataclass(frozen=True)
@@ -74,9 +74,9 @@ class Logistic:
         *,
         file: str = "",
         data: str = "digits",
-        regularization: NotNegative = 1e-4,
-        samples: Count = GeneratedSize.samples,
-        features: Count = GeneratedSize.features,
+        regularization: NonNegativeFloat = 1e-4,
+        samples: PositiveInt = GeneratedSize.samples,
+        features: PositiveInt = GeneratedSize.features,
         seed: int = 0,
         dtype: str = "float32",
         device: Device = HOST,

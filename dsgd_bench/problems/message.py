@@ -19,7 +19,7 @@ from dsgd_bench.problems.base import (
     check_at_least,
     parse_dtype,
 )
-from dsgd_bench.spec.ranges import Count, Many
+from dsgd_bench.spec.ranges import LargePositiveInt, PositiveInt
 
 
 class MessageProblem:
@@ -49,9 +49,9 @@ class MessageProblem:
     def __init__(
         self,
         *,
-        dimension: Count = 1_000_000,
-        samples: Many = 65_536,
-        layers: Count = 1,
+        dimension: PositiveInt = 1_000_000,
+        samples: LargePositiveInt = 65_536,
+        layers: PositiveInt = 1,
         seed: int = 0,
         dtype: str = "float32",
         device: Device = HOST,

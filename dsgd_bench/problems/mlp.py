@@ -20,7 +20,12 @@ from dsgd_bench.problems.classifier import (
 )
 from dsgd_bench.problems.data import GeneratedSize, load
 from dsgd_bench.problems.layers import Dense, NetworkBuilder, SequentialNetwork, stacked
-from dsgd_bench.spec.ranges import Classes, Count, NotNegative, Widths
+from dsgd_bench.spec.ranges import (
+    ClassCount,
+    LayerWidths,
+    NonNegativeFloat,
+    PositiveInt,
+)
 
 
 class MLP(Classifier):
@@ -62,11 +67,11 @@ class MLP(Classifier):
         data: str = "digits",
         folder: str = DEFAULT_FOLDER,
         file: str = "",
-        hidden: Widths = (64,),
-        regularization: NotNegative = 1e-4,
-        samples: Count = GeneratedSize.samples,
-        features: Count = GeneratedSize.features,
-        classes: Classes = GeneratedSize.classes,
+        hidden: LayerWidths = (64,),
+        regularization: NonNegativeFloat = 1e-4,
+        samples: PositiveInt = GeneratedSize.samples,
+        features: PositiveInt = GeneratedSize.features,
+        classes: ClassCount = GeneratedSize.classes,
         recorded: bool = True,
         seed: int = 0,
         dtype: str = "float32",

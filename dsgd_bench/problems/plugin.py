@@ -38,7 +38,7 @@ def adapt_plugin(name: str, build: Any) -> Callable[..., Problem]:
     """
     if not callable(build):
         raise ConfigError(
-            f"{loader.place_of(name)}: {name.partition('@')[0]} is not a problem "
+            f"{loader.location_of(name)}: {name.partition('@')[0]} is not a problem "
             "definition: write a class with samples, dimension and "
             "gradient(x, indices, out)"
         )
@@ -69,7 +69,7 @@ def user_errors(subject: str) -> Iterator[None]:
         raise
     except (Exception, SystemExit) as error:
         raise ConfigError(
-            f"{subject} fails with {loader.said(error)}: fix the plug-in"
+            f"{subject} fails with {loader.describe_exception(error)}: fix the plug-in"
         ) from error
 
 

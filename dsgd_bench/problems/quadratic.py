@@ -24,7 +24,7 @@ from dsgd_bench.problems.base import (
     check_data_size,
     parse_dtype,
 )
-from dsgd_bench.spec.ranges import Count, NotNegative, Ratio
+from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt, RatioAtLeastOne
 
 
 @dataclass(frozen=True)
@@ -65,10 +65,10 @@ class Quadratic:
     def __init__(  # noqa: PLR0913 (every setting is an argument)
         self,
         *,
-        dimension: Count = 100,
-        samples: Count = 1000,
-        conditioning: Ratio = 10.0,
-        spread: NotNegative = 1.0,
+        dimension: PositiveInt = 100,
+        samples: PositiveInt = 1000,
+        conditioning: RatioAtLeastOne = 10.0,
+        spread: NonNegativeFloat = 1.0,
         seed: int = 0,
         dtype: str = "float32",
         device: Device = HOST,

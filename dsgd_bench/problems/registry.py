@@ -6,14 +6,14 @@ from functools import cache
 from dsgd_bench.arrays import HOST, Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files
-from dsgd_bench.plugins.registry import Offers
+from dsgd_bench.plugins.registry import Registry
 from dsgd_bench.problems.base import TRIAL_ARGUMENTS, Problem
 from dsgd_bench.problems.plugin import adapt_plugin
-from dsgd_bench.spec.arguments import settings_of
-from dsgd_bench.spec.strict import Keys
+from dsgd_bench.spec.schema import Keys
+from dsgd_bench.spec.signatures import settings_of
 from dsgd_bench.spec.trial import ProblemSpec
 
-PROBLEMS = Offers[Callable[..., Problem]](
+PROBLEMS = Registry[Callable[..., Problem]](
     "dsgd_bench.problems",
     {
         "logistic": "logistic.Logistic",

@@ -36,7 +36,7 @@ from dsgd_bench.problems.layers import (
     Shortcut,
     StridedConvolution,
 )
-from dsgd_bench.spec.ranges import Classes, Count, NotNegative
+from dsgd_bench.spec.ranges import ClassCount, NonNegativeFloat, PositiveInt
 
 STAGE_CHANNELS = (16, 32, 64)
 """Number of channels in each of the three stages."""
@@ -81,10 +81,10 @@ class ResNet20(ConvClassifier):
         *,
         data: str = "generated",
         folder: str = DEFAULT_FOLDER,
-        regularization: NotNegative = 1e-4,
+        regularization: NonNegativeFloat = 1e-4,
         augmentation: bool = False,
-        samples: Count = GeneratedSize.samples,
-        classes: Classes = GeneratedSize.classes,
+        samples: PositiveInt = GeneratedSize.samples,
+        classes: ClassCount = GeneratedSize.classes,
         recorded: bool = True,
         seed: int = 0,
         dtype: str = "float32",

@@ -14,7 +14,7 @@ from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.problems.catalog import DEFAULT_FOLDER
 from dsgd_bench.problems.data import GeneratedSize
 from dsgd_bench.problems.mlp import MLP
-from dsgd_bench.spec.ranges import Classes, Count, NotNegative
+from dsgd_bench.spec.ranges import ClassCount, NonNegativeFloat, PositiveInt
 
 
 class Softmax(MLP):
@@ -54,10 +54,10 @@ class Softmax(MLP):
         data: str = "digits",
         folder: str = DEFAULT_FOLDER,
         file: str = "",
-        regularization: NotNegative = 1e-4,
-        samples: Count = GeneratedSize.samples,
-        features: Count = GeneratedSize.features,
-        classes: Classes = GeneratedSize.classes,
+        regularization: NonNegativeFloat = 1e-4,
+        samples: PositiveInt = GeneratedSize.samples,
+        features: PositiveInt = GeneratedSize.features,
+        classes: ClassCount = GeneratedSize.classes,
         recorded: bool = True,
         seed: int = 0,
         dtype: str = "float32",

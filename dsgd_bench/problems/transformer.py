@@ -26,7 +26,7 @@ from dsgd_bench.problems import text
 from dsgd_bench.problems.classifier import BatchNetwork, Classifier, ClassifierSettings
 from dsgd_bench.problems.layers import Dense, Layer, NetworkBuilder, SequentialNetwork
 from dsgd_bench.problems.layers.attention import Attention, Embedding, ResidualLayerNorm
-from dsgd_bench.spec.ranges import Few, Layers
+from dsgd_bench.spec.ranges import LayerCount, SmallPositiveInt
 
 FEED_FORWARD_RATIO = 4
 """Ratio of the feed-forward width (between W_3 and W_4) to the model width."""
@@ -68,10 +68,10 @@ class Transformer(Classifier):
         self,
         *,
         file: str = "",
-        length: Few = 32,
-        width: Few = 32,
-        heads: Layers = 4,
-        layers: Layers = 2,
+        length: SmallPositiveInt = 32,
+        width: SmallPositiveInt = 32,
+        heads: LayerCount = 4,
+        layers: LayerCount = 2,
         seed: int = 0,
         dtype: str = "float32",
         device: Device = HOST,

@@ -10,7 +10,7 @@ from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.recommender.engine import Recommendation, rank_algorithms
-from dsgd_bench.spec.strict import show
+from dsgd_bench.spec.schema import format_value
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import legacy_trials
 from dsgd_bench.study.outcomes import StudyOutcome
@@ -64,7 +64,7 @@ def recommend(
     environment.check_working_directory()
     if not isinstance(asked, Conditions):
         raise ConfigError(
-            f"{show(asked)} is not a Conditions object: pass db.Conditions(ranks=64)"
+            f"{format_value(asked)} is not a Conditions object: pass db.Conditions(ranks=64)"
         )
     repeats, jobs = positive_int(repeats, "repeats"), positive_int(jobs, "jobs")
 

@@ -100,7 +100,7 @@ def rank_algorithms(
     TraceError
         If the results cannot be written, or no trial completed.
     """
-    study = conditions.study(requested, repeats)
+    study = conditions.build_study(requested, repeats)
     outcome = simulate(study)
     results = results_of(outcome, study)
     check_target(results)
@@ -209,14 +209,18 @@ def _analyze_sensitivity(
     if winner_seconds == inf:
         winner_seconds = median_seconds(winner)
     full_studies, limits = {}, {}
-    for variation in conditions.variations(requested):
+    for variation in conditions.sensitivity_variants(requested):
         label = _describe_variation(requested, variation)
-        full_studies[label] = conditions.without_control(conditions.study(variation, 1))
+        full_studies[label] = conditions.without_control(
+            conditions.build_study(variation, 1)
+        )
         limits[label] = (
-            TIME_LIMIT_FACTOR * winner_seconds * conditions.slower(requested, variation)
+            TIME_LIMIT_FACTOR
+            * winner_seconds
+            * conditions.max_time_ratio(requested, variation)
         )
     limited = {
-        label: conditions.ending(full_studies[label], limits[label])
+        label: conditions.with_time_limit(full_studies[label], limits[label])
         for label in full_studies
     }
     results, failed = _simulate_together(limited, simulate)

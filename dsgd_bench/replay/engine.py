@@ -12,9 +12,9 @@ from dsgd_bench.replay.recorded_run import (
     ReplayScenario,
     mean_transfer_seconds,
 )
-from dsgd_bench.spec.network import LinkSpec, NetworkSpec, OperationSpec, preset
-from dsgd_bench.spec.ranges import FASTEST, SLOWEST
-from dsgd_bench.spec.strict import exact
+from dsgd_bench.spec.network import LinkSpec, NetworkSpec, OperationSpec, get_preset
+from dsgd_bench.spec.ranges import MAX_BIT_RATE, MIN_BIT_RATE
+from dsgd_bench.spec.schema import format_exact
 from dsgd_bench.spec.trial import (
     BudgetSpec,
     ComputeSpec,
@@ -69,7 +69,7 @@ def _build_trial(
     recorded: RecordedRun, network: NetworkSpec, scenario: ReplayScenario
 ) -> Trial:
     """Return the run's trial, with its problem replaced by the ``message`` problem."""
-    measured, trial = recorded.trace, identity.runnable(recorded.trace.trial)
+    measured, trial = recorded.trace, identity.to_runnable(recorded.trace.trial)
     size = {"float32": 4, "float64": 8}[trial.problem.dtype]
     settings = {
         "dimension": min(measured.model_bytes // size, MAX_DIMENSION),
@@ -139,12 +139,14 @@ def _scale_table_line(line: str, factor: float) -> str:
     """Scale the bandwidth (optional third field) in a line of `cables` or `rates`."""
     fields = line.split(",")
     if len(fields) > 2 and fields[2].strip():
-        fields[2] = exact(max(_scale_bandwidth(float(fields[2]), factor), SLOWEST))
+        fields[2] = format_exact(
+            max(_scale_bandwidth(float(fields[2]), factor), MIN_BIT_RATE)
+        )
     return ",".join(fields)
 
 
 def _scale_bandwidth(bandwidth: float, factor: float) -> float:
-    return min(bandwidth * factor, FASTEST)
+    return min(bandwidth * factor, MAX_BIT_RATE)
 
 
 def fit_network(recorded: RecordedRun) -> NetworkSpec:
@@ -157,7 +159,7 @@ def fit_network(recorded: RecordedRun) -> NetworkSpec:
     if measured.trial.network is not None:
         return measured.trial.network
     network = structs.replace(
-        preset("ethernet-10"),
+        get_preset("ethernet-10"),
         name="fitted to the trace",
         ranks_per_node=_ranks_per_node(recorded),
     )

@@ -40,5 +40,5 @@ def _draw_bars(results: ReplayResults) -> "Figure":
     axes.margins(x=0.1)
     axes.grid(visible=False, axis="y")
     axes.set_xlabel("time per epoch [s]")
-    axes.set_title(naming.description(results.recorded.trace.trial))
+    axes.set_title(naming.describe_trial(results.recorded.trace.trial))
     return figure

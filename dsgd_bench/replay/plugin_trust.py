@@ -19,7 +19,7 @@ def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
         If a plug-in is needed and not allowed, or its source is not in the trace.
     """
     for name in algorithm_plugins(trace.trial.algorithm):
-        if loader.is_known(name):
+        if loader.is_trusted(name):
             continue
         digest = name.partition("@")[2]
         source = trace.trial.sources.get(digest)

@@ -38,7 +38,7 @@ def format_results(results: ReplayResults) -> list[str]:
         for name, seconds in epoch_times(results)
     ]
     return [
-        f"# {naming.description(trace.trial)}, {trace.path}",
+        f"# {naming.describe_trial(trace.trial)}, {trace.path}",
         f"# network: {results.network.name or 'from the trial'}",
         *format_table(rows),
         "",

@@ -3,7 +3,7 @@
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns.kinds import kind_of
 from dsgd_bench.spec.plugin_facts import SlowdownFacts
-from dsgd_bench.spec.strict import exact
+from dsgd_bench.spec.schema import format_exact
 from dsgd_bench.spec.trial import Trial
 
 
@@ -31,7 +31,7 @@ def slowdown_facts(trial: Trial) -> SlowdownFacts:
         random=True,
         constant=None,
         named=spec.ranks,
-        amount=f"{exact(spec.factor)}x",
+        amount=f"{format_exact(spec.factor)}x",
         words="",
     )
 

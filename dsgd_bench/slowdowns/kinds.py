@@ -10,8 +10,8 @@ from typing import Any, ClassVar
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
-from dsgd_bench.plugins.registry import Offers
-from dsgd_bench.spec.strict import exact
+from dsgd_bench.plugins.registry import Registry
+from dsgd_bench.spec.schema import format_exact
 from dsgd_bench.spec.trial import SlowdownSpec
 
 MAX_TAIL_FACTOR = 1000.0
@@ -67,7 +67,7 @@ class SlowdownKind(ABC):
     @property
     def amount(self) -> str:
         """The slowdown factor, formatted for tables."""
-        return f"{exact(self.spec.factor)}x"
+        return f"{format_exact(self.spec.factor)}x"
 
     @property
     def words(self) -> str:
@@ -145,7 +145,7 @@ class Transient(SlowdownKind):
     @property
     def words(self) -> str:
         """The probability, formatted for tables."""
-        return f"with probability {exact(self.spec.probability)}"
+        return f"with probability {format_exact(self.spec.probability)}"
 
     def slowest(self, ranks: int) -> float:
         """Return the expected maximum, from the probability that any rank is slow."""
@@ -170,7 +170,7 @@ class HeavyTailed(SlowdownKind):
     @property
     def words(self) -> str:
         """The tail index, formatted for tables."""
-        return f"with tail {exact(self.spec.alpha)}"
+        return f"with tail {format_exact(self.spec.alpha)}"
 
     def slowest(self, ranks: int) -> float:
         """Return the expected maximum factor, by numerical integration.
@@ -196,7 +196,7 @@ def _adapt_plugin(name: str, plugin: Any) -> type[SlowdownKind]:
         return plugin
     if isinstance(plugin, type) or not callable(plugin):
         raise ConfigError(
-            f"{loader.place_of(name)}: {name.partition('@')[0]} is not a slowdown: "
+            f"{loader.location_of(name)}: {name.partition('@')[0]} is not a slowdown: "
             "write a function of a uniform random number and the factor, or a "
             "subclass of SlowdownKind"
         )
@@ -213,7 +213,7 @@ def _adapt_plugin(name: str, plugin: Any) -> type[SlowdownKind]:
     return FunctionSlowdown
 
 
-KINDS = Offers[type[SlowdownKind]](
+KINDS = Registry[type[SlowdownKind]](
     "dsgd_bench.slowdowns",
     {
         "none": "kinds.NoSlowdown",

@@ -7,8 +7,8 @@ from math import inf
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.slowdowns.kinds import SlowdownKind
-from dsgd_bench.spec.strict import exact
-from dsgd_bench.spec.table_layouts import FACTOR, LARGEST_FACTOR, RANK, SECONDS
+from dsgd_bench.spec.schema import format_exact
+from dsgd_bench.spec.table_layouts import FACTOR, MAX_SLOWDOWN_FACTOR, RANK, SECONDS
 from dsgd_bench.spec.trial import SlowdownSpec
 
 UNBOUNDED_SECONDS = replace(SECONDS, maximum=inf)
@@ -74,7 +74,7 @@ class RecordedSlowdown(SlowdownKind):
     @property
     def amount(self) -> str:
         """The largest factor, formatted for tables."""
-        return f"up to {exact(self.longest)}x"
+        return f"up to {format_exact(self.longest)}x"
 
     @property
     def words(self) -> str:
@@ -107,6 +107,6 @@ def _parse_entry(line: str) -> tuple[float, int, float]:
         return time, int(RANK.number(rank)), FACTOR.number(factor)
     raise ConfigError(
         f'slowdown.speeds has "{line[:40]}": write seconds, a rank and a factor '
-        f'from 1 to {LARGEST_FACTOR:g}, such as "60,3,4" (rank 3 is 4 times slower '
+        f'from 1 to {MAX_SLOWDOWN_FACTOR:g}, such as "60,3,4" (rank 3 is 4 times slower '
         "after 60 s)"
     )

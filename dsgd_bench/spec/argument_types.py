@@ -4,7 +4,7 @@ import argparse
 import math
 import string
 
-from dsgd_bench.spec.ranges import FASTEST, LARGEST_SEED, MOST_RANKS, SLOWEST
+from dsgd_bench.spec.ranges import MAX_BIT_RATE, MAX_RANKS, MAX_SEED, MIN_BIT_RATE
 
 MAX_QUOTED_CHARS = 40
 """Number of characters of an invalid argument that an error message quotes."""
@@ -137,7 +137,7 @@ def parse_count(text: str) -> int:
 
 def parse_rank_count(text: str) -> int:
     """Parse a number of ranks."""
-    return parse_integer(text, 1, MOST_RANKS)
+    return parse_integer(text, 1, MAX_RANKS)
 
 
 def parse_rank_counts(text: str) -> list[int]:
@@ -154,12 +154,12 @@ def parse_rank_counts(text: str) -> list[int]:
 
 def parse_rank(text: str) -> int:
     """Parse a rank index."""
-    return parse_integer(text, 0, MOST_RANKS - 1)
+    return parse_integer(text, 0, MAX_RANKS - 1)
 
 
 def parse_seed(text: str) -> int:
     """Parse a seed."""
-    return parse_integer(text, 0, LARGEST_SEED)
+    return parse_integer(text, 0, MAX_SEED)
 
 
 def parse_duration(text: str) -> float:
@@ -199,11 +199,11 @@ def format_exact_size(nbytes: int) -> str:
 def parse_bandwidth(text: str) -> float:
     """Parse a bandwidth in bit/s, with an optional suffix K, M or G."""
     rate = parse_bit_rate(text)
-    if not SLOWEST <= rate <= FASTEST:
+    if not MIN_BIT_RATE <= rate <= MAX_BIT_RATE:
         raise _argument_error(
             text,
-            f"is not a bit rate from {SLOWEST:g} to "
-            f"{FASTEST:g}: write 10G for 10 Gbit/s",
+            f"is not a bit rate from {MIN_BIT_RATE:g} to "
+            f"{MAX_BIT_RATE:g}: write 10G for 10 Gbit/s",
         )
     return rate
 

@@ -11,43 +11,47 @@ from typing import Annotated, ClassVar, Literal
 
 from msgspec import Meta, Struct
 
-from dsgd_bench.spec.ranges import Few, Index, Ranks
-from dsgd_bench.spec.strict import SAYS
+from dsgd_bench.spec.ranges import NonNegativeInt, RankCount, SmallPositiveInt
+from dsgd_bench.spec.schema import DESCRIPTION_KEY
 
-_WORD = r"""[^\x00-\x1f\x7f-\x9f\u2028\u2029'"`\\]"""
+_SAFE_CHARACTER = r"""[^\x00-\x1f\x7f-\x9f\u2028\u2029'"`\\]"""
 """Pattern of a character with no special meaning to Slurm or inside shell quotes."""
 
-Word = Annotated[
+SafeString = Annotated[
     str,
     Meta(
-        pattern=rf"\A{_WORD}+\Z",
-        extra={SAYS: "a single-line string without quotes or backslashes"},
+        pattern=rf"\A{_SAFE_CHARACTER}+\Z",
+        extra={DESCRIPTION_KEY: "a single-line string without quotes or backslashes"},
     ),
 ]
-Option = Annotated[
+SbatchOption = Annotated[
     str,
     Meta(
-        pattern=rf"\A--[a-z][a-z-]+(={_WORD}+)?\Z",
-        extra={SAYS: "an option such as --mem=0, on one line and without quotes"},
+        pattern=rf"\A--[a-z][a-z-]+(={_SAFE_CHARACTER}+)?\Z",
+        extra={
+            DESCRIPTION_KEY: "an option such as --mem=0, on one line and without quotes"
+        },
     ),
 ]
 ShellLine = Annotated[
     str,
     Meta(
         pattern=r"\A[^\x00-\x1f\x7f-\x9f\u2028\u2029]+\Z",
-        extra={SAYS: "a single-line shell command"},
+        extra={DESCRIPTION_KEY: "a single-line shell command"},
     ),
 ]
 TimeLimit = Annotated[
     str,
     Meta(
         pattern=r"\A([1-9][0-9]{0,7}|([0-9]{1,5}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9])\Z",
-        extra={SAYS: 'a string such as "02:30:00", "1-12:00:00" or "90" (minutes)'},
+        extra={
+            DESCRIPTION_KEY: 'a string such as "02:30:00", "1-12:00:00" or "90" (minutes)'
+        },
     ),
 ]
 
 
-System = Literal["slurm", "local"]
+BatchSystemName = Literal["slurm", "local"]
 """Name of a batch system, which is also the name of its table in a machine file."""
 
 
@@ -65,7 +69,7 @@ class BatchSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """
 
     time: TimeLimit
-    restarts: Index = 0
+    restarts: NonNegativeInt = 0
     preamble: tuple[ShellLine, ...] = ()
 
     @property
@@ -81,8 +85,8 @@ class BatchSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 class LocalSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Job settings for the local queue, where a job gets the whole computer."""
 
-    system: ClassVar[System] = "local"
-    more: ClassVar[str] = "local.time or local.restarts"
+    system: ClassVar[BatchSystemName] = "local"
+    limit_keys: ClassVar[str] = "local.time or local.restarts"
     templates: ClassVar[tuple[Path, ...]] = ()
     ranks_per_node: ClassVar[int] = sys.maxsize
     cores_per_rank: ClassVar[int | None] = None
@@ -119,22 +123,22 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
         Additional sbatch options, such as ``--mem=0``.
     """
 
-    system: ClassVar[System] = "slurm"
-    more: ClassVar[str] = "slurm.time, slurm.array or slurm.restarts"
+    system: ClassVar[BatchSystemName] = "slurm"
+    limit_keys: ClassVar[str] = "slurm.time, slurm.array or slurm.restarts"
 
-    template: Word
-    ranks_per_node: Ranks
-    cores_per_rank: Few | None = None
-    gpus_per_node: Index = 0
-    account: Word | None = None
-    partition: Word | None = None
-    qos: Word | None = None
-    constraint: Word | None = None
+    template: SafeString
+    ranks_per_node: RankCount
+    cores_per_rank: SmallPositiveInt | None = None
+    gpus_per_node: NonNegativeInt = 0
+    account: SafeString | None = None
+    partition: SafeString | None = None
+    qos: SafeString | None = None
+    constraint: SafeString | None = None
     exclusive: bool = False
-    array: Few = 1
-    at_once: Few | None = None
-    modules: tuple[Word, ...] = ()
-    options: tuple[Option, ...] = ()
+    array: SmallPositiveInt = 1
+    at_once: SmallPositiveInt | None = None
+    modules: tuple[SafeString, ...] = ()
+    options: tuple[SbatchOption, ...] = ()
 
     @property
     def templates(self) -> tuple[Path, ...]:

@@ -32,15 +32,15 @@ class InputFile(Struct, frozen=True, forbid_unknown_fields=True):
     assumed: bool = False
 
 
-def identifying(inputs: Iterable[InputFile]) -> tuple[InputFile, ...]:
+def identifying_inputs(inputs: Iterable[InputFile]) -> tuple[InputFile, ...]:
     """Return the inputs whose hash is part of the trial id."""
-    return tuple(each for each in inputs if not each.assumed)
+    return tuple(file for file in inputs if not file.assumed)
 
 
 def short_hashes(inputs: Iterable[InputFile]) -> dict[str, str]:
     """Return identifying hashes by section: ``{"problem.inputs": "3fa2c17b"}``."""
     hashes: dict[str, list[str]] = {}
-    for each in identifying(inputs):
-        key = f"{each.section}.inputs"
-        hashes.setdefault(key, []).append(each.sha256[:SHORT_HASH_DIGITS])
+    for file in identifying_inputs(inputs):
+        key = f"{file.section}.inputs"
+        hashes.setdefault(key, []).append(file.sha256[:SHORT_HASH_DIGITS])
     return {key: "+".join(values) for key, values in hashes.items()}

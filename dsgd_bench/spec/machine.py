@@ -6,7 +6,13 @@ from msgspec import Meta, Struct, field
 
 from dsgd_bench.compat.renamed_settings import LINK_FIELDS, former_attributes
 from dsgd_bench.spec.batch import LocalSpec, SlurmSpec
-from dsgd_bench.spec.ranges import Duration, Few, KnownRate, PacketBytes, Rate
+from dsgd_bench.spec.ranges import (
+    BitRate,
+    PacketBytes,
+    PositiveBitRate,
+    PositiveSeconds,
+    SmallPositiveInt,
+)
 
 ETHERNET_MTU = 1500
 
@@ -25,8 +31,8 @@ class LinksSpec(Struct, frozen=True, forbid_unknown_fields=True):
     counters of the network devices.
     """
 
-    bandwidth: Rate = field(default=0.0, name="rate")
-    hosts: dict[str, KnownRate] = {}
+    bandwidth: BitRate = field(default=0.0, name="rate")
+    hosts: dict[str, PositiveBitRate] = {}
     mtu: PacketBytes = ETHERNET_MTU
 
 
@@ -82,11 +88,11 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
 
     launcher: tuple[str, ...] = ("mpiexec", "-n", "{ranks}")
     env: dict[str, str] = {}
-    threads_per_rank: Few = 1
-    watchdog: Duration = 120.0
+    threads_per_rank: SmallPositiveInt = 1
+    watchdog: PositiveSeconds = 120.0
     progress: Literal["auto", "thread", "none"] = "auto"
     transport: Literal["auto", "shared", "mpi"] = "auto"
-    stop_margin: Duration = 60.0
+    stop_margin: PositiveSeconds = 60.0
     when_stopped: Literal["resume", "rerun"] = "resume"
     slurm: SlurmSpec | None = None
     local: LocalSpec | None = None

@@ -28,26 +28,26 @@ from dsgd_bench.spec.network import (
     UpdateSpec,
 )
 from dsgd_bench.spec.ranges import (
-    Bytes,
-    Count,
-    Duplex,
-    FittedRate,
-    Index,
-    Many,
-    NotNegative,
-    PartLeft,
-    Ranks,
-    Rate,
+    BitRate,
+    ByteCount,
+    DuplexRatio,
+    FittedBitRate,
+    LargePositiveInt,
+    NonNegativeFloat,
+    NonNegativeInt,
+    PositiveFraction,
+    PositiveInt,
+    RankCount,
     Seconds,
 )
 
-LARGEST = 2**24
+MAX_PROFILE_BYTES = 2**24
 """Maximum size of a profile in bytes, about 1,000 times the usual size."""
 
-VERSION = 1
+SCHEMA_VERSION = 1
 """Schema version, incremented when older profiles become unreadable."""
 
-NEAR, FAR = "near", "far"
+INTRA_NODE, INTER_NODE = "near", "far"
 """Classes of rank pairs: intra-node and inter-node."""
 
 ALLOCATED, CREATED = "allocate", "create"
@@ -55,30 +55,31 @@ ALLOCATED, CREATED = "allocate", "create"
 
 PASSIVE: Literal["passive"] = "passive"
 NEEDS_PROGRESS: Literal["needs-progress"] = "needs-progress"
-NONE: Literal["none"] = "none"
+NO_PROGRESS: Literal["none"] = "none"
 
-Verdict: TypeAlias = Literal["passive", "needs-progress", "none"]
+ProgressClass: TypeAlias = Literal["passive", "needs-progress", "none"]
 """RMA progress at a target that is busy computing: fully asynchronous (``passive``),
 only with a progress thread (``needs-progress``), or not until the target itself calls
 MPI (``none``)."""
 
-Busy: TypeAlias = dict[str, dict[str, dict[str, "Answer"]]]
+ProgressTable: TypeAlias = dict[str, dict[str, dict[str, "Answer"]]]
 """Pair class -> window kind -> operation -> RMA progress measurement."""
 
-MESSAGES = "send_receive"
+SEND_RECEIVE = "send_receive"
 
-VECTORS: dict[Operation, str] = {
+VECTOR_OPERATIONS: dict[Operation, str] = {
     "get": "get",
     "put": "put",
     "accumulate": "accumulate",
     "fetch": "get_accumulate",
 }
-WORDS = ("fetch_and_op", "compare_and_swap")
-"""Profiles use MPI's operation names. `VECTORS` maps the network model's names to them,
-and the two atomics in `WORDS` correspond to the model's ``word`` operation."""
+ATOMIC_OPERATIONS = ("fetch_and_op", "compare_and_swap")
+"""Profiles use MPI's operation names. `VECTOR_OPERATIONS` maps the network model's names to them,
+and the two atomics in `ATOMIC_OPERATIONS` correspond to the model's ``word``
+operation."""
 
 
-class Measured(Struct, frozen=True, forbid_unknown_fields=True):
+class OperationTimings(Struct, frozen=True, forbid_unknown_fields=True):
     """Timings of one operation over a range of sizes, with a linear fit.
 
     Attributes
@@ -99,19 +100,19 @@ class Measured(Struct, frozen=True, forbid_unknown_fields=True):
         Median and maximum residual of the fit, relative to the measured medians.
     """
 
-    sizes: tuple[Bytes, ...]
+    sizes: tuple[ByteCount, ...]
     medians: tuple[Seconds, ...]
     p10: tuple[Seconds, ...]
     p90: tuple[Seconds, ...]
-    samples: tuple[Index, ...]
+    samples: tuple[NonNegativeInt, ...]
     seconds: Seconds
-    rate: FittedRate
+    rate: FittedBitRate
     overhead: Seconds
-    residual_median: NotNegative
-    residual_max: NotNegative
+    residual_median: NonNegativeFloat
+    residual_max: NonNegativeFloat
 
 
-class Answer(Struct, frozen=True, forbid_unknown_fields=True):
+class ProgressMeasurement(Struct, frozen=True, forbid_unknown_fields=True):
     """Time of an RMA operation whose target is busy computing, in seconds.
 
     It is measured without (`alone`) and with a progress thread. `verdict` is the
@@ -120,14 +121,14 @@ class Answer(Struct, frozen=True, forbid_unknown_fields=True):
 
     alone: Seconds
     with_thread: Seconds
-    verdict: Verdict
+    verdict: ProgressClass
 
 
 class GradientTime(Struct, frozen=True, forbid_unknown_fields=True):
     """Time per gradient in seconds, measured while all ranks compute."""
 
-    batch: Count
-    dimension: Many
+    batch: PositiveInt
+    dimension: LargePositiveInt
     seconds: Seconds
     p10: Seconds
     p90: Seconds
@@ -140,7 +141,7 @@ class PatternTime(Struct, frozen=True, forbid_unknown_fields=True):
     fitted: Seconds
 
 
-class Sharing(Struct, frozen=True, forbid_unknown_fields=True):
+class Contention(Struct, frozen=True, forbid_unknown_fields=True):
     """Contention of inter-node messages for NICs, and with gradients for CPU cores.
 
     Attributes
@@ -153,15 +154,17 @@ class Sharing(Struct, frozen=True, forbid_unknown_fields=True):
         See `NetworkSpec`.
     """
 
-    nodes: Ranks
-    size: Bytes
+    nodes: RankCount
+    size: ByteCount
     patterns: dict[str, PatternTime]
-    duplex: Duplex
-    crowded: PartLeft
-    cpu_rate: Rate = 0.0
+    duplex: DuplexRatio
+    crowded: PositiveFraction
+    cpu_rate: BitRate = 0.0
 
 
-class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class MachineProfile(
+    Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True
+):
     """The measurements of `dsgd-bench probe` on one machine.
 
     Attributes
@@ -191,7 +194,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         Timings of an optimizer update on all ranks concurrently, both without
         communication (``update``) and while each rank sends and receives a vector
         (``busy_update``). Empty in older profiles.
-    sharing : Sharing, optional
+    sharing : Contention, optional
         Contention, measured only with several nodes. For older profiles, which lack it,
         NIC contention is estimated from the ring exchanges.
     codecs : dict
@@ -202,19 +205,19 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
 
     dsgd_profile: int
     provenance: dict[str, Any]
-    ranks: Ranks
-    nodes: Ranks
-    ranks_per_node: Ranks
-    pairs: dict[str, dict[str, Measured]]
-    allreduce: dict[Ranks, Measured]
-    neighborhood: dict[Ranks, Measured]
+    ranks: RankCount
+    nodes: RankCount
+    ranks_per_node: RankCount
+    pairs: dict[str, dict[str, OperationTimings]]
+    allreduce: dict[RankCount, OperationTimings]
+    neighborhood: dict[RankCount, OperationTimings]
     busy_target: Seconds
-    busy: Busy
+    busy: ProgressTable
     remedies: tuple[str, ...]
     gradients: dict[str, GradientTime]
     timer: Seconds
-    updates: dict[str, Measured] = {}
-    sharing: Sharing | None = None
+    updates: dict[str, OperationTimings] = {}
+    sharing: Contention | None = None
     codecs: dict[str, CodecSpec] = {}
     name: str = ""
 
@@ -246,78 +249,90 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
                 f"{self.ranks_per_node} ranks per node, fewer than the {per_node} "
                 f"requested: probe again with {per_node} ranks on a node"
             )
-        if ranks > per_node and FAR not in self.pairs:
+        if ranks > per_node and INTER_NODE not in self.pairs:
             raise ConfigError(
                 f"the machine profile '{self.name}' was measured on one node with "
                 f"{self.ranks} ranks, and {ranks} ranks need more nodes or more ranks "
                 f"per node: probe again on several nodes, or with {ranks} ranks"
             )
-        near, far = self.pairs.get(NEAR, {}), self.pairs.get(FAR, {})
+        intra_node, inter_node = (
+            self.pairs.get(INTRA_NODE, {}),
+            self.pairs.get(INTER_NODE, {}),
+        )
         return NetworkSpec(
             name=self.name,
-            intra_node=_link(near),
-            inter_node=_link(far or near),
+            intra_node=_link_spec(intra_node),
+            inter_node=_link_spec(inter_node or intra_node),
             ranks_per_node=per_node,
-            allreduce=self._allreduce(ranks),
-            progress=self._progress(),
+            allreduce=self._allreduce_spec(ranks),
+            progress=self._progress_source(),
             model="flows",
-            duplex=self.sharing.duplex if self.sharing else self._duplex(),
-            crowded=self.sharing.crowded if self.sharing else self._crowded(),
+            duplex=self.sharing.duplex if self.sharing else self._estimate_duplex(),
+            crowded=self.sharing.crowded
+            if self.sharing
+            else self._estimate_contention(),
             update=UpdateSpec(
-                self._updated("update"), self._updated("busy_update"), self.codecs
+                self._update_throughput("update"),
+                self._update_throughput("busy_update"),
+                self.codecs,
             ),
         )
 
-    def _updated(self, name: str) -> float:
+    def _update_throughput(self, name: str) -> float:
         """Return the update throughput for the largest model in bit/s; 0 if unknown."""
-        found = self.updates.get(name)
-        if found is None or not found.medians[-1]:
+        timings = self.updates.get(name)
+        if timings is None or not timings.medians[-1]:
             return 0.0
-        return 8 * found.sizes[-1] / found.medians[-1]
+        return 8 * timings.sizes[-1] / timings.medians[-1]
 
-    def _duplex(self) -> float:
+    def _estimate_duplex(self) -> float:
         """Estimate the ratio of a NIC's bidirectional to its one-way bandwidth.
 
         An exchange between two ranks sends one vector in each direction concurrently.
         """
-        alone, both = self.pairs.get(FAR, {}).get(MESSAGES), self._exchanged(2)
-        if not both or alone is None or not alone.rate:
+        one_way, both_ways = (
+            self.pairs.get(INTER_NODE, {}).get(SEND_RECEIVE),
+            self._ring_bandwidth(2),
+        )
+        if not both_ways or one_way is None or not one_way.rate:
             return 2.0
-        return min(max(2 * both / alone.rate, 1.0), 2.0)
+        return min(max(2 * both_ways / one_way.rate, 1.0), 2.0)
 
-    def _crowded(self) -> float:
+    def _estimate_contention(self) -> float:
         """Estimate the fraction of a NIC's bandwidth that remains under contention.
 
         On a ring, every rank sends and receives two messages concurrently.
         """
-        several, two = (
-            self._exchanged(max(self.neighborhood, default=0)),
-            self._exchanged(2),
+        ring, pair = (
+            self._ring_bandwidth(max(self.neighborhood, default=0)),
+            self._ring_bandwidth(2),
         )
-        if self.ranks < 3 or not several or not two:
+        if self.ranks < 3 or not ring or not pair:
             return 1.0
-        return min(max(2 * several / two, 1e-3), 1.0)
+        return min(max(2 * ring / pair, 1e-3), 1.0)
 
-    def _exchanged(self, ranks: int) -> float:
+    def _ring_bandwidth(self, ranks: int) -> float:
         """Return the bit/s of a ring exchange among `ranks` nodes; 0 if unknown."""
-        found = self.neighborhood.get(ranks)
-        apart = self.ranks_per_node == 1  # otherwise the saturated NIC is unknown
-        return found.rate if found is not None and apart else 0.0
+        timings = self.neighborhood.get(ranks)
+        one_rank_per_node = (
+            self.ranks_per_node == 1
+        )  # otherwise the saturated NIC is unknown
+        return timings.rate if timings is not None and one_rank_per_node else 0.0
 
-    def _allreduce(self, ranks: int) -> AllReduceSpec:
+    def _allreduce_spec(self, ranks: int) -> AllReduceSpec:
         """Return the all-reduce fit for `ranks`, or the next smaller measured count."""
         if not self.allreduce:
             return AllReduceSpec()
         counts = sorted(self.allreduce)
         nearest = max((n for n in counts if n <= ranks), default=counts[0])
-        found = self.allreduce[nearest]
-        return AllReduceSpec(seconds=found.seconds, bandwidth=found.rate)
+        timings = self.allreduce[nearest]
+        return AllReduceSpec(seconds=timings.seconds, bandwidth=timings.rate)
 
-    def _progress(self) -> Literal["hardware", "thread", "none"]:
+    def _progress_source(self) -> Literal["hardware", "thread", "none"]:
         """Return the source of inter-node RMA progress, if a thread may be started."""
-        answers = self.busy.get(FAR, {}).get(ALLOCATED, {}).values()
-        verdicts = {answer.verdict for answer in answers}
-        if NONE in verdicts:
+        measurements = self.busy.get(INTER_NODE, {}).get(ALLOCATED, {}).values()
+        verdicts = {measurement.verdict for measurement in measurements}
+        if NO_PROGRESS in verdicts:
             return "none"
         return "thread" if NEEDS_PROGRESS in verdicts else "hardware"
 
@@ -342,25 +357,25 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
             ) from None
 
 
-def _link(operations: dict[str, Measured]) -> LinkSpec:
+def _link_spec(operations: dict[str, OperationTimings]) -> LinkSpec:
     """Return the cost model of messages and RMA operations for one class of pairs.
 
     In LogGP a message of m bytes takes o + L + m G, so L is the intercept minus o.
     """
     if not operations:
         return LinkSpec()
-    messages = operations[MESSAGES]
+    messages = operations[SEND_RECEIVE]
     overhead = min(messages.overhead, messages.seconds)
     costs: dict[Operation, OperationSpec] = {
-        ours: OperationSpec(operations[name].seconds, operations[name].rate)
-        for ours, name in VECTORS.items()
+        operation: OperationSpec(operations[name].seconds, operations[name].rate)
+        for operation, name in VECTOR_OPERATIONS.items()
     }
-    words = [operations[name].seconds for name in WORDS]
-    costs["word"] = OperationSpec(sum(words) / len(words))
+    atomics = [operations[name].seconds for name in ATOMIC_OPERATIONS]
+    costs["word"] = OperationSpec(sum(atomics) / len(atomics))
     return LinkSpec(messages.seconds - overhead, overhead, messages.rate, costs)
 
 
-def read(path: Path) -> Profile:
+def read_profile(path: Path) -> MachineProfile:
     """Read a machine profile.
 
     Raises
@@ -371,31 +386,35 @@ def read(path: Path) -> Profile:
     """
     advice = "create one by running `dsgd-bench probe` in an MPI job"
     try:
-        found = msgspec.json.decode(user_text.read(path, limit=LARGEST))
+        content = msgspec.json.decode(user_text.read(path, limit=MAX_PROFILE_BYTES))
     except ConfigError as error:
         raise ConfigError(f"{path}: the machine profile {error}; {advice}") from None
     except (ValueError, RecursionError) as error:
         raise ConfigError(
             f"{path}: not a machine profile (invalid JSON: {error}): {advice}"
         ) from None
-    version = found.get("dsgd_profile") if isinstance(found, dict) else None
+    version = content.get("dsgd_profile") if isinstance(content, dict) else None
     if version is None:
         raise ConfigError(
             f"{path}: not a machine profile (the key dsgd_profile is missing): {advice}"
         )
-    if version != VERSION:
+    if version != SCHEMA_VERSION:
         raise ConfigError(
             f"{path}: the machine profile has schema version {version!r}, but this "
-            f"version of dsgd-bench reads only {VERSION}: {advice}"
+            f"version of dsgd-bench reads only {SCHEMA_VERSION}: {advice}"
         )
     try:
-        profile = msgspec.convert(found, Profile, strict=False)
+        profile = msgspec.convert(content, MachineProfile, strict=False)
     except (ValueError, RecursionError) as error:
         raise ConfigError(
             f"{path}: the machine profile is damaged ({error}): {advice}"
         ) from None
     for pair, operations in profile.pairs.items():
-        if missing := {MESSAGES, *VECTORS.values(), *WORDS} - set(operations):
+        if missing := {
+            SEND_RECEIVE,
+            *VECTOR_OPERATIONS.values(),
+            *ATOMIC_OPERATIONS,
+        } - set(operations):
             raise ConfigError(
                 f"{path}: the machine profile is damaged (pairs.{pair} lacks "
                 f"{', '.join(sorted(missing))}): {advice}"

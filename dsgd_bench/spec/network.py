@@ -21,21 +21,21 @@ from dsgd_bench.compat.renamed_settings import (
 )
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.ranges import (
-    Bytes,
-    Duplex,
-    Few,
-    PartLeft,
-    Period,
-    Rails,
-    Ranks,
-    Rate,
+    BitRate,
+    ByteCount,
+    DuplexRatio,
+    Fraction,
+    FractionBelowOne,
+    PeriodSeconds,
+    PositiveFraction,
+    RailCount,
+    RankCount,
     Seconds,
     Seed,
-    Share,
-    ShareBelowOne,
-    Slower,
+    SlowdownFactor,
+    SmallPositiveInt,
 )
-from dsgd_bench.spec.strict import nearest
+from dsgd_bench.spec.schema import did_you_mean
 
 Operation = Literal["get", "put", "fetch", "accumulate", "word"]
 """RMA operations; ``word`` is an atomic operation on a single word."""
@@ -46,7 +46,7 @@ class OperationSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """Measured cost of an RMA operation: zero-byte time and bandwidth in bit/s."""
 
     seconds: Seconds = 0.0
-    bandwidth: Rate = field(default=0.0, name="rate")
+    bandwidth: BitRate = field(default=0.0, name="rate")
 
 
 @former_attributes(LINK_FIELDS)
@@ -67,7 +67,7 @@ class LinkSpec(Struct, frozen=True, forbid_unknown_fields=True):
 
     latency: Seconds = 0.0
     overhead: Seconds = 0.0
-    bandwidth: Rate = field(default=0.0, name="rate")
+    bandwidth: BitRate = field(default=0.0, name="rate")
     operations: dict[Operation, OperationSpec] = {}
 
 
@@ -82,7 +82,7 @@ class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
 
     algorithm: Literal["auto", "ring", "recursive-doubling", "rabenseifner"] = "auto"
     seconds: Seconds = 0.0
-    bandwidth: Rate = field(default=0.0, name="rate")
+    bandwidth: BitRate = field(default=0.0, name="rate")
 
 
 class BackgroundSpec(Struct, frozen=True, forbid_unknown_fields=True):
@@ -92,9 +92,9 @@ class BackgroundSpec(Struct, frozen=True, forbid_unknown_fields=True):
     `probability`. Only the fraction 1 - `share` of its bandwidth is then available.
     """
 
-    share: ShareBelowOne = 0.0
-    probability: Share = 0.0
-    period: Period = 1.0
+    share: FractionBelowOne = 0.0
+    probability: Fraction = 0.0
+    period: PeriodSeconds = 1.0
 
 
 class TopologySpec(Struct, frozen=True, forbid_unknown_fields=True):
@@ -118,17 +118,17 @@ class TopologySpec(Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     kind: Literal["switch", "two-level", "fat-tree", "dragonfly", "cables"] = "switch"
-    group: Few = 16
-    oversubscription: Slower = 1.0
-    spines: Few = 4
+    group: SmallPositiveInt = 16
+    oversubscription: SlowdownFactor = 1.0
+    spines: SmallPositiveInt = 4
     cables: tuple[str, ...] = ()
 
 
 class CodecSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """Codec throughput in bit/s of the uncompressed vector; 0 means instantaneous."""
 
-    encode: Rate = 0.0
-    decode: Rate = 0.0
+    encode: BitRate = 0.0
+    decode: BitRate = 0.0
 
 
 class UpdateSpec(Struct, frozen=True, forbid_unknown_fields=True):
@@ -145,8 +145,8 @@ class UpdateSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Additional cost of each codec, by name. A codec that is not listed is free.
     """
 
-    rate: Rate = 0.0
-    busy_rate: Rate = 0.0
+    rate: BitRate = 0.0
+    busy_rate: BitRate = 0.0
     codecs: dict[str, CodecSpec] = {}
 
     def __post_init__(self) -> None:
@@ -211,28 +211,28 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     name: str = ""
     inter_node: LinkSpec = field(default=LinkSpec(), name="far")
     intra_node: LinkSpec = field(default=LinkSpec(), name="near")
-    ranks_per_node: Ranks = 1
+    ranks_per_node: RankCount = 1
     allreduce: AllReduceSpec = AllReduceSpec()
-    eager: Bytes = 65_536
+    eager: ByteCount = 65_536
     progress: Literal["hardware", "thread", "none"] = "hardware"
     poll: Seconds = 1e-3
     background: BackgroundSpec = BackgroundSpec()
-    wire_bytes: Bytes = 0
+    wire_bytes: ByteCount = 0
     seed: Seed = 0
     model: Literal["ports", "flows"] = "ports"
-    duplex: Duplex = 2.0
-    crowded: PartLeft = 1.0
+    duplex: DuplexRatio = 2.0
+    crowded: PositiveFraction = 1.0
     topology: TopologySpec = TopologySpec()
     update: UpdateSpec = UpdateSpec()
-    rails: Rails = 1
+    rails: RailCount = 1
     rates: tuple[str, ...] = ()
-    cpu_rate: Rate = 0.0
+    cpu_rate: BitRate = 0.0
 
 
 _SHARED_MEMORY = LinkSpec(latency=5e-7, overhead=2e-7, bandwidth=80e9)
 
 
-def _preset(
+def _make_preset(
     name: str, bandwidth: float, latency: float, overhead: float
 ) -> NetworkSpec:
     link = LinkSpec(latency=latency, overhead=overhead, bandwidth=bandwidth)
@@ -244,20 +244,20 @@ def _preset(
 PRESETS = {
     spec.name: spec
     for spec in (
-        _preset("ethernet-10", 10e9, 25e-6, 5e-6),
-        _preset("ethernet-25", 25e9, 15e-6, 4e-6),
-        _preset("ethernet-100", 100e9, 5e-6, 2e-6),
-        _preset("infiniband-100", 100e9, 1.3e-6, 4e-7),
-        _preset("infiniband-200", 200e9, 1.0e-6, 3e-7),
+        _make_preset("ethernet-10", 10e9, 25e-6, 5e-6),
+        _make_preset("ethernet-25", 25e9, 15e-6, 4e-6),
+        _make_preset("ethernet-100", 100e9, 5e-6, 2e-6),
+        _make_preset("infiniband-100", 100e9, 1.3e-6, 4e-7),
+        _make_preset("infiniband-200", 200e9, 1.0e-6, 3e-7),
     )
 }
 """Network presets: nominal bandwidths with typical TCP or RDMA per-message costs."""
 
-DEFAULT = "ethernet-10"
+DEFAULT_PRESET = "ethernet-10"
 """Preset used to simulate a study that specifies no network."""
 
 
-def preset(name: str) -> NetworkSpec:
+def get_preset(name: str) -> NetworkSpec:
     """Return the network preset with the given name.
 
     Raises
@@ -267,7 +267,7 @@ def preset(name: str) -> NetworkSpec:
     """
     if name not in PRESETS:
         raise ConfigError(
-            f"there is no network preset named '{name}'{nearest(name, PRESETS)}: "
+            f"there is no network preset named '{name}'{did_you_mean(name, PRESETS)}: "
             f"choose one of {', '.join(PRESETS)}"
         )
     return PRESETS[name]

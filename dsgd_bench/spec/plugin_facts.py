@@ -5,9 +5,14 @@ They are evaluated when a study is read and are not part of the trial's id.
 
 from msgspec import Struct
 
-from dsgd_bench.spec.ranges import Index, NotNegative, Positive, Rank
+from dsgd_bench.spec.ranges import (
+    NonNegativeFloat,
+    NonNegativeInt,
+    PositiveFloat,
+    RankIndex,
+)
 
-Interval = tuple[NotNegative, NotNegative | None]
+Interval = tuple[NonNegativeFloat, NonNegativeFloat | None]
 """Lower and upper limit. None is infinity, which JSON cannot represent."""
 
 
@@ -26,7 +31,7 @@ class AlgorithmFacts(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     default_settings: tuple[str, ...] = ()
-    servers: Index = 0
+    servers: NonNegativeInt = 0
     has_bound: bool = False
     traits: tuple[str, ...] = ()
     claims: tuple[str, ...] = ()
@@ -36,17 +41,19 @@ class AlgorithmFacts(Struct, frozen=True, kw_only=True, omit_defaults=True):
     overlapped_form_of: str = ""
     models_sent: Interval | None = None
     staleness_limits: Interval = (0.0, None)
-    all_reduced: NotNegative = 0.0
-    warm_up: NotNegative = 0.0
-    summed: NotNegative = 1.0
-    weighted: NotNegative = 1.0
+    all_reduced: NonNegativeFloat = 0.0
+    warm_up: NonNegativeFloat = 0.0
+    summed: NonNegativeFloat = 1.0
+    weighted: NonNegativeFloat = 1.0
     one_sided: bool = False
     loses_messages: bool = False
     in_turn: bool = False
     reference: bool = False
     control: bool = False
-    other_traffic: tuple[NotNegative, str] | None = None
-    paper_times: tuple[str, tuple[tuple[Positive, Positive], ...]] | None = None
+    other_traffic: tuple[NonNegativeFloat, str] | None = None
+    paper_times: tuple[str, tuple[tuple[PositiveFloat, PositiveFloat], ...]] | None = (
+        None
+    )
 
 
 class SlowdownFacts(Struct, frozen=True, kw_only=True):
@@ -54,8 +61,8 @@ class SlowdownFacts(Struct, frozen=True, kw_only=True):
 
     slows: bool
     random: bool
-    constant: Positive | None
-    named: tuple[Rank, ...]
+    constant: PositiveFloat | None
+    named: tuple[RankIndex, ...]
     amount: str
     words: str
 

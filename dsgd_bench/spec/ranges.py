@@ -9,136 +9,138 @@ from typing import Annotated
 
 from msgspec import Meta
 
-LEAST = "least"
+MIN_POSITIVE_KEY = "least"
 """Metadata key for the smallest positive value that a numeric type accepts."""
 
-TINY = 1e-15
+DEFAULT_MIN_POSITIVE = 1e-15
 """Default smallest positive value; its square and inverse are still representable."""
 
-MOST_RANKS = 100_000
+MAX_RANKS = 100_000
 """Maximum number of real or simulated ranks; graphs of this size build in seconds."""
 
-MOST_TRIALS = 10_000
+MAX_TRIALS = 10_000
 """Maximum number of trials in a study; at two seconds each they take six hours."""
 
-LARGEST_SEED = 2**63 - 1
+MAX_SEED = 2**63 - 1
 """Largest seed; both the generator keys and the JSON decoder use 64-bit integers."""
 
-Ranks = Annotated[int, Meta(ge=1, le=MOST_RANKS)]
+RankCount = Annotated[int, Meta(ge=1, le=MAX_RANKS)]
 """A number of ranks."""
 
-Rank = Annotated[int, Meta(ge=0, lt=MOST_RANKS)]
+RankIndex = Annotated[int, Meta(ge=0, lt=MAX_RANKS)]
 """The index of a rank."""
 
-Repeats = Annotated[int, Meta(ge=1, le=MOST_TRIALS)]
+RepeatCount = Annotated[int, Meta(ge=1, le=MAX_TRIALS)]
 """Number of repetitions of each trial."""
 
 FirstSeed = Annotated[int, Meta(ge=0, le=2**62)]
 """Seed of the first repetition; later repetitions use the following integers."""
 
-Seed = Annotated[int, Meta(ge=0, le=LARGEST_SEED)]
+Seed = Annotated[int, Meta(ge=0, le=MAX_SEED)]
 """Seed of a random number generator."""
 
-Count = Annotated[int, Meta(ge=1, le=10**9)]
+PositiveInt = Annotated[int, Meta(ge=1, le=10**9)]
 """A positive integer."""
 
-Index = Annotated[int, Meta(ge=0, le=10**9)]
+NonNegativeInt = Annotated[int, Meta(ge=0, le=10**9)]
 """A non-negative integer."""
 
-Servers = Annotated[int, Meta(ge=1, le=10**9, title="servers")]
+ServerCount = Annotated[int, Meta(ge=1, le=10**9, title="servers")]
 """Number of parameter servers, which are the last ranks and compute no gradients."""
 
 GraphName = Annotated[str, Meta(title="graph")]
 """Name of a graph over the workers; it may be empty if the setting's default is."""
 
-Few = Annotated[int, Meta(ge=1, le=10**6)]
+SmallPositiveInt = Annotated[int, Meta(ge=1, le=10**6)]
 """A count of items that each need memory or a request: threads, jobs, classes."""
 
-Classes = Annotated[int, Meta(ge=2, le=10_000)]
+ClassCount = Annotated[int, Meta(ge=2, le=10_000)]
 """Number of classes in a classification problem."""
 
-Widths = Annotated[tuple[Few, ...], Meta(max_length=64)]
+LayerWidths = Annotated[tuple[SmallPositiveInt, ...], Meta(max_length=64)]
 """Layer widths, or the shape of a sample."""
 
-Layers = Annotated[int, Meta(ge=1, le=64)]
+LayerCount = Annotated[int, Meta(ge=1, le=64)]
 """Number of layers in a neural network, or of attention heads in a layer."""
 
-Many = Annotated[int, Meta(ge=1, le=10**15)]
+LargePositiveInt = Annotated[int, Meta(ge=1, le=10**15)]
 """A large count that is only accumulated, such as steps, samples or bytes."""
 
-Bytes = Annotated[int, Meta(ge=0, le=10**15)]
+ByteCount = Annotated[int, Meta(ge=0, le=10**15)]
 """A non-negative number of bytes."""
 
-Copies = Annotated[int, Meta(ge=3, le=10_000)]
+SnapshotCount = Annotated[int, Meta(ge=3, le=10_000)]
 """Number of model snapshots that a rank keeps for evaluation."""
 
-Sample = Annotated[int, Meta(ge=0, le=10**9)]
+SampleSize = Annotated[int, Meta(ge=0, le=10**9)]
 """Number of training samples used to estimate the loss; 0 means all."""
 
-Positive = Annotated[float, Meta(gt=0, le=1e30)]
+PositiveFloat = Annotated[float, Meta(gt=0, le=1e30)]
 """A positive number. Huge learning rates are allowed: divergence is a valid result."""
 
-NotNegative = Annotated[float, Meta(ge=0, le=1e30)]
+NonNegativeFloat = Annotated[float, Meta(ge=0, le=1e30)]
 """A non-negative number."""
 
-AnyNumber = Annotated[float, Meta(ge=-1e30, le=1e30)]
+FiniteFloat = Annotated[float, Meta(ge=-1e30, le=1e30)]
 """A number of either sign."""
 
-Rails = Annotated[int, Meta(ge=1, le=64)]
+RailCount = Annotated[int, Meta(ge=1, le=64)]
 """Number of NICs per node."""
 
-Share = Annotated[float, Meta(ge=0, le=1)]
+Fraction = Annotated[float, Meta(ge=0, le=1)]
 """A fraction in [0, 1]."""
 
-ShareBelowOne = Annotated[float, Meta(ge=0, lt=1)]
+FractionBelowOne = Annotated[float, Meta(ge=0, lt=1)]
 """A fraction in [0, 1)."""
 
-PartLeft = Annotated[float, Meta(ge=1e-3, le=1)]
+PositiveFraction = Annotated[float, Meta(ge=1e-3, le=1)]
 """A fraction in [0.001, 1]."""
 
-Duplex = Annotated[float, Meta(ge=1, le=2)]
+DuplexRatio = Annotated[float, Meta(ge=1, le=2)]
 """Ratio of total bidirectional bandwidth to one-way bandwidth."""
 
-Ratio = Annotated[float, Meta(ge=1, le=1e12)]
+RatioAtLeastOne = Annotated[float, Meta(ge=1, le=1e12)]
 """A ratio of at least 1."""
 
 Seconds = Annotated[float, Meta(ge=0, le=1e9)]
 """A non-negative time in seconds; the upper limit is about 31 years."""
 
-Duration = Annotated[float, Meta(gt=0, le=1e9)]
+PositiveSeconds = Annotated[float, Meta(gt=0, le=1e9)]
 """A positive time in seconds."""
 
-Pause = Annotated[float, Meta(ge=0, le=1e5)]
+DelaySeconds = Annotated[float, Meta(ge=0, le=1e5)]
 """A deliberate delay in seconds, up to about a day. The limit keeps the delay within a
-64-bit count of nanoseconds even after multiplication by a `Slower` factor."""
+64-bit count of nanoseconds even after multiplication by a `SlowdownFactor` factor."""
 
-Slower = Annotated[float, Meta(ge=1, le=1e4)]
+SlowdownFactor = Annotated[float, Meta(ge=1, le=1e4)]
 """Slowdown factor: the duration of a slow step relative to a normal one."""
 
-Variation = Annotated[float, Meta(ge=0, le=100)]
+CoefficientOfVariation = Annotated[float, Meta(ge=0, le=100)]
 """Coefficient of variation: the standard deviation divided by the mean."""
 
-Period = Annotated[float, Meta(ge=1e-6, le=1e9)]
+PeriodSeconds = Annotated[float, Meta(ge=1e-6, le=1e9)]
 """Interval in seconds after which a random state is resampled."""
 
-FASTEST = 1e18
+MAX_BIT_RATE = 1e18
 """Largest link bandwidth in bit/s, at which transfers are practically instantaneous."""
 
-SLOWEST = 1e3
+MIN_BIT_RATE = 1e3
 """Smallest link bandwidth in bit/s."""
 
-Rate = Annotated[float, Meta(ge=0, le=FASTEST, extra={LEAST: SLOWEST})]
+BitRate = Annotated[
+    float, Meta(ge=0, le=MAX_BIT_RATE, extra={MIN_POSITIVE_KEY: MIN_BIT_RATE})
+]
 """Bandwidth in bit/s; 0 means unlimited or unknown."""
 
-KnownRate = Annotated[float, Meta(ge=SLOWEST, le=FASTEST)]
+PositiveBitRate = Annotated[float, Meta(ge=MIN_BIT_RATE, le=MAX_BIT_RATE)]
 """Bandwidth in bit/s that must not be 0."""
 
 PacketBytes = Annotated[int, Meta(ge=576, le=65_535)]
 """Maximum transmission unit (MTU) of a link, in bytes."""
 
-FittedRate = Annotated[float, Meta(ge=0, le=1e300)]
+FittedBitRate = Annotated[float, Meta(ge=0, le=1e300)]
 """Fitted bandwidth in bit/s; huge if time barely grows with size, 0 if it does not."""
 
-Concentration = Annotated[float, Meta(gt=0, le=1e9, extra={LEAST: 1e-6})]
+Concentration = Annotated[float, Meta(gt=0, le=1e9, extra={MIN_POSITIVE_KEY: 1e-6})]
 """Dirichlet concentration. At the lower limit a class falls on a single rank, and at
 the upper limit it is split evenly."""

@@ -2,15 +2,15 @@
 
 from msgspec import Struct
 
-DIGITS = 8
+HASH_DIGITS = 8
 """Number of hexadecimal digits of the source hash in a pinned name."""
 
-PINNED = rf"[A-Za-z_]\w*@[0-9a-f]{{{DIGITS}}}"
+PINNED_NAME_PATTERN = rf"[A-Za-z_]\w*@[0-9a-f]{{{HASH_DIGITS}}}"
 """Pattern of a plug-in's pinned name, which trials use: its name and source hash, as in
 ``my_sgd@3fa2c17b``. A study refers to it by location, as in ``mine.py:my_sgd``."""
 
 
-class Source(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class PluginSource(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The file or module that defines a plug-in.
 
     Attributes

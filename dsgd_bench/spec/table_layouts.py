@@ -1,17 +1,17 @@
 """Columns and valid values of the tables of speeds, rates and cables."""
 
 from dsgd_bench.io.user_table import InputColumn, InputLayout
-from dsgd_bench.spec.ranges import FASTEST, SLOWEST
+from dsgd_bench.spec.ranges import MAX_BIT_RATE, MIN_BIT_RATE
 
-LATEST_SECONDS = 1e9
+MAX_TIME_SECONDS = 1e9
 """Latest time in a recording; Unix timestamps since 2001 are larger."""
 
-LARGEST_FACTOR = 1e4
+MAX_SLOWDOWN_FACTOR = 1e4
 """Largest slowdown factor."""
 
 SECONDS = InputColumn(
     ("seconds",),
-    maximum=LATEST_SECONDS,
+    maximum=MAX_TIME_SECONDS,
     expected="seconds since the start of the run (from Unix timestamps, subtract the "
     "first one)",
 )
@@ -20,26 +20,29 @@ NODE = InputColumn(("node",), "integer", maximum=1e9, expected="a node, counted 
 FACTOR = InputColumn(
     ("factor",),
     minimum=1.0,
-    maximum=LARGEST_FACTOR,
-    expected=f"a slowdown factor from 1 to {LARGEST_FACTOR:g}",
+    maximum=MAX_SLOWDOWN_FACTOR,
+    expected=f"a slowdown factor from 1 to {MAX_SLOWDOWN_FACTOR:g}",
 )
 
-_BIT_RATE = f"bit/s from {SLOWEST:g} to {FASTEST:g}"
-RATE = InputColumn(
-    ("bandwidth", "rate"), minimum=SLOWEST, maximum=FASTEST, expected=_BIT_RATE
-)
-CABLE_RATE = InputColumn(
+_BIT_RATE = f"bit/s from {MIN_BIT_RATE:g} to {MAX_BIT_RATE:g}"
+BANDWIDTH = InputColumn(
     ("bandwidth", "rate"),
-    minimum=SLOWEST,
-    maximum=FASTEST,
+    minimum=MIN_BIT_RATE,
+    maximum=MAX_BIT_RATE,
+    expected=_BIT_RATE,
+)
+OPTIONAL_BANDWIDTH = InputColumn(
+    ("bandwidth", "rate"),
+    minimum=MIN_BIT_RATE,
+    maximum=MAX_BIT_RATE,
     expected=_BIT_RATE,
     optional=True,
 )
 
-_END = "the number of a node or the name of a switch"
-FROM = InputColumn(("from", "source"), "label", expected=_END)
-TO = InputColumn(("to", "target"), "label", expected=_END)
+_LINK_END = "the number of a node or the name of a switch"
+FROM = InputColumn(("from", "source"), "label", expected=_LINK_END)
+TO = InputColumn(("to", "target"), "label", expected=_LINK_END)
 
 SPEEDS = InputLayout((SECONDS, RANK, FACTOR), "60,3,4")
-RATES = InputLayout((SECONDS, NODE, RATE), "60,3,1e9")
-CABLES = InputLayout((FROM, TO, CABLE_RATE), "0-15,leaf0,10e9")
+RATES = InputLayout((SECONDS, NODE, BANDWIDTH), "60,3,1e9")
+CABLES = InputLayout((FROM, TO, OPTIONAL_BANDWIDTH), "0-15,leaf0,10e9")

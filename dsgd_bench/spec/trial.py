@@ -23,40 +23,48 @@ from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.plugin_facts import PluginFacts
 from dsgd_bench.spec.ranges import (
-    AnyNumber,
+    BitRate,
+    CoefficientOfVariation,
     Concentration,
-    Copies,
-    Count,
-    Duration,
-    Index,
-    Many,
-    NotNegative,
-    Pause,
-    Positive,
-    Rank,
-    Ranks,
-    Rate,
-    Sample,
+    DelaySeconds,
+    FiniteFloat,
+    Fraction,
+    FractionBelowOne,
+    LargePositiveInt,
+    NonNegativeFloat,
+    NonNegativeInt,
+    PositiveFloat,
+    PositiveInt,
+    PositiveSeconds,
+    RankCount,
+    RankIndex,
+    SampleSize,
     Seed,
-    Share,
-    ShareBelowOne,
-    Slower,
-    Variation,
+    SlowdownFactor,
+    SnapshotCount,
 )
-from dsgd_bench.spec.source import Source
-from dsgd_bench.spec.strict import SAYS, exact, nearly, one_of_or_own
+from dsgd_bench.spec.schema import (
+    DESCRIPTION_KEY,
+    format_exact,
+    format_rounded,
+    one_of_or_plugin,
+)
+from dsgd_bench.spec.source import PluginSource
 
 if TYPE_CHECKING:
     import numpy as np
     from numpy.typing import ArrayLike, NDArray
 
-SlowdownKind: Any = one_of_or_own(
+SlowdownKind: Any = one_of_or_plugin(
     ("none", "constant", "transient", "heavy-tailed", "recorded")
 )
 
-Pair = Annotated[
+RankPair = Annotated[
     str,
-    Meta(pattern=r"\A[0-9]{1,9}-[0-9]{1,9}\Z", extra={SAYS: 'two ranks such as "0-1"'}),
+    Meta(
+        pattern=r"\A[0-9]{1,9}-[0-9]{1,9}\Z",
+        extra={DESCRIPTION_KEY: 'two ranks such as "0-1"'},
+    ),
 ]
 
 
@@ -70,12 +78,12 @@ class AlgorithmSpec(
 
     kind: str
     settings: dict[str, Any] = {}
-    rule: Count = 1
+    rule: PositiveInt = 1
 
     def __post_init__(self) -> None:
         kind, settings = renamed_settings.current_algorithm(self.kind, self.settings)
         msgspec.structs.force_setattr(self, "kind", kind)
-        msgspec.structs.force_setattr(self, "settings", _tupled(settings))
+        msgspec.structs.force_setattr(self, "settings", _with_tuples(settings))
 
 
 class ScheduleSpec(
@@ -89,10 +97,10 @@ class ScheduleSpec(
     """
 
     kind: Literal["constant", "step", "cosine", "warmup-step"] = "constant"
-    at: Annotated[tuple[Positive, ...], Meta(max_length=1000)] = ()
-    factor: Positive = 0.1
-    length: NotNegative = 0.0
-    warmup: NotNegative = 0.0
+    at: Annotated[tuple[PositiveFloat, ...], Meta(max_length=1000)] = ()
+    factor: PositiveFloat = 0.1
+    length: NonNegativeFloat = 0.0
+    warmup: NonNegativeFloat = 0.0
 
 
 class OptimizerSpec(
@@ -108,14 +116,14 @@ class OptimizerSpec(
     """
 
     kind: Literal["sgd", "adam", "adamw"] = "sgd"
-    lr: Positive = 0.1
-    momentum: ShareBelowOne = 0.0
+    lr: PositiveFloat = 0.1
+    momentum: FractionBelowOne = 0.0
     nesterov: bool = False
-    weight_decay: NotNegative = 0.0
-    beta1: ShareBelowOne = 0.9
-    beta2: ShareBelowOne = 0.999
-    epsilon: Positive = 1e-8
-    clip: NotNegative = 0.0
+    weight_decay: NonNegativeFloat = 0.0
+    beta1: FractionBelowOne = 0.9
+    beta2: FractionBelowOne = 0.999
+    epsilon: PositiveFloat = 1e-8
+    clip: NonNegativeFloat = 0.0
     schedule: ScheduleSpec = ScheduleSpec()
     raw_lr: bool = False
 
@@ -135,13 +143,13 @@ class ProblemSpec(
     """The problem and all its settings; `batch` is the batch size per rank."""
 
     kind: str
-    batch: Count = 32
+    batch: PositiveInt = 32
     dtype: Literal["float32", "float64"] = "float32"
     shards: ShardsSpec = ShardsSpec()
     settings: dict[str, Any] = {}
 
     def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(self, "settings", _tupled(self.settings))
+        msgspec.structs.force_setattr(self, "settings", _with_tuples(self.settings))
 
 
 class ComputeSpec(
@@ -160,9 +168,9 @@ class ComputeSpec(
     """
 
     mode: Literal["measured", "emulated", "resampled"] = "measured"
-    seconds: Pause = 0.0
+    seconds: DelaySeconds = 0.0
     distribution: Literal["constant", "lognormal", "gamma"] = "constant"
-    variation: Variation = 0.0
+    variation: CoefficientOfVariation = 0.0
     trace: str = ""
     device: Literal["cpu", "cuda"] = "cpu"
     precision: Literal["float32", "tf32", "bfloat16"] = "float32"
@@ -178,25 +186,25 @@ class SlowLinksSpec(
     after transmission. A value of 0 disables the limit or the latency.
     """
 
-    ranks: tuple[Rank, ...] = ()
-    pairs: tuple[Pair, ...] = ()
-    seconds: Pause = 0.0
-    bandwidth: Rate = field(default=0.0, name="rate")
+    ranks: tuple[RankIndex, ...] = ()
+    pairs: tuple[RankPair, ...] = ()
+    seconds: DelaySeconds = 0.0
+    bandwidth: BitRate = field(default=0.0, name="rate")
 
     @property
     def label(self) -> str:
         """A short description of the slow links for tables; empty if there are none."""
-        words = [_bits(self.bandwidth)] if self.bandwidth else []
+        parts = [_format_bit_rate(self.bandwidth)] if self.bandwidth else []
         if self.seconds:
-            words.append(f"{nearly(self.seconds * 1e3)} ms later")
-        if not words:
+            parts.append(f"{format_rounded(self.seconds * 1e3)} ms later")
+        if not parts:
             return ""
-        named = [f"rank{'s' * (len(self.ranks) > 1)} {_listed(self.ranks)}"]
-        named = named if self.ranks else []
+        targets = [f"rank{'s' * (len(self.ranks) > 1)} {_join(self.ranks)}"]
+        targets = targets if self.ranks else []
         if self.pairs:
-            named.append(f"pair{'s' * (len(self.pairs) > 1)} {_listed(self.pairs)}")
-        where = f"links of {' and '.join(named)}" if named else "all links"
-        return f"{where} {', '.join(words)}"
+            targets.append(f"pair{'s' * (len(self.pairs) > 1)} {_join(self.pairs)}")
+        where = f"links of {' and '.join(targets)}" if targets else "all links"
+        return f"{where} {', '.join(parts)}"
 
 
 class SlowdownSpec(
@@ -211,10 +219,10 @@ class SlowdownSpec(
     """
 
     kind: SlowdownKind = "none"
-    ranks: tuple[Rank, ...] = ()
-    factor: Slower = 1.0
-    probability: Share = 0.0
-    alpha: Positive = 1.5
+    ranks: tuple[RankIndex, ...] = ()
+    factor: SlowdownFactor = 1.0
+    probability: Fraction = 0.0
+    alpha: PositiveFloat = 1.5
     mode: Literal["minimum", "added"] = "minimum"
     speeds: tuple[str, ...] = ()
     links: SlowLinksSpec = SlowLinksSpec()
@@ -228,10 +236,10 @@ class BudgetSpec(
     `steps` is counted per rank; `samples` and `epochs` are totals over all ranks.
     """
 
-    seconds: Duration | None = None
-    steps: Many | None = None
-    samples: Many | None = None
-    epochs: Positive | None = None
+    seconds: PositiveSeconds | None = None
+    steps: LargePositiveInt | None = None
+    samples: LargePositiveInt | None = None
+    epochs: PositiveFloat | None = None
 
 
 @former_attributes(MEASURE_FIELDS)
@@ -246,10 +254,10 @@ class MeasureSpec(
     average model if no rank holds it, and "free" excludes it, as most papers do.
     """
 
-    target_loss: AnyNumber | None = None
-    target_accuracy: Share | None = None
-    snapshots: Copies = field(default=40, name="copies")
-    sample: Sample = 8192
+    target_loss: FiniteFloat | None = None
+    target_accuracy: Fraction | None = None
+    snapshots: SnapshotCount = field(default=40, name="copies")
+    sample: SampleSize = 8192
     final_average: Literal["charged", "free"] = "charged"
 
     @property
@@ -294,9 +302,9 @@ class Trial(
     run time, with their content hashes.
     """
 
-    ranks: Ranks
+    ranks: RankCount
     seed: Seed = 0
-    repeat: Index = 0
+    repeat: NonNegativeInt = 0
     algorithm: AlgorithmSpec
     optimizer: OptimizerSpec = OptimizerSpec()
     problem: ProblemSpec
@@ -305,7 +313,7 @@ class Trial(
     budget: BudgetSpec
     measure: MeasureSpec = MeasureSpec()
     network: NetworkSpec | None = None
-    sources: dict[str, Source] = {}
+    sources: dict[str, PluginSource] = {}
     plugin_facts: PluginFacts | None = None
     inputs: tuple[InputFile, ...] = ()
 
@@ -339,14 +347,14 @@ class Trial(
 
     def flat(self) -> dict[str, Any]:
         """Return all values as a flat dict, keyed by dotted names as in study files."""
-        names: dict[str, Any] = {}
+        values: dict[str, Any] = {}
         _flatten(
-            msgspec.structs.replace(self, sources={}, plugin_facts=None), "", names
+            msgspec.structs.replace(self, sources={}, plugin_facts=None), "", values
         )
-        del names["plugin_facts"], names["inputs"]
-        for what in ("loss", "accuracy"):
-            names[f"measure.target.{what}"] = names.pop(f"measure.target_{what}")
-        return names
+        del values["plugin_facts"], values["inputs"]
+        for metric in ("loss", "accuracy"):
+            values[f"measure.target.{metric}"] = values.pop(f"measure.target_{metric}")
+        return values
 
 
 class Study(Struct, frozen=True):
@@ -377,29 +385,33 @@ class Study(Struct, frozen=True):
         ranks = sorted({trial.ranks for trial in self.trials})
         kinds = sorted({trial.algorithm.kind for trial in self.trials})
         return (
-            f"<Study {self.name}: {len(self.trials)} trials on {_listed(ranks)} ranks: "
-            f"{_listed(kinds)}>"
+            f"<Study {self.name}: {len(self.trials)} trials on {_join(ranks)} ranks: "
+            f"{_join(kinds)}>"
         )
 
 
-def _bits(rate: float) -> str:
+def _format_bit_rate(rate: float) -> str:
     """Format a bandwidth in bit/s with a suitable unit."""
-    for unit, word in ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s")):
+    for unit, suffix in ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s")):
         if rate >= unit:
-            return f"{nearly(rate / unit)} {word}"
-    return f"{exact(rate)} bit/s"
+            return f"{format_rounded(rate / unit)} {suffix}"
+    return f"{format_exact(rate)} bit/s"
 
 
-def _listed(values: Iterable[object]) -> str:
+def _join(values: Iterable[object]) -> str:
     return ", ".join(map(str, values))
 
 
-def _tuple(value: Any) -> Any:
-    return tuple(_tuple(item) for item in value) if isinstance(value, list) else value
+def _lists_to_tuples(value: Any) -> Any:
+    return (
+        tuple(_lists_to_tuples(item) for item in value)
+        if isinstance(value, list)
+        else value
+    )
 
 
-def _tupled(settings: dict[str, Any]) -> dict[str, Any]:
-    return {key: _tuple(value) for key, value in settings.items()}
+def _with_tuples(settings: dict[str, Any]) -> dict[str, Any]:
+    return {key: _lists_to_tuples(value) for key, value in settings.items()}
 
 
 def _flatten(value: Any, name: str, into: dict[str, Any]) -> None:

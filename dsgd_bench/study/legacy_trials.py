@@ -10,7 +10,7 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config.identity import runnable, trial_id
+from dsgd_bench.config.identity import to_runnable, trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
@@ -54,7 +54,7 @@ def move_to_superseded(
             or (trial := _legacy_trial(folder)) is None
         ):
             continue
-        if wanted.isdisjoint(map(_id_without_rule, (trial, runnable(trial)))):
+        if wanted.isdisjoint(map(_id_without_rule, (trial, to_runnable(trial)))):
             unselected += 1
         elif dry_run or _move(folder):
             moved.append(trial_id(trial))

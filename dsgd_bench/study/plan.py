@@ -18,7 +18,7 @@ from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.graphs import Graph
 from dsgd_bench.host import environment
 from dsgd_bench.problems.classifier import Classifier
-from dsgd_bench.spec import strict
+from dsgd_bench.spec import schema
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ProblemSpec, Study, Trial
 from dsgd_bench.study import capacity, launch
@@ -165,7 +165,7 @@ def _build_sharded_problem(trial: Trial, algorithm: Algorithm) -> problems.Probl
         _work_bytes(problem, spec.batch)
     except MemoryError:
         raise ConfigError(
-            f"problem.kind {spec.kind} with {strict.show(spec.settings)} and "
+            f"problem.kind {spec.kind} with {schema.format_value(spec.settings)} and "
             f"problem.batch = {spec.batch} does not fit in the memory of this "
             "machine: use a smaller problem or batch"
         ) from None
@@ -322,7 +322,7 @@ def check_memory(costs: Sequence[TrialCost], processes: int = 1) -> None:
     for cost in costs:
         if available is not None and (cost.memory or 0) > available:
             raise ConfigError(
-                f"{naming.description(cost.trial)} needs about "
+                f"{naming.describe_trial(cost.trial)} needs about "
                 f"{(cost.memory or 0) / GIB:.1f} GiB in one process, but only "
                 f"{available / GIB:.1f} GiB is available: use fewer ranks, a smaller "
                 "model, fewer measure.snapshots or a shorter budget"
@@ -381,7 +381,7 @@ def check_watchdog(study: Study, machine: Machine) -> None:
             longest := _step_exceeding_watchdog(trial, machine.watchdog)
         ):
             raise ConfigError(
-                f"{study.path}: a step of {naming.description(trial)} is configured "
+                f"{study.path}: a step of {naming.describe_trial(trial)} is configured "
                 f"to take {longest:.4g} s, but the watchdog aborts ranks that make no "
                 f"progress for {machine.watchdog:g} s: set watchdog in the machine "
                 f"file to more than {longest:.4g}"

@@ -47,7 +47,7 @@ def format_label(item: Trial | MeasurementStage) -> str:
     return (
         item.description
         if isinstance(item, MeasurementStage)
-        else naming.description(item)
+        else naming.describe_trial(item)
     )
 
 

@@ -119,14 +119,14 @@ def _index_study_trials(folder: Path, study: Study) -> TrialIndex:
     places = trials.TrialLocator(folder)
     matched = unhashed_results.match(study, folder).trials
     return {
-        trial_id(trial): (naming.description(trial), places.of(trial))
+        trial_id(trial): (naming.describe_trial(trial), places.of(trial))
         for trial in _with_removed_inputs(matched, folder)
     }
 
 
 def _with_removed_inputs(selected: Sequence[Trial], folder: Path) -> Sequence[Trial]:
     """Replace trials whose input files are gone by the stored ones that read them."""
-    if not any(any(inputs.candidates(trial)) for trial in selected):
+    if not any(any(inputs.candidate_paths(trial)) for trial in selected):
         return selected
     stored = {
         unhashed_id(trial): trial
@@ -156,7 +156,7 @@ def _index_stored_trials(
         trial = trials.read_trial(trial_folder)
         description = "damaged, or written by another version of dsgd-bench"
         index[name] = (
-            naming.description(trial) if trial else description,
+            naming.describe_trial(trial) if trial else description,
             trial_folder,
         )
     return index

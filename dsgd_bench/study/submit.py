@@ -301,7 +301,7 @@ def _write_job_files(
         (study.parent / name).parent.mkdir(parents=True, exist_ok=True)
         files.write_text(study.parent / name, code)
     lines = (
-        f"{trial_id(trial)} {naming.description(trial)}\n" for trial in group.trials
+        f"{trial_id(trial)} {naming.describe_trial(trial)}\n" for trial in group.trials
     )
     files.write_text(folder / script.TRIALS_FILE, "".join(lines))
     files.write_text(folder / script.SCRIPT_FILE, text)

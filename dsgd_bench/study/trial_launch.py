@@ -76,7 +76,7 @@ def _heartbeat_monitor(folder: TrialFolder, watchdog: float) -> HeartbeatMonitor
 def _warn_of_unclean_exit(job: Job, folder: TrialFolder, exit_problem: str) -> None:
     """Warn that a trial is done although its processes did not exit cleanly."""
     printing.print_stderr(
-        f"dsgd-bench: {naming.description(job.trial)} completed and its results are "
+        f"dsgd-bench: {naming.describe_trial(job.trial)} completed and its results are "
         f"kept, but {exit_problem}: see {folder.log}"
     )
 

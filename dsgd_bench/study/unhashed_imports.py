@@ -14,7 +14,7 @@ from msgspec import structs
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files, printing
 from dsgd_bench.plugins import loader
-from dsgd_bench.spec.source import Source
+from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.trace import trials
 
@@ -55,7 +55,7 @@ def match(study: Study, folder: Path) -> Study:
     return _with_assumed_names(study, _assumed_digests(study, folder))
 
 
-def _sources_with_imports(study: Study) -> dict[str, Source]:
+def _sources_with_imports(study: Study) -> dict[str, PluginSource]:
     return {
         digest: source
         for trial in study.trials
@@ -64,8 +64,8 @@ def _sources_with_imports(study: Study) -> dict[str, Source]:
     }
 
 
-def _text_digest(source: Source) -> str:
-    return loader.source_digest(Source(source.place, source.text))
+def _text_digest(source: PluginSource) -> str:
+    return loader.source_digest(PluginSource(source.place, source.text))
 
 
 def _assumed_digests(study: Study, folder: Path) -> dict[str, str]:

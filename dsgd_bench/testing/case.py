@@ -13,7 +13,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.config import pinning
 from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.spec.strict import nearest
+from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.testing.harness import RankRecord, initial_model_for, run_rank
 from dsgd_bench.testing.ranks import RankBackend, RankFunction, VirtualRanks
 from dsgd_bench.testing.violations import ContractError, to_contract_error
@@ -34,10 +34,10 @@ def resolve_algorithm(name: str) -> str:
     ConfigError
         If the algorithm does not exist or cannot be imported.
     """
-    kind = pinning.offered(ALGORITHMS, name)
+    kind = pinning.resolve_name(ALGORITHMS, name)
     if kind not in ALGORITHMS:
         raise ConfigError(
-            f"there is no algorithm {name[:80]!r}{nearest(name, ALGORITHMS)}: "
+            f"there is no algorithm {name[:80]!r}{did_you_mean(name, ALGORITHMS)}: "
             "see dsgd-bench list, or give a plug-in as 'file.py:name'"
         )
     ALGORITHMS[kind]  # the lookup imports and validates the algorithm

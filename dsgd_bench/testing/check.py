@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.strict import nearest
+from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.testing import on_mpi, shrinking, universal
 from dsgd_bench.testing.contracts import CONTRACTS, Contract
 from dsgd_bench.testing.shrinking import Violation
@@ -63,7 +63,7 @@ def select_contracts(names: Sequence[str] | None) -> tuple[Contract, ...]:
     for name in names or ():
         if name not in CONTRACTS:
             raise ConfigError(
-                f"there is no contract {name[:80]!r}{nearest(name, CONTRACTS)}: use "
+                f"there is no contract {name[:80]!r}{did_you_mean(name, CONTRACTS)}: use "
                 f"one of {', '.join(CONTRACTS)}"
             )
     return tuple(CONTRACTS[name] for name in names or CONTRACTS)

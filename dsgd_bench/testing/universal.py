@@ -18,7 +18,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import ReadyCallback
-from dsgd_bench.spec.strict import REQUIRED
+from dsgd_bench.spec.schema import REQUIRED
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ScheduleSpec
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.harness import (

@@ -15,7 +15,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.io import user_text
 from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins.loader import is_pinned
-from dsgd_bench.spec.strict import nearest
+from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import legacy, safe_read, shapes
 from dsgd_bench.trace.time_to_target import TimeToTarget
@@ -94,7 +94,7 @@ class Trace:
 
     def _read_attributes(self, attributes: dict[str, Any]) -> None:
         trial = Trial.from_json(attributes["dsgd_trial"])
-        self.trial = identity.today(trial)
+        self.trial = identity.with_current_settings(trial)
         self.study = str(attributes["dsgd_study"])
         self.status = str(attributes["dsgd_status"])
         self.reason = str(attributes["dsgd_reason"])
@@ -128,14 +128,14 @@ class Trace:
         if name in self._arrays:
             return self._arrays[name]
         if name not in VARIABLES:
-            suggestion = nearest(name, VARIABLES)
+            suggestion = did_you_mean(name, VARIABLES)
             raise TraceError(f"there is no variable {name!r} in traces{suggestion}")
         raise TraceError(f"{self.path} lacks the variable {name}: rerun the trial")
 
     def __repr__(self) -> str:
         from dsgd_bench.config import naming
 
-        return f"<Trace of {naming.description(self.trial)}: {self.status}>"
+        return f"<Trace of {naming.describe_trial(self.trial)}: {self.status}>"
 
     def _ipython_key_completions_(self) -> list[str]:
         return list(VARIABLES)

@@ -116,7 +116,7 @@ def study_to_rerun(path: Path) -> Study:
     with safe_read.open_hdf5(path, safe_read.advice_for(path)) as file:
         name, text = str(file.attrs["dsgd_study"]), file.attrs["dsgd_trial"]
     try:
-        trial = identity.runnable(Trial.from_json(text))
+        trial = identity.to_runnable(Trial.from_json(text))
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
     loader.trust(trial.sources)

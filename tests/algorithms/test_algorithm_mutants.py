@@ -24,7 +24,7 @@ from dsgd_bench.exchanges.parameter_server import (
 )
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.graphs import Graph
-from dsgd_bench.spec.ranges import GraphName, Servers
+from dsgd_bench.spec.ranges import GraphName, ServerCount
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
@@ -132,7 +132,7 @@ def make_server(
 ) -> Any:
     """Return a parameter server with a custom request handler."""
 
-    def steps(x: Array, worker: Any, *, servers: Servers = 1) -> Steps:
+    def steps(x: Array, worker: Any, *, servers: ServerCount = 1) -> Steps:
         g = np.zeros_like(x)
 
         def mutated(center: Array, gradient: Array, sender: int) -> Array:
@@ -223,7 +223,7 @@ def make_easgd(answer: Callable[[Array, Array, float], Array]) -> Any:
         x: Array,
         worker: Any,
         *,
-        servers: Servers = 1,
+        servers: ServerCount = 1,
         every: int = 1,
         beta: float = 0.9,
     ) -> Steps:
@@ -267,7 +267,7 @@ def test_detects_local_step_skipped_during_exchange(
         x: Array,
         worker: Any,
         *,
-        servers: Servers = 1,
+        servers: ServerCount = 1,
         every: int = 1,
         beta: float = 0.9,
     ) -> Steps:
@@ -300,7 +300,12 @@ def make_odsgd(update: Callable[..., None], *, waits: bool = False) -> Any:
     """Return OD-SGD without warm-up whose local update is `update`."""
 
     def steps(
-        x: Array, worker: Any, *, servers: Servers = 1, warmup: int = 0, local: str = ""
+        x: Array,
+        worker: Any,
+        *,
+        servers: ServerCount = 1,
+        warmup: int = 0,
+        local: str = "",
     ) -> Steps:
         g, sent, latest = np.zeros_like(x), np.zeros_like(x), x.copy()
 

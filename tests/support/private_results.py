@@ -8,7 +8,7 @@ import msgspec
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.source import Source
+from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.spec.trial import ProblemSpec
 from tests.support import synthetic
 
@@ -56,7 +56,7 @@ PROVENANCE = {
 
 SETTINGS = {"file": "/data/NAMEm/my data/train.csv", "hf_token": "SECRETn"}
 
-SOURCES = {"0" * 8: Source("/home/NAMEn/mine.py", "# /usr/bin is kept\n")}
+SOURCES = {"0" * 8: PluginSource("/home/NAMEn/mine.py", "# /usr/bin is kept\n")}
 
 
 def save(study, *, machine=MACHINE, settings=SETTINGS, repeat=0, reason=None):

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.spec.network import preset
+from dsgd_bench.spec.network import get_preset
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -31,7 +31,7 @@ def make_trial(kind: str, slowdown: SlowdownSpec = STRAGGLER) -> Trial:
         slowdown=slowdown,
         budget=BudgetSpec(samples=600),
         measure=MeasureSpec(snapshots=3),
-        network=preset("ethernet-10"),
+        network=get_preset("ethernet-10"),
     )
 
 

@@ -4,13 +4,15 @@ import msgspec
 
 from dsgd_bench import report
 from dsgd_bench.report.tables import simulator_validation as validation_table
-from dsgd_bench.spec.network import preset
+from dsgd_bench.spec.network import get_preset
 from tests.support import synthetic
 
 
 def simulation_of(measured, network="ethernet-10", **changes):
     """Return a toy trial's simulation: 10 % slower, with some staler gradients."""
-    trial = msgspec.structs.replace(measured.trial, network=preset(network), **changes)
+    trial = msgspec.structs.replace(
+        measured.trial, network=get_preset(network), **changes
+    )
     toy = synthetic.make_trace(trial)
     toy.fabric = "virtual"
     toy.arrays["elapsed"] *= 1.1

@@ -13,14 +13,14 @@ from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.cli.console import create_console, create_table
 from dsgd_bench.config import shipped
-from dsgd_bench.config.checks import EFFECTIVE
+from dsgd_bench.config.checks import EFFECTIVE_KEYS
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.graphs import EXAMPLES, GRAPHS, make, usage
 from dsgd_bench.problems import PROBLEMS, settings
 from dsgd_bench.slowdowns import KINDS
-from dsgd_bench.spec.network import DEFAULT, PRESETS
-from dsgd_bench.spec.strict import keys_of
+from dsgd_bench.spec.network import DEFAULT_PRESET, PRESETS
+from dsgd_bench.spec.schema import keys_of
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ def _algorithm_table() -> Table:
 def _optimizer_table() -> Table:
     table = create_table("optimizer", "description", "settings")
     defaults = keys_of(OptimizerSpec)
-    _, keys_by_kind = EFFECTIVE["optimizer"]
+    _, keys_by_kind = EFFECTIVE_KEYS["optimizer"]
     for name, keys in keys_by_kind.items():
         # The schedule is a table of its own and does not fit in a cell.
         settings_text = (
@@ -146,7 +146,7 @@ def _network_preset_table() -> Table:
     for name, network in PRESETS.items():
         link = network.inter_node
         table.add_row(
-            f"{name} (default)" if name == DEFAULT else name,
+            f"{name} (default)" if name == DEFAULT_PRESET else name,
             f"{link.bandwidth / 1e9:g} Gbit/s",
             f"{link.latency * 1e6:g} us",
             f"{link.overhead * 1e6:g} us",

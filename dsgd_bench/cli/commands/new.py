@@ -12,7 +12,7 @@ from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
 from dsgd_bench.config import shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, printing, user_text
-from dsgd_bench.spec.strict import nearest
+from dsgd_bench.spec.schema import did_you_mean
 
 DESCRIPTION = """\
 Write a template for an algorithm, a problem, a study or a machine file.
@@ -96,13 +96,13 @@ def _add_source_option(
 
 def write_algorithm(arguments: argparse.Namespace) -> int:
     """Write the commented algorithm template, or a copy of a built-in algorithm."""
-    name, source = arguments.source, shipped.OWN / "my_sgd.py"
+    name, source = arguments.source, shipped.PLUGIN_TEMPLATES / "my_sgd.py"
     if name in ALGORITHMS:
         steps = ALGORITHMS[name].steps
         name, source = steps.__name__, Path(inspect.getfile(steps))
     elif name != source.stem:
         raise ConfigError(
-            f"unknown algorithm {name[:80]!r}{nearest(name, ALGORITHMS)}: "
+            f"unknown algorithm {name[:80]!r}{did_you_mean(name, ALGORITHMS)}: "
             "see dsgd-bench list"
         )
     file = _copy_template(source, arguments.file)
@@ -112,7 +112,7 @@ def write_algorithm(arguments: argparse.Namespace) -> int:
 
 def write_problem(arguments: argparse.Namespace) -> int:
     """Write the commented problem template."""
-    file = _copy_template(shipped.OWN / "my_problem.py", arguments.file)
+    file = _copy_template(shipped.PLUGIN_TEMPLATES / "my_problem.py", arguments.file)
     printing.print_line(
         f"wrote {file}; edit it, then use it in a study with problem.kind = "
         f'"{file}:MyProblem"'

@@ -79,7 +79,7 @@ def print_plan(study: Study) -> None:
     print_unwrapped(console, _plan_table(study, costs))
     for trial, reason in study.excluded:
         console.print(
-            f"excluded: {naming.description(trial)}: {reason}", soft_wrap=True
+            f"excluded: {naming.describe_trial(trial)}: {reason}", soft_wrap=True
         )
     warnings = [message for cost in costs for message in _recording_warnings(cost)]
     for message in dict.fromkeys([*map(_describe_evaluation, costs), *warnings]):
@@ -124,7 +124,7 @@ def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
         trial = cost.trial
         key = (
             naming.label(trial.algorithm),
-            naming.slowdown(trial),
+            naming.slowdown_label(trial),
             trial.ranks,
             cost.model_bytes,
             sweep_label,

@@ -20,8 +20,8 @@ from dsgd_bench.spec.argument_types import (
     parse_bandwidth,
     parse_float,
 )
-from dsgd_bench.spec.network import DEFAULT
-from dsgd_bench.spec.strict import nearest
+from dsgd_bench.spec.network import DEFAULT_PRESET
+from dsgd_bench.spec.schema import did_you_mean
 
 if TYPE_CHECKING:
     from dsgd_bench.config.conditions import Conditions
@@ -90,7 +90,7 @@ def _parse_axes(text: str) -> Axes:
         name = CONDITIONS.get(name, name).replace("-", "_")
         if name not in AXIS_PARSERS:
             raise argparse.ArgumentTypeError(
-                f"'{name[:MAX_QUOTED_CHARS]}'{nearest(name, AXIS_PARSERS)} is not a "
+                f"'{name[:MAX_QUOTED_CHARS]}'{did_you_mean(name, AXIS_PARSERS)} is not a "
                 f"map axis: choose two of {', '.join(AXIS_PARSERS)}"
             )
         points = {*map(AXIS_PARSERS[name], values.split(":"))} if separator else set()
@@ -161,10 +161,10 @@ def _add_cluster_options(command: argparse.ArgumentParser) -> None:
     )
     add(
         "--profile",
-        default=DEFAULT,
+        default=DEFAULT_PRESET,
         metavar="P",
         help="network: a preset name, or a machine profile written by probe "
-        f"(default: {DEFAULT})",
+        f"(default: {DEFAULT_PRESET})",
     )
     add(
         "--latency",
@@ -265,12 +265,12 @@ def _draw_map(
     from dsgd_bench.config import conditions
     from dsgd_bench.recommender import engine
 
-    scenario = conditions.on_map(scenario, arguments.map)
-    study = conditions.map_of(scenario, arguments.map, arguments.repeats or 1)
+    scenario = conditions.with_model_size(scenario, arguments.map)
+    study = conditions.build_map_study(scenario, arguments.map, arguments.repeats or 1)
     outcome = simulate(study)
     results = execution.results_of(outcome, study)
     engine.check_target(results)
-    requested = conditions.study(scenario, 1).trials[0].flat()
+    requested = conditions.build_study(scenario, 1).trials[0].flat()
     lines = [*filter(None, [engine.control_warning(results)])]
     lines += [
         engine.describe_conditions(scenario),

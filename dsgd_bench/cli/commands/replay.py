@@ -95,7 +95,7 @@ def execute(arguments: argparse.Namespace) -> int:
     network = None
     if arguments.profile is not None:
         ranks = open_trace(arguments.trace).trial.ranks
-        network = networks.named(arguments.profile, ranks)
+        network = networks.resolve_network(arguments.profile, ranks)
     results = whatif.analyze_run(
         arguments.trace,
         network=network,

@@ -15,7 +15,7 @@ from dsgd_bench.cli.arguments import (
     add_study_arguments,
 )
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
-from dsgd_bench.cli.repeat_option import add_until_told
+from dsgd_bench.cli.repeat_option import add_until_significant
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.cli.study_input import read_study_for_mpi
 from dsgd_bench.cli.study_outcome import report_outcome
@@ -59,7 +59,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="run only the trials listed in FILE, with one trial id at the start "
         "of each line (default: all trials)",
     )
-    add_until_told(command)
+    add_until_significant(command)
     add_rerun_legacy_option(command)
     add_output_options(command)
     add_mllog_option(command)
@@ -97,8 +97,8 @@ def _read_inputs(arguments: argparse.Namespace) -> tuple["Study", Machine]:
     if study is None:
         return read_study_for_mpi(arguments)
     if arguments.ranks:
-        study = config.on_ranks(study, arguments.ranks)
-    study = config.listed(study, arguments.trials)
+        study = config.select_ranks(study, arguments.ranks)
+    study = config.select_listed(study, arguments.trials)
     machine = config.read_machine(arguments.machine) if arguments.machine else Machine()
     plan.check(study, machine)
     return study, machine

@@ -13,14 +13,14 @@ from dsgd_bench.cli.arguments import (
     add_study_arguments,
 )
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
-from dsgd_bench.cli.repeat_option import add_until_told
+from dsgd_bench.cli.repeat_option import add_until_significant
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.cli.study_outcome import report_outcome
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec import argument_types
-from dsgd_bench.spec.network import DEFAULT
+from dsgd_bench.spec.network import DEFAULT_PRESET
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
@@ -49,7 +49,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_study_arguments(command)
     add_results_option(command)
     _add_simulation_options(command)
-    add_until_told(command)
+    add_until_significant(command)
     add_rerun_legacy_option(command)
     add_output_options(command)
     add_mllog_option(command)
@@ -62,7 +62,7 @@ def _add_simulation_options(command: argparse.ArgumentParser) -> None:
         "--profile",
         metavar="P",
         help="network for a study without a [network] table: a preset name, or a "
-        f"machine profile written by probe (default: {DEFAULT})",
+        f"machine profile written by probe (default: {DEFAULT_PRESET})",
     )
     command.add_argument(
         "--ranks",
@@ -148,9 +148,13 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
         overrides.append(_resampling_override(arguments.compute_from))
     study = loader.read_study(arguments.study, overrides)
     if arguments.profile is None and not networks.has_network(study):
-        printing.print_line(f"no network specified: simulating all trials on {DEFAULT}")
-    study = networks.simulated(study, arguments.profile, seed)
-    return networks.on_cpu(study, arguments.profile) if arguments.on_cpu else study
+        printing.print_line(
+            f"no network specified: simulating all trials on {DEFAULT_PRESET}"
+        )
+    study = networks.with_simulated_network(study, arguments.profile, seed)
+    return (
+        networks.with_cpu_cost(study, arguments.profile) if arguments.on_cpu else study
+    )
 
 
 def _resampling_override(path: str) -> str:

@@ -14,8 +14,8 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.ports import per_byte
 from dsgd_bench.io import user_table
 from dsgd_bench.spec.network import NetworkSpec
-from dsgd_bench.spec.ranges import FASTEST, MOST_RANKS, SLOWEST
-from dsgd_bench.spec.table_layouts import CABLE_RATE, NODE
+from dsgd_bench.spec.ranges import MAX_BIT_RATE, MAX_RANKS, MIN_BIT_RATE
+from dsgd_bench.spec.table_layouts import NODE, OPTIONAL_BANDWIDTH
 
 CONFIG_KEY = "network.topology.cables"
 """The configuration key that error messages cite."""
@@ -201,12 +201,12 @@ def _parse_link(line: str) -> tuple[Endpoint, Endpoint, float]:
         return (
             _parse_endpoint(first),
             _parse_endpoint(second),
-            CABLE_RATE.number(rate or "0"),
+            OPTIONAL_BANDWIDTH.number(rate or "0"),
         )
     raise ConfigError(
         f'{CONFIG_KEY} has the invalid entry "{line[:80]}": expected two endpoints '
         "(node numbers or switch names) and a bandwidth from "
-        f"{SLOWEST:g} to {FASTEST:g} bit/s, such as "
+        f"{MIN_BIT_RATE:g} to {MAX_BIT_RATE:g} bit/s, such as "
         '"0-15,leaf0,10e9" or "leaf0,spine,40e9"'
     )
 
@@ -225,6 +225,6 @@ def _parse_endpoint(text: str) -> Endpoint:
     nodes = range(
         int(NODE.number(first)), int(NODE.number(last if dash else first)) + 1
     )
-    if not nodes or nodes[-1] >= MOST_RANKS:
+    if not nodes or nodes[-1] >= MAX_RANKS:
         raise ValueError(text)
     return nodes

@@ -11,10 +11,10 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import BITS_PER_BYTE
 from dsgd_bench.fabric.virtual.flows import BandwidthFraction
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec
-from dsgd_bench.spec.ranges import FASTEST, SLOWEST
-from dsgd_bench.spec.table_layouts import LATEST_SECONDS, NODE, RATE, SECONDS
+from dsgd_bench.spec.ranges import MAX_BIT_RATE, MIN_BIT_RATE
+from dsgd_bench.spec.table_layouts import BANDWIDTH, MAX_TIME_SECONDS, NODE, SECONDS
 
-LATEST = LATEST_SECONDS
+LATEST = MAX_TIME_SECONDS
 """Largest accepted time in seconds; Unix timestamps exceed it."""
 
 
@@ -147,9 +147,9 @@ def _parse_entry(line: str) -> tuple[float, int, float]:
     """
     with suppress(ValueError):
         seconds, node, rate = line.split(",")
-        return SECONDS.number(seconds), int(NODE.number(node)), RATE.number(rate)
+        return SECONDS.number(seconds), int(NODE.number(node)), BANDWIDTH.number(rate)
     raise ConfigError(
         f'network.rates has the invalid entry "{line[:40]}": expected seconds since '
-        f"the start, a node and a bandwidth from {SLOWEST:g} to {FASTEST:g} bit/s, "
+        f"the start, a node and a bandwidth from {MIN_BIT_RATE:g} to {MAX_BIT_RATE:g} bit/s, "
         'such as "60,3,1e9" (node 3 is limited to 1 Gbit/s after 60 s)'
     )

@@ -368,7 +368,7 @@ class TorchProblem:
             except Exception as error:  # it is the user's code
                 raise ConfigError(
                     f"problem setting module = {self._setting!r} fails on samples "
-                    f"of shape {self._shape} ({loader.said(error)}); set the problem "
+                    f"of shape {self._shape} ({loader.describe_exception(error)}); set the problem "
                     "setting shape to the module's input shape"
                 ) from error
             self._module.train()
@@ -400,7 +400,7 @@ class TorchProblem:
                 return
         raise ConfigError(
             f"problem setting module = {self._setting!r} fails in training mode "
-            f"({loader.said(failures[0])}); make its forward and backward pass work "
+            f"({loader.describe_exception(failures[0])}); make its forward and backward pass work "
             "in a plain PyTorch training loop"
         ) from failures[0]
 

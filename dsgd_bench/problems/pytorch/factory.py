@@ -10,7 +10,12 @@ from dsgd_bench.problems import text
 from dsgd_bench.problems.base import Problem, parse_dtype
 from dsgd_bench.problems.catalog import DEFAULT_FOLDER
 from dsgd_bench.problems.data import GeneratedSize, load, reject_unused_settings
-from dsgd_bench.spec.ranges import Classes, Count, Few, Widths
+from dsgd_bench.spec.ranges import (
+    ClassCount,
+    LayerWidths,
+    PositiveInt,
+    SmallPositiveInt,
+)
 
 DEFAULT_LENGTH = 32
 """Default sequence length of text samples, in bytes."""
@@ -19,14 +24,14 @@ DEFAULT_LENGTH = 32
 def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
     *,
     module: str = "mlp",
-    shape: Widths = (),
+    shape: LayerWidths = (),
     data: str = "digits",
     folder: str = DEFAULT_FOLDER,
     file: str = "",
-    length: Few = DEFAULT_LENGTH,
-    samples: Count = GeneratedSize.samples,
-    features: Count = GeneratedSize.features,
-    classes: Classes = GeneratedSize.classes,
+    length: SmallPositiveInt = DEFAULT_LENGTH,
+    samples: PositiveInt = GeneratedSize.samples,
+    features: PositiveInt = GeneratedSize.features,
+    classes: ClassCount = GeneratedSize.classes,
     seed: int = 0,
     dtype: str = "float32",
     device: Device = HOST,

@@ -22,7 +22,7 @@ from dsgd_bench.report.html.table_parser import PageColumn, PageTable
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.table import ReportTable
-from dsgd_bench.spec.source import PINNED
+from dsgd_bench.spec.source import PINNED_NAME_PATTERN
 
 RELATIVE_TOLERANCE = 1e-6
 """Relative tolerance of numbers, for rounding that depends on the NumPy build."""
@@ -40,7 +40,7 @@ MAX_DIFFERENCES = 1000
 SHOWN_CHARACTERS = 60
 
 _NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e[+-]?\d+)?")
-_PLUGIN_NAME = re.compile(PINNED)
+_PLUGIN_NAME = re.compile(PINNED_NAME_PATTERN)
 _WORD = re.compile(r"[^\W\d]{3}")
 _FIGURES = re.compile(
     r'<figure class="card"><div class="scroll">\n<img alt="[^"<]*" src="data:[^"<]*">\n'

@@ -147,7 +147,9 @@ def trial_names(
 
 
 def _label(row: RunMetrics, *, former: bool, with_rule: bool) -> str:
-    algorithm = former_settings.respelled(row.trial.algorithm, row.trial.settings)
+    algorithm = former_settings.with_former_switches(
+        row.trial.algorithm, row.trial.settings
+    )
     label = naming.label(algorithm) if former and algorithm else row.trial.label
     rule = f"rule {row.trial.factors.get(RULE_KEY)}"
     kind, *parts = (part for part in label.split(", ") if part != rule)

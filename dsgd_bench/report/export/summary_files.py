@@ -159,7 +159,7 @@ def _json_verdict(label: str) -> str:
 
 def _config_json(summary: ConfigSummary) -> dict[str, Any]:
     group, row = summary.group, summary.group.first
-    former = former_settings.flat(row.trial.algorithm, row.trial.settings)
+    former = former_settings.flat_switches(row.trial.algorithm, row.trial.settings)
     both = (former_names.respell(row, former=each) for each in (False, True))
     others = {name: x for each in both for name, x in each.trial.factors.items()}
     settings = {**others, **row.trial.factors, **former}

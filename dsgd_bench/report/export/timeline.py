@@ -32,7 +32,7 @@ def timeline_json(trace: "Trace", steps: int) -> str:
         *_flow_events(trace, steps),
     ]
     events += _counter_events(trace, _end_time(trace, steps))
-    metadata = {"trial": naming.description(trace.trial), "status": trace.status}
+    metadata = {"trial": naming.describe_trial(trace.trial), "status": trace.status}
     content = {"traceEvents": events, "displayTimeUnit": "ms", "otherData": metadata}
     return json.dumps(content, allow_nan=False, separators=(",", ":"))
 

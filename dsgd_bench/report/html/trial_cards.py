@@ -95,7 +95,9 @@ def build_cards(study: StudyReport) -> Iterator[TrialCard]:
                 id=trial_id,
                 name=_trial_label(config, run),
                 outcome=_describe_outcome(run),
-                settings=to_toml.text({**run.trial.factors, "seed": run.trial.seed}),
+                settings=to_toml.format_study(
+                    {**run.trial.factors, "seed": run.trial.seed}
+                ),
                 commands=_reproduction_commands(run, trace) if trace else "",
                 until=format_number(blocked.until) if has_steps else "",
                 blocked=heat_map.to_data_uri(blocked.shares) if has_steps else "",

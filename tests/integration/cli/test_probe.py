@@ -43,7 +43,7 @@ def test_measured_profile_works_in_a_simulation(dsgd_bench):
     process = run_probe(dsgd_bench, 2, *SHORT, "-f", "-z", "90")
     assert process.returncode == 0, process.stderr
     path = dsgd_bench.folder / "profile.json"
-    result = machine_profile.read(path)
+    result = machine_profile.read_profile(path)
     assert result.ranks == 2
     assert {"mlp", "resnet20", "quadratic"} <= set(result.gradients)
     assert process.stdout.startswith("# dsgd-bench probe")

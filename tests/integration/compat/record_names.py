@@ -31,10 +31,10 @@ if HAS_PLUGINS:
     from dsgd_bench.config import study_keys
     from dsgd_bench.config.identity import trial_id
     from dsgd_bench.spec.machine import Machine
-    from dsgd_bench.spec.strict import NAMES
+    from dsgd_bench.spec.schema import NAMES_KEY
 else:  # cf87a62
     study_keys = importlib.import_module("dsgd_bench.rules")
-    Machine, NAMES = config.Machine, "names"
+    Machine, NAMES_KEY = config.Machine, "names"
 
 EMULATED = ['compute.mode="emulated"', "compute.seconds=0.01"]
 SLOW = [*EMULATED, "slowdown.ranks=[0]", "slowdown.factor=2"]
@@ -113,7 +113,7 @@ def choices(kind):
     if typing.get_origin(kind) is typing.Literal:
         return list(typing.get_args(kind))
     extras = [getattr(meta, "extra", None) or {} for meta in typing.get_args(kind)]
-    return [name for extra in extras for name in extra.get(NAMES, ())]
+    return [name for extra in extras for name in extra.get(NAMES_KEY, ())]
 
 
 def flat_keys(keys, prefix):
@@ -183,12 +183,15 @@ def read_machine(assignments):
 def study_examples():
     yield from OTHER_EXAMPLES
     for table in (*study_keys.SECTIONS, "network"):
-        keys = study_keys.keys(table, [])
+        keys = study_keys.section_keys(table, [])
         keys = {name: keys[name] for name in keys if name != "optimizer"}
         yield from examples(flat_keys(keys, f"{table}."), read_study)
     for table, kinds in (("algorithm", ALGORITHMS), ("problem", problems.PROBLEMS)):
         for kind in kinds:
-            common, keys = study_keys.keys(table, []), study_keys.keys(table, [kind])
+            common, keys = (
+                study_keys.section_keys(table, []),
+                study_keys.section_keys(table, [kind]),
+            )
             own = flat_keys({k: keys[k] for k in keys if k not in common}, f"{table}.")
             yield from examples(own, read_study, [f'{table}.kind="{kind}"'])
     for name in graphs.GRAPHS:

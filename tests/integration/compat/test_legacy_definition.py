@@ -72,7 +72,9 @@ def simulate(home, *options):
 
 
 def simulated_study(home, changes=()):
-    return networks.simulated(db.read_study(home / "aimed.toml", changes), None, None)
+    return networks.with_simulated_network(
+        db.read_study(home / "aimed.toml", changes), None, None
+    )
 
 
 @pytest.fixture(autouse=True)

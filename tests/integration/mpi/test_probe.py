@@ -104,7 +104,7 @@ def test_probe_writes_complete_profile(fabric, folder, monkeypatch):
     assert any(line.startswith("262144 ") for line in lines)
 
     found.write(folder / "profile.json")
-    read = machine_profile.read(folder / "profile.json")
+    read = machine_profile.read_profile(folder / "profile.json")
     assert read.pairs == found.pairs
     assert read.allreduce == found.allreduce
     spec = read.network(fabric.size)

@@ -15,7 +15,7 @@ from dsgd_bench.analysis.aggregation import group_runs, row_without_trace
 from dsgd_bench.cli.commands import plan as commands_plan
 from dsgd_bench.report import write_report
 from dsgd_bench.report.export import fom
-from dsgd_bench.spec.strict import exact, nearly
+from dsgd_bench.spec.schema import format_exact, format_rounded
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec, SlowLinksSpec, Study
 from tests.support import synthetic
 
@@ -145,7 +145,7 @@ def test_different_targets_have_different_labels():
 
 
 def test_configurations_are_grouped_by_value_not_by_label(monkeypatch):
-    monkeypatch.setattr(labels, "exact", lambda value: f"{value:.1g}")
+    monkeypatch.setattr(labels, "format_exact", lambda value: f"{value:.1g}")
     assert len(group_runs([row_of(trial_with_lr(lr)) for lr in CLOSE_VALUES])) == 2
     assert (
         len(group_runs([row_of(trial_with_lr(repeat=repeat)) for repeat in range(3)]))
@@ -178,11 +178,11 @@ def test_different_link_bandwidths_are_different_configurations():
     ],
 )
 def test_exact_format_is_short_and_round_trips(value, text):
-    assert exact(value) == text
-    assert float(exact(value)) == value
+    assert format_exact(value) == text
+    assert float(format_exact(value)) == value
 
 
 def test_rounded_format_hides_floating_point_error():
     assert 0.0041 * 1e3 != 4.1, "so a computer rounds"
-    assert nearly(0.0041 * 1e3) == "4.1"
-    assert nearly(12345678 / 1e6) == "12.345678"
+    assert format_rounded(0.0041 * 1e3) == "4.1"
+    assert format_rounded(12345678 / 1e6) == "12.345678"

@@ -194,12 +194,12 @@ def test_a_label_names_the_settings_that_are_not_the_default(study):
 
 
 def test_a_slowdown_label_says_who_is_slow_and_how():
-    assert naming.slowdown(trial()) == "none"
+    assert naming.slowdown_label(trial()) == "none"
     one = SlowdownSpec("constant", ranks=(0,), factor=10)
-    assert naming.slowdown(trial(slowdown=one)) == "10x on rank 0"
+    assert naming.slowdown_label(trial(slowdown=one)) == "10x on rank 0"
     some = SlowdownSpec("transient", factor=6, probability=0.25, mode="added")
     label = "6x with probability 0.25 on all ranks, added"
-    assert naming.slowdown(trial(slowdown=some)) == label
+    assert naming.slowdown_label(trial(slowdown=some)) == label
 
 
 def test_trials_cannot_be_changed():

@@ -12,7 +12,7 @@ from msgspec import Struct
 from dsgd_bench import config, report
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import identity, naming
-from dsgd_bench.config.identity import asked, trial_id
+from dsgd_bench.config.identity import non_default_values, trial_id
 from dsgd_bench.io.trial_folder import (
     JOB,
     READY,
@@ -70,7 +70,7 @@ def trial(**changes: object) -> Trial:
 
 
 def test_only_what_was_asked_counts_at_every_level():
-    assert asked(trial()) == {
+    assert non_default_values(trial()) == {
         "ranks": 2,
         "algorithm": {"kind": "dpsgd"},
         "problem": {"kind": "softmax"},
@@ -114,9 +114,9 @@ class Now(Struct, frozen=True):
 
 
 def test_a_key_that_comes_later_with_a_default_changes_nothing():
-    assert asked(Now(3)) == asked(Then(3)) == {"steps": 3}
-    assert asked(Now(3, late=True)) == {"steps": 3, "late": True}
-    whole = asked(Now(3, inner=Then(5)))
+    assert non_default_values(Now(3)) == non_default_values(Then(3)) == {"steps": 3}
+    assert non_default_values(Now(3, late=True)) == {"steps": 3, "late": True}
+    whole = non_default_values(Now(3, inner=Then(5)))
     assert whole == {"steps": 3, "inner": {"steps": 5}}, "1 is not the default here"
 
 
@@ -151,9 +151,9 @@ def test_every_earlier_rule_is_labelled_and_can_be_run_again(kind):
         assert settings.keys() <= algorithm.settings.keys()
         old = trial(algorithm=AlgorithmSpec(kind, rule=rule))
         assert naming.label(old.algorithm) == f"{kind}, rule {rule}"
-        new = identity.runnable(old)
+        new = identity.to_runnable(old)
         assert new.algorithm == AlgorithmSpec(kind, dict(settings), rule=algorithm.rule)
-        assert identity.runnable(new) == new
+        assert identity.to_runnable(new) == new
 
 
 def tiny(folder: Path):

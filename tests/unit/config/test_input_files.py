@@ -13,7 +13,7 @@ import dsgd_bench as db
 from dsgd_bench.batch import records, registry
 from dsgd_bench.batch.base import SubmitResponse
 from dsgd_bench.cli import dispatch
-from dsgd_bench.config import listed, networks, read_study
+from dsgd_bench.config import networks, read_study, select_listed
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import input_files
@@ -104,7 +104,7 @@ def simulate(*changes):
 
 def simulate_without_hashes(*changes):
     """Leave results as a release before input hashing did."""
-    study = networks.simulated(read_study("study.toml", changes))
+    study = networks.with_simulated_network(read_study("study.toml", changes))
     trials = tuple(structs.replace(trial, inputs=()) for trial in study.trials)
     simulation.simulate_study(
         structs.replace(study, trials=trials), Path("results"), SilentDisplay()
@@ -198,12 +198,12 @@ def test_results_are_readable_without_their_input():
     simulate(OWN)
     Path("y.txt").unlink()
     assert dispatch.main(["report", "results/study"]) == 0
-    study = networks.simulated(read_study("study.toml", [OWN]))
+    study = networks.with_simulated_network(read_study("study.toml", [OWN]))
     assert status.read_status(Path("results/study"), study).counts == {"finished": 1}
 
 
 def test_a_file_that_changes_during_a_run_fails_the_remaining_trials():
-    study = networks.simulated(read_study("study.toml", [OWN]))
+    study = networks.with_simulated_network(read_study("study.toml", [OWN]))
     edit()
     outcome = simulation.simulate_study(study, Path("results"), SilentDisplay())
     ((_, reason),) = outcome.failed
@@ -265,7 +265,7 @@ def job_study(job):
 
 def run_job(job):
     """Simulate the trials that a job would run; return the outcome."""
-    study = networks.simulated(job_study(job))
+    study = networks.with_simulated_network(job_study(job))
     return simulation.simulate_study(study, Path("results"), SilentDisplay())
 
 
@@ -280,7 +280,7 @@ def test_a_job_keeps_a_table_wherever_it_is(submit, folder, name):
     expected = read_study("studies/study.toml").trials
     job = submit(study="studies/study.toml")
     table_file.unlink()
-    assert listed(job_study(job), job / "trials.txt").trials == expected
+    assert select_listed(job_study(job), job / "trials.txt").trials == expected
 
 
 @pytest.mark.slow
@@ -330,5 +330,7 @@ def test_a_job_queued_without_hashes_keeps_its_trials(submit):
     (old,) = map(unhashed_id, study.trials)
     structs.replace(records.read_record(job), trials=(old,)).write(job)
     (job / "trials.txt").write_text(f"{old} allreduce\n")
-    study = unhashed_results.adopt(listed(study, job / "trials.txt"), Path("results"))
+    study = unhashed_results.adopt(
+        select_listed(study, job / "trials.txt"), Path("results")
+    )
     assert [trial_id(trial) for trial in study.trials] == [old]

@@ -11,7 +11,7 @@ from dsgd_bench.algorithms.facts import Facts, to_neighbors
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs import registry as graph_registry
-from dsgd_bench.spec.ranges import GraphName, Servers
+from dsgd_bench.spec.ranges import GraphName, ServerCount
 
 HEAD = """
 [study]
@@ -26,7 +26,7 @@ def walking(x, worker, *, graph: GraphName = "ring", late_graph: GraphName = "")
     yield x
 
 
-def serving(x, worker, *, servers: Servers = 1, graph: GraphName = "ring"):
+def serving(x, worker, *, servers: ServerCount = 1, graph: GraphName = "ring"):
     yield x
 
 

@@ -34,7 +34,7 @@ def study(tmp_path):
 def test_links_are_slow_beside_or_without_slow_ranks(study):
     (only,) = study("[slowdown]", "links = { ranks = [3], bandwidth = 20e6 }")
     assert only.slowdown.links == SlowLinksSpec(ranks=(3,), bandwidth=20e6)
-    assert naming.slowdown(only) == "links of rank 3 20 Mbit/s"
+    assert naming.slowdown_label(only) == "links of rank 3 20 Mbit/s"
     (both,) = study(
         "[slowdown]",
         'kind = "constant"',
@@ -43,7 +43,7 @@ def test_links_are_slow_beside_or_without_slow_ranks(study):
         "ranks = [1]",
         'links = { pairs = ["0-1", "1-2"], seconds = 1e-3 }',
     )
-    assert naming.slowdown(both) == (
+    assert naming.slowdown_label(both) == (
         "2x on rank 1, added, links of pairs 0-1, 1-2 1 ms later"
     )
 
@@ -52,14 +52,14 @@ def test_links_are_swept_by_rate_by_ranks_and_as_alternatives(study):
     trials = study(
         "[slowdown]", "links = { ranks = [[], [3]], bandwidth = [1e6, 1e9] }"
     )
-    assert {naming.slowdown(trial) for trial in trials} == {
+    assert {naming.slowdown_label(trial) for trial in trials} == {
         "all links 1 Mbit/s",
         "all links 1 Gbit/s",
         "links of rank 3 1 Mbit/s",
         "links of rank 3 1 Gbit/s",
     }
     trials = study("[slowdown]", "links = [{}, { bandwidth = 2500.0 }]")
-    assert {naming.slowdown(trial) for trial in trials} == {
+    assert {naming.slowdown_label(trial) for trial in trials} == {
         "none",
         "all links 2.5 kbit/s",
     }

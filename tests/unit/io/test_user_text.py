@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench import config
-from dsgd_bench.config.networks import named
+from dsgd_bench.config.networks import resolve_network
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.graphs import make
 from dsgd_bench.io import user_text
@@ -149,7 +149,7 @@ def test_rejects_special_files_without_blocking(tmp_path, kind):
         os.mkfifo(path)
     else:
         path = Path("/dev/zero")
-    for read in (config.read_study, config.read_machine, machine_profile.read):
+    for read in (config.read_study, config.read_machine, machine_profile.read_profile):
         with pytest.raises(ConfigError, match=f"it is a {kind}, not a file"):
             read(path)
     with pytest.raises(ConfigError, match=f"it is a {kind}, not a file"):
@@ -162,7 +162,7 @@ def test_rejects_special_files_without_blocking(tmp_path, kind):
 def test_rejects_invalid_file_names(tmp_path):
     long = "a" * 300
     with pytest.raises(ConfigError, match="neither a file nor a network"):
-        named(long, 4)
+        resolve_network(long, 4)
     machine = tmp_path / "machine.toml"
     machine.write_text(f'[slurm]\ntemplate = "{long}"\ntime = "9"\nranks_per_node = 1')
     with pytest.raises(ConfigError, match="folder has no such file"):

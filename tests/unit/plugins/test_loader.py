@@ -12,9 +12,9 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs import make
 from dsgd_bench.plugins import loader
-from dsgd_bench.plugins.registry import _installed
+from dsgd_bench.plugins.registry import _entry_points
 from dsgd_bench.slowdowns import kind_of
-from dsgd_bench.spec.source import Source
+from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 
 SGD = '''"""Descends alone."""
@@ -87,11 +87,13 @@ def test_a_rank_runs_the_text_that_came_with_the_trial(study, tmp_path):
 def test_code_in_a_result_is_run_only_if_it_lies_here_as_it_was(tmp_path):
     ours = tmp_path / "ours.py"
     ours.write_text("def f(): yield 1")
-    there = Source(str(ours), "def f(): yield 1")
-    changed = Source(str(ours), "def f(): yield 2")
-    gone = Source(str(tmp_path / "gone.py"), "def f(): yield 3")
-    loader.recognize({"0000000a": there, "0000000b": changed, "0000000c": gone})
-    known = [loader.is_known(f"f@0000000{digit}") for digit in "abc"]
+    there = PluginSource(str(ours), "def f(): yield 1")
+    changed = PluginSource(str(ours), "def f(): yield 2")
+    gone = PluginSource(str(tmp_path / "gone.py"), "def f(): yield 3")
+    loader.trust_if_unchanged(
+        {"0000000a": there, "0000000b": changed, "0000000c": gone}
+    )
+    known = [loader.is_trusted(f"f@0000000{digit}") for digit in "abc"]
     assert known == [True, False, False]
     assert ALGORITHMS.get("f@0000000b") is None
 
@@ -148,7 +150,7 @@ def test_an_installed_package_adds_a_name_by_an_entry_point(
         "[dsgd_bench.algorithms]\ntheir-sgd = their_sgd:my_sgd\n"
     )
     monkeypatch.syspath_prepend(tmp_path / "site")
-    _installed.cache_clear()
+    _entry_points.cache_clear()
     trial = study("their-sgd", "")
     assert trial.algorithm == study().algorithm
     assert "their-sgd" in ALGORITHMS.installed()

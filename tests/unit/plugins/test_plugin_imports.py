@@ -14,7 +14,7 @@ from dsgd_bench.plugins import loader, reloading
 from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.source import Source
+from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.study import unhashed_imports
 
 IMPORTS = [
@@ -34,7 +34,7 @@ def lab(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(reloading, "_hashes", {})
     monkeypatch.setattr(sys, "dont_write_bytecode", False)
-    loader._imported.cache_clear()
+    loader._import_source.cache_clear()
     Path("lab").mkdir()
     Path("lab/__init__.py").touch()
     Path("lab/middle.py").write_text("from .helper import VALUE")
@@ -98,7 +98,9 @@ def test_a_file_may_put_its_folder_on_the_path():
 def test_libraries_and_unrelated_modules_do_not_change_the_name():
     text = "import json, numpy, dsgd_bench.errors\ndef f(): pass"
     Path("lab/main.py").write_text(text)
-    assert loader.pin("lab.main:f") == f"f@{loader.source_digest(Source('', text))}"
+    assert (
+        loader.pin("lab.main:f") == f"f@{loader.source_digest(PluginSource('', text))}"
+    )
 
 
 def test_an_import_that_differs_on_a_rank_is_rejected():
@@ -142,7 +144,7 @@ def test_results_without_import_hashes_are_reused_until_an_edit(capsys):
     study = db.read_study(tables)
     (trial,) = study.trials
     (source,) = trial.sources.values()
-    unhashed = Source(source.place, source.text)
+    unhashed = PluginSource(source.place, source.text)
     digest = loader.source_digest(unhashed)
     slowdown = structs.replace(trial.slowdown, kind=f"slow@{digest}")
     old = structs.replace(trial, slowdown=slowdown, sources={digest: unhashed})

@@ -132,7 +132,9 @@ def simulate(tmp_path, monkeypatch):
         study = db.read_study(STUDY | tables, name="s")
         before = set(tmp_path.glob("results/s/*/trace.h5"))
         simulate_study(
-            networks.simulated(study, None, None), tmp_path / "results", SilentDisplay()
+            networks.with_simulated_network(study, None, None),
+            tmp_path / "results",
+            SilentDisplay(),
         )
         (path,) = set(tmp_path.glob("results/s/*/trace.h5")) - before
         return path
@@ -208,17 +210,17 @@ def test_analysis_is_the_same_without_the_code(simulate, monkeypatch, plugin):
     path = simulate(PLUGINS[plugin])
     trace = db.open_trace(path)
     before = repr((summarize(trace), verify_trace(trace)))
-    monkeypatch.setattr(loader, "_known", {})
+    monkeypatch.setattr(loader, "_trusted_sources", {})
     Path("edges.txt").unlink()
     trace = db.open_trace(path)
     assert repr((summarize(trace), verify_trace(trace))) == before
-    assert not loader._known
+    assert not loader._trusted_sources
     assert alarms(trace) == []
 
 
 def test_stored_facts_are_checked_and_shown(simulate, monkeypatch):
     path = simulate(PLUGINS["algorithm"] | PLUGINS["kind"])
-    monkeypatch.setattr(loader, "_known", {})
+    monkeypatch.setattr(loader, "_trusted_sources", {})
     trace = db.open_trace(path)
     asked = summarize(trace).trial
     assert asked.label == trace.trial.algorithm.kind
@@ -238,7 +240,7 @@ def test_the_bound_of_a_plugin_is_stored(simulate, monkeypatch):
         lambda trial, facts: attributes(trial, facts | {"provenance": links}),
     )
     trace = db.open_trace(simulate(PLUGINS["algorithm"]))
-    monkeypatch.setattr(loader, "_known", {})
+    monkeypatch.setattr(loader, "_trusted_sources", {})
     trace.provenance = links
     bound = step_time.step_time_bounds(trace).bound
     assert (bound.seconds, bound.formula) == (trace.model_bytes / 1000, "M / B")
@@ -248,18 +250,18 @@ def test_the_bound_of_a_plugin_is_stored(simulate, monkeypatch):
 @pytest.mark.slow
 def test_replay_runs_a_plugin_only_when_asked(simulate, monkeypatch, capsys, plugin):
     path = simulate(PLUGINS[plugin])
-    monkeypatch.setattr(loader, "_known", {})
+    monkeypatch.setattr(loader, "_trusted_sources", {})
     assert dispatch.main(["replay", str(path)]) == 2
     assert "pass --run-plugins" in capsys.readouterr().err
-    assert not loader._known
+    assert not loader._trusted_sources
     assert dispatch.main(["replay", str(path), "--run-plugins"]) == 0
 
 
 def test_replay_needs_neither_the_problem_nor_the_slowdown(simulate, monkeypatch):
     path = simulate(PLUGINS["problem"] | PLUGINS["slowdown"])
-    monkeypatch.setattr(loader, "_known", {})
+    monkeypatch.setattr(loader, "_trusted_sources", {})
     assert dispatch.main(["replay", str(path)]) == 0
-    assert not loader._known
+    assert not loader._trusted_sources
 
 
 @pytest.mark.parametrize("fact", ["lambda setup: 1 / 0", "-1.0", "'many'"])

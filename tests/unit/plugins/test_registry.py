@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.plugins.registry import Offers
+from dsgd_bench.plugins.registry import Registry
 
 
 def test_every_algorithm_has_the_name_that_the_table_gives_it():
@@ -14,7 +14,7 @@ def test_every_algorithm_has_the_name_that_the_table_gives_it():
 
 
 def test_an_entry_can_be_replaced_added_and_removed():
-    offers: Offers[object] = Offers("collections", {"a": "abc.Set", "b": "abc.Map"})
+    offers: Registry[object] = Registry("collections", {"a": "abc.Set", "b": "abc.Map"})
     offers["b"], offers["c"] = 1, 2
     assert (list(offers), offers["b"], offers["c"]) == (["a", "b", "c"], 1, 2)
     del offers["b"]

@@ -8,7 +8,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.probe import contention, tables
 from dsgd_bench.probe.sampling import ProbeOptions
-from dsgd_bench.spec.machine_profile import Sharing
+from dsgd_bench.spec.machine_profile import Contention
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
 
 OPTIONS = ProbeOptions((8, 400_000), 1, 0, (), full=False, output=Path())
@@ -16,7 +16,7 @@ OPTIONS = ProbeOptions((8, 400_000), 1, 0, (), full=False, output=Path())
 RATE = 8e6
 
 
-def probe_simulated_network(nodes: int, **keys) -> Sharing:
+def probe_simulated_network(nodes: int, **keys) -> Contention:
     spec = NetworkSpec(inter_node=LinkSpec(bandwidth=RATE), model="flows", **keys)
     world = World(nodes, create_interconnect(spec, nodes))
     size, seconds = world.run(lambda fabric: contention.time_patterns(fabric, OPTIONS))[

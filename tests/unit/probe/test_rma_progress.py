@@ -3,10 +3,12 @@
 import pytest
 
 from dsgd_bench.probe import rma_progress
-from dsgd_bench.spec.machine_profile import Answer
+from dsgd_bench.spec.machine_profile import ProgressMeasurement
 
 
-def classify_get(**verdicts: tuple[float, float]) -> dict[str, dict[str, Answer]]:
+def classify_get(
+    **verdicts: tuple[float, float],
+) -> dict[str, dict[str, ProgressMeasurement]]:
     """Return the results for ``put`` and ``get`` on each kind of window."""
     alone = {flavor: {"put": 1e-5, "get": t[0]} for flavor, t in verdicts.items()}
     after = {flavor: {"put": 1e-5, "get": t[1]} for flavor, t in verdicts.items()}
@@ -28,7 +30,7 @@ QUICK, WAITED = 1e-5, 0.06
 def test_classifies_times_without_and_with_the_progress_thread(times, verdict):
     answers = classify_get(allocate=times, create=(QUICK, QUICK))["allocate"]
     alone, with_thread = times
-    assert answers["get"] == Answer(alone, with_thread, verdict)
+    assert answers["get"] == ProgressMeasurement(alone, with_thread, verdict)
     assert answers["put"].verdict == "passive"
 
 

@@ -28,7 +28,7 @@ from tests.support.recommend_studies import (
 def two_algorithms(tmp_path, monkeypatch):
     path = tmp_path / "two.toml"
     path.write_text(TWO_ALGORITHMS_STUDY)
-    monkeypatch.setattr(conditions, "STUDY", path)
+    monkeypatch.setattr(conditions, "TEMPLATE_STUDY", path)
     monkeypatch.chdir(tmp_path)
 
 
@@ -111,7 +111,7 @@ def test_top_three_at_200_mbit_match_the_measurements(tmp_path):
         }
     requested = Conditions(ranks=4, bandwidth=200e6, bytes=2**22, gradient_time=0.168)
     result = db.simulate(
-        conditions.study(requested, 1), results=tmp_path, progress=False
+        conditions.build_study(requested, 1), results=tmp_path, progress=False
     )
     points = result.points
     taken = dict(zip(points["algorithm"], points["time_per_epoch"], strict=True))
@@ -158,7 +158,9 @@ def test_rejects_target_that_any_initial_model_meets(tmp_path, capsys):
     study = tmp_path / "mine.toml"
     study.write_text(SOFTMAX_STUDY.replace("softmax", "mlp").replace("20 }", "1 }"))
     losses = []
-    for trial in conditions.study(Conditions(ranks=2, study=str(study)), 3).trials:
+    for trial in conditions.build_study(
+        Conditions(ranks=2, study=str(study)), 3
+    ).trials:
         problem = problems.make(trial.problem, trial.seed)
         losses.append(problem.evaluate([problem.initial()])[0].loss)
     target = sum(sorted(set(losses))[:2]) / 2

@@ -11,7 +11,7 @@ from dsgd_bench.replay.recorded_run import (
     ReplayScenario,
     seconds_per_epoch,
 )
-from dsgd_bench.spec.network import preset
+from dsgd_bench.spec.network import get_preset
 from dsgd_bench.spec.trial import SlowdownSpec
 from tests.support.replay_runs import make_trial, simulate_trial
 
@@ -51,7 +51,7 @@ def test_replay_without_the_straggler_matches_a_run_without_it(
 def test_replay_on_a_faster_network_matches_a_run_on_it(
     kind: str, tmp_path: Path
 ) -> None:
-    slow = scale_network(preset("ethernet-10"), 0.1)
+    slow = scale_network(get_preset("ethernet-10"), 0.1)
     recorded = RecordedRun(
         simulate_trial(tmp_path, structs.replace(make_trial(kind), network=slow))
     )
@@ -66,7 +66,7 @@ def test_network_is_fitted_to_the_transfer_times(tmp_path: Path) -> None:
     recorded = RecordedRun(path)
     recorded.trace.trial = structs.replace(recorded.trace.trial, network=None)
     result = fit_network(recorded)
-    truth = preset("ethernet-10")
+    truth = get_preset("ethernet-10")
     assert result.inter_node.latency == pytest.approx(
         truth.inter_node.latency, rel=0.05
     )

@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.slowdowns import KINDS, kind_of
 from dsgd_bench.slowdowns.kinds import MAX_TAIL_FACTOR
-from dsgd_bench.spec import strict
+from dsgd_bench.spec import schema
 from dsgd_bench.spec.trial import SlowdownSpec
 from tests.support.slowdown_cases import HEAVY_TAILED, STEPS, TRANSIENT, draw_factors
 
@@ -46,8 +46,8 @@ def test_heavy_tail_is_capped() -> None:
 
 
 def test_study_accepts_exactly_the_registered_kinds() -> None:
-    requested, _ = strict.keys_of(SlowdownSpec)["kind"]
-    assert strict.names(requested) == tuple(KINDS)
+    requested, _ = schema.keys_of(SlowdownSpec)["kind"]
+    assert schema.accepted_names(requested) == tuple(KINDS)
 
 
 @pytest.mark.parametrize("name", KINDS)

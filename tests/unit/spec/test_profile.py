@@ -11,22 +11,27 @@ from dsgd_bench.config import networks, read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.spec import machine_profile
-from dsgd_bench.spec.machine_profile import Answer, GradientTime, Measured, Profile
+from dsgd_bench.spec.machine_profile import (
+    GradientTime,
+    MachineProfile,
+    OperationTimings,
+    ProgressMeasurement,
+)
 from tests.support.paths import DATA, ROOT
 
 SMOKE = ROOT / "configs" / "smoke.toml"
 FIRST_PROFILE = DATA / "traces" / "profile.json.xz"
 
 
-def measured(seconds: float, rate: float, overhead: float = 0.0) -> Measured:
+def measured(seconds: float, rate: float, overhead: float = 0.0) -> OperationTimings:
     sizes = (8, 1024)
     times = tuple(seconds + 8 * size / rate for size in sizes)
-    return Measured(
+    return OperationTimings(
         sizes, times, times, times, (5, 5), seconds, rate, overhead, 0.0, 0.0
     )
 
 
-def operations(factor: float = 1.0) -> dict[str, Measured]:
+def operations(factor: float = 1.0) -> dict[str, OperationTimings]:
     names = (
         "send_receive",
         "put",
@@ -43,12 +48,15 @@ def operations(factor: float = 1.0) -> dict[str, Measured]:
 
 
 def a_profile(
-    *, far: bool = False, verdict: machine_profile.Verdict = "passive"
-) -> Profile:
+    *, far: bool = False, verdict: machine_profile.ProgressClass = "passive"
+) -> MachineProfile:
     classes = ("near", "far") if far else ("near",)
-    answers = {"put": Answer(1e-5, 1e-5, "passive"), "get": Answer(1.0, 1.0, verdict)}
-    return Profile(
-        machine_profile.VERSION,
+    answers = {
+        "put": ProgressMeasurement(1e-5, 1e-5, "passive"),
+        "get": ProgressMeasurement(1.0, 1.0, verdict),
+    }
+    return MachineProfile(
+        machine_profile.SCHEMA_VERSION,
         {"mpi_library": "a library"},
         ranks=8 if far else 4,
         nodes=len(classes),
@@ -68,7 +76,7 @@ def test_a_profile_is_written_whatever_bytes_the_variables_have(tmp_path: Path) 
     profile = a_profile()
     profile.provenance["environment"] = {"UCX_NET_DEVICES": "caf\udce9"}
     profile.write(tmp_path / "cluster.json")
-    found = machine_profile.read(tmp_path / "cluster.json")
+    found = machine_profile.read_profile(tmp_path / "cluster.json")
     assert found.provenance["environment"] == {"UCX_NET_DEVICES": "caf?"}
 
 
@@ -80,14 +88,16 @@ def file(tmp_path: Path) -> Path:
 
 
 def test_what_is_written_is_read_again_under_the_name_of_the_file(file):
-    assert machine_profile.read(file) == structs.replace(a_profile(), name="cluster")
+    assert machine_profile.read_profile(file) == structs.replace(
+        a_profile(), name="cluster"
+    )
     assert [path.name for path in file.parent.iterdir()] == ["cluster.json"]
     assert json.loads(file.read_text())["dsgd_profile"] == 1
 
 
 def refusal(path: Path) -> str:
     with pytest.raises(ConfigError) as caught:
-        machine_profile.read(path)
+        machine_profile.read_profile(path)
     said = str(caught.value)
     assert said.startswith(f"{path}: ")
     assert "\n" not in said
@@ -214,10 +224,10 @@ def test_an_update_costs_what_the_largest_one_took():
 
 
 def test_fitted_ports_are_simulated_and_cores_are_shared_on_request(file):
-    sharing = machine_profile.Sharing(2, 1024, {}, 1.5, 0.8, cpu_rate=3e9)
+    sharing = machine_profile.Contention(2, 1024, {}, 1.5, 0.8, cpu_rate=3e9)
     structs.replace(a_profile(far=True), sharing=sharing).write(file)
-    study = networks.simulated(read_study(SMOKE), str(file))
-    for each, rate in ((study, 0.0), (networks.on_cpu(study, str(file)), 3e9)):
+    study = networks.with_simulated_network(read_study(SMOKE), str(file))
+    for each, rate in ((study, 0.0), (networks.with_cpu_cost(study, str(file)), 3e9)):
         spec = each.trials[0].network
         assert spec is not None
         assert (spec.duplex, spec.crowded, spec.cpu_rate) == (1.5, 0.8, rate)
@@ -227,7 +237,9 @@ def test_a_profile_of_the_first_probe_is_read(file):
     file.write_bytes(lzma.decompress(FIRST_PROFILE.read_bytes()))
     written = json.loads(file.read_text())
     assert not {"updates", "sharing", "codecs"} & set(written)
-    spec = networks.simulated(read_study(SMOKE), str(file)).trials[0].network
+    spec = (
+        networks.with_simulated_network(read_study(SMOKE), str(file)).trials[0].network
+    )
     assert spec is not None
     assert spec.inter_node.bandwidth == written["pairs"]["far"]["send_receive"]["rate"]
     assert (spec.ranks_per_node, spec.model, spec.update.rate) == (2, "flows", 0.0)
@@ -252,4 +264,4 @@ def test_without_fitted_ports_rings_tell_of_them_if_each_rank_has_its_own(
 def test_cores_cannot_be_shared_where_that_was_not_measured(file):
     for profile in (None, "ethernet-10", str(file)):
         with pytest.raises(ConfigError, match="probed on several nodes, or set"):
-            networks.on_cpu(read_study(SMOKE), profile)
+            networks.with_cpu_cost(read_study(SMOKE), profile)

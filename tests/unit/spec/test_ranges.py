@@ -12,7 +12,7 @@ from msgspec import inspect
 from dsgd_bench import config
 from dsgd_bench.config import study_keys
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec import batch, machine_profile, network, strict, trial
+from dsgd_bench.spec import batch, machine_profile, network, schema, trial
 from dsgd_bench.study.plan import estimate_costs
 
 WITHOUT_ENDS = {
@@ -25,7 +25,7 @@ RECORDS = [
     value
     for module in (trial, network, batch, machine_profile, study_keys)
     for value in vars(module).values()
-    if strict.is_struct(value) and value is not msgspec.Struct
+    if schema.is_struct(value) and value is not msgspec.Struct
 ]
 
 
@@ -58,13 +58,13 @@ def ends(info):
 def of_records():
     """Yield every numeric field of every record that is read from a file."""
     for record in RECORDS:
-        for key, (kind, _) in strict.keys_of(record).items():
+        for key, (kind, _) in schema.keys_of(record).items():
             yield from numbers(kind, f"{record.__name__}.{key}")
     for section in ("problem", "algorithm"):
-        for of in study_keys.KINDS[section]:
-            for key, (kind, _) in study_keys.settings(section, of).items():
+        for of in study_keys.SECTION_REGISTRIES[section]:
+            for key, (kind, _) in study_keys.kind_settings(section, of).items():
                 yield from numbers(kind, f"{section} {of}.{key}")
-    for key, (kind, _) in study_keys.STUDY.items():
+    for key, (kind, _) in study_keys.STUDY_TABLE_KEYS.items():
         yield from numbers(kind, f"study.{key}")
 
 
@@ -102,18 +102,20 @@ NEEDS: dict[str, dict[str, Any]] = {
 def asked() -> dict[str, tuple[str, Any, str, str]]:
     """Return every numeric setting: location -> key, type, problem and algorithm."""
     found: dict[str, tuple[str, Any, str, str]] = {}
-    for name, (kind, _) in (study_keys.known() | study_keys.STUDY).items():
+    for name, (kind, _) in (
+        study_keys.all_keys() | study_keys.STUDY_TABLE_KEYS
+    ).items():
         key = f"study.{name}" if name.partition(".")[0] in IN_STUDY else name
         if name.partition(".")[0] not in ("problem", "algorithm"):
             found[key] = key, kind, "softmax", "adpsgd"
     for name in ("batch", "shards.alpha"):
         key = f"problem.{name}"
-        found[key] = key, study_keys.known()[key][0], "softmax", "adpsgd"
-    for problem in study_keys.KINDS["problem"]:
-        for name, (kind, _) in study_keys.settings("problem", problem).items():
+        found[key] = key, study_keys.all_keys()[key][0], "softmax", "adpsgd"
+    for problem in study_keys.SECTION_REGISTRIES["problem"]:
+        for name, (kind, _) in study_keys.kind_settings("problem", problem).items():
             found[f"{problem}.{name}"] = f"problem.{name}", kind, problem, "adpsgd"
-    for algorithm in study_keys.KINDS["algorithm"]:
-        for name, (kind, _) in study_keys.settings("algorithm", algorithm).items():
+    for algorithm in study_keys.SECTION_REGISTRIES["algorithm"]:
+        for name, (kind, _) in study_keys.kind_settings("algorithm", algorithm).items():
             found[f"{algorithm}.{name}"] = (
                 f"algorithm.{name}", kind, "softmax", algorithm,
             )  # fmt: skip
@@ -185,7 +187,7 @@ def test_big_numbers_are_refused_by_name_or_planned(where, tmp_path):
     key, kind, problem, algorithm = asked()[where]
     path = tmp_path / "study.toml"
     path.write_text(PLAIN)
-    several = strict.is_list(kind)
+    several = schema.is_list(kind)
     for value in extremes(kind):
         changes = study(key, [value] if several else value, problem, algorithm)
         began = time.process_time()

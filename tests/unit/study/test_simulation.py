@@ -17,7 +17,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.report import read_report
-from dsgd_bench.spec.network import preset
+from dsgd_bench.spec.network import get_preset
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -49,7 +49,7 @@ def trial(kind: str = "adpsgd", **changes: Any) -> Trial:
         "compute": LOGNORMAL,
         "budget": BudgetSpec(seconds=0.2),
         "measure": MeasureSpec(snapshots=8),
-        "network": preset("ethernet-10"),
+        "network": get_preset("ethernet-10"),
         **changes,
     }
     return Trial(**fields)
@@ -68,7 +68,7 @@ def simulate(folder: Path, *trials: Trial) -> list[Trace]:
 def test_traffic_is_counted_at_the_configured_wire_size(
     tmp_path: Path,
 ) -> None:
-    large = structs.replace(preset("ethernet-10"), wire_bytes=10_000_000)
+    large = structs.replace(get_preset("ethernet-10"), wire_bytes=10_000_000)
     asked = trial("sgp", network=large)
     (trace,) = simulate(tmp_path, asked)
     planned = plan.estimate_cost(asked)
@@ -82,7 +82,7 @@ def test_traffic_is_counted_at_the_configured_wire_size(
 def test_report_warns_if_the_weight_dominates_a_message(
     dimension: int, tmp_path: Path
 ) -> None:
-    large = structs.replace(preset("ethernet-10"), wire_bytes=100_000)
+    large = structs.replace(get_preset("ethernet-10"), wire_bytes=100_000)
     problem = ProblemSpec("message", batch=1, settings={"dimension": dimension})
     simulate(tmp_path, trial("sgp", network=large, problem=problem))
     message = " ".join(read_report(tmp_path / "virtual").terminal().split())
@@ -196,7 +196,7 @@ def test_out_of_memory_error_states_the_required_size(
 def test_memory_estimate_is_a_tight_upper_bound(
     kind: str, ranks: int, budget: BudgetSpec, tmp_path: Path
 ) -> None:
-    network = structs.replace(preset("ethernet-10"), wire_bytes=2_000_000)
+    network = structs.replace(get_preset("ethernet-10"), wire_bytes=2_000_000)
     simulate(tmp_path, trial(kind))  # exclude one-time imports and caches
     asked = trial(kind, ranks=ranks, budget=budget, network=network)
     problem = problems.make(asked.problem, asked.seed)

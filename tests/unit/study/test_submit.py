@@ -68,7 +68,7 @@ def test_submits_only_missing_trials_after_jobs_have_ended(
     run_submit()
     assert submitted_folders(slurm_control)[2:] == ["0003-4-ranks"]
     listed = submission.folder / "jobs" / "0003-4-ranks" / "trials.txt"
-    left = {trial_id(trial): naming.description(trial) for trial in by_size[4][1:]}
+    left = {trial_id(trial): naming.describe_trial(trial) for trial in by_size[4][1:]}
     assert records.read_trial_list(listed) == left
 
 
@@ -82,7 +82,7 @@ def test_can_submit_only_failed_trials(submit_folder, slurm_control, capsys):
     listed = (
         submission.folder / "jobs" / submitted_folders(slurm_control)[0] / "trials.txt"
     )
-    assert listed.read_text() == f"{trial_id(broken)} {naming.description(broken)}\n"
+    assert listed.read_text() == f"{trial_id(broken)} {naming.describe_trial(broken)}\n"
     assert "not submitted: 1 finished, 4 not failed\n" in capsys.readouterr().out
     run_submit("--failed")  # now it belongs to a job
     assert len(submitted_folders(slurm_control)) == 1
@@ -110,7 +110,7 @@ def test_resubmits_legacy_trials_only_on_request(submit_folder, slurm_control, c
     run_submit("--rerun-legacy")
     (job,) = submitted_folders(slurm_control)
     listed = submission.folder / "jobs" / job / "trials.txt"
-    assert listed.read_text() == f"{trial_id(legacy)} {naming.description(legacy)}\n"
+    assert listed.read_text() == f"{trial_id(legacy)} {naming.describe_trial(legacy)}\n"
     assert (submission.folder / "_superseded" / trial_id(legacy) / "trace.h5").exists()
 
 
@@ -219,10 +219,10 @@ def test_submits_nothing_if_squeue_fails(submit_folder, slurm_control, capsys):
 
 def test_selects_trials_by_rank_count(submit_folder):
     study = read_study(submit_folder / "study.toml")
-    assert {trial.ranks for trial in config.on_ranks(study, [4]).trials} == {4}
-    assert config.on_ranks(study, [1, 4]) == study
+    assert {trial.ranks for trial in config.select_ranks(study, [4]).trials} == {4}
+    assert config.select_ranks(study, [1, 4]) == study
     with pytest.raises(ConfigError, match="no trial on 3 ranks: choose from 1, 4"):
-        config.on_ranks(study, [3])
+        config.select_ranks(study, [3])
 
 
 def test_selects_trials_from_a_trial_list(submit_folder):
@@ -231,10 +231,10 @@ def test_selects_trials_from_a_trial_list(submit_folder):
     path.write_text(
         f"{trial_id(study.trials[2])} what it is\n\n{trial_id(study.trials[0])}\n"
     )
-    kept = config.listed(study, path).trials
+    kept = config.select_listed(study, path).trials
     assert kept == (study.trials[0], study.trials[2])  # in the study's order
     path.write_text("0123456789ab\n")
     with pytest.raises(ConfigError, match="lists no trial of"):
-        config.listed(study, path)
+        config.select_listed(study, path)
     with pytest.raises(ConfigError, match="cannot be read"):
-        config.listed(study, submit_folder / "none.txt")
+        config.select_listed(study, submit_folder / "none.txt")

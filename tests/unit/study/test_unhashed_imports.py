@@ -7,13 +7,13 @@ from msgspec import structs
 
 from dsgd_bench.errors import TraceError
 from dsgd_bench.plugins.loader import source_digest
-from dsgd_bench.spec.source import Source
+from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.study import unhashed_imports
 from tests.support.tiny_trial import STUDY, TRIAL
 
-SOURCE = Source("plugin.py", "import helper\n", {"helper.py": "STEP = 1\n"})
+SOURCE = PluginSource("plugin.py", "import helper\n", {"helper.py": "STEP = 1\n"})
 DIGEST = source_digest(SOURCE)
-TEXT_DIGEST = source_digest(Source(SOURCE.place, SOURCE.text))
+TEXT_DIGEST = source_digest(PluginSource(SOURCE.place, SOURCE.text))
 PLUGIN_STUDY = structs.replace(
     STUDY, trials=(structs.replace(TRIAL, sources={DIGEST: SOURCE}),)
 )

@@ -58,12 +58,12 @@ FACTOR = 10.0
 def test_settings_form_a_study_file_of_the_same_trial(name):
     for trial in read_study(name).trials[:3]:
         asked = trial.flat()
-        (again,) = read_study(tomllib.loads(to_toml.text(asked))).trials
+        (again,) = read_study(tomllib.loads(to_toml.format_study(asked))).trials
         assert again.flat() == asked | {"repeat": 0}
 
 
 def test_default_settings_are_omitted():
-    text = to_toml.text(synthetic.make_trial().flat())
+    text = to_toml.format_study(synthetic.make_trial().flat())
     assert 'kind = "allreduce"' in text
     assert "momentum" not in text
 

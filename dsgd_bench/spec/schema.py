@@ -18,16 +18,16 @@ from msgspec import inspect
 
 from dsgd_bench.compat.renamed_settings import CODEC_NAMES
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.ranges import LEAST, TINY
-from dsgd_bench.spec.source import PINNED
+from dsgd_bench.spec.ranges import DEFAULT_MIN_POSITIVE, MIN_POSITIVE_KEY
+from dsgd_bench.spec.source import PINNED_NAME_PATTERN
 
 Keys = dict[str, tuple[Any, Any]]
 """Name of a key -> (type, default)."""
 
-ALSO_CALLED = {"gpu": "cuda"}
+SYNONYMS = {"gpu": "cuda"}
 """Synonyms to suggest where the closest match by spelling would be the wrong name."""
 
-NOUNS: dict[type[inspect.Type], str] = {
+TYPE_DESCRIPTIONS: dict[type[inspect.Type], str] = {
     inspect.BoolType: "true or false",
     inspect.StrType: "a string",
     inspect.IntType: "an integer",
@@ -35,19 +35,19 @@ NOUNS: dict[type[inspect.Type], str] = {
     inspect.DictType: "a table",
 }
 
-NAMES = "names"
+NAMES_KEY = "names"
 """Metadata key for the names that a value of a string type may begin with."""
 
-OWN = "own"
+PLUGINS_KEY = "own"
 """Metadata key that marks a string type as also accepting plug-ins."""
 
-SHOWN = 80
+MAX_SHOWN_CHARS = 80
 """Maximum number of characters of a value shown in an error message."""
 
-SAYS = "says"
+DESCRIPTION_KEY = "says"
 """Metadata key for the description of a string type in error messages."""
 
-PLUGIN_SETTINGS = (
+PLUGIN_SETTINGS_NOTE = (
     "; the settings of a plug-in are its keyword-only arguments (after * in the "
     "signature, or in a @dataclass(kw_only=True)) whose default, if any, is a number, "
     "string, list or dict"
@@ -81,7 +81,7 @@ def is_struct(kind: Any) -> bool:
 
 def is_list(kind: Any) -> bool:
     """Return whether `kind` is a list or variable-length tuple type."""
-    return isinstance(_info(kind), inspect.VarTupleType | inspect.ListType)
+    return isinstance(_type_info(kind), inspect.VarTupleType | inspect.ListType)
 
 
 def one_of(names: Iterable[str]) -> Any:
@@ -90,7 +90,7 @@ def one_of(names: Iterable[str]) -> Any:
     return literal[tuple(names)]
 
 
-def one_of_or_own(
+def one_of_or_plugin(
     names: Iterable[str], *, arguments: bool = False, empty: bool = False
 ) -> Any:
     """Return a string type that accepts the given names and pinned plug-in names.
@@ -99,19 +99,19 @@ def one_of_or_own(
     empty string is also accepted.
     """
     known = tuple(names)
-    more = "(:.*)?" if arguments else ""
-    pattern = rf"\A(({'|'.join(known)}|{PINNED}){more}{'|' * empty})\Z"
-    extra = {NAMES: known, OWN: True}
+    suffix = "(:.*)?" if arguments else ""
+    pattern = rf"\A(({'|'.join(known)}|{PINNED_NAME_PATTERN}){suffix}{'|' * empty})\Z"
+    extra = {NAMES_KEY: known, PLUGINS_KEY: True}
     return Annotated[str, msgspec.Meta(pattern=pattern, extra=extra)]
 
 
-def names(kind: Any) -> tuple[str, ...]:
+def accepted_names(kind: Any) -> tuple[str, ...]:
     """Return the names that a type accepts, excluding plug-ins."""
-    return _names(_info(kind))
+    return _accepted_names(_type_info(kind))
 
 
-def choose(
-    name: str, allowed: Iterable[str], called: str, hint: str = "", note: str = ""
+def check_choice(
+    name: str, allowed: Iterable[str], subject: str, hint: str = "", note: str = ""
 ) -> None:
     """Check that a name is one of `allowed`.
 
@@ -121,7 +121,7 @@ def choose(
         The name given by the user.
     allowed : iterable of str
         The valid names.
-    called : str
+    subject : str
         How the error message refers to the name.
     hint : str, optional
         A suggestion to use instead of the closest match in `allowed`.
@@ -135,22 +135,22 @@ def choose(
     """
     known = list(allowed)
     if name not in known:
-        meant = nearest(name, known, hint)
+        suggestion = did_you_mean(name, known, hint)
         raise ConfigError(
-            f"{called}{meant} does not exist: choose one of {', '.join(known)}{note}"
+            f"{subject}{suggestion} does not exist: choose one of {', '.join(known)}{note}"
         )
 
 
-def nearest(name: Any, known: Iterable[object], hint: str = "") -> str:
+def did_you_mean(name: Any, known: Iterable[object], hint: str = "") -> str:
     """Return a "did you mean" suffix for a name, or "" if nothing is similar."""
     from difflib import get_close_matches  # ranks never need it
 
-    words = [str(word) for word in known]
-    meant = hint or ALSO_CALLED.get(str(name).lower(), "")
-    near = get_close_matches(str(name), words, n=1, cutoff=0.5)
-    if hint or meant in words:
-        near = [meant]
-    return f" (did you mean '{near[0]}'?)" if near else ""
+    candidates = [str(word) for word in known]
+    synonym = hint or SYNONYMS.get(str(name).lower(), "")
+    matches = get_close_matches(str(name), candidates, n=1, cutoff=0.5)
+    if hint or synonym in candidates:
+        matches = [synonym]
+    return f" (did you mean '{matches[0]}'?)" if matches else ""
 
 
 def read_value(value: Any, kind: Any, name: str) -> Any:
@@ -166,33 +166,39 @@ def read_value(value: Any, kind: Any, name: str) -> Any:
         kind = next(filter(is_struct, get_args(kind)), kind)
     if is_struct(kind):
         return kind(**read_table(value, keys_of(kind), name))
-    if isinstance(value, dict) and _has_tables(kind):
+    if isinstance(value, dict) and _is_dict_of_structs(kind):
         key, table = get_args(kind)
         return {
-            read_value(one, key, f"a key of {name}"): read_value(
-                value[one], table, f"{name}.{one}"
+            read_value(name_in_table, key, f"a key of {name}"): read_value(
+                value[name_in_table], table, f"{name}.{name_in_table}"
             )
-            for one in value
+            for name_in_table in value
         }
-    info = _info(kind)
+    info = _type_info(kind)
     try:
         result = msgspec.convert(value, kind)
     except msgspec.ValidationError:
         result = math.nan
-    if _fits(result, _least(info)):
+    if _is_valid(result, _min_positive(info)):
         return result
-    if place := _with_nul(value, name):
-        raise ConfigError(f"{place} contains a NUL character: remove it")
-    least = _least(info)
-    if isinstance(value, float) and 0 < value < least:
+    if nul_key := _key_with_nul(value, name):
+        raise ConfigError(f"{nul_key} contains a NUL character: remove it")
+    min_positive = _min_positive(info)
+    if isinstance(value, float) and 0 < value < min_positive:
         raise ConfigError(
-            f"{name} is {value!r}, which is too close to 0: use at least {least:g}"
+            f"{name} is {value!r}, which is too close to 0: use at least {min_positive:g}"
         )
-    near = nearest(str(value).partition(":")[0], _names(info)) if _names(info) else ""
-    raise ConfigError(f"{name} is {show(value)}{near} but must be {describe(info)}")
+    suggestion = (
+        did_you_mean(str(value).partition(":")[0], _accepted_names(info))
+        if _accepted_names(info)
+        else ""
+    )
+    raise ConfigError(
+        f"{name} is {format_value(value)}{suggestion} but must be {describe(info)}"
+    )
 
 
-def _has_tables(kind: Any) -> bool:
+def _is_dict_of_structs(kind: Any) -> bool:
     """Return whether a type is a dict of structs, with keys chosen by the user."""
     return get_origin(kind) is dict and is_struct(get_args(kind)[1])
 
@@ -203,7 +209,7 @@ def read_table(
     name: str,
     *,
     kind: str = "",
-    home: Callable[[str], str] | None = None,
+    locate_key: Callable[[str], str] | None = None,
 ) -> dict[str, Any]:
     """Read all `keys` from a table, filling in defaults.
 
@@ -217,7 +223,7 @@ def read_table(
         Dotted name of the table for error messages; empty for the top level.
     kind : str, optional
         The kind of algorithm or problem that determines the valid keys.
-    home : callable, optional
+    locate_key : callable, optional
         Given an unknown key, returns the dotted name that the user may have meant.
 
     Raises
@@ -228,95 +234,107 @@ def read_table(
     """
     if not isinstance(table, dict):
         allowed = ", ".join(keys)
-        raise ConfigError(f"{name} is {show(table)} but must be a table of {allowed}")
-    dot = f"{name}." if name else ""
+        raise ConfigError(
+            f"{name} is {format_value(table)} but must be a table of {allowed}"
+        )
+    prefix = f"{name}." if name else ""
     owner = f" for {kind}" if kind else ""
     for key in table:
         if key not in keys:
-            hint = home(key) if home is not None else ""
-            hint = "" if hint == dot + key else hint
-            note = PLUGIN_SETTINGS if re.fullmatch(PINNED, kind) else ""
-            choose(key, keys, f"the key {dot}{key}{owner}", hint, note)
+            hint = locate_key(key) if locate_key is not None else ""
+            hint = "" if hint == prefix + key else hint
+            note = (
+                PLUGIN_SETTINGS_NOTE if re.fullmatch(PINNED_NAME_PATTERN, kind) else ""
+            )
+            check_choice(key, keys, f"the key {prefix}{key}{owner}", hint, note)
     values = {}
     for key, (type_, default) in keys.items():
         if key not in table and default is REQUIRED:
-            raise ConfigError(f"the key {dot}{key} is missing: give it {_what(type_)}")
+            raise ConfigError(
+                f"the key {prefix}{key} is missing: give it {_describe_type(type_)}"
+            )
         if key not in table and is_struct(type_):
             values[key] = default
         else:
-            values[key] = read_value(table.get(key, default), type_, dot + key)
+            values[key] = read_value(table.get(key, default), type_, prefix + key)
     return values
 
 
 @cache
-def _info(kind: Any) -> inspect.Type:
+def _type_info(kind: Any) -> inspect.Type:
     return inspect.type_info(kind)
 
 
-def _fits(value: Any, least: float) -> bool:
+def _is_valid(value: Any, min_positive: float) -> bool:
     """Return whether all nested floats are finite and all strings are free of NUL.
 
-    Positive floats below `least` also fail the check.
+    Positive floats below `min_positive` also fail the check.
     """
     if isinstance(value, msgspec.Struct):
         return all(
-            _fits(getattr(value, key), _least(_info(kind)))
+            _is_valid(getattr(value, key), _min_positive(_type_info(kind)))
             for key, (kind, _) in keys_of(type(value)).items()
         )
     if isinstance(value, dict):
-        return all(_fits(item, least) for pair in value.items() for item in pair)
+        return all(
+            _is_valid(item, min_positive) for pair in value.items() for item in pair
+        )
     if isinstance(value, tuple | list):
-        return all(_fits(item, least) for item in value)
+        return all(_is_valid(item, min_positive) for item in value)
     if isinstance(value, str):
         return "\0" not in value
     if not isinstance(value, float):
         return True
-    return math.isfinite(value) and (value <= 0 or value >= least)
+    return math.isfinite(value) and (value <= 0 or value >= min_positive)
 
 
-def _with_nul(value: Any, name: str) -> str:
+def _key_with_nul(value: Any, name: str) -> str:
     """Return the key of the first nested string that contains NUL; empty if none."""
     if isinstance(value, str):
         return name if "\0" in value else ""
     if isinstance(value, dict):
         pairs = value.items()
-        found = (_with_nul(k, name) or _with_nul(v, f"{name}.{k}") for k, v in pairs)
-        return next(filter(None, found), "")
+        keys = (
+            _key_with_nul(k, name) or _key_with_nul(v, f"{name}.{k}") for k, v in pairs
+        )
+        return next(filter(None, keys), "")
     if isinstance(value, tuple | list):
-        return next(filter(None, (_with_nul(item, name) for item in value)), "")
+        return next(filter(None, (_key_with_nul(item, name) for item in value)), "")
     return ""
 
 
-def _least(info: inspect.Type) -> float:
+def _min_positive(info: inspect.Type) -> float:
     """Return the smallest positive value that a numeric or container type accepts."""
     if isinstance(info, inspect.Metadata):
-        return float((info.extra or {}).get(LEAST) or _least(info.type))
+        return float(
+            (info.extra or {}).get(MIN_POSITIVE_KEY) or _min_positive(info.type)
+        )
     if isinstance(info, inspect.UnionType):
-        return max(map(_least, info.types))
+        return max(map(_min_positive, info.types))
     if isinstance(info, inspect.VarTupleType | inspect.ListType):
-        return _least(info.item_type)
+        return _min_positive(info.item_type)
     if isinstance(info, inspect.DictType):
-        return _least(info.value_type)
-    return TINY
+        return _min_positive(info.value_type)
+    return DEFAULT_MIN_POSITIVE
 
 
-def _what(kind: Any) -> str:
+def _describe_type(kind: Any) -> str:
     """Describe the valid values of a type, including struct types."""
     if is_struct(kind):
         return f"a table of {', '.join(keys_of(kind))}"
     return describe(inspect.type_info(kind))
 
 
-def show(value: Any) -> str:
-    """Format a value for an error message, truncated to `SHOWN` characters."""
+def format_value(value: Any) -> str:
+    """Format a value for an error message, truncated to `MAX_SHOWN_CHARS` characters."""
     try:
-        said = json.dumps(value, default=str, ensure_ascii=False)
+        text = json.dumps(value, default=str, ensure_ascii=False)
     except ValueError:  # Python limits the number of digits when formatting an int
-        said = "a number with thousands of digits"
-    return said if len(said) <= SHOWN else f"{said[:SHOWN]}..."
+        text = "a number with thousands of digits"
+    return text if len(text) <= MAX_SHOWN_CHARS else f"{text[:MAX_SHOWN_CHARS]}..."
 
 
-def _names(info: inspect.Type) -> tuple[Any, ...]:
+def _accepted_names(info: inspect.Type) -> tuple[Any, ...]:
     """Return the names that a type is restricted to; empty for other types."""
     if isinstance(info, inspect.LiteralType):
         values = info.values  # former names are accepted, but not advertised
@@ -324,7 +342,7 @@ def _names(info: inspect.Type) -> tuple[Any, ...]:
             each for each in values if CODEC_NAMES.get(str(each)) not in values
         )
     if isinstance(info, inspect.Metadata):
-        return tuple((info.extra or {}).get(NAMES, ()))
+        return tuple((info.extra or {}).get(NAMES_KEY, ()))
     return ()
 
 
@@ -333,41 +351,47 @@ def describe(info: inspect.Type) -> str:
     if isinstance(info, inspect.UnionType):
         parts = [t for t in info.types if not isinstance(t, inspect.NoneType)]
         return " or ".join(describe(part) for part in parts)
-    if _names(info):
-        words = "one of " + ", ".join(str(value) for value in _names(info))
-        own = isinstance(info, inspect.Metadata) and OWN in (info.extra or {})
-        return f"{words}, or a plug-in as 'file.py:name'" if own else words
+    if _accepted_names(info):
+        text = "one of " + ", ".join(str(value) for value in _accepted_names(info))
+        accepts_plugins = isinstance(info, inspect.Metadata) and PLUGINS_KEY in (
+            info.extra or {}
+        )
+        return f"{text}, or a plug-in as 'file.py:name'" if accepts_plugins else text
     if isinstance(info, inspect.Metadata):
-        return _describe_more(info)
+        return _describe_annotated(info)
     if isinstance(info, inspect.VarTupleType | inspect.ListType):
-        most = f" of at most {info.max_length} items" if info.max_length else ""
-        return f"a list{most} in which every item is {describe(info.item_type)}"
+        max_items = f" of at most {info.max_length} items" if info.max_length else ""
+        return f"a list{max_items} in which every item is {describe(info.item_type)}"
     if isinstance(info, inspect.IntType | inspect.FloatType):
-        return NOUNS[type(info)] + _bounds(info)
-    return NOUNS.get(type(info), "a value")
+        return TYPE_DESCRIPTIONS[type(info)] + _describe_bounds(info)
+    return TYPE_DESCRIPTIONS.get(type(info), "a value")
 
 
-def _describe_more(info: inspect.Metadata) -> str:
+def _describe_annotated(info: inspect.Metadata) -> str:
     """Describe a type that is annotated with metadata."""
     extra = info.extra or {}
-    if SAYS in extra:
-        return str(extra[SAYS])
-    least = f", at least {extra[LEAST]:g} if not 0" if LEAST in extra else ""
-    return describe(info.type) + least
+    if DESCRIPTION_KEY in extra:
+        return str(extra[DESCRIPTION_KEY])
+    minimum = (
+        f", at least {extra[MIN_POSITIVE_KEY]:g} if not 0"
+        if MIN_POSITIVE_KEY in extra
+        else ""
+    )
+    return describe(info.type) + minimum
 
 
-def _bounds(info: inspect.IntType | inspect.FloatType) -> str:
-    words = {"gt": "above", "ge": "at least", "lt": "below", "le": "at most"}
-    limits = [(word, getattr(info, key)) for key, word in words.items()]
-    said = " and ".join(
-        f"{word} {limit if isinstance(info, inspect.IntType) else f'{limit:g}'}"
-        for word, limit in limits
+def _describe_bounds(info: inspect.IntType | inspect.FloatType) -> str:
+    phrases = {"gt": "above", "ge": "at least", "lt": "below", "le": "at most"}
+    limits = [(phrase, getattr(info, key)) for key, phrase in phrases.items()]
+    text = " and ".join(
+        f"{phrase} {limit if isinstance(info, inspect.IntType) else f'{limit:g}'}"
+        for phrase, limit in limits
         if limit is not None
     )
-    return f" {said}" if said else ""
+    return f" {text}" if text else ""
 
 
-def exact(value: float) -> str:
+def format_exact(value: float) -> str:
     """Format a float so that it round-trips: "0.1", "1e+06", "0.12345678".
 
     At most six digits are used if they suffice. Distinct numbers give distinct strings.
@@ -376,6 +400,6 @@ def exact(value: float) -> str:
     return short if float(short) == value else repr(value).removesuffix(".0")
 
 
-def nearly(value: float) -> str:
-    """Format a computed float like `exact`, hiding rounding error beyond 12 digits."""
-    return exact(float(f"{value:.12g}"))
+def format_rounded(value: float) -> str:
+    """Format a computed float like `format_exact`, hiding rounding error beyond 12 digits."""
+    return format_exact(float(f"{value:.12g}"))

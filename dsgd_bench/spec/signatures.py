@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from dsgd_bench.spec.schema import REQUIRED, Keys
 from dsgd_bench.spec.seeding import seeded
-from dsgd_bench.spec.strict import REQUIRED, Keys
 
 
 def settings_of(function: Callable[..., Any]) -> Keys:
@@ -23,14 +23,14 @@ def settings_of(function: Callable[..., Any]) -> Keys:
     settings = {}
     for parameter in inspect.signature(function).parameters.values():
         if parameter.kind is inspect.Parameter.KEYWORD_ONLY:
-            default = _default(parameter, function)
+            default = _default_value(parameter, function)
             if default is REQUIRED or _is_storable(default):
-                type_ = _type(parameter.annotation, function)
-                settings[parameter.name] = (_checkable(type_, default), default)
+                type_ = _resolve_annotation(parameter.annotation, function)
+                settings[parameter.name] = (_validation_type(type_, default), default)
     return settings
 
 
-def _default(parameter: inspect.Parameter, function: Callable[..., Any]) -> Any:
+def _default_value(parameter: inspect.Parameter, function: Callable[..., Any]) -> Any:
     """Return the default of an argument, calling the factory of a dataclass field."""
     default = parameter.default
     if default is parameter.empty:
@@ -40,12 +40,14 @@ def _default(parameter: inspect.Parameter, function: Callable[..., Any]) -> Any:
         if field.name == parameter.name and callable(field.default_factory):
             # A factory that fails or is random is left to the constructor.
             with suppress(Exception):
-                first, second = (_call(field.default_factory, seed) for seed in (0, 1))
+                first, second = (
+                    _call_seeded(field.default_factory, seed) for seed in (0, 1)
+                )
                 default = first if first == second else default
     return default.item() if isinstance(default, np.generic) else default
 
 
-def _call(factory: Callable[[], Any], seed: int) -> Any:
+def _call_seeded(factory: Callable[[], Any], seed: int) -> Any:
     with seeded(seed):
         return factory()
 
@@ -59,7 +61,7 @@ def _is_storable(value: Any) -> bool:
     return True
 
 
-def _checkable(type_: Any, default: Any) -> Any:
+def _validation_type(type_: Any, default: Any) -> Any:
     """Return the type that values are validated against.
 
     This is `Any` if the annotation excludes the default None, as in ``n: int = None``.
@@ -72,12 +74,12 @@ def _checkable(type_: Any, default: Any) -> Any:
     return type_
 
 
-def _type(annotation: Any, function: Callable[..., Any]) -> Any:
+def _resolve_annotation(annotation: Any, function: Callable[..., Any]) -> Any:
     """Return the type of an annotation, evaluating it first if it is a string."""
     if isinstance(annotation, str):
         names = getattr(inspect.unwrap(function), "__globals__", {})
         with suppress(Exception):  # an unresolvable annotation accepts any value
-            return _type(eval(annotation, names), function)
+            return _resolve_annotation(eval(annotation, names), function)
         return Any
     if isinstance(annotation, dataclasses.InitVar):
         return annotation.type
