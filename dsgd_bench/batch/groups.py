@@ -139,5 +139,6 @@ class TrialGroup:
             f"the {len(self.trials)} trials on {self.ranks} ranks take about "
             f"{self.seconds:.0f} s in total, more than {starts} x "
             f"({self.batch.seconds} s time limit - {stop_margin:g} s stop margin): "
-            f"increase {self.batch.limit_keys}, or submit again for the remaining trials"
+            f"increase {self.batch.limit_keys}, "
+            "or submit again for the remaining trials"
         )

@@ -180,7 +180,8 @@ def _server_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     ]
     yield (
         slow_servers,
-        f"slowdown.ranks contains rank {max(slow_servers, default=0)}, which is a server of "
+        f"slowdown.ranks contains rank {max(slow_servers, default=0)}, "
+        "which is a server of "
         f"{trial.algorithm.kind} and computes no gradients: use worker ranks, from 0 "
         f"to {workers - 1}",
     )
@@ -195,8 +196,8 @@ def _slowdown_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     )
     yield (
         any(rank >= trial.ranks for rank in slowdown.ranks),
-        f"slowdown.ranks contains rank {max(slowdown.ranks, default=0)} but study.ranks is "
-        f"{trial.ranks}: use ranks from 0 to {trial.ranks - 1}",
+        f"slowdown.ranks contains rank {max(slowdown.ranks, default=0)} but "
+        f"study.ranks is {trial.ranks}: use ranks from 0 to {trial.ranks - 1}",
     )
     yield (
         len(set(slowdown.ranks)) < len(slowdown.ranks),
@@ -219,7 +220,8 @@ def _gradient_time_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     compute = trial.compute
     yield (
         compute.distribution != "constant" and not compute.variation,
-        f"compute.variation is missing for distribution {compute.distribution}: set it to a "
+        f"compute.variation is missing for distribution {compute.distribution}: "
+        "set it to a "
         "positive coefficient of variation (standard deviation divided by mean)",
     )
     yield (
@@ -239,13 +241,13 @@ def _precision_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     reduced = compute.precision != "float32"
     yield (
         reduced and compute.device == "cpu",
-        f"compute.precision {compute.precision} needs compute.device cuda: set the device, "
-        "or remove compute.precision",
+        f"compute.precision {compute.precision} needs compute.device cuda: "
+        "set the device, or remove compute.precision",
     )
     yield (
         reduced and trial.problem.dtype != "float32",
-        f"compute.precision {compute.precision} needs a float32 model, but problem.dtype "
-        f"is {trial.problem.dtype}: remove one of them",
+        f"compute.precision {compute.precision} needs a float32 model, "
+        f"but problem.dtype is {trial.problem.dtype}: remove one of them",
     )
 
 
@@ -256,8 +258,8 @@ def _slow_link_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     out_of_range = [rank for rank in ranks if rank >= trial.ranks]
     yield (
         out_of_range,
-        f"slowdown.links contains rank {max(out_of_range, default=0)} but study.ranks is "
-        f"{trial.ranks}: use ranks from 0 to {trial.ranks - 1}",
+        f"slowdown.links contains rank {max(out_of_range, default=0)} but study.ranks "
+        f"is {trial.ranks}: use ranks from 0 to {trial.ranks - 1}",
     )
     yield (
         any(first == second for first, second in pairs),

@@ -161,7 +161,8 @@ class Conditions:
         }
         if overrides and self.ranks <= network.ranks_per_node:
             raise ConfigError(
-                f"{' and '.join(overrides)} can only be set for inter-node links, but with "
+                f"{' and '.join(overrides)} can only be set for inter-node links, "
+                "but with "
                 f"the profile {self.profile} all {self.ranks} ranks are on one node: "
                 f"remove the option, or use more than {network.ranks_per_node} ranks"
             )
@@ -351,7 +352,8 @@ def _user_study(conditions: Conditions, changes: Mapping[str, Any]) -> Study:
             getattr(trial, table) != getattr(first, table) for trial in result.trials
         ):
             raise ConfigError(
-                f"{user_study.path} sweeps its {table}, but algorithms can only be ranked on "
+                f"{user_study.path} sweeps its {table}, "
+                "but algorithms can only be ranked on "
                 f"a single {table}: keep one value, or use dsgd-bench simulate"
             )
     if first.measure.target_loss is None and first.measure.target_accuracy is None:
@@ -437,8 +439,8 @@ def build_map_study(
     """
     if conditions.speeds and "slow" in axes:
         raise ConfigError(
-            f"{conditions.speeds} already sets the slowdown of each worker, so a map cannot "
-            "vary it: remove --speeds or the axis slow"
+            f"{conditions.speeds} already sets the slowdown of each worker, "
+            "so a map cannot vary it: remove --speeds or the axis slow"
         )
     conditions = with_model_size(conditions, axes)
     values = {

@@ -37,8 +37,8 @@ def check_name(name: object) -> None:
     """
     if not isinstance(name, str) or not name.strip(".") or set(name) & set("/\0"):
         raise ConfigError(
-            f"the study name {format_value(name)} cannot be used for its results folder: "
-            "choose a valid folder name"
+            f"the study name {format_value(name)} cannot be used for its results "
+            "folder: choose a valid folder name"
         )
 
 

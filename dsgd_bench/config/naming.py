@@ -69,6 +69,7 @@ def slowdown_label(trial: Trial) -> str:
     if not facts.slows:
         return spec.links.label or "none"
     where = f"rank{'s' * (len(facts.named) > 1)} {', '.join(map(str, facts.named))}"
-    scope = f"on {where if facts.named else 'all ranks'}{', added' * (spec.mode == 'added')}"
+    added = ", added" * (spec.mode == "added")
+    scope = f"on {where if facts.named else 'all ranks'}{added}"
     text = " ".join(filter(None, (facts.amount, facts.words, scope)))
     return ", ".join(filter(None, (text, spec.links.label)))

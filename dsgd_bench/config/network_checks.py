@@ -33,8 +33,8 @@ def _simulation_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     )
     yield (
         trial.network is not None and compute.device != "cpu",
-        f"compute.device is {compute.device}, but simulated ranks compute in one process on "
-        "the CPU: remove compute.device",
+        f"compute.device is {compute.device}, "
+        "but simulated ranks compute in one process on the CPU: remove compute.device",
     )
     network = trial.network or NetworkSpec()
     flow_key = next(_flow_model_keys(network), "")
@@ -89,7 +89,8 @@ def _nic_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     yield (
         network.rails > network.ranks_per_node,
         f"network.rails is {network.rails} but network.ranks_per_node is "
-        f"{network.ranks_per_node}, and each rank uses one NIC: use at least one rank per "
+        f"{network.ranks_per_node}, and each rank uses one NIC: "
+        "use at least one rank per "
         "rail, or fewer rails and a higher network.inter_node.bandwidth",
     )
     yield (

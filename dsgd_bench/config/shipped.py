@@ -71,7 +71,7 @@ def _resolve_file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
         return shipped[str(path)]
     if path.stem == str(path) or path.stem in shipped:
         raise ConfigError(
-            f"{path} is not a file{did_you_mean(path.stem, shipped)}: give a path, or one "
-            f"of the {kinds} that come with dsgd-bench: {', '.join(shipped)}"
+            f"{path} is not a file{did_you_mean(path.stem, shipped)}: give a path, "
+            f"or one of the {kinds} that come with dsgd-bench: {', '.join(shipped)}"
         )
     return path  # the caller reports the error when it reads the file

@@ -188,7 +188,8 @@ def select_ranks(study: Study, ranks: Sequence[int]) -> Study:
         available = ", ".join(map(str, sorted({trial.ranks for trial in study.trials})))
         requested = " or ".join(map(str, ranks))
         raise ConfigError(
-            f"{study.path}: there is no trial on {requested} ranks: choose from {available}"
+            f"{study.path}: there is no trial on {requested} ranks: "
+            f"choose from {available}"
         )
     return structs.replace(study, trials=kept)
 

@@ -69,7 +69,8 @@ def override(
             nested = user_text.parse_toml(UNQUOTED_ASSIGNMENT.sub(r'\1"\2"', change))
         except ConfigError as error:
             raise ConfigError(
-                f"the override {change[:MAX_SHOWN_CHARS]} {error}; write TABLE.KEY=VALUE with a "
+                f"the override {change[:MAX_SHOWN_CHARS]} {error}; "
+                "write TABLE.KEY=VALUE with a "
                 "TOML value, and put strings in double quotes"
             ) from None
         table = merge(table, convert(nested))
@@ -129,8 +130,8 @@ def check_count(trials: int, sources: str) -> None:
     if trials > MAX_TRIALS:
         count = f"{trials:,}" if trials < 10**15 else "more than 10^15"
         raise ConfigError(
-            f"the study has {count} trials (including excluded ones) from {sources}, but the "
-            f"limit is {MAX_TRIALS:,}: sweep fewer values, or split the study"
+            f"the study has {count} trials (including excluded ones) from {sources}, "
+            f"but the limit is {MAX_TRIALS:,}: sweep fewer values, or split the study"
         )
 
 

@@ -86,7 +86,8 @@ def pin(reference: str, folder: Path | None = None) -> str:
     location, name, arguments = match["place"], match["name"], match["more"] or ""
     if location.lower().endswith(".py") and not location.endswith(".py"):
         raise ConfigError(
-            f"the name of the plug-in file {location} must end in lowercase .py: rename it"
+            f"the name of the plug-in file {location} must end in lowercase .py: "
+            "rename it"
         )
     source = _current_source(location, folder)
     digest = source_digest(source)
@@ -251,8 +252,8 @@ def _read_module_source(module_name: str) -> PluginSource:
         spec = None
     if spec is None or not spec.origin or not spec.origin.endswith(".py"):
         raise ConfigError(
-            f"there is no module {module_name} in this environment: install it for every "
-            "rank, or refer to a file as 'file.py:name'"
+            f"there is no module {module_name} in this environment: "
+            "install it for every rank, or refer to a file as 'file.py:name'"
         )
     return PluginSource(module_name, _read_source_text(spec.origin))
 
@@ -300,7 +301,8 @@ def _plugin_error(location: str, error: BaseException) -> ConfigError:
     lines += [error.lineno] if isinstance(error, SyntaxError) else []
     line_note = f", line {lines[-1]}," if lines else ""
     return ConfigError(
-        f"{location}{line_note} fails with {describe_exception(error)}: {_remedy(location, error)}"
+        f"{location}{line_note} fails with {describe_exception(error)}: "
+        f"{_remedy(location, error)}"
     )
 
 

@@ -64,7 +64,8 @@ def recommend(
     environment.check_working_directory()
     if not isinstance(asked, Conditions):
         raise ConfigError(
-            f"{format_value(asked)} is not a Conditions object: pass db.Conditions(ranks=64)"
+            f"{format_value(asked)} is not a Conditions object: "
+            "pass db.Conditions(ranks=64)"
         )
     repeats, jobs = positive_int(repeats, "repeats"), positive_int(jobs, "jobs")
 

@@ -107,6 +107,6 @@ def _parse_entry(line: str) -> tuple[float, int, float]:
         return time, int(RANK.number(rank)), FACTOR.number(factor)
     raise ConfigError(
         f'slowdown.speeds has "{line[:40]}": write seconds, a rank and a factor '
-        f'from 1 to {MAX_SLOWDOWN_FACTOR:g}, such as "60,3,4" (rank 3 is 4 times slower '
-        "after 60 s)"
+        f'from 1 to {MAX_SLOWDOWN_FACTOR:g}, such as "60,3,4" (rank 3 is 4 times '
+        "slower after 60 s)"
     )

@@ -45,7 +45,7 @@ TimeLimit = Annotated[
     Meta(
         pattern=r"\A([1-9][0-9]{0,7}|([0-9]{1,5}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9])\Z",
         extra={
-            DESCRIPTION_KEY: 'a string such as "02:30:00", "1-12:00:00" or "90" (minutes)'
+            DESCRIPTION_KEY: 'a time such as "02:30:00", "1-12:00:00" or "90" (minutes)'
         },
     ),
 ]

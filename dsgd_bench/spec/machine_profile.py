@@ -62,7 +62,7 @@ ProgressClass: TypeAlias = Literal["passive", "needs-progress", "none"]
 only with a progress thread (``needs-progress``), or not until the target itself calls
 MPI (``none``)."""
 
-ProgressTable: TypeAlias = dict[str, dict[str, dict[str, "Answer"]]]
+ProgressTable: TypeAlias = dict[str, dict[str, dict[str, "ProgressMeasurement"]]]
 """Pair class -> window kind -> operation -> RMA progress measurement."""
 
 SEND_RECEIVE = "send_receive"
@@ -74,8 +74,8 @@ VECTOR_OPERATIONS: dict[Operation, str] = {
     "fetch": "get_accumulate",
 }
 ATOMIC_OPERATIONS = ("fetch_and_op", "compare_and_swap")
-"""Profiles use MPI's operation names. `VECTOR_OPERATIONS` maps the network model's names to them,
-and the two atomics in `ATOMIC_OPERATIONS` correspond to the model's ``word``
+"""Profiles use MPI's operation names. `VECTOR_OPERATIONS` maps the network model's
+names to them, and the two `ATOMIC_OPERATIONS` correspond to the model's ``word``
 operation."""
 
 

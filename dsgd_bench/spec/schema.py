@@ -137,7 +137,8 @@ def check_choice(
     if name not in known:
         suggestion = did_you_mean(name, known, hint)
         raise ConfigError(
-            f"{subject}{suggestion} does not exist: choose one of {', '.join(known)}{note}"
+            f"{subject}{suggestion} does not exist: "
+            f"choose one of {', '.join(known)}{note}"
         )
 
 
@@ -186,7 +187,8 @@ def read_value(value: Any, kind: Any, name: str) -> Any:
     min_positive = _min_positive(info)
     if isinstance(value, float) and 0 < value < min_positive:
         raise ConfigError(
-            f"{name} is {value!r}, which is too close to 0: use at least {min_positive:g}"
+            f"{name} is {value!r}, which is too close to 0: "
+            f"use at least {min_positive:g}"
         )
     suggestion = (
         did_you_mean(str(value).partition(":")[0], _accepted_names(info))
@@ -326,7 +328,7 @@ def _describe_type(kind: Any) -> str:
 
 
 def format_value(value: Any) -> str:
-    """Format a value for an error message, truncated to `MAX_SHOWN_CHARS` characters."""
+    """Format a value for an error message, truncated to `MAX_SHOWN_CHARS`."""
     try:
         text = json.dumps(value, default=str, ensure_ascii=False)
     except ValueError:  # Python limits the number of digits when formatting an int
@@ -401,5 +403,5 @@ def format_exact(value: float) -> str:
 
 
 def format_rounded(value: float) -> str:
-    """Format a computed float like `format_exact`, hiding rounding error beyond 12 digits."""
+    """Format a computed float like `format_exact`, but rounded to 12 digits."""
     return format_exact(float(f"{value:.12g}"))

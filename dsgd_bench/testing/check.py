@@ -63,8 +63,8 @@ def select_contracts(names: Sequence[str] | None) -> tuple[Contract, ...]:
     for name in names or ():
         if name not in CONTRACTS:
             raise ConfigError(
-                f"there is no contract {name[:80]!r}{did_you_mean(name, CONTRACTS)}: use "
-                f"one of {', '.join(CONTRACTS)}"
+                f"there is no contract {name[:80]!r}{did_you_mean(name, CONTRACTS)}: "
+                f"use one of {', '.join(CONTRACTS)}"
             )
     return tuple(CONTRACTS[name] for name in names or CONTRACTS)
 

@@ -90,8 +90,8 @@ def _parse_axes(text: str) -> Axes:
         name = CONDITIONS.get(name, name).replace("-", "_")
         if name not in AXIS_PARSERS:
             raise argparse.ArgumentTypeError(
-                f"'{name[:MAX_QUOTED_CHARS]}'{did_you_mean(name, AXIS_PARSERS)} is not a "
-                f"map axis: choose two of {', '.join(AXIS_PARSERS)}"
+                f"'{name[:MAX_QUOTED_CHARS]}'{did_you_mean(name, AXIS_PARSERS)} is not "
+                f"a map axis: choose two of {', '.join(AXIS_PARSERS)}"
             )
         points = {*map(AXIS_PARSERS[name], values.split(":"))} if separator else set()
         if len(points) == 1:

@@ -150,6 +150,7 @@ def _parse_entry(line: str) -> tuple[float, int, float]:
         return SECONDS.number(seconds), int(NODE.number(node)), BANDWIDTH.number(rate)
     raise ConfigError(
         f'network.rates has the invalid entry "{line[:40]}": expected seconds since '
-        f"the start, a node and a bandwidth from {MIN_BIT_RATE:g} to {MAX_BIT_RATE:g} bit/s, "
+        f"the start, a node and a bandwidth from {MIN_BIT_RATE:g} to {MAX_BIT_RATE:g} "
+        "bit/s, "
         'such as "60,3,1e9" (node 3 is limited to 1 Gbit/s after 60 s)'
     )

@@ -368,8 +368,8 @@ class TorchProblem:
             except Exception as error:  # it is the user's code
                 raise ConfigError(
                     f"problem setting module = {self._setting!r} fails on samples "
-                    f"of shape {self._shape} ({loader.describe_exception(error)}); set the problem "
-                    "setting shape to the module's input shape"
+                    f"of shape {self._shape} ({loader.describe_exception(error)}); "
+                    "set the problem setting shape to the module's input shape"
                 ) from error
             self._module.train()
         return logits
@@ -400,8 +400,8 @@ class TorchProblem:
                 return
         raise ConfigError(
             f"problem setting module = {self._setting!r} fails in training mode "
-            f"({loader.describe_exception(failures[0])}); make its forward and backward pass work "
-            "in a plain PyTorch training loop"
+            f"({loader.describe_exception(failures[0])}); "
+            "make its forward and backward pass work in a plain PyTorch training loop"
         ) from failures[0]
 
     def _reject_stale_views(self, originals: list[torch.Tensor]) -> None:

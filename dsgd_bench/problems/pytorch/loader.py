@@ -45,7 +45,8 @@ def build_module(
         module = build(**{key: available[key] for key in available if key in declared})
     except Exception as error:  # it is the user's code
         raise ConfigError(
-            f"problem setting module = {name!r} failed with {loader.describe_exception(error)}; "
+            f"problem setting module = {name!r} failed with "
+            f"{loader.describe_exception(error)}; "
             "it must be callable with no arguments other than shape and classes, "
             "which are passed if it declares them"
         ) from error

@@ -155,8 +155,8 @@ except TraceError as error:
     "profile": """
 from pathlib import Path
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.machine_profile import Profile
-measured = Profile(**{name: None for name in Profile.__struct_fields__})
+from dsgd_bench.spec.machine_profile import MachineProfile
+measured = MachineProfile(**{name: None for name in MachineProfile.__struct_fields__})
 try:
     measured.write(Path("disk/profile.json"))
 except ConfigError as error:
