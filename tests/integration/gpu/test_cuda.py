@@ -67,7 +67,7 @@ def test_a_step_allocates_nothing(device, cuda, kind):
         updates.average_both(x, y)
 
     step()  # compiles
-    with cuda.Allocations() as made:
+    with cuda.AllocationTracker() as made:
         step()
     assert (made.count, made.peak) == (0, 0)
 
@@ -83,7 +83,7 @@ def test_codecs_allocate_nothing(device, cuda, name):
         codec.decode(encoded, x, 0)
 
     step()  # compiles
-    with cuda.Allocations() as made:
+    with cuda.AllocationTracker() as made:
         step()
     assert (made.count, made.peak) == (0, 0)
 
@@ -116,7 +116,7 @@ def test_layers_allocate_nothing_after_warm_up(device, cuda, precision):
         return float(loss[0])
 
     step()
-    with cuda.Allocations() as made:
+    with cuda.AllocationTracker() as made:
         step()
     # CuPy allocates one array for the scalar result
     assert made.peak <= 512

@@ -284,5 +284,5 @@ def test_scratch_is_allocated_once(backend):
 
 def test_compile_all_compiles_every_kernel(backend):
     backend.kernels.compile_all()
-    called = partial(backend.kernels._get)
+    called = partial(backend.kernels._kernel)
     assert called("mean_loss") is called("mean_loss")

@@ -16,7 +16,7 @@ def test_built_in_kind_is_described_by_its_class():
 
 
 def test_plugin_without_stored_facts_counts_as_random():
-    facts = slowdown_facts(trial_with(kind="bursty@0123456789ab", factor=2.0))
+    facts = slowdown_facts(trial_with(kind="bursty@01234567", factor=2.0))
     assert (facts.slows, facts.random, facts.constant) == (True, True, None)
 
 
