@@ -11,45 +11,45 @@ extra_css: [docs/site/style.css]
 nav:
   - Getting started:
       - Overview: README.md
-      - Glossary: docs/glossary.md
-      - Upgrading: docs/upgrading.md
+      - Glossary: docs/reference/glossary.md
+      - Upgrading: docs/getting-started/upgrading.md
       - Changelog: CHANGES.md
   - How-to:
-      - Clusters and Slurm: docs/cluster.md
+      - Clusters and Slurm: docs/how-to/cluster.md
       - Emulated clusters: jobs/emulate/README.md
-      - Simulation, probe and replay: docs/simulation.md
-      - Choosing an algorithm: docs/recommend.md
-      - Regression tracking: docs/over-time.md
-      - Sharing results: docs/sharing.md
-      - Plug-ins: docs/your-own.md
-      - PyTorch: docs/torch.md
-      - GPUs: docs/gpu.md
-      - Python: docs/python.md
+      - Simulation, probe and replay: docs/how-to/simulation.md
+      - Choosing an algorithm: docs/how-to/recommend.md
+      - Regression tracking: docs/how-to/regression-tracking.md
+      - Sharing results: docs/how-to/sharing.md
+      - Plug-ins: docs/how-to/plugins.md
+      - PyTorch: docs/how-to/torch.md
+      - GPUs: docs/how-to/gpu.md
+      - Python: docs/how-to/python.md
       - Example notebook: docs/notebook.md
       - Packaging and test harnesses: contrib/README.md
   - Reference:
       - Study files: configs/README.md
       - Machine files: jobs/README.md
-      - docs/algorithms.md # no title: hooks.py inserts the algorithm pages after this entry
-      - Data sets: docs/data.md
-      - Graphs: docs/graphs.md
-      - Output and exit codes: docs/output.md
-      - Trace format: docs/trace-format.md
+      - docs/reference/algorithms.md # no title: hooks.py inserts the algorithm pages after this entry
+      - Data sets: docs/reference/data.md
+      - Graphs: docs/reference/graphs.md
+      - Output and exit codes: docs/reference/output.md
+      - Trace format: docs/reference/trace-format.md
       - Python API:
           - "dsgd_bench": docs/api/dsgd_bench.md
           - "dsgd_bench.algorithms.kit": docs/api/kit.md
           - "dsgd_bench.testing": docs/api/testing.md
   - Explanation:
-      - Measurement method: docs/measuring.md
-      - Statistics: docs/statistics.md
+      - Measurement method: docs/explanation/measuring.md
+      - Statistics: docs/explanation/statistics.md
   - Results:
-      - Measured and simulated results: docs/results.md
+      - Measured and simulated results: docs/results/results.md
       - Result files: results/README.md
       - Comparison with other software: results/peers/README.md
   - Developers:
-      - Architecture: docs/architecture.md
-      - Adding an algorithm: docs/adding-an-algorithm.md
-      - Tests of the papers' claims: docs/tests.md
+      - Architecture: docs/developers/architecture.md
+      - Adding an algorithm: docs/developers/adding-an-algorithm.md
+      - Tests of the papers' claims: docs/developers/testing.md
       - Contributing: CONTRIBUTING.md
       - Security: SECURITY.md
 

@@ -19,7 +19,7 @@ from dsgd_bench.algorithms.kit import (
 )
 
 # Declared properties of the algorithm. All are optional, and omitted ones are neither
-# checked nor assumed. docs/adding-an-algorithm.md lists them.
+# checked nor assumed. docs/developers/adding-an-algorithm.md lists them.
 FACTS = Facts(
     # guarantees that `check` tests; it also lists those that are not declared
     traits={"synchronous", "mean-preserving", "consensus", "undirected"},

@@ -42,7 +42,7 @@ SHOWN = (
 )
 """What of the repository the site has: documents, and what they link to."""
 
-NOTEBOOK = "docs/notebook.ipynb"
+NOTEBOOK = "docs/how-to/notebook.ipynb"
 ALGORITHM = "docs/algorithms/{}.md"
 INTERFACES = {
     "docs/api/dsgd_bench.md": (
@@ -75,8 +75,8 @@ def on_config(config: MkDocsConfig) -> MkDocsConfig:
     """Put a page for every algorithm behind the page that lists them."""
     for section in config.nav:
         for pages in section.values():
-            if "docs/algorithms.md" in pages:
-                at = pages.index("docs/algorithms.md") + 1
+            if "docs/reference/algorithms.md" in pages:
+                at = pages.index("docs/reference/algorithms.md") + 1
                 each = [{name: ALGORITHM.format(name)} for name in ALGORITHMS]
                 pages.insert(at, {"Each algorithm": each})
     return config
@@ -102,7 +102,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Let links lead to the pages that are made here."""
-    if page.file.src_uri != "docs/algorithms.md":
+    if page.file.src_uri != "docs/reference/algorithms.md":
         return markdown.replace("(notebook.ipynb)", "(notebook.md)")
     return re.sub(r"^\| `([a-z-]+)` \|", _linked, markdown, flags=re.MULTILINE)
 

@@ -23,7 +23,7 @@ DOCUMENTS = sorted(
 
 
 def test_the_trace_format_has_the_tables_of_the_variables():
-    text = (ROOT / "docs" / "trace-format.md").read_text()
+    text = (ROOT / "docs/reference/trace-format.md").read_text()
     tables = {}
     for name, (dimensions, unit, doc) in VARIABLES.items():
         row = f"| `{name}` | {unit} | {doc.replace('|', chr(92) + '|')} |"
@@ -31,19 +31,19 @@ def test_the_trace_format_has_the_tables_of_the_variables():
     head = "\n\n| variable | units | meaning |\n|---|---|---|\n"
     for title, rows in tables.items():
         table = title + head + "\n".join(rows) + "\n\n"
-        assert table in text, f"docs/trace-format.md lacks:\n{table}"
+        assert table in text, f"docs/reference/trace-format.md lacks:\n{table}"
     assert text.startswith(f"# The trace format, schema {SCHEMA}\n")
 
 
 def test_the_trace_format_tells_the_former_names():
-    text = (ROOT / "docs" / "trace-format.md").read_text()
+    text = (ROOT / "docs/reference/trace-format.md").read_text()
     listed = ", ".join(f"`{name}`" for name in RENAMED_VARIABLES)
     named = ", ".join(f"`{name}`" for name in RENAMED_VARIABLES.values())
     assert f"| 3 | {listed} are the old names of {named}; " in text
 
 
 def test_the_page_on_graphs_says_what_the_graphs_are():
-    text = (ROOT / "docs" / "graphs.md").read_text()
+    text = (ROOT / "docs/reference/graphs.md").read_text()
     row = re.compile(r"^\| `([a-z-]+)[^`]*` \|.*\| (.+), (.+) \| (.+), (.+) \|$", re.M)
     listed = {name: numbers for name, *numbers in row.findall(text)}
     expected = {}
@@ -66,7 +66,7 @@ def graph_of(entry):
 
 
 def test_the_page_on_algorithms_lists_all_with_paper_and_graph():
-    text = (ROOT / "docs" / "algorithms.md").read_text()
+    text = (ROOT / "docs/reference/algorithms.md").read_text()
     row = re.compile(r"^\| `([a-z0-9-]+)` \| .+ \| (.+) \| (.+) \| (\S+) \|$", re.M)
     listed = {name: rest for name, *rest in row.findall(text)}
     assert list(listed) == list(ALGORITHMS), "all, in the order of the table"
@@ -80,13 +80,13 @@ def test_the_page_on_algorithms_lists_all_with_paper_and_graph():
 
 
 def test_the_glossary_explains_the_time_columns_and_every_family_of_staleness():
-    text = (ROOT / "docs" / "glossary.md").read_text()
+    text = (ROOT / "docs/reference/glossary.md").read_text()
     assert not [name for name in TIME_CATEGORIES if f"`{name}`" not in text]
     assert not [name for name in STALENESS if f"| family `{name}` |" not in text]
 
 
 def test_the_table_of_learning_rates_has_every_algorithm():
-    text = (ROOT / "docs" / "measuring.md").read_text()
+    text = (ROOT / "docs/explanation/measuring.md").read_text()
     section = text.partition("## The learning rate")[2].partition("\n## ")[0]
     named = {
         name
@@ -102,14 +102,14 @@ def test_the_table_of_learning_rates_has_every_algorithm():
 
 
 def test_the_table_of_bounds_has_every_algorithm_that_has_one():
-    page = (ROOT / "docs" / "measuring.md").read_text()
+    page = (ROOT / "docs/explanation/measuring.md").read_text()
     table = page.partition("| algorithm | bound |")[2].partition("\n\n")[0]
     listed = set(re.findall(r"`([a-z0-9-]+)`", table))
     assert listed == {name for name, entry in ALGORITHMS.items() if entry.bound}
 
 
 def test_the_trace_format_explains_every_family_of_staleness():
-    text = (ROOT / "docs" / "trace-format.md").read_text()
+    text = (ROOT / "docs/reference/trace-format.md").read_text()
     families = re.findall(r"^\| `(\w+)` \| [^|]{9,} \|.+\| .+ \|$", text, re.M)
     assert set(families) == set(STALENESS)
 
@@ -118,7 +118,7 @@ def test_the_page_on_tests_names_tests_that_are_there_and_every_algorithm():
     """Each row lists files, each followed by tests that it contains."""
     rows = re.findall(
         r"^\| (.+?) \| .+ \| (.+) \|$",
-        (ROOT / "docs" / "tests.md").read_text(),
+        (ROOT / "docs/developers/testing.md").read_text(),
         re.MULTILINE,
     )
     source, named = "", set()
@@ -136,7 +136,7 @@ def test_the_page_on_tests_names_tests_that_are_there_and_every_algorithm():
 
 
 def test_the_page_on_architecture_lists_every_room_and_only_files_that_exist():
-    text = (ROOT / "docs" / "architecture.md").read_text()
+    text = (ROOT / "docs/developers/architecture.md").read_text()
     package = ROOT / "dsgd_bench"
     rooms = {path.name for path in package.iterdir() if (path / "__init__.py").exists()}
     named = re.findall(r"^\| `(\w+)/` \| \w", text, re.M)
@@ -147,13 +147,13 @@ def test_the_page_on_architecture_lists_every_room_and_only_files_that_exist():
 
 
 def test_the_page_on_architecture_lists_every_exchange():
-    text = (ROOT / "docs" / "architecture.md").read_text()
+    text = (ROOT / "docs/developers/architecture.md").read_text()
     files = {path.name for path in (ROOT / "dsgd_bench/exchanges").glob("[a-z]*.py")}
     assert set(re.findall(r"^\| `exchanges/(\w+\.py)` \|", text, re.M)) == files
 
 
 def test_the_kit_has_what_algorithms_to_copy_import():
-    text = (ROOT / "docs" / "adding-an-algorithm.md").read_text()
+    text = (ROOT / "docs/developers/adding-an-algorithm.md").read_text()
     rows = re.findall(r"^ +\| .+ \| (`.+`) \| (.+) \|$", text, re.M)
     needed = set(re.findall(r"`(\w+)`", " ".join(stands_on for _, stands_on in rows)))
     for name in re.findall(r"\w+\.py", " ".join(files for files, _ in rows)):

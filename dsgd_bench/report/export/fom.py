@@ -2,7 +2,7 @@
 
 Each line has the form ``FOM <name> <value> <unit>``. Fields are separated by one space
 and contain none, so that tools such as ReFrame, Ramble and JUBE can parse them with
-regular expressions. See docs/output.md for the reference.
+regular expressions. See docs/reference/output.md for the reference.
 """
 
 import hashlib

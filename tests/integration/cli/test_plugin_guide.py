@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs" / "your-own.md"
+PAGE = ROOT / "docs/how-to/plugins.md"
 BLOCK = re.compile(r"```(\w+)\n(.*?)```", re.DOTALL)
 INDENTED = re.compile(r"^    (.+)$", re.MULTILINE)
 LINE = "    row[worker.rank] += keep\n"

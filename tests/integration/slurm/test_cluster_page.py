@@ -1,4 +1,4 @@
-"""The ten commands of docs/cluster.md, run as written."""
+"""The ten commands of docs/how-to/cluster.md, run as written."""
 
 import re
 import shutil
@@ -16,7 +16,7 @@ from tests.integration.slurm.virtual_cluster import (
     wait_until,
 )
 
-PAGE = ROOT / "docs" / "cluster.md"
+PAGE = ROOT / "docs/how-to/cluster.md"
 IGNORED_FILES = shutil.ignore_patterns(
     ".git", ".venv*", ".*_cache", "__pycache__", "build", "data", "results"
 )

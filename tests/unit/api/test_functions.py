@@ -52,7 +52,7 @@ def test_all_public_names_are_available():
 
 @pytest.mark.slow
 def test_examples_in_the_manual_run():
-    text = (ROOT / "docs" / "python.md").read_text()
+    text = (ROOT / "docs/how-to/python.md").read_text()
     test = doctest.DocTestParser().get_doctest(text, {}, "python.md", None, 0)
     assert test.examples
     assert not doctest.DocTestRunner(optionflags=DOCTEST_FLAGS).run(test).failed
@@ -69,7 +69,7 @@ def test_docstring_examples_run(module):
 @pytest.mark.slow
 def test_notebook_reproduces_its_stored_output(tmp_path, monkeypatch):
     monkeypatch.delenv("MPLBACKEND")  # a Jupyter kernel uses its own backend
-    stored = (ROOT / "docs" / "notebook.ipynb").read_text()
+    stored = (ROOT / "docs/how-to/notebook.ipynb").read_text()
     (tmp_path / "made.ipynb").write_text(stored)
     execute = Path(sys.executable).with_name("jupyter-execute")
     subprocess.run([execute, "--inplace", "made.ipynb"], check=True)

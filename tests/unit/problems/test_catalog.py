@@ -204,7 +204,7 @@ def test_checksums_are_well_formed_and_distinct() -> None:
 
 
 def test_documentation_matches_catalog() -> None:
-    text = (ROOT / "docs" / "data.md").read_text()
+    text = (ROOT / "docs/reference/data.md").read_text()
     for data_set in catalog.DATA_SETS.values():
         assert f"| `{data_set.name}` | {data_set.url} |" in text
         for file in data_set.archives:

@@ -10,7 +10,7 @@ from dsgd_bench.cli import dispatch
 from tests.support import fake_slurm
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs" / "cluster.md"
+PAGE = ROOT / "docs/how-to/cluster.md"
 
 DOCUMENTED_STATES = (
     "BOOT_FAIL CANCELLED COMPLETED CONFIGURING "
