@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     )
     from dsgd_bench.recommender.api import Recommendation, recommend
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 __all__ = [
     "Conditions",

@@ -9,7 +9,7 @@ def test_every_rank_launch_uses_the_safe_path_flag():
     files = [
         root / "README.md",
         *(root / "jobs").rglob("*"),
-        *(root / "docs").glob("*.md"),
+        *(root / "docs").rglob("*.md"),
     ]
     files += [*(root / "contrib").rglob("*.py"), *(root / "dsgd_bench").rglob("*.py")]
     for path in files:

@@ -1,8 +1,8 @@
 """Slurm job states and their meaning for a job's trials.
 
-A test keeps the table in docs/how-to/cluster.md in sync with this one. Names and codes follow
-``squeue``, ``sacct`` and ``scontrol``. Job flags are included, because some Slurm
-versions print them in place of the state.
+A test keeps the table in docs/how-to/cluster.md in sync with this one. Names and codes
+follow ``squeue``, ``sacct`` and ``scontrol``. Job flags are included, because some
+Slurm versions print them in place of the state.
 """
 
 import re

@@ -208,7 +208,7 @@ def imports():
     """Yield "MODULE:NAME" of all that the documents and plug-in templates import."""
     sources = [
         TREE / "README.md",
-        *TREE.glob("docs/*.md"),
+        *TREE.glob("docs/**/*.md"),
         *TREE.glob("configs/*/*.py"),
     ]
     if HAS_PLUGINS:  # `new algorithm --from` copies these files
