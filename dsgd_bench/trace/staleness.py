@@ -20,10 +20,10 @@ def concurrent_gradients(start: Table, duration: Table) -> Table:
     (AD-PSGD, arXiv:1710.06952: the gradient at t is evaluated at x_i of t - tau_t).
     """
     ends = start + duration
-    known = np.isfinite(ends)
+    finite = np.isfinite(ends)
     tau = np.full_like(ends, np.nan)
-    tau[known] = _count_between(ends[known], start[known], ends[known])
-    for rank, recorded in enumerate(known):  # subtract the rank's own gradients
+    tau[finite] = _count_between(ends[finite], start[finite], ends[finite])
+    for rank, recorded in enumerate(finite):  # subtract the rank's own gradients
         since, until = start[rank, recorded], ends[rank, recorded]
         tau[rank, recorded] -= _count_between(until, since, until)
     return tau
@@ -50,9 +50,9 @@ def missing_gradients(created: Table, included: Table) -> Table:
     """
     times = np.sort(created[np.isfinite(created)])
     before = np.searchsorted(times, created, side="left")
-    known = np.isfinite(created) & np.isfinite(included)
+    finite = np.isfinite(created) & np.isfinite(included)
     # Clamp at 0, because the clocks of different hosts disagree by microseconds.
-    return np.where(known, np.maximum(before - included, 0.0), np.nan)
+    return np.where(finite, np.maximum(before - included, 0.0), np.nan)
 
 
 def staleness(kind: str, arrays: dict[str, Table]) -> Table:

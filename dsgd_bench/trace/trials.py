@@ -46,17 +46,17 @@ class TrialLocator:
 
     Attributes
     ----------
-    home : Path
+    study_folder : Path
         The study's results folder.
     """
 
-    def __init__(self, home: Path) -> None:
-        self.home = home
+    def __init__(self, study_folder: Path) -> None:
+        self.study_folder = study_folder
 
     def of(self, trial: Trial) -> TrialFolder:
         """Return the folder of a trial, which may not exist yet."""
         name = trial_id(trial)
-        folder = self.home / name
+        folder = self.study_folder / name
         started = any(os.path.lexists(folder / marker) for marker in STARTED_FILES)
         return TrialFolder(
             folder if started else self._legacy_folders.get(name, folder)
@@ -66,7 +66,7 @@ class TrialLocator:
     def _legacy_folders(self) -> Mapping[str, Path]:
         """Folders whose name differs from the id of their trial, keyed by that id."""
         with suppress(OSError):  # the results folder does not exist yet
-            with os.scandir(self.home) as entries:
+            with os.scandir(self.study_folder) as entries:
                 folders = sorted(Path(entry) for entry in entries if entry.is_dir())
             trial_folders = (
                 path for path in folders if FOLDER_NAME_PATTERN.fullmatch(path.name)

@@ -55,7 +55,7 @@ class Optimizer:
         Hyperparameters and learning-rate schedule.
     like : array of shape (dim,)
         A model, which determines shape and dtype.
-    share : float
+    lr_scale : float
         Learning-rate multiplier for algorithms that apply each gradient individually
         instead of averaging them.
     state : CheckpointState, optional
@@ -71,12 +71,12 @@ class Optimizer:
         self,
         settings: OptimizerSpec,
         like: Array,
-        share: float = 1.0,
+        lr_scale: float = 1.0,
         state: CheckpointState | None = None,
     ) -> None:
         state = state or CheckpointState()
         self._settings = settings
-        self._lr_scale = share
+        self._lr_scale = lr_scale
         self._constant = settings.schedule.kind == "constant"
         self._velocity = (
             state.keep("velocity", np.zeros_like(like)) if settings.momentum else None
@@ -88,7 +88,7 @@ class Optimizer:
             self._updates = state.keep("updates", np.zeros(1, np.int64))
         self._scratch = updates.ScratchPair.like(like)
         self._descent = Scratch(like)  # separate: `descend` may run during `update`
-        self.lr = settings.lr * share
+        self.lr = settings.lr * lr_scale
         self.schedule(0.0)
 
     def schedule(self, epochs: float) -> None:

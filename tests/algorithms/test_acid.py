@@ -69,9 +69,9 @@ def test_zero_kappa_matches_adpsgd_bit_for_bit(
     def run(kind: str, **settings: Any) -> list[bytes]:
         def work(fabric: VirtualFabric) -> bytes:
             x = initial_model(fabric.rank, small_blocks)
-            hasty: Any = MinimalWorker(fabric, x.size, quadratic_gradient)
-            hasty.update = Optimizer(spec, x).update
-            models = hasty.walk(kind, x, steps=12, graph="ring", **settings)
+            worker: Any = MinimalWorker(fabric, x.size, quadratic_gradient)
+            worker.update = Optimizer(spec, x).update
+            models = worker.walk(kind, x, steps=12, graph="ring", **settings)
             return np.array([*models, x]).tobytes()
 
         return World(size, QUICK).run(work)
@@ -96,16 +96,16 @@ def test_conserves_model_and_momentum_sums_on_adversarial_schedules(
 
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
         x = initial_model(fabric.rank, small_blocks)
-        hasty, g = MinimalWorker(fabric, x.size, quadratic_gradient), np.zeros(x.size)
-        more: dict[str, Any] = {"kappa": 0.3, "alpha": 1.9}  # as on a ring of 16
+        worker, g = MinimalWorker(fabric, x.size, quadratic_gradient), np.zeros(x.size)
+        options: dict[str, Any] = {"kappa": 0.3, "alpha": 1.9}  # as on a ring of 16
         sums = []
-        with recording_replicas(fabric, x, hasty.update, sums, **more) as replicas:
+        with recording_replicas(fabric, x, worker.update, sums, **options) as replicas:
             for _ in range(1 + (fabric.rank + 1) % 3):
-                hasty.gradient(x, out=g)
-                replicas.average_with(hasty.draw())
+                worker.gradient(x, out=g)
+                replicas.average_with(worker.draw())
                 replicas.apply(g, out=x)
         np.testing.assert_array_equal(x, sums[0][0])
-        return sums[0], hasty.spent
+        return sums[0], worker.spent
 
     for seed, ranks in run_on_schedules(work, seeds):
         starts = sum(initial_model(rank, small_blocks) for rank in range(len(ranks)))
@@ -120,7 +120,7 @@ def recording_replicas(
     x: Array,
     update: Callable[..., None],
     into: list[Array],
-    **more: Any,
+    **options: Any,
 ) -> AcceleratedReplicas:
     """Return replicas that leave their final x and y in a list when closed."""
 
@@ -129,7 +129,7 @@ def recording_replicas(
             super()._finalize()
             into.append(read_window_vectors(self))
 
-    return Noting(fabric, x, update, **more)
+    return Noting(fabric, x, update, **options)
 
 
 def test_mixing_to_different_times_breaks_conservation(
@@ -189,8 +189,8 @@ def test_exchange_scales_difference_by_half_and_alpha(world: Ranks) -> None:
 
     def work(fabric: Fabric) -> Array:
         x, result = initial_model(fabric.rank, size), []
-        more: dict[str, Any] = {"kappa": 0.7, "alpha": alpha}
-        with recording_replicas(fabric, x, no_update, result, **more) as replicas:
+        options: dict[str, Any] = {"kappa": 0.7, "alpha": alpha}
+        with recording_replicas(fabric, x, no_update, result, **options) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)
             fabric.barrier()
@@ -216,8 +216,8 @@ def test_both_peers_mix_for_time_since_last_event() -> None:
     def work(fabric: VirtualFabric) -> Array:
         x, result = np.array([float(fabric.rank)]), []
         zero = np.zeros(1)
-        more: dict[str, Any] = {"kappa": kappa, "alpha": alpha}
-        with recording_replicas(fabric, x, no_update, result, **more) as replicas:
+        options: dict[str, Any] = {"kappa": kappa, "alpha": alpha}
+        with recording_replicas(fabric, x, no_update, result, **options) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)  # at time 1
                 for _ in range(3):
@@ -277,8 +277,8 @@ def test_concurrent_exchanges_terminate_and_conserve_sum(
     def work(fabric: Fabric) -> Array:
         x = initial_model(fabric.rank)
         near = graphs.make(graph, size).neighbors[fabric.rank]
-        more: dict[str, Any] = {"kappa": kappa, "alpha": alpha}
-        with AcceleratedReplicas(fabric, x, no_update, **more) as replicas:
+        options: dict[str, Any] = {"kappa": kappa, "alpha": alpha}
+        with AcceleratedReplicas(fabric, x, no_update, **options) as replicas:
             for step in range(steps):
                 if near:
                     replicas.average_with(near[step * 7 % 5 % len(near)])
@@ -302,13 +302,13 @@ def final_consensus_distance(
     def work(fabric: VirtualFabric) -> Array:
         uneven = SlowdownSpec("transient", factor=1.5, probability=0.5)
         start = initial_model(fabric.rank, 16)
-        more: dict[str, Any] = {
+        options: dict[str, Any] = {
             "settings": {"graph": "ring"},
             "slowdown": uneven,
             "seed": seed,
         }
         return run_rank(
-            fabric, kind, slope=slope, start=start, steps=steps, **more
+            fabric, kind, slope=slope, start=start, steps=steps, **options
         ).final
 
     models = np.array(World(size, seed=seed).run(work))
@@ -324,11 +324,11 @@ def test_reaches_consensus_faster_than_adpsgd_on_ring(size: int, less: float) ->
         final_consensus_distance("adpsgd", size, seed, zero_gradient, steps)
         for seed in seeds
     ]
-    ours = [
+    actual = [
         final_consensus_distance("acid", size, seed, zero_gradient, steps)
         for seed in seeds
     ]
-    assert np.median(ours) < less * np.median(plain)
+    assert np.median(actual) < less * np.median(plain)
 
 
 @pytest.mark.slow
@@ -339,8 +339,8 @@ def test_consensus_distance_is_below_adpsgd_on_non_iid_ring() -> None:
         final_consensus_distance("adpsgd", 16, seed, quadratic_gradient, 30)
         for seed in seeds
     ]
-    ours = [
+    actual = [
         final_consensus_distance("acid", 16, seed, quadratic_gradient, 30)
         for seed in seeds
     ]
-    assert np.median(ours) < 0.9 * np.median(plain)
+    assert np.median(actual) < 0.9 * np.median(plain)

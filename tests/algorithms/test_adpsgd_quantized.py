@@ -37,8 +37,8 @@ def run(size: int, kind: str, **settings: Any) -> list[RankRecord]:
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
 def test_full_width_words_match_adpsgd(size: int) -> None:
-    ours = run(size, "adpsgd-quantized", word="whole", theta=16.0)
-    for one, other in zip(ours, run(size, "adpsgd"), strict=True):
+    actual = run(size, "adpsgd-quantized", word="whole", theta=16.0)
+    for one, other in zip(actual, run(size, "adpsgd"), strict=True):
         # the quantization step is 2^-59
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 

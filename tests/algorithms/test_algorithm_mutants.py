@@ -56,9 +56,9 @@ def install_mutant(monkeypatch: pytest.MonkeyPatch) -> InstallMutant:
     return put
 
 
-def assert_fails(promise: Callable[..., None], *arguments: Any) -> None:
+def assert_fails(check: Callable[..., None], *arguments: Any) -> None:
     with pytest.raises(FAILURES):
-        promise(*arguments)
+        check(*arguments)
 
 
 # --- compressed gradients
@@ -96,10 +96,10 @@ def test_detects_row_stochastic_weights(monkeypatch: pytest.MonkeyPatch) -> None
     """Weights of 1 / (deg + 1) are correct only on regular graphs."""
 
     def uniform(graph: Graph) -> Array:
-        w = np.eye(graph.size)
+        record = np.eye(graph.size)
         for rank, near in enumerate(graph.neighbors):
-            w[rank, list(near)] = 1
-        return np.asarray(w / w.sum(axis=1, keepdims=True))
+            record[rank, list(near)] = 1
+        return np.asarray(record / record.sum(axis=1, keepdims=True))
 
     exact = test_dpsgd.test_fixed_points_on_quadratics_match_closed_forms
     monkeypatch.setattr(Graph, "weights", uniform)
@@ -402,7 +402,7 @@ def test_detects_too_small_max_skew(install_mutant: InstallMutant) -> None:
             records = World(3).run(
                 partial(run_rank, algorithm="localsgd", budget=budget, slowdown=slow)
             )
-            counts.add(len({len(w.models) for w in records}))
+            counts.add(len({len(record.models) for record in records}))
         return counts
 
     install_mutant("localsgd", claiming(5))

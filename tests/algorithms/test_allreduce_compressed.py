@@ -20,23 +20,23 @@ from tests.support.worlds import Ranks
 
 
 def run(
-    world: Any, size: int, kind: str, steps: int = 9, **more: Any
+    world: Any, size: int, kind: str, steps: int = 9, **options: Any
 ) -> list[RankRecord]:
     def work(fabric: Fabric) -> RankRecord:
-        return run_rank(fabric, kind, steps=steps, **more)
+        return run_rank(fabric, kind, steps=steps, **options)
 
     return world.together(size, work)
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 8])
 def test_uncompressed_matches_allreduce_bit_for_bit(size: int) -> None:
-    ours = World(size).run(
+    actual = World(size).run(
         lambda fabric: run_rank(
             fabric, "allreduce-compressed", settings={"codec": "none"}
         )
     )
-    theirs = World(size).run(lambda fabric: run_rank(fabric, "allreduce"))
-    for one, other in zip(ours, theirs, strict=True):
+    reference = World(size).run(lambda fabric: run_rank(fabric, "allreduce"))
+    for one, other in zip(actual, reference, strict=True):
         np.testing.assert_array_equal(one.models, other.models)
 
 
@@ -47,16 +47,20 @@ def test_model_reflects_all_gradients_except_residuals(
     """x_T = x_0 - lr (sum of mean gradients - mean e_i - e)."""
     settings = {"codec": name, "density": 0.3}
     records = run(world, size, "allreduce-compressed", settings=settings)
-    spent = np.mean([w.gradient_sum for w in records], axis=0)
-    kept = [w.state.arrays for w in records if w.state.arrays.get("lost") is not None]
+    spent = np.mean([record.gradient_sum for record in records], axis=0)
+    kept = [
+        record.state.arrays
+        for record in records
+        if record.state.arrays.get("lost") is not None
+    ]
     if size > 1:
         spent = spent - np.mean([arrays["lost"] for arrays in kept], axis=0)
         spent -= np.concatenate([arrays["lost of mean"] for arrays in kept])
-    for w in records:
-        np.testing.assert_array_equal(w.models, records[0].models)
+    for record in records:
+        np.testing.assert_array_equal(record.models, records[0].models)
         # rounding error of a few sums of gradients of order one
-        expected = w.models[0] - 0.1 * spent
-        np.testing.assert_allclose(w.models[-1], expected, rtol=0, atol=1e-13)
+        expected = record.models[0] - 0.1 * spent
+        np.testing.assert_allclose(record.models[-1], expected, rtol=0, atol=1e-13)
 
 
 def distance_from_optimum(feedback: bool) -> float:
@@ -66,7 +70,7 @@ def distance_from_optimum(feedback: bool) -> float:
         return 0.5 * (x - 3 * np.cos(np.arange(x.size) + 2 * rank))
 
     settings = {"codec": "topk", "density": 0.15, "feedback": feedback}
-    more: dict[str, Any] = {"slope": slope, "optimizer": OptimizerSpec(lr=0.02)}
+    options: dict[str, Any] = {"slope": slope, "optimizer": OptimizerSpec(lr=0.02)}
 
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(
@@ -75,7 +79,7 @@ def distance_from_optimum(feedback: bool) -> float:
             steps=1500,
             compute=0.0,
             settings=settings,
-            **more,
+            **options,
         )
 
     final = World(3).run(work)[0].final

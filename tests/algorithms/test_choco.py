@@ -84,9 +84,9 @@ def test_sender_and_receiver_keep_same_estimate(
 def test_uncompressed_matches_adapt_then_combine(
     world: Ranks, size: int, graph: str
 ) -> None:
-    ours = run(world, size, codec="none", gamma=1.0, graph=graph)
-    theirs = run(world, size, "dpsgd-atc", graph=graph)
-    for one, other in zip(ours, theirs, strict=True):
+    actual = run(world, size, codec="none", gamma=1.0, graph=graph)
+    reference = run(world, size, "dpsgd-atc", graph=graph)
+    for one, other in zip(actual, reference, strict=True):
         # rounding error from summing differences instead of models
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
@@ -96,8 +96,12 @@ def remaining_disagreement(**settings: Any) -> float:
 
     def work(fabric: Fabric) -> RankRecord:
         start = initial_model(fabric.rank, 50)
-        more: dict[str, Any] = {"slope": zero_gradient, "start": start, "compute": 0.0}
-        return run_rank(fabric, "choco", steps=100, settings=settings, **more)
+        options: dict[str, Any] = {
+            "slope": zero_gradient,
+            "start": start,
+            "compute": 0.0,
+        }
+        return run_rank(fabric, "choco", steps=100, settings=settings, **options)
 
     records = World(5).run(work)
     first, last = (np.array([w.models[k] for w in records]) for k in (0, -1))

@@ -21,9 +21,9 @@ from tests.algorithms import test_adpsgd_quantized, test_choco, test_sgp_compres
 from tests.support.worlds import VirtualRanks
 
 
-def assert_fails(promise: Callable[..., None], *arguments: Any) -> None:
+def assert_fails(check: Callable[..., None], *arguments: Any) -> None:
     with pytest.raises((AssertionError, ContractError, FabricError)):
-        promise(*arguments)
+        check(*arguments)
 
 
 # --- compressed differences

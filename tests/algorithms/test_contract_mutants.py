@@ -42,9 +42,9 @@ def register_mutant(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
     """Register a generator function as an algorithm and return its name."""
 
     def enter(steps: Callable[..., Steps], *traits: str) -> str:
-        promised = frozenset(traits)
+        declared = frozenset(traits)
         facts = Facts(
-            paper="", traits=promised, vectors=3, waits_for="all", models_sent=1
+            paper="", traits=declared, vectors=3, waits_for="all", models_sent=1
         )
         entry = algorithm("mutant", facts)(steps)
         monkeypatch.setitem(ALGORITHMS, "mutant", entry)
@@ -66,25 +66,25 @@ def assert_fails(contract: str, kind: str, size: int) -> None:
 
 
 def make_gossip(
-    weights: Callable[[int, int], dict[int, float]], what: str = "x"
+    weights: Callable[[int, int], dict[int, float]], mixed_vector: str = "x"
 ) -> Any:
     """Return D-PSGD with custom mixing weights, mixing `x` or, wrongly, `g`."""
 
     def steps(x: Array, worker: Any) -> Iterator[Array]:
         fabric, whole = worker.fabric, slice(0, x.size)
-        g, theirs = np.zeros_like(x), np.zeros_like(x)
+        g, received = np.zeros_like(x), np.zeros_like(x)
         window = fabric.vectors(x.size, x)
         while True:
             yield x
             worker.gradient(x, out=g)
-            mixed = x if what == "x" else g
+            mixed = x if mixed_vector == "x" else g
             window.memory[:] = mixed
             fabric.barrier()
             mixed[:] = 0.0
             for rank, weight in weights(worker.rank, worker.size).items():
-                window.get(rank, whole, out=theirs)
+                window.get(rank, whole, out=received)
                 window.flush(rank)
-                mixed += weight * theirs
+                mixed += weight * received
             fabric.barrier()
             worker.update(x, g)
 
@@ -249,8 +249,8 @@ def test_correct_pairwise_averaging_passes(register_mutant: Callable[..., str]) 
         replicas.apply(g, out=np.empty_like(g))
 
     kind = register_mutant(make_pairwise(right), "asynchronous", "mean-preserving")
-    for promise in (MEAN_PRESERVING, CONSENSUS, FINAL_MODEL, TRAFFIC):
-        assert_passes(promise, kind, 3)
+    for check in (MEAN_PRESERVING, CONSENSUS, FINAL_MODEL, TRAFFIC):
+        assert_passes(check, kind, 3)
 
 
 def test_detects_gradient_applied_on_both_peers(
@@ -298,9 +298,9 @@ def test_detects_averaging_without_locks(
     )
     torn = replica_contracts.test_no_torn_reads_under_adversarial_schedules
     for kind in replicas.LOCKED:
-        for promise in (mass, torn):
+        for check in (mass, torn):
             with pytest.raises(FAILURES):
-                promise(kind, small_blocks)
+                check(kind, small_blocks)
 
 
 def test_detects_gradients_left_in_accumulator(

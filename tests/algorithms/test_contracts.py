@@ -61,7 +61,7 @@ def test_contract_holds_on_adversarial_schedule(contract: Contract, kind: str) -
 def test_different_seeds_give_different_runs(kind: str) -> None:
     """Otherwise testing several schedule seeds would add no coverage."""
     one, other = (Case(kind, 3, seed=seed).walk(steps=6) for seed in (1, 2))
-    assert [w.rows for w in one] != [w.rows for w in other]
+    assert [record.rows for record in one] != [record.rows for record in other]
 
 
 @for_each_algorithm

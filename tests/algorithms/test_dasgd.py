@@ -39,16 +39,16 @@ SLOW = SlowdownSpec("constant", ranks=(0,), factor=10.0)
 
 
 def run_and_drain(
-    world: Ranks, size: int, every: int, **more: Any
+    world: Ranks, size: int, every: int, **options: Any
 ) -> tuple[list[RankRecord], Array]:
     """Run all ranks; return their results and the expected final model."""
     records = world.together(
         size,
         lambda fabric: run_rank(
-            fabric, "dasgd", steps=STEPS, settings={"every": every}, **more
+            fabric, "dasgd", steps=STEPS, settings={"every": every}, **options
         ),
     )
-    total = sum(w.gradient_sum for w in records)
+    total = sum(record.gradient_sum for record in records)
     return records, initial_model(0) - 0.1 / size * total
 
 
@@ -60,10 +60,10 @@ def test_drained_models_contain_all_gradients(
     world: Ranks, size: int, every: int
 ) -> None:
     records, expected = run_and_drain(world, size, every, slowdown=SLOW)
-    for w in records:
+    for record in records:
         # rounding error of at most 8 * 7 gradient additions to models of order one
-        np.testing.assert_allclose(w.final, expected, rtol=0, atol=1e-14)
-        assert len(w.gradients) == STEPS
+        np.testing.assert_allclose(record.final, expected, rtol=0, atol=1e-14)
+        assert len(record.gradients) == STEPS
 
 
 @for_each_period
@@ -90,10 +90,10 @@ def test_every_worker_applies_every_gradient(
 
 
 def test_single_worker_counts_own_gradients_as_delivered(world: Ranks) -> None:
-    [w] = world.together(1, lambda fabric: run_rank(fabric, "dasgd", steps=STEPS))
-    np.testing.assert_array_equal(w.column("included"), range(STEPS))
-    assert not w.exchanges
-    assert w.column("bytes_out").sum() == w.column("bytes_in").sum() == 0
+    [record] = world.together(1, lambda fabric: run_rank(fabric, "dasgd", steps=STEPS))
+    np.testing.assert_array_equal(record.column("included"), range(STEPS))
+    assert not record.exchanges
+    assert record.column("bytes_out").sum() == record.column("bytes_in").sum() == 0
 
 
 @adversarial_seeds
@@ -101,9 +101,9 @@ def test_single_worker_counts_own_gradients_as_delivered(world: Ranks) -> None:
 def test_conserves_sums_on_adversarial_schedules(every: int, seeds: range) -> None:
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
         x = initial_model(0)
-        hasty = MinimalWorker(fabric, x.size, quadratic_gradient)
-        hasty.walk("dasgd", x, steps=3, every=every)
-        return x, hasty.spent
+        worker = MinimalWorker(fabric, x.size, quadratic_gradient)
+        worker.walk("dasgd", x, steps=3, every=every)
+        return x, worker.spent
 
     for seed, ranks in run_on_schedules(work, seeds[: len(seeds) // 2]):
         expected = initial_model(0) - 0.1 * sum(spent for _, spent in ranks)
@@ -223,10 +223,13 @@ def test_only_straggler_gradients_are_very_stale() -> None:
             fabric, "dasgd", budget=BudgetSpec(seconds=1.0), slowdown=SLOW
         )
     )
-    longest = max(len(w.rows) for w in records)
+    longest = max(len(record.rows) for record in records)
     columns = {
         name: np.array(
-            [[*w.column(name), *[np.nan] * (longest - len(w.rows))] for w in records]
+            [
+                [*record.column(name), *[np.nan] * (longest - len(record.rows))]
+                for record in records
+            ]
         )
         for name in ("start", "snapshot", "compute", "injected", "samples", "included")
     }
@@ -248,9 +251,9 @@ def test_straggler_does_not_slow_other_workers(every: int) -> None:
             fabric, "dasgd", steps=20, settings={"every": every}, slowdown=SLOW
         )
     )
-    for w in others:
+    for record in others:
         # updating and reading the local replica takes about a microsecond
-        np.testing.assert_allclose(w.column("duration"), COMPUTE, rtol=1e-3)
+        np.testing.assert_allclose(record.column("duration"), COMPUTE, rtol=1e-3)
     np.testing.assert_allclose(slow.column("duration"), 10 * COMPUTE, rtol=1e-3)
 
 
@@ -260,17 +263,19 @@ def test_slow_network_grows_sums_without_blocking_compute() -> None:
     records = World(size, AdversarialNetwork(latency=100 * COMPUTE)).run(
         lambda fabric: run_rank(fabric, "dasgd", steps=steps)
     )
-    expected = initial_model(0) - 0.1 / size * sum(w.gradient_sum for w in records)
-    for w in records:
-        assert w.column("waiting").sum() == w.column("transfer").sum() == 0.0
-        np.testing.assert_allclose(w.column("duration"), COMPUTE, rtol=1e-3)
-        assert w.column("overlapped").sum() > 0.0
+    expected = initial_model(0) - 0.1 / size * sum(
+        record.gradient_sum for record in records
+    )
+    for record in records:
+        assert record.column("waiting").sum() == record.column("transfer").sum() == 0.0
+        np.testing.assert_allclose(record.column("duration"), COMPUTE, rtol=1e-3)
+        assert record.column("overlapped").sum() > 0.0
         # each of the two peers costs one latency for the data and one for the count:
         # 400 gradient times. So two or three sums are sent, and the remainder at the
         # end.
-        assert set(w.exchanges.values()) <= {3, 4}
+        assert set(record.exchanges.values()) <= {3, 4}
         # rounding error of a thousand sums
-        np.testing.assert_allclose(w.final, expected, rtol=0, atol=1e-12)
+        np.testing.assert_allclose(record.final, expected, rtol=0, atol=1e-12)
 
 
 def test_delivered_counts_gradients_received_by_all() -> None:
@@ -305,18 +310,18 @@ def test_traffic_is_n_minus_one_over_k_models_per_gradient(
     records, _ = run_and_drain(world, size, every)
     nbytes = records[0].final.nbytes
     messages = -(-STEPS // (every or size))  # the last carries the remainder
-    for rank, w in enumerate(records):
-        assert rank not in w.exchanges
+    for rank, record in enumerate(records):
+        assert rank not in record.exchanges
         others = set(range(size)) - {rank}
-        assert w.exchanges.keys() == others
-        assert max(w.exchanges.values(), default=0) <= messages
+        assert record.exchanges.keys() == others
+        assert max(record.exchanges.values(), default=0) <= messages
         if world.kind == "virtual":
-            assert all(count == messages for count in w.exchanges.values())
-        came = sum(records[other].exchanges[rank] for other in others)
-        went = sum(w.exchanges.values())
+            assert all(count == messages for count in record.exchanges.values())
+        received = sum(records[other].exchanges[rank] for other in others)
+        sent = sum(record.exchanges.values())
         # traffic after the last step is not attributed to any step
-        for direction, all_of_them in (("out", went), ("in", came)):
-            booked = w.column(f"messages_{direction}").sum()
+        for direction, all_of_them in (("out", sent), ("in", received)):
+            attributed = record.column(f"messages_{direction}").sum()
             late = (2 if direction == "out" else messages) * len(others)
-            assert all_of_them - late <= booked <= all_of_them
-            assert w.column(f"bytes_{direction}").sum() == booked * nbytes
+            assert all_of_them - late <= attributed <= all_of_them
+            assert record.column(f"bytes_{direction}").sum() == attributed * nbytes

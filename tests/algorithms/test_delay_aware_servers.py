@@ -19,8 +19,8 @@ def run(kind: str, steps: int = 30, **settings: Any) -> list[RankRecord]:
     """Run four workers, one of them a straggler, and a server (the last rank)."""
 
     def work(fabric: Fabric) -> RankRecord:
-        more: dict[str, Any] = {"compute": 0.01, "slowdown": SLOW, "steps": steps}
-        return run_rank(fabric, kind, settings=settings, **more)
+        options: dict[str, Any] = {"compute": 0.01, "slowdown": SLOW, "steps": steps}
+        return run_rank(fabric, kind, settings=settings, **options)
 
     return World(5, AdversarialNetwork(jitter=0.3)).run(work)
 
@@ -43,10 +43,10 @@ def test_ringmaster_applies_only_gradients_below_delay_limit(limit: int) -> None
     dropped = records[-1].column("dropped")
     moved = np.abs(np.diff(models(records), axis=0)).max(axis=1) > 0
     np.testing.assert_array_equal(moved, dropped == 0)
-    computed = sum(len(w.gradients) for w in records[:-1])
+    computed = sum(len(record.gradients) for record in records[:-1])
     assert moved.sum() + dropped.sum() == len(dropped) == computed
     assert 0 < dropped.sum() < computed
-    delays = np.concatenate([w.column("staleness") for w in records[:-1]])
+    delays = np.concatenate([record.column("staleness") for record in records[:-1]])
     assert (delays < limit).sum() == moved.sum()
 
 
@@ -59,8 +59,8 @@ def test_ringmaster_limit_one_applies_only_fresh_gradients() -> None:
             step = (before - after) * 4 / 0.1  # lr is divided among four workers
             taken = [
                 np.abs(step - g).max()
-                for w in records[:-1]
-                for x, g in zip(w.models, w.gradients, strict=False)
+                for record in records[:-1]
+                for x, g in zip(record.models, record.gradients, strict=False)
                 if (x == before).all()
             ]
             assert min(taken) < 1e-12
@@ -77,8 +77,8 @@ def test_rennala_applies_means_of_fresh_gradients(batch: int) -> None:
     assert 0 < dropped.sum() < len(dropped)
     taken = [
         (x, g)
-        for w in records[:-1]
-        for x, g in zip(w.models, w.gradients, strict=False)
+        for record in records[:-1]
+        for x, g in zip(record.models, record.gradients, strict=False)
     ]
     first = int(np.flatnonzero(moved)[0])
     there = [g for x, g in taken if (x == seen[first]).all()]

@@ -53,19 +53,19 @@ def test_all_to_all_delivers_every_part(world: Ranks, size: int) -> None:
         traffic = fabric.ledger.traffic
         before = traffic.bytes_out, traffic.messages_in
         fabric.all_to_all(out, into)
-        booked = traffic.bytes_out - before[0], traffic.messages_in - before[1]
+        attributed = traffic.bytes_out - before[0], traffic.messages_in - before[1]
         result = arrays.to_host(into).copy()
-        together = to_device(fabric, np.zeros(size * LENGTH))
-        mine = slice(fabric.rank * LENGTH, (fabric.rank + 1) * LENGTH)
-        together[mine] = into[mine]
-        fabric.all_gather(together)
-        return result, arrays.to_host(together).copy(), booked
+        combined = to_device(fabric, np.zeros(size * LENGTH))
+        own_slice = slice(fabric.rank * LENGTH, (fabric.rank + 1) * LENGTH)
+        combined[own_slice] = into[own_slice]
+        fabric.all_gather(combined)
+        return result, arrays.to_host(combined).copy(), attributed
 
     ranks = np.arange(size)
-    for rank, (result, together, booked) in enumerate(world.together(size, work)):
+    for rank, (result, combined, attributed) in enumerate(world.together(size, work)):
         np.testing.assert_array_equal(result, np.repeat(11.0 * ranks + rank, LENGTH))
-        np.testing.assert_array_equal(together, np.repeat(12.0 * ranks, LENGTH))
-        assert booked == (8 * LENGTH * (size - 1), size - 1)
+        np.testing.assert_array_equal(combined, np.repeat(12.0 * ranks, LENGTH))
+        assert attributed == (8 * LENGTH * (size - 1), size - 1)
 
 
 def test_sends_to_several_ranks_while_receiving(world: Ranks, size: int) -> None:
@@ -113,15 +113,15 @@ def test_window_transfers_device_vectors(world: Ranks, size: int) -> None:
         window.flush(right)
         fabric.barrier()
         window.sync()
-        got, own = arrays.to_host(into).copy(), arrays.to_host(window.local).copy()
+        fetched, own = arrays.to_host(into).copy(), arrays.to_host(window.local).copy()
         where = on_gpu(window.local)
         window.free()
-        return got, own, where == on_gpu(out)
+        return fetched, own, where == on_gpu(out)
 
-    for rank, (got, own, lies_there) in enumerate(world.together(size, work)):
-        theirs = np.arange(LENGTH) + 100.0 * ((rank - 1) % size)
-        np.testing.assert_array_equal(got, np.arange(LENGTH) + 100.0 * rank)
-        np.testing.assert_array_equal(own, np.concatenate([theirs, 2 * theirs]))
+    for rank, (fetched, own, lies_there) in enumerate(world.together(size, work)):
+        expected = np.arange(LENGTH) + 100.0 * ((rank - 1) % size)
+        np.testing.assert_array_equal(fetched, np.arange(LENGTH) + 100.0 * rank)
+        np.testing.assert_array_equal(own, np.concatenate([expected, 2 * expected]))
         assert lies_there
 
 
@@ -146,13 +146,15 @@ def test_requested_transport_is_used_and_reported(world: Ranks) -> None:
     size = min(3, world.max_ranks)
     result, *others = world.together(size, work)
     assert all(other == result for other in others)
-    device, _, asked = os.environ.get("DSGD_BENCH_TEST_DEVICE", "").partition(":")
+    device, _, requested = os.environ.get("DSGD_BENCH_TEST_DEVICE", "").partition(":")
     if world.kind == "virtual":
         assert result is None
     elif device in ("", "mpi"):
         assert result["vectors"] == ("mpi" if device or size == 1 else "shared")
         assert result["why"]
     else:
-        assert result["windows"] == ("ipc" if asked == "ipc" else "staged")
-        assert result["messages"] == ("gpu-aware" if asked == "gpu-aware" else "staged")
+        assert result["windows"] == ("ipc" if requested == "ipc" else "staged")
+        assert result["messages"] == (
+            "gpu-aware" if requested == "gpu-aware" else "staged"
+        )
         assert result["why"]

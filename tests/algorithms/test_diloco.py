@@ -21,20 +21,20 @@ def run(
     def work(fabric: Fabric) -> RankRecord:
         return run_rank(fabric, kind, steps=steps, settings=settings)
 
-    return np.array([w.models for w in world.together(size, work)])
+    return np.array([record.models for record in world.together(size, work)])
 
 
 def test_unit_outer_lr_matches_local_sgd(world: RankBackend, size: int) -> None:
-    ours = run(world, size, "diloco", every=4, **PLAIN)
-    theirs = run(world, size, "localsgd", every=4)
+    actual = run(world, size, "diloco", every=4, **PLAIN)
+    reference = run(world, size, "localsgd", every=4)
     # z - mean(z - x) instead of mean(x): rounding error
-    np.testing.assert_allclose(ours, theirs, rtol=0, atol=1e-14)
+    np.testing.assert_allclose(actual, reference, rtol=0, atol=1e-14)
 
 
 def test_outer_step_every_step_matches_allreduce(world: RankBackend, size: int) -> None:
-    ours = run(world, size, "diloco", every=1, **PLAIN)
-    theirs = run(world, size, "allreduce")
-    np.testing.assert_allclose(ours, theirs, rtol=0, atol=1e-14)
+    actual = run(world, size, "diloco", every=1, **PLAIN)
+    reference = run(world, size, "allreduce")
+    np.testing.assert_allclose(actual, reference, rtol=0, atol=1e-14)
 
 
 @pytest.mark.parametrize("nesterov", [False, True])
@@ -55,7 +55,7 @@ def test_outer_optimizer_matches_reference(
             fabric, "diloco", steps=13, settings={"every": every, **settings}
         )
 
-    gradients = np.array([w.gradients for w in world.together(size, work)])
+    gradients = np.array([record.gradients for record in world.together(size, work)])
     z = models[0, 0]
     u = np.zeros_like(z)
     for step in range(every, 13, every):

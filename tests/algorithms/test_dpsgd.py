@@ -80,17 +80,17 @@ def test_adapt_then_combine_on_complete_graph_matches_allreduce(
     world: Ranks, size: int
 ) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
-        ours = run_rank(
+        actual = run_rank(
             fabric,
             "dpsgd-atc",
             slope=quadratic_gradients,
             settings={"graph": "complete"},
         )
-        return ours, run_rank(fabric, "allreduce", slope=quadratic_gradients)
+        return actual, run_rank(fabric, "allreduce", slope=quadratic_gradients)
 
-    for ours, theirs in world.together(size, work):
+    for actual, reference in world.together(size, work):
         # rounding error from averaging models instead of gradients
-        np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
+        np.testing.assert_allclose(actual.models, reference.models, rtol=0, atol=1e-14)
 
 
 @for_each_algorithm
@@ -115,9 +115,9 @@ def test_fixed_points_on_quadratics_match_closed_forms(
 
     def work(fabric: Fabric) -> RankRecord:
         optimizer = OptimizerSpec(lr=LR)
-        more: dict[str, Any] = {"optimizer": optimizer, "settings": {"graph": graph}}
+        options: dict[str, Any] = {"optimizer": optimizer, "settings": {"graph": graph}}
         return run_rank(
-            fabric, kind, slope=quadratic_gradients, steps=400, compute=0.0, **more
+            fabric, kind, slope=quadratic_gradients, steps=400, compute=0.0, **options
         )
 
     final = np.array([w.final for w in World(size).run(work)])
@@ -147,12 +147,12 @@ def test_unequal_curvatures_bias_mean_by_order_of_lr() -> None:
 
     def error(lr: float) -> float:
         def work(fabric: Fabric) -> RankRecord:
-            more: dict[str, Any] = {
+            options: dict[str, Any] = {
                 "optimizer": OptimizerSpec(lr=lr),
                 "settings": {"graph": "ring"},
             }
             return run_rank(
-                fabric, "dpsgd", slope=slope, steps=900, compute=0.0, **more
+                fabric, "dpsgd", slope=slope, steps=900, compute=0.0, **options
             )
 
         final = np.mean([w.final for w in World(size).run(work)], axis=0)
@@ -170,9 +170,9 @@ def test_paper_form_overlaps_exchange_with_gradient() -> None:
 
     def step_of(kind: str) -> float:
         def work(fabric: Fabric) -> float:
-            more: dict[str, Any] = {"compute": 0.02, "settings": {"graph": "ring"}}
+            options: dict[str, Any] = {"compute": 0.02, "settings": {"graph": "ring"}}
             return float(
-                run_rank(fabric, kind, steps=5, **more).column("duration").mean()
+                run_rank(fabric, kind, steps=5, **options).column("duration").mean()
             )
 
         from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork
@@ -189,12 +189,12 @@ def test_waiting_is_attributed_to_late_neighbor(kind: str) -> None:
         from dsgd_bench.spec.trial import SlowdownSpec
 
         slow = SlowdownSpec("constant", ranks=(1,), factor=4.0)
-        more: dict[str, Any] = {
+        options: dict[str, Any] = {
             "slowdown": slow,
             "compute": 0.01,
             "settings": {"graph": "ring"},
         }
-        return run_rank(fabric, kind, steps=6, **more)
+        return run_rank(fabric, kind, steps=6, **options)
 
     records = World(4).run(work)
     for rank in (0, 2):

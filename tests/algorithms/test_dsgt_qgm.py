@@ -90,9 +90,9 @@ def test_quasi_global_nesterov_momentum_follows_its_recursion(
 def test_qgm_without_momentum_matches_adapt_then_combine(
     world: Ranks, size: int
 ) -> None:
-    ours, _ = run(world, size, "qgm", mu=0.0)
-    theirs, _ = run(world, size, "dpsgd-atc")
-    np.testing.assert_array_equal(ours, theirs)
+    actual, _ = run(world, size, "qgm", mu=0.0)
+    reference, _ = run(world, size, "dpsgd-atc")
+    np.testing.assert_array_equal(actual, reference)
 
 
 def final_models(kind: str, size: int = 5) -> tuple[Array, Array]:

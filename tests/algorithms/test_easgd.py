@@ -34,8 +34,8 @@ def run(size: int, kind: str, seed: int = 0, **more: Any) -> list[RankRecord]:
 
 def final_models(records: list[RankRecord]) -> tuple[Array, Array]:
     """Return the final models of the workers, and the center."""
-    models = np.array([w.final for w in records if not w.serves])
-    return models, np.sum([w.final for w in records if w.serves], axis=0)
+    models = np.array([record.final for record in records if not record.serves])
+    return models, np.sum([record.final for record in records if record.serves], axis=0)
 
 
 @for_each_algorithm
@@ -54,7 +54,7 @@ def test_exchange_conserves_sum_of_models_and_center(kind: str) -> None:
             settings={"servers": 1 + seed % 2, **({"mu": 0.0} if "m" in kind else {})},
         )
         models, center = final_models(records)
-        spent = sum(w.gradient_sum for w in records)
+        spent = sum(record.gradient_sum for record in records)
         total = (len(models) + 1) * initial_model(0) - 0.1 * spent
         # rounding error of a few dozen exchanges
         np.testing.assert_allclose(
@@ -204,8 +204,10 @@ def test_eamsgd_uses_nesterov_lookahead() -> None:
 @for_each_algorithm
 def test_sends_one_model_per_period(kind: str) -> None:
     records = run(3, kind, steps=6, settings={"every": 3})
-    for w in records:
+    for record in records:
         per_worker = [56, 0, 0, 56, 0, 0]
-        expected = 4 * 56 if w.serves else per_worker
-        booked = w.column("bytes_out")
-        np.testing.assert_array_equal(booked.sum() if w.serves else booked, expected)
+        expected = 4 * 56 if record.serves else per_worker
+        attributed = record.column("bytes_out")
+        np.testing.assert_array_equal(
+            attributed.sum() if record.serves else attributed, expected
+        )

@@ -36,7 +36,7 @@ def test_models_follow_paper_recursion(
     known, sent = np.zeros((size, x.size)), np.zeros(x.size)
     ends = [x.size * k // size for k in range(size + 1)]
     for step in range(STEPS):
-        gradients = np.array([w.gradients[step] for w in records])
+        gradients = np.array([record.gradients[step] for record in records])
         for start, end in pairwise(ends):
             part = slice(start, end)
             if size == 1:  # nothing is sent
@@ -45,12 +45,12 @@ def test_models_follow_paper_recursion(
             known[:, part] += decoded_rows(
                 codec, gradients[:, part] - known[:, part], step
             )
-            news = known[:, part].mean(axis=0) - sent[part]
-            sent[part] += decoded_rows(codec, news[np.newaxis], step)[0]
+            increment = known[:, part].mean(axis=0) - sent[part]
+            sent[part] += decoded_rows(codec, increment[np.newaxis], step)[0]
         x = x - LR * sent
-        for w in records:
+        for record in records:
             # the sign codec's scale is single precision and may round either way
-            np.testing.assert_allclose(w.models[step + 1], x, rtol=0, atol=1e-8)
+            np.testing.assert_allclose(record.models[step + 1], x, rtol=0, atol=1e-8)
 
 
 def distance_from_optimum(kind: str) -> float:
@@ -61,9 +61,11 @@ def distance_from_optimum(kind: str) -> float:
         return 0.5 * (x - centers[rank])
 
     def work(fabric: Fabric) -> RankRecord:
-        more: dict[str, Any] = {"slope": slope, "optimizer": OptimizerSpec(lr=0.2)}
+        options: dict[str, Any] = {"slope": slope, "optimizer": OptimizerSpec(lr=0.2)}
         settings = {"codec": "topk", "density": 0.4}
-        return run_rank(fabric, kind, steps=150, compute=0.0, settings=settings, **more)
+        return run_rank(
+            fabric, kind, steps=150, compute=0.0, settings=settings, **options
+        )
 
     final = World(3).run(work)[0].final
     return float(np.abs(final - np.mean(centers, axis=0)).max())

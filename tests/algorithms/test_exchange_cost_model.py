@@ -65,7 +65,7 @@ def simulate_staleness(
             slowdown=slowdown,
         )
     )
-    rows = np.array([w.rows for w in records])  # (ranks, steps, columns)
+    rows = np.array([record.rows for record in records])  # (ranks, steps, columns)
     arrays = {name: rows[..., k] for k, name in enumerate(COLUMN_NAMES)}
     result = staleness(ALGORITHMS[kind].staleness, arrays)
     return np.sort(result[np.isfinite(result)]), float(arrays["duration"].mean())

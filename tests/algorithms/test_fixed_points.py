@@ -43,21 +43,23 @@ def local_optima() -> Array:
 
 
 def run_to_fixed_point(
-    kind: str, slope: GradientFunction, lr: float, **more: Any
+    kind: str, slope: GradientFunction, lr: float, **options: Any
 ) -> tuple[Array, list[int]]:
     """Return the final center (or mean model) and the workers' step counts."""
     ranks = WORKERS + ("center" in ALGORITHMS[kind].traits)
-    more["settings"] = ALGORITHMS[kind].checked_with  # its contracts hold with these
-    more["optimizer"] = OptimizerSpec(lr=lr)
+    options["settings"] = ALGORITHMS[kind].checked_with  # its contracts hold with these
+    options["optimizer"] = OptimizerSpec(lr=lr)
 
     def work(fabric: Fabric) -> RankRecord:
-        return run_rank(fabric, kind, slope=slope, **more)
+        return run_rank(fabric, kind, slope=slope, **options)
 
     records = World(ranks).run(work)
-    workers = [w for w in records if not w.serves]
-    served = [w.final for w in records if w.serves]
-    final = served[0] if served else np.mean([w.final for w in workers], axis=0)
-    return final, [len(w.rows) for w in workers]
+    workers = [record for record in records if not record.serves]
+    served = [record.final for record in records if record.serves]
+    final = (
+        served[0] if served else np.mean([record.final for record in workers], axis=0)
+    )
+    return final, [len(record.rows) for record in workers]
 
 
 @pytest.mark.parametrize("kind", IDENTICAL)

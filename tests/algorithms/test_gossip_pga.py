@@ -29,9 +29,9 @@ def test_alternates_gossip_and_global_averaging(world: Ranks, size: int) -> None
 
 def test_global_average_every_step_matches_allreduce(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
-        ours = run_rank(fabric, "gossip-pga", steps=8, settings={"every": 1})
-        return ours, run_rank(fabric, "allreduce", steps=8)
+        actual = run_rank(fabric, "gossip-pga", steps=8, settings={"every": 1})
+        return actual, run_rank(fabric, "allreduce", steps=8)
 
-    for ours, theirs in world.together(size, work):
+    for actual, reference in world.together(size, work):
         # rounding error from averaging models instead of gradients
-        np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
+        np.testing.assert_allclose(actual.models, reference.models, rtol=0, atol=1e-14)

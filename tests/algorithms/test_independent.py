@@ -7,8 +7,8 @@ from dsgd_bench.testing.harness import initial_model, quadratic_gradient, run_ra
 
 
 def test_each_worker_runs_sgd_alone_and_sends_nothing():
-    walks = World(3).run(lambda fabric: run_rank(fabric, "independent", steps=8))
-    for rank, worker in enumerate(walks):
+    records = World(3).run(lambda fabric: run_rank(fabric, "independent", steps=8))
+    for rank, worker in enumerate(records):
         x = initial_model(0)
         for step in range(8):
             x = x - 0.1 * quadratic_gradient(rank, step, x)

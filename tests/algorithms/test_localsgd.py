@@ -15,21 +15,21 @@ from tests.support.worlds import Ranks
 
 def test_averaging_every_step_matches_allreduce(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
-        ours = run_rank(fabric, "localsgd", steps=8, settings={"every": 1})
-        return ours, run_rank(fabric, "allreduce", steps=8)
+        actual = run_rank(fabric, "localsgd", steps=8, settings={"every": 1})
+        return actual, run_rank(fabric, "allreduce", steps=8)
 
-    for ours, theirs in world.together(size, work):
+    for actual, reference in world.together(size, work):
         # rounding error from averaging models instead of gradients
-        np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
+        np.testing.assert_allclose(actual.models, reference.models, rtol=0, atol=1e-14)
 
 
 def test_sparta_at_full_density_averages_every_step(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
-        ours = run_rank(fabric, "sparta", steps=8, settings={"density": 1.0})
-        return ours, run_rank(fabric, "localsgd", steps=8, settings={"every": 1})
+        actual = run_rank(fabric, "sparta", steps=8, settings={"density": 1.0})
+        return actual, run_rank(fabric, "localsgd", steps=8, settings={"every": 1})
 
-    for ours, theirs in world.together(size, work):
-        np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-15)
+    for actual, reference in world.together(size, work):
+        np.testing.assert_allclose(actual.models, reference.models, rtol=0, atol=1e-15)
 
 
 def test_sparta_averages_every_element_in_turn(world: Ranks, size: int) -> None:
@@ -37,7 +37,7 @@ def test_sparta_averages_every_element_in_turn(world: Ranks, size: int) -> None:
         size,
         lambda fabric: run_rank(fabric, "sparta", steps=9, settings={"density": 0.3}),
     )
-    models = np.array([w.models for w in records])
+    models = np.array([record.models for record in records])
     for step in range(1, 10):
         apart = np.abs(models[:, step] - models[0, step]).max(axis=0)
         equal = np.arange(7) % 3 == (step - 1) % 3
@@ -56,7 +56,7 @@ def test_models_agree_after_averaging_and_are_independent_between(
             fabric, "localsgd", steps=11, settings={"every": every}
         ),
     )
-    models = np.array([w.models for w in records])
+    models = np.array([record.models for record in records])
     for step in range(12):
         apart = np.abs(models[:, step] - models[0, step]).max()
         if step % every == 0:
@@ -64,10 +64,13 @@ def test_models_agree_after_averaging_and_are_independent_between(
             assert apart <= 1e-14
         elif size > 1:
             assert apart > 1e-3
-    for w in records:
+    for record in records:
         # a step that is not averaged is plain SGD
         np.testing.assert_allclose(
-            w.models[1], w.models[0] - 0.1 * w.gradients[0], rtol=0, atol=1e-15
+            record.models[1],
+            record.models[0] - 0.1 * record.gradients[0],
+            rtol=0,
+            atol=1e-15,
         )
 
 
@@ -78,11 +81,13 @@ def final_error(curvatures: Array, every: int, lr: float) -> float:
         return curvatures[rank] * (x - np.cos(np.arange(x.size) + rank))
 
     def work(fabric: Fabric) -> RankRecord:
-        more: dict[str, Any] = {
+        options: dict[str, Any] = {
             "optimizer": OptimizerSpec(lr=lr),
             "settings": {"every": every},
         }
-        return run_rank(fabric, "localsgd", slope=slope, steps=900, compute=0.0, **more)
+        return run_rank(
+            fabric, "localsgd", slope=slope, steps=900, compute=0.0, **options
+        )
 
     final = World(len(curvatures)).run(work)[0].final
     centers = np.array([np.cos(np.arange(7) + r) for r in range(len(curvatures))])
@@ -115,18 +120,18 @@ def test_postlocal_switches_from_allreduce_to_local_sgd(
     def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
         after = 4 * fabric.size / 1024
         budget = BudgetSpec(steps=10)
-        ours = run_rank(
+        actual = run_rank(
             fabric,
             "postlocal",
             budget=budget,
             settings={"after": after, "every": 3},
         )
-        return ours, run_rank(fabric, "allreduce", budget=budget)
+        return actual, run_rank(fabric, "allreduce", budget=budget)
 
     results = world.together(size, work)
-    for ours, theirs in results:
-        np.testing.assert_array_equal(ours.models[:5], theirs.models[:5])
-    models = np.array([ours.models for ours, _ in results])
+    for actual, reference in results:
+        np.testing.assert_array_equal(actual.models[:5], reference.models[:5])
+    models = np.array([actual.models for actual, _ in results])
     apart = np.abs(models - models[0]).max(axis=(0, 2))
     if size > 1:
         assert (apart[[5, 6, 8, 9]] > 1e-3).all()
@@ -140,13 +145,15 @@ def test_jitter_averages_out_over_local_steps() -> None:
         slow = SlowdownSpec("transient", factor=5.0, probability=0.2)
 
         def work(fabric: Fabric) -> float:
-            more: dict[str, Any] = {
+            options: dict[str, Any] = {
                 "slowdown": slow,
                 "compute": 0.01,
                 "settings": {"every": every},
             }
             return float(
-                run_rank(fabric, "localsgd", steps=40, **more).column("duration").sum()
+                run_rank(fabric, "localsgd", steps=40, **options)
+                .column("duration")
+                .sum()
             )
 
         return max(World(4).run(work))
@@ -160,6 +167,6 @@ def test_averaging_removes_initial_differences() -> None:
         return run_rank(fabric, "localsgd", start=start, steps=4, settings={"every": 4})
 
     records = World(3).run(work)
-    spent = np.mean([w.gradient_sum for w in records], axis=0)
+    spent = np.mean([record.gradient_sum for record in records], axis=0)
     expected = np.mean([initial_model(rank) for rank in range(3)], axis=0) - 0.1 * spent
     np.testing.assert_allclose(records[1].final, expected, rtol=0, atol=1e-14)

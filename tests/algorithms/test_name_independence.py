@@ -138,12 +138,12 @@ def test_algorithm_names_occur_only_in_their_package() -> None:
     package = Path(dsgd_bench.__file__).parent
     result = []
     for path in sorted(package.rglob("*.py")):
-        room = path.relative_to(package).parts[0]
+        subpackage = path.relative_to(package).parts[0]
         for node in ast.walk(ast.parse(path.read_text())):
             if not isinstance(node, ast.Constant):
                 continue
-            named = room != "algorithms" and node.value in ALGORITHMS
-            if named and (room, node.value) not in EXCEPTIONS:
+            named = subpackage != "algorithms" and node.value in ALGORITHMS
+            if named and (subpackage, node.value) not in EXCEPTIONS:
                 place = f"{path.relative_to(package)}:{node.lineno}"
                 result.append(f"{place}: {node.value!s}")
     assert result == []
@@ -153,10 +153,10 @@ def test_algorithm_names_occur_only_in_their_package() -> None:
 def test_every_facts_field_is_used() -> None:
     """An unused field could be wrong without anyone noticing."""
     package = Path(dsgd_bench.__file__).parent
-    asked = {
+    accessed = {
         node.attr
         for path in package.rglob("*.py")
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute)
     }
-    assert {field.name for field in fields(ALGORITHMS["allreduce"])} <= asked
+    assert {field.name for field in fields(ALGORITHMS["allreduce"])} <= accessed

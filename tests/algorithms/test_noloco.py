@@ -45,9 +45,9 @@ def test_outer_steps_follow_paper_rule(world: RankBackend, size: int) -> None:
 
 def test_complete_graph_matches_diloco(world: RankBackend, size: int) -> None:
     same: dict[str, Any] = {"every": 3, "outer_lr": 0.7, "outer_momentum": 0.5}
-    ours = models(run(world, size, "noloco", graph="complete", **same))
-    theirs = models(run(world, size, "diloco", nesterov=False, **same))
-    np.testing.assert_allclose(ours, theirs, rtol=0, atol=1e-13)
+    actual = models(run(world, size, "noloco", graph="complete", **same))
+    reference = models(run(world, size, "diloco", nesterov=False, **same))
+    np.testing.assert_allclose(actual, reference, rtol=0, atol=1e-13)
 
 
 def test_mean_matches_diloco_and_outer_models_stay_close() -> None:
@@ -56,8 +56,8 @@ def test_mean_matches_diloco_and_outer_models_stay_close() -> None:
     def slope(rank: int, _step: int, x: Array) -> Array:
         return np.full_like(x, float(rank))
 
-    def final(kind: str, steps: int, **more: Any) -> Array:
-        settings = {"every": 2, "outer_lr": 0.7, "outer_momentum": 0.5, **more}
+    def final(kind: str, steps: int, **options: Any) -> Array:
+        settings = {"every": 2, "outer_lr": 0.7, "outer_momentum": 0.5, **options}
 
         def work(fabric: Fabric) -> Array:
             return run_rank(
@@ -67,8 +67,8 @@ def test_mean_matches_diloco_and_outer_models_stay_close() -> None:
         return np.array(World(5).run(work))
 
     few, many = (final("noloco", steps) for steps in (80, 400))
-    together = final("diloco", 400, nesterov=False)
-    np.testing.assert_allclose(many.mean(axis=0), together.mean(axis=0), rtol=1e-12)
+    diloco = final("diloco", 400, nesterov=False)
+    np.testing.assert_allclose(many.mean(axis=0), diloco.mean(axis=0), rtol=1e-12)
     assert np.ptp(many, axis=0).max() < 2 * np.ptp(few, axis=0).max()
 
 

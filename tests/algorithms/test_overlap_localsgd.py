@@ -21,18 +21,20 @@ def test_models_follow_paper_recursion(world: RankBackend, size: int) -> None:
     records = world.together(
         size, lambda fabric: run_rank(fabric, KIND, steps=13, settings=settings)
     )
-    x = np.array([w.models[0] for w in records])
+    x = np.array([record.models[0] for record in records])
     z, v = x[0].copy(), np.zeros_like(x[0])
     sent = x.copy()  # averaged into the anchor one exchange later
     for step in range(1, 14):
-        x = x - 0.1 * np.array([w.gradients[step - 1] for w in records])
+        x = x - 0.1 * np.array([record.gradients[step - 1] for record in records])
         if step % every == 0:
             v = beta * v + (sent.mean(axis=0) - z)
             z = z + v
             x = x - alpha * (x - z)
             sent = x.copy()
         # rounding error of a dozen steps on models of order one
-        np.testing.assert_allclose([w.models[step] for w in records], x, atol=1e-13)
+        np.testing.assert_allclose(
+            [record.models[step] for record in records], x, atol=1e-13
+        )
 
 
 @pytest.mark.parametrize(("alpha", "beta"), [(0.6, 0.0), (0.6, 0.7), (0.2, 0.7)])
@@ -47,7 +49,7 @@ def test_anchor_pullback_shortens_steps(alpha: float, beta: float) -> None:
         settings = {"every": every, "alpha": alpha, "beta": beta}
         return run_rank(fabric, KIND, slope=slope, steps=steps, settings=settings)
 
-    models = np.array([w.models for w in World(3).run(work)])
+    models = np.array([record.models for record in World(3).run(work)])
     moved = models[:, steps - every].mean(axis=0) - models[:, steps].mean(axis=0)
     expected = 0.1 * 2 * every * (1 - alpha) / (1 - alpha * beta)
     np.testing.assert_allclose(moved, expected, rtol=1e-9)
@@ -58,8 +60,8 @@ def test_anchor_pullback_shortens_steps(alpha: float, beta: float) -> None:
 def test_all_reduce_is_hidden_by_local_steps() -> None:
     def seconds(kind: str) -> float:
         def work(fabric: Fabric) -> float:
-            more: dict[str, Any] = {"compute": 0.01, "settings": {"every": 4}}
-            rows = run_rank(fabric, kind, steps=40, **more)
+            options: dict[str, Any] = {"compute": 0.01, "settings": {"every": 4}}
+            rows = run_rank(fabric, kind, steps=40, **options)
             return float(rows.column("duration").sum())
 
         return max(World(4, AdversarialNetwork(latency=0.035)).run(work))

@@ -34,10 +34,10 @@ def run(
         return run_rank(fabric, kind, **options)
 
     records = World(size, network).run(work)
-    servers = [w for w in records if w.serves]
-    parts = zip(*(w.models for w in servers), strict=True)
+    servers = [record for record in records if record.serves]
+    parts = zip(*(record.models for record in servers), strict=True)
     center = [np.sum(each, axis=0) for each in parts]
-    return [w for w in records if not w.serves], center
+    return [record for record in records if not record.serves], center
 
 
 # --- SSGD
@@ -47,23 +47,23 @@ def run(
 def test_ssgd_matches_allreduce(servers: int) -> None:
     workers, _ = run(3 + servers, "ssgd", steps=9, settings={"servers": servers})
     expected = World(3).run(lambda fabric: run_rank(fabric, "allreduce", steps=9))
-    for ours, theirs in zip(workers, expected, strict=True):
+    for actual, reference in zip(workers, expected, strict=True):
         # dividing by n before or after the sum changes the rounding over nine steps
-        np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
+        np.testing.assert_allclose(actual.models, reference.models, rtol=0, atol=1e-14)
 
 
 def test_first_answered_worker_sends_during_other_replies() -> None:
     """A model takes 10 ms; a step is three serial replies plus the last gradient."""
     network = AdversarialNetwork(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
-    more: dict[str, Any] = {
+    options: dict[str, Any] = {
         "network": network,
         "compute": 0.0,
         "slope": zero_gradient,
         "steps": 6,
     }
-    workers, _ = run(4, "ssgd", **more)
-    for number, w in enumerate(workers):
-        begun = w.column("start")[2:]
+    workers, _ = run(4, "ssgd", **options)
+    for number, record in enumerate(workers):
+        begun = record.column("start")[2:]
         # the header (6 ms here) is sent concurrently with its model
         np.testing.assert_allclose(np.diff(begun), 0.04, rtol=0, atol=1e-3)
         later = begun - workers[0].column("start")[2:]
@@ -95,9 +95,9 @@ def test_lockstep_staleness_is_n_minus_one(
 ) -> None:
     """The exception is the first round, where the k-th arrival is k versions old."""
     records, _ = run(workers + 1, "asgd", steps=6)
-    for w in records:
-        assert (w.column("staleness")[1:] == workers - 1).all()
-    first = sorted(w.column("staleness")[0] for w in records)
+    for record in records:
+        assert (record.column("staleness")[1:] == workers - 1).all()
+    first = sorted(record.column("staleness")[0] for record in records)
     assert first == list(range(workers))
 
 
@@ -125,11 +125,11 @@ def test_staleness_reduces_accuracy() -> None:
 
     def left(workers: int) -> float:
         optimizer = OptimizerSpec(lr=0.9, raw_lr=True)
-        more: dict[str, Any] = {
+        options: dict[str, Any] = {
             "slope": lambda rank, step, x: 0.5 * x,
             "optimizer": optimizer,
         }
-        _, center = run(workers + 1, "asgd", steps=24 // workers, **more)
+        _, center = run(workers + 1, "asgd", steps=24 // workers, **options)
         return float(np.abs(center[24]).max())
 
     assert left(1) < left(2) < left(4) < left(8)
@@ -143,16 +143,18 @@ def test_sharded_servers_give_same_model(kind: str, servers: int) -> None:
 
     All gradient times differ, so every server sees the same arrival order.
     """
-    more: dict[str, Any] = {
+    options: dict[str, Any] = {
         "steps": 5,
         "slowdown": SlowdownSpec("heavy-tailed", factor=2.0),
     }
     # Each server's notification restarts a gradient, which changes the arrival order.
     settings = {"restart": False} if "restart" in ALGORITHMS[kind].settings else {}
-    one, _ = run(4, kind, settings=settings, **more)
-    many, _ = run(3 + servers, kind, settings=settings | {"servers": servers}, **more)
-    for ours, theirs in zip(many, one, strict=True):
-        np.testing.assert_array_equal(ours.models, theirs.models)
+    one, _ = run(4, kind, settings=settings, **options)
+    many, _ = run(
+        3 + servers, kind, settings=settings | {"servers": servers}, **options
+    )
+    for actual, reference in zip(many, one, strict=True):
+        np.testing.assert_array_equal(actual.models, reference.models)
 
 
 @pytest.mark.parametrize("kind", ["asgd", "ssgd", "odsgd"])
@@ -166,17 +168,19 @@ def test_every_gradient_is_applied_exactly_once(kind: str) -> None:
             settings: dict[str, Any] = {"servers": servers}
             if "warmup" in ALGORITHMS[kind].settings:
                 settings["warmup"] = 1
-            more: dict[str, Any] = {
+            options: dict[str, Any] = {
                 "slowdown": slow,
                 "compute": 1e-5,
                 "settings": settings,
             }
-            return run_rank(fabric, kind, steps=4, **more)
+            return run_rank(fabric, kind, steps=4, **options)
 
         network = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0)
         records = World(size, network, seed).run(work)
-        spent = np.mean([w.gradient_sum for w in records if not w.serves], axis=0)
-        center = np.sum([w.final for w in records if w.serves], axis=0)
+        spent = np.mean(
+            [record.gradient_sum for record in records if not record.serves], axis=0
+        )
+        center = np.sum([record.final for record in records if record.serves], axis=0)
         # rounding error of about twenty gradients
         np.testing.assert_allclose(
             center,
@@ -200,7 +204,7 @@ def test_straggler_blocks_only_synchronous_server() -> None:
             # the other three complete ten rounds during one of its gradients
             assert late[1:].min() >= 25
             assert np.median(records[1].column("staleness")) <= 3
-        return [len(w.gradients) for w in records]
+        return [len(record.gradients) for record in records]
 
     assert steps_done("asgd") == pytest.approx([10, 100, 100, 100], abs=2)
     assert steps_done("ssgd") == pytest.approx([10] * 4, abs=2)
@@ -210,8 +214,8 @@ def test_queueing_at_server_is_attributed_to_waiting() -> None:
     """Messages of 10 ms arrive simultaneously, so each queues behind earlier ones."""
     network = AdversarialNetwork(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
     workers, _ = run(5, "asgd", steps=4, network=network, slope=zero_gradient)
-    for w in workers:
-        assert (w.column("waiting") + w.column("transfer") > 0.019).all()
+    for record in workers:
+        assert (record.column("waiting") + record.column("transfer") > 0.019).all()
 
 
 # --- DC-ASGD
@@ -219,9 +223,9 @@ def test_queueing_at_server_is_attributed_to_waiting() -> None:
 
 def test_dcasgd_without_compensation_matches_asgd() -> None:
     plain, center = run(4, "asgd", steps=6)
-    ours, same = run(4, "dcasgd", steps=6, settings={"strength": 0.0})
+    actual, same = run(4, "dcasgd", steps=6, settings={"strength": 0.0})
     np.testing.assert_array_equal(center, same)
-    for left, right in zip(ours, plain, strict=True):
+    for left, right in zip(actual, plain, strict=True):
         np.testing.assert_array_equal(left.models, right.models)
 
 
@@ -295,9 +299,9 @@ def test_dcasgd_reduces_delay_error_on_quadratic() -> None:
 
 def test_server_traffic_is_one_model_each_way_per_gradient(world: Ranks) -> None:
     def work(fabric: Fabric) -> tuple[bool, float, float, int]:
-        w = run_rank(fabric, "asgd", steps=5, slope=quadratic_gradient)
-        out, into = w.column("bytes_out").sum(), w.column("bytes_in").sum()
-        return w.serves, float(out), float(into), len(w.rows)
+        record = run_rank(fabric, "asgd", steps=5, slope=quadratic_gradient)
+        out, into = record.column("bytes_out").sum(), record.column("bytes_in").sum()
+        return record.serves, float(out), float(into), len(record.rows)
 
     size = world.max_ranks
     for serves, out, into, rows in world.together(size, work):

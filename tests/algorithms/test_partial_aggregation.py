@@ -16,13 +16,15 @@ SLOW = SlowdownSpec("constant", ranks=(0,), factor=4.0)
 LR = 0.1
 
 
-def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[RankRecord]:
+def run(
+    kind: str, workers: int = 4, servers: int = 1, **options: Any
+) -> list[RankRecord]:
     """Run the workers (the first is a straggler) and the servers (the last ranks)."""
-    settings = {"servers": servers, **more.pop("settings", {})}
-    more = {"compute": 0.01, "slowdown": SLOW, "steps": 24, **more}
+    settings = {"servers": servers, **options.pop("settings", {})}
+    options = {"compute": 0.01, "slowdown": SLOW, "steps": 24, **options}
 
     def work(fabric: Fabric) -> RankRecord:
-        return run_rank(fabric, kind, settings=settings, **more)
+        return run_rank(fabric, kind, settings=settings, **options)
 
     return World(workers + servers, AdversarialNetwork(jitter=0.3)).run(work)
 
@@ -37,10 +39,10 @@ def model_changed(server: RankRecord) -> NDArray[np.bool_]:
 @pytest.mark.parametrize("servers", [1, 2])
 def test_zero_backups_match_ssgd(workers: int, servers: int) -> None:
     optimizer = OptimizerSpec(lr=0.2, momentum=0.9)
-    more: dict[str, Any] = {"steps": 9, "optimizer": optimizer}
-    ours = run("ssgd-backup", workers, servers, settings={"backups": 0}, **more)
-    theirs = run("ssgd", workers, servers, **more)
-    for one, other in zip(ours[:workers], theirs[:workers], strict=True):
+    options: dict[str, Any] = {"steps": 9, "optimizer": optimizer}
+    actual = run("ssgd-backup", workers, servers, settings={"backups": 0}, **options)
+    reference = run("ssgd", workers, servers, **options)
+    for one, other in zip(actual[:workers], reference[:workers], strict=True):
         # gradients are added up in the order of arrival: rounding error of nine steps
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-13)
         assert not one.column("staleness").any()
@@ -58,10 +60,10 @@ def test_backup_step_averages_first_gradients_of_distinct_workers(
         taken = [
             [
                 g
-                for x, g in zip(w.models, w.gradients, strict=False)
+                for x, g in zip(record.models, record.gradients, strict=False)
                 if (x == before).all()
             ]
-            for w in workers
+            for record in workers
         ]
         assert max(map(len, taken)) == 1
         gradients = [g for [g] in filter(None, taken)]
@@ -74,7 +76,7 @@ def test_backup_workers_wait_for_all_but_slowest() -> None:
     def taken(backups: int) -> list[int]:
         settings, budget = {"backups": backups}, BudgetSpec(seconds=1.0)
         records = run("ssgd-backup", settings=settings, budget=budget)
-        return [len(w.gradients) for w in records[:-1]]
+        return [len(record.gradients) for record in records[:-1]]
 
     assert taken(1) == pytest.approx([25, 100, 100, 100], abs=2)
     assert taken(0) == pytest.approx([25] * 4, abs=2)
@@ -85,8 +87,8 @@ def test_applied_gradients_are_never_stale(kind: str) -> None:
     settings = {} if kind == "ssgd-backup" else {"restart": False}
     *workers, server = run(kind, settings=settings)
     dropped = server.column("dropped")
-    stale = np.concatenate([w.column("staleness") for w in workers])
-    computed = sum(len(w.gradients) for w in workers)
+    stale = np.concatenate([record.column("staleness") for record in workers])
+    computed = sum(len(record.gradients) for record in workers)
     assert len(dropped) == computed
     assert 0 < dropped.sum() == (stale > 0).sum() < computed
     assert not dropped[model_changed(server)].any()

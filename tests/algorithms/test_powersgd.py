@@ -36,21 +36,25 @@ def run(world: Ranks, size: int, r: int, steps: int = 9) -> list[RankRecord]:
 
 
 def test_full_rank_matches_allreduce(world: Ranks, size: int) -> None:
-    theirs = world.together(size, lambda fabric: run_rank(fabric, "allreduce", steps=9))
-    for ours, other in zip(run(world, size, 3), theirs, strict=True):
+    reference = world.together(
+        size, lambda fabric: run_rank(fabric, "allreduce", steps=9)
+    )
+    for actual, other in zip(run(world, size, 3), reference, strict=True):
         # seven elements form a matrix with three rows; rounding error of products
-        np.testing.assert_allclose(ours.models, other.models, rtol=0, atol=1e-13)
+        np.testing.assert_allclose(actual.models, other.models, rtol=0, atol=1e-13)
 
 
 def test_model_reflects_all_gradients_except_residuals(world: Ranks, size: int) -> None:
     """x_T = x_0 - lr (sum of mean gradients - mean e_i), whatever the rank."""
     records = run(world, size, 1)
-    spent = np.mean([w.gradient_sum for w in records], axis=0)
-    lost = np.mean([w.state.arrays["lost"][: spent.size] for w in records], axis=0)
+    spent = np.mean([record.gradient_sum for record in records], axis=0)
+    lost = np.mean(
+        [record.state.arrays["lost"][: spent.size] for record in records], axis=0
+    )
     assert np.abs(lost).max() > 1e-3
-    for w in records:
-        expected = w.models[0] - 0.1 * (spent - lost)
-        np.testing.assert_allclose(w.models[-1], expected, rtol=0, atol=1e-13)
+    for record in records:
+        expected = record.models[0] - 0.1 * (spent - lost)
+        np.testing.assert_allclose(record.models[-1], expected, rtol=0, atol=1e-13)
 
 
 @pytest.mark.slow
@@ -62,10 +66,10 @@ def test_residuals_stay_small_on_non_iid_data() -> None:
 
     def lost(steps: int) -> float:
         def work(fabric: Fabric) -> float:
-            w = run_rank(
+            record = run_rank(
                 fabric, "powersgd", slope=slope, steps=steps, settings={"r": 1}
             )
-            return float(np.abs(w.state.arrays["lost"]).max())
+            return float(np.abs(record.state.arrays["lost"]).max())
 
         return max(World(4).run(work))
 
@@ -82,8 +86,10 @@ def by_layer(world: Ranks, size: int, r: int) -> list[RankRecord]:
         start = initial_model(0, sum(map(prod, SHAPES)))
         problem = ScriptedProblem(fabric.rank, start, quadratic_gradient)
         problem.shapes = SHAPES
-        more: dict[str, Any] = {"problem": problem, "steps": 5}
-        return run_rank(fabric, "powersgd", settings={"r": r, "by_layer": True}, **more)
+        options: dict[str, Any] = {"problem": problem, "steps": 5}
+        return run_rank(
+            fabric, "powersgd", settings={"r": r, "by_layer": True}, **options
+        )
 
     return world.together(size, work)
 
@@ -97,7 +103,7 @@ def test_by_layer_compresses_each_weight_separately(world: Ranks, size: int) -> 
     factors = [start[:10].reshape(5, 2), start[10:].reshape(8, 2)]
     errors = [np.zeros((size, 6, 5)), np.zeros((size, 3, 8))]
     for step in range(5):
-        gradients = np.array([w.gradients[step] for w in records])
+        gradients = np.array([record.gradients[step] for record in records])
         moved = gradients.mean(axis=0)
         for k, (part, rows, columns) in enumerate(weights):
             m = gradients[:, part].reshape(size, rows, columns) + errors[k]
@@ -107,25 +113,27 @@ def test_by_layer_compresses_each_weight_separately(world: Ranks, size: int) -> 
             errors[k] = m - p @ own.transpose(0, 2, 1)
             moved[part] = (p @ factors[k].T).reshape(-1)
         x -= 0.1 * moved
-        for w in records:
+        for record in records:
             # rounding error of products of five steps
-            np.testing.assert_allclose(w.models[step + 1], x, rtol=0, atol=1e-13)
+            np.testing.assert_allclose(record.models[step + 1], x, rtol=0, atol=1e-13)
 
 
 def test_by_layer_sends_factors_and_small_tensors(world: Ranks) -> None:
     """With r = 2: factors of 2 (6 + 5) and 2 (3 + 8), and 5 + 4 + 1 uncompressed."""
-    for w in by_layer(world, world.max_ranks, 2):
-        assert (w.column("bytes_out") == 8 * (22 + 22 + 10)).all()
-        assert (w.column("messages_out") == 2).all()
+    for record in by_layer(world, world.max_ranks, 2):
+        assert (record.column("bytes_out") == 8 * (22 + 22 + 10)).all()
+        assert (record.column("messages_out") == 2).all()
 
 
 def test_by_layer_matches_allreduce_if_factors_are_no_smaller(world: Ranks) -> None:
     records = by_layer(world, world.max_ranks, 3)
     for step in range(5):
-        mean = np.mean([w.gradients[step] for w in records], axis=0)
-        for w in records:
-            expected = w.models[step] - 0.1 * mean
-            np.testing.assert_allclose(w.models[step + 1], expected, rtol=0, atol=1e-14)
+        mean = np.mean([record.gradients[step] for record in records], axis=0)
+        for record in records:
+            expected = record.models[step] - 0.1 * mean
+            np.testing.assert_allclose(
+                record.models[step + 1], expected, rtol=0, atol=1e-14
+            )
         assert (records[0].column("messages_out") == 1).all()
 
 

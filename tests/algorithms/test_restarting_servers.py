@@ -22,9 +22,9 @@ SLOW = SlowdownSpec("constant", ranks=(0,), factor=3.5)
 for_each_algorithm = pytest.mark.parametrize("kind", ["rennala", "malenia"])
 
 
-def run(kind, ranks=5, network=None, seed=3, **more):
+def run(kind, ranks=5, network=None, seed=3, **options):
     return World(ranks, network or AdversarialNetwork(), seed).run(
-        lambda fabric: run_rank(fabric, kind, **more)
+        lambda fabric: run_rank(fabric, kind, **options)
     )
 
 
@@ -39,31 +39,31 @@ def update_times(server):
 )
 def test_gradient_times_per_update_with_equal_workers(kind, settings, expected):
     """The maximum of five times with 5 % variation is 1.06 times their mean."""
-    more = {"compute": 1.0, "variation": 0.05, "budget": BudgetSpec(seconds=50.0)}
-    times = update_times(run(kind, 6, settings=settings, **more)[-1])
+    options = {"compute": 1.0, "variation": 0.05, "budget": BudgetSpec(seconds=50.0)}
+    times = update_times(run(kind, 6, settings=settings, **options)[-1])
     assert times[-1] / len(times) == pytest.approx(expected, rel=0.05)
 
 
 @pytest.mark.parametrize(("kind", "period"), [("rennala", 2.0), ("malenia", 3.5)])
 def test_update_times_with_straggler_are_optimal(kind, period):
-    more = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=20.0)}
-    times = update_times(run(kind, **more)[-1])
+    options = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=20.0)}
+    times = update_times(run(kind, **options)[-1])
     np.testing.assert_allclose(np.diff(times[:5]), period, rtol=1e-3)
 
 
 def test_abandoned_gradient_counts_as_waiting_without_samples():
     """In each round of 3.5 s a fast worker completes three gradients."""
-    more = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=13.9)}
-    slow, *fast, server = run("malenia", **more)
+    options = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=13.9)}
+    slow, *fast, server = run("malenia", **options)
     assert "abandoned" not in slow.counts
-    for w in fast:
-        assert len(w.gradients) == w.column("samples").sum() == 13
-        assert w.counts["abandoned"] == 4
-        np.testing.assert_allclose(w.column("compute"), 1.0)
-        assert w.column("waiting").sum() == pytest.approx(4 * 0.5, rel=1e-3)
-        spans = sum(w.column(name) for name in TIME_CATEGORIES)
-        np.testing.assert_allclose(spans, w.column("duration"))
-        assert w.column("messages_in").sum() == 4  # one model per update
+    for record in fast:
+        assert len(record.gradients) == record.column("samples").sum() == 13
+        assert record.counts["abandoned"] == 4
+        np.testing.assert_allclose(record.column("compute"), 1.0)
+        assert record.column("waiting").sum() == pytest.approx(4 * 0.5, rel=1e-3)
+        spans = sum(record.column(name) for name in TIME_CATEGORIES)
+        np.testing.assert_allclose(spans, record.column("duration"))
+        assert record.column("messages_in").sum() == 4  # one model per update
     assert not server.column("dropped").any()
 
 
@@ -106,7 +106,7 @@ def test_every_update_averages_fresh_gradients(kind, servers, seed):
         steps=12,
         settings={"servers": servers},
     )
-    assert sum(w.counts.get("abandoned", 0) for w in records) > 0
+    assert sum(record.counts.get("abandoned", 0) for record in records) > 0
     for server in records[4:]:
         assert len(server.rows) == 4 * 12
         part = server.models[0] != 0
@@ -114,8 +114,8 @@ def test_every_update_averages_fresh_gradients(kind, servers, seed):
         assert updates > 1
         expected = initial_model(0)[part] * (1 - LR) ** updates
         np.testing.assert_allclose(server.final[part], expected, rtol=1e-12)
-    assert sum(w.bytes_submitted for w in records[4:]) == sum(
-        w.column("bytes_in").sum() for w in records[:4]
+    assert sum(record.bytes_submitted for record in records[4:]) == sum(
+        record.column("bytes_in").sum() for record in records[:4]
     )
 
 
@@ -124,8 +124,8 @@ def test_straggler_is_interrupted_on_every_fabric(world: Ranks):
 
     def work(fabric):
         slow = SlowdownSpec("constant", ranks=(0,), factor=1000.0)
-        more = {"compute": 0.002, "slowdown": slow, "settings": {"batch": 1}}
-        return run_rank(fabric, "rennala", steps=5 if fabric.rank else 1, **more)
+        options = {"compute": 0.002, "slowdown": slow, "settings": {"batch": 1}}
+        return run_rank(fabric, "rennala", steps=5 if fabric.rank else 1, **options)
 
     slow, _, server = world.together(3, work)
     assert slow.counts["abandoned"] >= 1
@@ -143,10 +143,10 @@ def test_rank_0_announces_stop_without_completing_gradient(monkeypatch):
         )
 
     monkeypatch.setattr("dsgd_bench.testing.harness.make_budget", stoppable)
-    more = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=100.0)}
-    slow, *others = run("rennala", **more)
+    options = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=100.0)}
+    slow, *others = run("rennala", **options)
     assert len(slow.rows) == 1
-    assert max(w.column("duration").sum() for w in others) < 17.0
+    assert max(record.column("duration").sum() for record in others) < 17.0
 
 
 def test_notifications_time_out_arrive_or_stay_unread(world: Ranks):

@@ -254,17 +254,17 @@ def test_resumed_trial_that_misses_budget_is_invalid(seconds, check, tmp_path):
 
 
 def stop_and_resume(
-    world: Ranks, size: int, kind: str, slope: Any, **more: Any
+    world: Ranks, size: int, kind: str, slope: Any, **options: Any
 ) -> tuple[list[RankRecord], list[RankRecord]]:
     """Run every rank to step 5, stop, and resume until step 9."""
 
     def first(fabric: Fabric) -> RankRecord:
         start = initial_model_for(kind, fabric.rank)
-        return run_rank(fabric, kind, slope=slope, start=start, steps=5, **more)
+        return run_rank(fabric, kind, slope=slope, start=start, steps=5, **options)
 
     def second(fabric: Fabric) -> RankRecord:
         before = earlier[fabric.rank]
-        return run_rank(fabric, kind, slope=slope, steps=9, before=before, **more)
+        return run_rank(fabric, kind, slope=slope, steps=9, before=before, **options)
 
     earlier = world.together(size, first)
     return earlier, world.together(size, second, seed=1)
@@ -283,7 +283,8 @@ def test_mean_reflects_gradients_of_both_segments(
     n = len(worker_records(later))
     first = np.mean([initial_model_for(kind, rank) for rank in range(size)], axis=0)
     spent: Any = sum(
-        w.gradient_sum for w in [*worker_records(earlier), *worker_records(later)]
+        record.gradient_sum
+        for record in [*worker_records(earlier), *worker_records(later)]
     )
     # rounding error of nine steps on models of order one
     np.testing.assert_allclose(
@@ -294,7 +295,7 @@ def test_mean_reflects_gradients_of_both_segments(
 @pytest.mark.parametrize("kind", ["osgp", "sgp"])
 def test_resume_conserves_push_sum_mass(world: Ranks, size: int, kind: str) -> None:
     _, later = stop_and_resume(world, size, kind, zero_gradient)
-    mass: Any = sum(w.state.arrays["mass"] for w in later)
+    mass: Any = sum(record.state.arrays["mass"] for record in later)
     starts = sum(initial_model(rank) for rank in range(size))
     np.testing.assert_allclose(mass[:-1], starts, rtol=0, atol=1e-14 * size)
     assert mass[-1] == pytest.approx(size, abs=1e-14 * size)
@@ -303,19 +304,19 @@ def test_resume_conserves_push_sum_mass(world: Ranks, size: int, kind: str) -> N
 def test_resume_conserves_acid_momentum(world: Ranks, size: int) -> None:
     """The sum of y starts as the sum of x, and nothing changes it."""
     _, later = stop_and_resume(world, size, "acid", zero_gradient)
-    copies = sum(w.state.arrays["copy"] for w in later)
+    copies = sum(record.state.arrays["copy"] for record in later)
     starts = sum(initial_model(rank) for rank in range(size))
     np.testing.assert_allclose(copies, starts, rtol=0, atol=1e-13)
 
 
 def test_dasgd_drains_at_stop_and_keeps_counters(world: Ranks, size: int) -> None:
     earlier, later = stop_and_resume(world, size, "dasgd", quadratic_gradient)
-    for w in earlier:
-        np.testing.assert_allclose(w.final, earlier[0].final, rtol=0, atol=1e-14)
-    for w in later:
-        np.testing.assert_allclose(w.final, later[0].final, rtol=0, atol=1e-14)
+    for record in earlier:
+        np.testing.assert_allclose(record.final, earlier[0].final, rtol=0, atol=1e-14)
+    for record in later:
+        np.testing.assert_allclose(record.final, later[0].final, rtol=0, atol=1e-14)
         # includes all gradients from before the stop
-        assert w.column("included")[0] >= 5 * size
+        assert record.column("included")[0] >= 5 * size
 
 
 @for_algorithms_with("synchronous")
@@ -369,17 +370,17 @@ def test_rejects_swapped_checkpoint_files(tmp_path: Path) -> None:
     trials = make_trial("dpsgd", 2), make_trial("allreduce", 2)
     for trial in trials:
         assert not run(trial, tmp_path / trial_id(trial), StopAt(7))
-    mine, theirs = (
+    own_path, other_path = (
         tmp_path / trial_id(each) / trial_folder.CHECKPOINT for each in trials
     )
-    first, second = mine / "rank-0000.h5", mine / "rank-0001.h5"
-    ours, others = first.read_bytes(), second.read_bytes()
-    first.write_bytes(others)
-    second.write_bytes(ours)
+    first, second = own_path / "rank-0000.h5", own_path / "rank-0001.h5"
+    own_bytes, other_bytes = first.read_bytes(), second.read_bytes()
+    first.write_bytes(other_bytes)
+    second.write_bytes(own_bytes)
     with pytest.raises(TraceError, match=r"belongs to rank [01] of trial"):
         run(trials[0], tmp_path / trial_id(trials[0]))
-    first.write_bytes((theirs / "rank-0000.h5").read_bytes())
-    second.write_bytes(others)
+    first.write_bytes((other_path / "rank-0000.h5").read_bytes())
+    second.write_bytes(other_bytes)
     with pytest.raises(
         TraceError, match=f"belongs to rank 0 of trial {trial_id(trials[1])}"
     ):

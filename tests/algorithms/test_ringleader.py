@@ -15,11 +15,11 @@ from dsgd_bench.testing.harness import RankRecord, run_rank
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=5.0)
 
 
-def run(kind: str, workers: int, **more: Any) -> list[RankRecord]:
+def run(kind: str, workers: int, **options: Any) -> list[RankRecord]:
     """Run the workers (the first is a straggler) and the server (the last rank)."""
 
     def work(fabric: Fabric) -> RankRecord:
-        return run_rank(fabric, kind, compute=0.01, slowdown=SLOW, **more)
+        return run_rank(fabric, kind, compute=0.01, slowdown=SLOW, **options)
 
     return World(workers + 1, AdversarialNetwork(jitter=0.3)).run(work)
 
@@ -34,9 +34,12 @@ def worker_contributions(n: int, mark: Callable[[int, Array], float]) -> Array:
     def slope(rank: int, step: int, x: Array) -> Array:
         return np.array([-1.0, *mark(step, x) * (np.arange(n) == rank)])
 
-    more: dict[str, Any] = {"optimizer": OptimizerSpec(lr=n), "start": np.zeros(n + 1)}
-    more |= {"budget": BudgetSpec(seconds=1.0), "variation": 0.5}
-    server = run("ringleader", n, slope=slope, **more)[-1]
+    options: dict[str, Any] = {
+        "optimizer": OptimizerSpec(lr=n),
+        "start": np.zeros(n + 1),
+    }
+    options |= {"budget": BudgetSpec(seconds=1.0), "variation": 0.5}
+    server = run("ringleader", n, slope=slope, **options)[-1]
     steps = -np.diff(server.models, axis=0)
     moved = steps[steps[:, 0] != 0]
     np.testing.assert_allclose(moved[:, 0], -1, rtol=0, atol=1e-12)

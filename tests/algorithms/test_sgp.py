@@ -79,13 +79,13 @@ def run(
     kind: str,
     *,
     slope: GradientFunction = zero_gradient,
-    **more: Any,
+    **options: Any,
 ) -> list[RankRecord]:
     """Run all ranks from different initial models."""
 
     def work(fabric: Fabric) -> RankRecord:
         start = initial_model(fabric.rank)
-        return run_rank(fabric, kind, **{"start": start, "slope": slope, **more})
+        return run_rank(fabric, kind, **{"start": start, "slope": slope, **options})
 
     return world.together(size, work)
 
@@ -218,8 +218,8 @@ def test_exponential_graph_averages_exactly_in_one_cycle(
 ) -> None:
     def work(fabric: Fabric) -> RankRecord:
         start, settings = initial_model(fabric.rank), {"graph": graph}
-        more: dict[str, Any] = {"start": start, "steps": steps, "settings": settings}
-        return run_rank(fabric, "sgp", slope=zero_gradient, **more)
+        options: dict[str, Any] = {"start": start, "steps": steps, "settings": settings}
+        return run_rank(fabric, "sgp", slope=zero_gradient, **options)
 
     final = final_models(World(size).run(work))
     # rounding error of three halvings or two thirds
@@ -269,10 +269,10 @@ def test_symmetric_matrix_matches_adapt_then_combine(
     atc = run(
         world, size, "dpsgd-atc", slope=quadratic_gradient, steps=7, settings=settings
     )
-    for rank, walked in enumerate(ranks):
+    for rank, record in enumerate(ranks):
         # the same sums in a different order: rounding error of seven steps
         for models in (expected[:, rank], atc[rank].models):
-            np.testing.assert_allclose(walked.models, models, rtol=0, atol=1e-13)
+            np.testing.assert_allclose(record.models, models, rtol=0, atol=1e-13)
 
 
 def test_sgp_follows_matrix_recursion_on_irregular_digraph(
@@ -284,8 +284,8 @@ def test_sgp_follows_matrix_recursion_on_irregular_digraph(
         world, size, "sgp", slope=quadratic_gradient, steps=7, settings=settings
     )
     expected = adapt_then_combine(size, 7, graphs.make(name, size).shares)
-    for rank, walked in enumerate(ranks):
-        np.testing.assert_allclose(walked.models, expected[:, rank], rtol=0, atol=1e-13)
+    for rank, record in enumerate(ranks):
+        np.testing.assert_allclose(record.models, expected[:, rank], rtol=0, atol=1e-13)
 
 
 @for_each_algorithm
@@ -303,12 +303,12 @@ def test_converges_on_quadratics_over_irregular_digraph(
     optimum = np.mean([np.cos(np.arange(7) + rank) for rank in range(size)], axis=0)
 
     def missed(settings: dict[str, Any]) -> Array:
-        more: dict[str, Any] = {
+        options: dict[str, Any] = {
             "slope": quadratic_gradient,
             "steps": steps,
             "settings": settings,
         }
-        ranks = run(world, size, kind, optimizer=OptimizerSpec(lr=0.05), **more)
+        ranks = run(world, size, kind, optimizer=OptimizerSpec(lr=0.05), **options)
         return np.array([w.models[-1] for w in ranks]) - optimum
 
     # 0.975^800 = 2e-9 of the initial distance remains; if ranks are a few steps apart,
@@ -354,10 +354,10 @@ def test_hybrid_leaves_all_reduce_at_same_step_on_all_ranks(
     for k in range(steps):
         g = np.array([quadratic_gradient(rank, k, x[rank]) for rank in range(size)])
         x = x - LR * g.mean(0) if k < switch else w @ (x - LR * g)
-        for rank, walked in enumerate(ranks):
+        for rank, record in enumerate(ranks):
             # sums in a different order: rounding error of eight steps
             np.testing.assert_allclose(
-                walked.models[k + 1], x[rank], rtol=0, atol=1e-13
+                record.models[k + 1], x[rank], rtol=0, atol=1e-13
             )
 
 
@@ -379,22 +379,22 @@ def test_hybrid_changes_graph_at_same_step_on_all_ranks(
     expected = adapt_then_combine(
         size, steps, lambda k: (two if k < switch else one).shares(k)
     )
-    for rank, walked in enumerate(ranks):
-        np.testing.assert_allclose(walked.models, expected[:, rank], rtol=0, atol=1e-13)
+    for rank, record in enumerate(ranks):
+        np.testing.assert_allclose(record.models, expected[:, rank], rtol=0, atol=1e-13)
 
 
 def test_early_all_reduce_with_momentum_matches_allreduce(
     world: Ranks, size: int
 ) -> None:
     settings = {"early_all_reduce": True, "early_epochs": 1.0}
-    more: dict[str, Any] = {
+    options: dict[str, Any] = {
         "slope": quadratic_gradient,
         "start": initial_model(0),
         "budget": BudgetSpec(steps=6),
         "optimizer": OptimizerSpec(lr=LR, momentum=0.9),
     }
-    early = run(world, size, "sgp", settings=settings, **more)
-    reference = run(world, size, "allreduce", **more)
+    early = run(world, size, "sgp", settings=settings, **options)
+    reference = run(world, size, "allreduce", **options)
     for w, expected in zip(early, reference, strict=True):
         np.testing.assert_array_equal(w.models, expected.models)
 
@@ -410,13 +410,13 @@ def test_osgp_with_tau_0_is_sgp_bit_for_bit(
     for settings in world.select_cases(
         [*all_settings("sgp", size), irregular_settings(folder, size)]
     ):
-        more: dict[str, Any] = {
+        options: dict[str, Any] = {
             "slope": quadratic_gradient,
             "steps": 7,
             "optimizer": optimizer,
         }
-        sgp = run(world, size, "sgp", settings=settings, **more)
-        osgp = run(world, size, "osgp", settings=settings | {"tau": 0}, **more)
+        sgp = run(world, size, "sgp", settings=settings, **options)
+        osgp = run(world, size, "osgp", settings=settings | {"tau": 0}, **options)
         for one, other in zip(sgp, osgp, strict=True):
             np.testing.assert_array_equal(one.models, other.models)
             np.testing.assert_array_equal(one.final, other.final)
@@ -441,13 +441,13 @@ def test_osgp_adds_the_previous_messages_and_then_splits(
 ) -> None:
     """With tau = 1 the recursion holds whichever worker is ahead."""
     slow = SlowdownSpec("transient", factor=3.0, probability=0.4)
-    more = {
+    options = {
         "slope": quadratic_gradient,
         "steps": 8,
         "slowdown": slow,
         "settings": {"graph": graph},
     }
-    walked = run(world, size, "osgp", **more)
+    record = run(world, size, "osgp", **options)
     topology = graphs.make(graph, size)
     z = initial_models(size)
     kept = np.column_stack([z, np.ones(size)])  # numerators, then weights
@@ -460,7 +460,7 @@ def test_osgp_adds_the_previous_messages_and_then_splits(
         z = whole[:, :-1] / whole[:, -1:]
         kept = np.diag(topology.shares(k))[:, None] * whole
         in_flight = topology.shares(k) @ whole - kept
-        models = [w.models[k + 1] for w in walked]
+        models = [w.models[k + 1] for w in record]
         np.testing.assert_allclose(models, z, rtol=0, atol=1e-13)
 
 
@@ -508,20 +508,20 @@ def run_minimal_rank(
     fabric: VirtualFabric, seed: int, slope: GradientFunction, start: Array
 ) -> tuple[list[Array], Array, Any, list[float]]:
     """Run one rank of OSGP; tau, graph and step count depend on the schedule's seed."""
-    hasty, z = MinimalWorker(fabric, slope), start.copy()
+    worker, z = MinimalWorker(fabric, slope), start.copy()
     tau = 1 + seed // 5 % 3
     steps = 4 + (seed // 15 + fabric.rank) % 3  # step counts differ by rank
     settings = {"graph": GRAPHS[seed // 7 % 3], "tau": tau}
     settings["split_first"] = seed // 11 % 2 == 1
     models, stale = [], []
     fabric.ledger.open()
-    walking = ALGORITHMS["osgp"].steps(z, hasty, **settings)
+    generator = ALGORITHMS["osgp"].steps(z, worker, **settings)
     for _ in range(steps + 1):
-        models.append(next(walking).copy())
+        models.append(next(generator).copy())
         stale.append(fabric.ledger.staleness - tau)
         fabric.ledger.close_step(loss=0.0, samples=1)
-    walking.close()
-    return models, z, hasty.spent, [*stale, fabric.ledger.weight]
+    generator.close()
+    return models, z, worker.spent, [*stale, fabric.ledger.weight]
 
 
 def run_on_schedules(work: Callable[..., Any], seeds: Iterable[int]) -> Any:
@@ -580,11 +580,11 @@ def test_held_and_in_flight_weights_always_sum_to_worker_count(
     split, add = OverlappedPushSum._split, OverlappedPushSum._add
 
     def splitting(push: OverlappedPushSum, phase: Any) -> Any:
-        parcels = split(push, phase)
-        for packet, _ in parcels:
+        shares = split(push, phase)
+        for packet, _ in shares:
             flight["w"] += packet[-1]
             flight["x"] = flight["x"] + packet[:-1]
-        return parcels
+        return shares
 
     def adding(push: OverlappedPushSum, packet: Array) -> None:
         add(push, packet)
@@ -596,16 +596,18 @@ def test_held_and_in_flight_weights_always_sum_to_worker_count(
     sums = []
 
     def work(fabric: VirtualFabric) -> None:
-        hasty, z = MinimalWorker(fabric, zero_gradient), initial_model(fabric.rank)
-        walking: Any = ALGORITHMS["osgp"].steps(z, hasty, graph="exponential", tau=tau)
+        worker, z = MinimalWorker(fabric, zero_gradient), initial_model(fabric.rank)
+        generator: Any = ALGORITHMS["osgp"].steps(
+            z, worker, graph="exponential", tau=tau
+        )
         for _ in range(12):
-            next(walking)
-            push = walking.gi_frame.f_locals["push"]
+            next(generator)
+            push = generator.gi_frame.f_locals["push"]
             held[fabric.rank] = push._sum.packet
             if len(held) == size:
                 total: Any = sum(held.values())
                 sums.append([total[-1] + flight["w"], total[:-1] + flight["x"]])
-        walking.close()
+        generator.close()
 
     World(size, ADVERSARIAL_NETWORK, seed=tau).run(work)
     assert len(sums) > 20
@@ -627,9 +629,9 @@ def test_osgp_reaches_initial_mean_under_delays_unless_biased(
     network: dict[str, Any] = {"latency": 2e-3, "jitter": 4.0, "pieces": 2}
     settings: dict[str, Any] = {"graph": "exponential", "tau": tau}
 
-    def run(**more: Any) -> list[RankRecord]:
+    def run(**options: Any) -> list[RankRecord]:
         def work(fabric: Fabric) -> RankRecord:
-            start, given = initial_model(fabric.rank), settings | more
+            start, given = initial_model(fabric.rank), settings | options
             return run_rank(
                 fabric,
                 "osgp",
@@ -643,10 +645,10 @@ def test_osgp_reaches_initial_mean_under_delays_unless_biased(
         return world.together(size, work, **network)
 
     mean = initial_models(size).mean(0)
-    walked = run()
+    record = run()
     # each of fifty exchanges leaves at most about 4/5 of the distance
-    np.testing.assert_allclose(final_models(walked), [mean] * size, rtol=0, atol=1e-4)
-    for w in walked:
+    np.testing.assert_allclose(final_models(record), [mean] * size, rtol=0, atol=1e-4)
+    for w in record:
         assert not (w.column("staleness") > tau).any()
     if size > 1 and world.kind == "virtual":
         # adding first with tau = 1 keeps every weight at 1 on a regular graph
@@ -677,12 +679,12 @@ def test_osgp_overlaps_message_only_if_tau_is_positive() -> None:
 
     def durations(tau: int) -> Array:
         def work(fabric: VirtualFabric) -> RankRecord:
-            more: dict[str, Any] = {
+            options: dict[str, Any] = {
                 "steps": 6,
                 "compute": 0.01,
                 "settings": {"tau": tau},
             }
-            return run_rank(fabric, "osgp", **more)
+            return run_rank(fabric, "osgp", **options)
 
         return np.array([w.column("duration")[2:] for w in World(4, network).run(work)])
 
@@ -700,10 +702,10 @@ def test_osgp_sends_after_messages_from_tau_steps_ago_arrive(
     transfer, take = OverlappedPushSum._transfer, OverlappedPushSum._take
 
     def transferring(
-        push: OverlappedPushSum, parcels: Any, step: int, *more: Any
+        push: OverlappedPushSum, shares: Any, step: int, *options: Any
     ) -> None:
         left[push._fabric.rank, step] = push._fabric.now()
-        transfer(push, parcels, step, *more)
+        transfer(push, shares, step, *options)
 
     def taking(push: OverlappedPushSum, *source: Any) -> bool:
         result = take(push, *source)
@@ -729,8 +731,8 @@ def test_osgp_absorbs_jitter_but_not_permanent_straggler() -> None:
 
     def work(fabric: VirtualFabric) -> RankRecord:
         slow = SlowdownSpec("constant", ranks=(0,), factor=4.0)
-        more: dict[str, Any] = {"steps": 20, "compute": 0.01, "slowdown": slow}
-        return run_rank(fabric, "osgp", settings={"tau": 2}, **more)
+        options: dict[str, Any] = {"steps": 20, "compute": 0.01, "slowdown": slow}
+        return run_rank(fabric, "osgp", settings={"tau": 2}, **options)
 
     slow, *others = World(4).run(work)
     for w in others:

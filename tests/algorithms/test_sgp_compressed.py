@@ -92,9 +92,9 @@ def test_sender_and_receiver_keep_same_estimate(
 
 @for_each_graph
 def test_uncompressed_matches_sgp(world: Ranks, size: int, graph: str) -> None:
-    ours = run(world, size, codec="none", graph=graph)
-    theirs = run(world, size, "sgp", graph=graph)
-    for one, other in zip(ours, theirs, strict=True):
+    actual = run(world, size, codec="none", graph=graph)
+    reference = run(world, size, "sgp", graph=graph)
+    for one, other in zip(actual, reference, strict=True):
         # rounding error from summing differences instead of numerators
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
@@ -102,7 +102,7 @@ def test_uncompressed_matches_sgp(world: Ranks, size: int, graph: str) -> None:
 def final_models(codec: str, graph: str, slope: GradientFunction, steps: int) -> Array:
     """Return five workers' models after `steps` steps from different initial models."""
     settings = {"codec": codec, "density": SHARE, "graph": graph}
-    more: dict[str, Any] = {"compute": 0.0, "optimizer": OptimizerSpec(lr=0.05)}
+    options: dict[str, Any] = {"compute": 0.0, "optimizer": OptimizerSpec(lr=0.05)}
 
     def work(fabric: Fabric) -> RankRecord:
         start = initial_model(fabric.rank)
@@ -113,7 +113,7 @@ def final_models(codec: str, graph: str, slope: GradientFunction, steps: int) ->
             steps=steps,
             start=start,
             settings=settings,
-            **more,
+            **options,
         )
 
     return np.array([each.final for each in World(5).run(work)])

@@ -117,7 +117,9 @@ def test_asynchronous_algorithms_conserve_mean_on_every_network(
 ) -> None:
     result = walks(4, kind, seed, **NETWORKS[name])
     start = np.mean([initial_model_for(kind, rank) for rank in range(4)], axis=0)
-    moved = -0.1 * np.mean([w.gradient_sum for w in worker_records(result)], axis=0)
+    moved = -0.1 * np.mean(
+        [record.gradient_sum for record in worker_records(result)], axis=0
+    )
     np.testing.assert_allclose(
         final_global_model(result), start + moved, rtol=0, atol=1e-12
     )
@@ -128,14 +130,14 @@ def test_asynchronous_algorithms_conserve_mean_on_every_network(
 def test_every_algorithm_terminates_on_every_network(kind: str) -> None:
     for options in NETWORKS.values():
         for size in (2, 3):
-            for w in walks(size, kind, **options):
-                assert np.isfinite(w.final).all()
+            for record in walks(size, kind, **options):
+                assert np.isfinite(record.final).all()
 
 
 @pytest.mark.parametrize("kind", ["adpsgd", "adpsgd-waitfree", "dasgd", "asgd"])
 def test_seed_determines_the_run(kind: str) -> None:
     one, same, *others = (
-        repr([(w.final.tolist(), w.rows) for w in walks(8, kind, seed)])
+        repr([(record.final.tolist(), record.rows) for record in walks(8, kind, seed)])
         # some algorithms are insensitive to the order of simultaneous events
         for seed in (1, 1, 2, 3, 4)
     )

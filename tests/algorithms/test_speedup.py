@@ -124,10 +124,10 @@ def test_excess_loss_is_independent_of_worker_count(
     allreduce: dict[Any, Trace],
 ) -> None:
     for gradients in GRADIENTS:
-        one, *more = (
+        one, *options = (
             summarize(allreduce[n, gradients]).quality.excess for n in (1, 4, 16)
         )
-        assert more == pytest.approx([one, one], rel=0.05)
+        assert options == pytest.approx([one, one], rel=0.05)
 
 
 @pytest.mark.slow
@@ -154,8 +154,8 @@ def test_average_model_on_quadratic_is_independent_of_graph(
 ) -> None:
     # With equal gradient times all workers are at the same step at most grid times.
     equal = ComputeSpec("emulated", 0.3)
-    asked = replace(make_trial(kind, 16, 1024, graph=graph), compute=equal)
-    (trace,) = simulate(tmp_path, asked)
+    spec = replace(make_trial(kind, 16, 1024, graph=graph), compute=equal)
+    (trace,) = simulate(tmp_path, spec)
     steps, other = trace["copy_steps"].astype(int), allreduce[16, 1024]
     in_step = np.ptp(steps, axis=0) == 0
     assert in_step.sum() > 32

@@ -14,12 +14,14 @@ COMPUTE = 0.01
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=5.0)
 
 
-def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[RankRecord]:
+def run(
+    kind: str, workers: int = 4, servers: int = 1, **options: Any
+) -> list[RankRecord]:
     """Run the workers and the servers (the last ranks); return the workers' results."""
-    settings = {"servers": servers, **more.pop("settings", {})}
+    settings = {"servers": servers, **options.pop("settings", {})}
 
     def work(fabric: Fabric) -> RankRecord:
-        return run_rank(fabric, kind, settings=settings, compute=COMPUTE, **more)
+        return run_rank(fabric, kind, settings=settings, compute=COMPUTE, **options)
 
     return World(workers + servers, AdversarialNetwork(jitter=0.3)).run(work)[:workers]
 
@@ -27,10 +29,10 @@ def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Rank
 @pytest.mark.parametrize("workers", [1, 2, 3, 4, 5, 8])
 @pytest.mark.parametrize("servers", [1, 2])
 def test_zero_slack_matches_ssgd(workers: int, servers: int) -> None:
-    more: dict[str, Any] = {"steps": 9, "slowdown": SLOW}
-    ours = run("ssp", workers, servers, settings={"slack": 0}, **more)
-    theirs = run("ssgd", workers, servers, **more)
-    for one, other in zip(ours, theirs, strict=True):
+    options: dict[str, Any] = {"steps": 9, "slowdown": SLOW}
+    actual = run("ssp", workers, servers, settings={"slack": 0}, **options)
+    reference = run("ssgd", workers, servers, **options)
+    for one, other in zip(actual, reference, strict=True):
         # gradients are applied sequentially: rounding error of nine steps
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-13)
 
@@ -40,8 +42,8 @@ def test_lead_never_exceeds_slack(slack: int) -> None:
     """Before a worker starts step k, every other one has computed k - s gradients."""
     budget = BudgetSpec(seconds=1.0)
     workers = run("ssp", settings={"slack": slack}, slowdown=SLOW, budget=budget)
-    begun = [w.column("start") for w in workers]
-    taken = [w.column("start") + w.column("compute") for w in workers]
+    begun = [record.column("start") for record in workers]
+    taken = [record.column("start") + record.column("compute") for record in workers]
     ahead = 0
     for starts in begun:
         for k, start in enumerate(starts):
@@ -51,9 +53,11 @@ def test_lead_never_exceeds_slack(slack: int) -> None:
 
 
 def test_unlimited_slack_matches_asgd() -> None:
-    more: dict[str, Any] = {"steps": 20, "slowdown": SLOW}
+    options: dict[str, Any] = {"steps": 20, "slowdown": SLOW}
     for one, other in zip(
-        run("ssp", settings={"slack": 10**9}, **more), run("asgd", **more), strict=True
+        run("ssp", settings={"slack": 10**9}, **options),
+        run("asgd", **options),
+        strict=True,
     ):
         np.testing.assert_array_equal(one.models, other.models)
 
@@ -62,7 +66,7 @@ def test_absorbs_transient_but_not_permanent_delays() -> None:
     def steps(slack: int, slowdown: SlowdownSpec) -> int:
         settings, budget = {"slack": slack}, BudgetSpec(seconds=2.0)
         records = run("ssp", settings=settings, slowdown=slowdown, budget=budget)
-        return sum(len(w.gradients) for w in records)
+        return sum(len(record.gradients) for record in records)
 
     at_times = SlowdownSpec("transient", factor=5.0, probability=0.1)
     assert steps(5, at_times) > 1.3 * steps(0, at_times)

@@ -44,13 +44,13 @@ def test_lockstep_follows_dpsgd_recursion(size: int, graph: str) -> None:
         x = w @ x - LR * np.array(
             [quadratic_gradient(rank, k, x[rank]) for rank in range(size)]
         )
-        for rank, walked in enumerate(records):
+        for rank, record in enumerate(records):
             # sums in a different order: rounding error of six steps
             np.testing.assert_allclose(
-                walked.models[k + 1], x[rank], rtol=0, atol=1e-14
+                record.models[k + 1], x[rank], rtol=0, atol=1e-14
             )
-    for walked in records:
-        np.testing.assert_array_equal(walked.final, walked.models[-1])
+    for record in records:
+        np.testing.assert_array_equal(record.final, record.models[-1])
 
 
 def test_sends_model_after_gradient_by_default():
@@ -66,7 +66,7 @@ def test_sends_model_after_gradient_by_default():
     for k in range(6):
         g = np.array([quadratic_gradient(rank, k, x[rank]) for rank in range(5)])
         x, arrived = own @ x + (w - own) @ arrived - LR * g, x
-        models = [walked.models[k + 1] for walked in records]
+        models = [record.models[k + 1] for record in records]
         np.testing.assert_allclose(models, x, rtol=0, atol=1e-14)
 
 
@@ -114,25 +114,25 @@ def test_averages_only_once_per_period() -> None:
     for k in range(7):
         g = np.array([quadratic_gradient(rank, k, x[rank]) for rank in range(4)])
         x = (w @ x if k in (2, 5) else x) - LR * g
-        for rank, walked in enumerate(records):
+        for rank, record in enumerate(records):
             np.testing.assert_allclose(
-                walked.models[k + 1], x[rank], rtol=0, atol=1e-14
+                record.models[k + 1], x[rank], rtol=0, atol=1e-14
             )
-    for walked in records:
+    for record in records:
         # a model is sent in every step; ages are recorded only in steps that average
-        np.testing.assert_array_equal(walked.column("messages_out"), 2.0)
-        noted = np.isfinite(walked.column("staleness"))
+        np.testing.assert_array_equal(record.column("messages_out"), 2.0)
+        noted = np.isfinite(record.column("staleness"))
         assert noted.tolist() == [k in (2, 5) for k in range(7)]
 
 
 def test_worker_without_neighbors_runs_sgd(world: Ranks) -> None:
-    [walked] = world.together(1, lambda fabric: run_rank(fabric, "swift", steps=6))
+    [record] = world.together(1, lambda fabric: run_rank(fabric, "swift", steps=6))
     x = initial_model(0)
     for k in range(6):
         x = x - LR * quadratic_gradient(0, k, x)
         # 1 x is x; the step may round in a different order
-        np.testing.assert_allclose(walked.models[k + 1], x, rtol=0, atol=1e-15)
-    assert np.isnan(walked.column("staleness")).all()
+        np.testing.assert_allclose(record.models[k + 1], x, rtol=0, atol=1e-15)
+    assert np.isnan(record.column("staleness")).all()
 
 
 # --- ages
@@ -149,16 +149,16 @@ def test_staleness_is_age_of_averaged_models() -> None:
         settings = {"send_first": True}
         return run_rank(fabric, "swift", steps=13, compute=2e-3, settings=settings)
 
-    for walked in World(2, AdversarialNetwork(latency=3e-3)).run(work):
+    for record in World(2, AdversarialNetwork(latency=3e-3)).run(work):
         # in lockstep, models are sent in steps 0, 5 and 10, and arrive 9 ms later
-        age = walked.column("age")
+        age = record.column("age")
         assert age[0] == 0.0  # the initial model
         stamps = np.arange(13) - age
         assert (np.diff(stamps) >= 0).all()
         assert set(stamps) <= {0.0, 5.0, 10.0}
         assert age.max() >= 4.0
-        np.testing.assert_array_equal(walked.column("staleness"), age)
-        assert walked.counts["unpublished"] > 0
+        np.testing.assert_array_equal(record.column("staleness"), age)
+        assert record.counts["unpublished"] > 0
 
 
 def test_straggler_blocks_no_worker_and_its_models_are_stale(world: Ranks) -> None:
@@ -170,10 +170,10 @@ def test_straggler_blocks_no_worker_and_its_models_are_stale(world: Ranks) -> No
         return run_rank(fabric, "swift", steps=steps, slowdown=slow)
 
     slow, *others = world.together(size, work)
-    for walked in others:
-        assert walked.column("waiting").sum() == 0.0
+    for record in others:
+        assert record.column("waiting").sum() == 0.0
         if world.kind == "virtual":
-            np.testing.assert_allclose(walked.column("duration"), 3e-3, rtol=0.01)
+            np.testing.assert_allclose(record.column("duration"), 3e-3, rtol=0.01)
     if world.kind == "virtual":
         # the straggler has taken a sixth as many steps as its neighbors
         assert max(w.column("staleness").max() for w in others) >= 20
@@ -187,16 +187,16 @@ def test_received_models_are_never_torn(world: Ranks, size: int) -> None:
 
     def work(fabric: Fabric) -> RankRecord:
         start = np.full(9, float(fabric.rank))
-        more: dict[str, Any] = {
+        options: dict[str, Any] = {
             "start": start,
             "steps": 25,
             "settings": {"graph": "complete"},
         }
-        return run_rank(fabric, "swift", slope=lambda r, k, x: 1.0 + r + k, **more)
+        return run_rank(fabric, "swift", slope=lambda r, k, x: 1.0 + r + k, **options)
 
     records = world.together(size, work, jitter=3.0, pieces=2, bandwidth=1e5)
-    for walked in records:
-        models = np.array(walked.models)
+    for record in records:
+        models = np.array(record.models)
         assert (models == models[:, :1]).all()
 
 
@@ -215,8 +215,8 @@ def test_reaches_consensus_without_conserving_mean(world: Ranks, size: int) -> N
     def work(fabric: Fabric) -> Array:
         start = initial_model(fabric.rank)
         slow = SlowdownSpec("transient", factor=3.0, probability=0.5)
-        more: dict[str, Any] = {"start": start, "steps": 120, "slowdown": slow}
-        return run_rank(fabric, "swift", slope=lambda *_: 0.0, **more).final
+        options: dict[str, Any] = {"start": start, "steps": 120, "slowdown": slow}
+        return run_rank(fabric, "swift", slope=lambda *_: 0.0, **options).final
 
     final = np.array(world.together(size, work))
     starts = np.array([initial_model(rank) for rank in range(size)])

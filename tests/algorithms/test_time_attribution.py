@@ -64,10 +64,10 @@ def run_and_attribute(
     left in `other`, in seconds.
     """
     settings = {"warmup": 2} if kind == "odsgd" else ALGORITHMS[kind].checked_with
-    walked = run_rank(fabric, kind, steps=6, settings=settings)
+    record = run_rank(fabric, kind, steps=6, settings=settings)
     ledger = fabric.ledger
-    spent = sum(walked.column(name) for name in TIME_CATEGORIES)
-    other = walked.column("duration") - spent
+    spent = sum(record.column(name) for name in TIME_CATEGORIES)
+    other = record.column("duration") - spent
     seconds = ledger.training.update + ledger.overlapped.update
     return calls[fabric.rank], seconds, -other.min(), other.max()
 
@@ -81,9 +81,9 @@ def test_update_time_is_attributed_once(
     monkeypatch.setattr(harness, "TrialWorker", slow_workers(calls))
     result = world.together(size, lambda fabric: run_and_attribute(fabric, kind, calls))
     assert any(count for count, *_ in result)
-    for count, seconds, overbooked, other in result:
+    for count, seconds, overcounted, other in result:
         assert seconds >= count * ARITHMETIC * (1 - 1e-9)
-        assert overbooked <= 1e-9
+        assert overcounted <= 1e-9
         if world.kind == "virtual":  # nothing else takes virtual time
             assert other < ARITHMETIC / 2, "an update is left in the rest of a step"
 

@@ -57,11 +57,11 @@ def simulate(trial, folder, *, live=True):
     """Return the trace and all yields; without `live`, ranks take snapshots."""
     problem = problems.make(trial.problem, trial.seed)
     seconds = simulation.all_reduce_seconds(trial, problem)
-    witness = RecordingEvaluation(trial, problem, seconds)
-    together = SharedState(problem, live=witness if live else None)
-    run = TrialRun(trial, folder, "target", "none", {}, resumes=False, shared=together)
+    recorder = RecordingEvaluation(trial, problem, seconds)
+    shared = SharedState(problem, live=recorder if live else None)
+    run = TrialRun(trial, folder, "target", "none", {}, resumes=False, shared=shared)
     simulation.build_world(trial, problem).run(run)
-    return reader.open_trace(trace.write_trace(folder, together.shards)), witness.yields
+    return reader.open_trace(trace.write_trace(folder, shared.shards)), recorder.yields
 
 
 def brute_force(traced, yields):
@@ -186,9 +186,9 @@ def test_worker_sample_represents_stragglers(slow, tmp_path):
         measure={"target": {"loss": 1.0}, "sample": 1024},
     )
     sampled = simulate(trial, tmp_path)[0].time_to_target
-    everyone = simulate(trial, tmp_path, live=False)[0].time_to_target
-    assert sampled.rule == everyone.rule == "median-worker"
-    assert sampled.seconds == pytest.approx(everyone.seconds, rel=0.1)
+    all_workers = simulate(trial, tmp_path, live=False)[0].time_to_target
+    assert sampled.rule == all_workers.rule == "median-worker"
+    assert sampled.seconds == pytest.approx(all_workers.seconds, rel=0.1)
 
 
 def test_final_all_reduce_costs_same_as_in_allreduce_sgd(tmp_path):

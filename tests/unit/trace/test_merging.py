@@ -38,12 +38,12 @@ def test_non_utf8_provenance_is_replaced(tmp_path, in_memory):
         problem=ProblemSpec("quadratic"),
         budget=BudgetSpec(steps=2),
     )
-    together = SharedState(make(trial.problem, trial.seed)) if in_memory else None
+    shared = SharedState(make(trial.problem, trial.seed)) if in_memory else None
     World(2).run(
-        TrialRun(trial, tmp_path, "toy", "auto", NON_UTF8_PROVENANCE, shared=together)
+        TrialRun(trial, tmp_path, "toy", "auto", NON_UTF8_PROVENANCE, shared=shared)
     )
-    if together is not None:
-        trace.write_trace(tmp_path, together.shards)
+    if shared is not None:
+        trace.write_trace(tmp_path, shared.shards)
     result = reader.open_trace(tmp_path / "trace.h5")
     assert result.provenance["environment"] == {"LD_LIBRARY_PATH": "/caf?"}
 
@@ -93,9 +93,9 @@ def test_crashed_run_keeps_flushed_rows(finished_trial):
 
 def test_rejects_swapped_shards(finished_trial):
     first, second = (trial_folder.shard_path(finished_trial, rank) for rank in (0, 1))
-    mine, theirs = first.read_bytes(), second.read_bytes()
-    first.write_bytes(theirs)
-    second.write_bytes(mine)
+    first_bytes, second_bytes = first.read_bytes(), second.read_bytes()
+    first.write_bytes(second_bytes)
+    second.write_bytes(first_bytes)
     with pytest.raises(TraceError, match="it belongs to rank 1"):
         trace.Shard.read(first)
     with pytest.raises(TraceError, match="no readable shard"):

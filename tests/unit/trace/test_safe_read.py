@@ -34,10 +34,12 @@ def trial_with_shards(tmp_path_factory):
 
 
 def flip_bits(content, number):
-    chance = random.Random(number)
+    generator = random.Random(number)
     changed = bytearray(content)
-    for _ in range(chance.choice((1, 5, 30))):
-        changed[chance.randrange(min(len(changed), 8192))] ^= 1 << chance.randrange(8)
+    for _ in range(generator.choice((1, 5, 30))):
+        changed[generator.randrange(min(len(changed), 8192))] ^= (
+            1 << generator.randrange(8)
+        )
     return bytes(changed)
 
 

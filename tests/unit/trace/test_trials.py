@@ -129,7 +129,7 @@ def test_rejects_linked_folder_with_reserved_names_but_no_job(
 
 
 def test_clear_removes_only_run_files(tmp_path: Path) -> None:
-    ours = (
+    run_files = (
         ERROR,
         STOPPED,
         LOG,
@@ -150,7 +150,7 @@ def test_clear_removes_only_run_files(tmp_path: Path) -> None:
         "log.txt.old",
         "ready",
     )
-    make_folder(tmp_path, *ours, *kept)
+    make_folder(tmp_path, *run_files, *kept)
     for name in (
         CHECKPOINT,
         CHECKPOINT_OLD,

@@ -19,11 +19,11 @@ def test_evaluation_gets_a_fifth_of_the_passes(epochs: int) -> None:
     problem: Any = LossCurveProblem(np.zeros(0))
     problem.samples, problem.held = 60_000, 10_000
     measure = MeasureSpec(sample=5000)
-    found = choose_limits(measure, problem, epochs * 60_000)
-    assert (found.sample, found.local_points, found.workers) == (5000, 2, 8)
-    evaluation, training = found.points * 15_000, 3 * epochs * 60_000
+    limits = choose_limits(measure, problem, epochs * 60_000)
+    assert (limits.sample, limits.local_points, limits.workers) == (5000, 2, 8)
+    evaluation, training = limits.points * 15_000, 3 * epochs * 60_000
     fifth = evaluation <= 0.2 * (evaluation + training) * (1 + 1e-12)
-    assert fifth or found.points == MIN_CURVE_POINTS
+    assert fifth or limits.points == MIN_CURVE_POINTS
 
 
 def test_small_closed_form_or_requested_evaluation_is_exact() -> None:

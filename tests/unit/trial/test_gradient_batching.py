@@ -41,10 +41,10 @@ def test_batched_gradients_match_single_gradients_bit_for_bit(
     models = random.standard_normal((count, problem.dimension)).astype(dtype)
     models.setflags(write=False)
     batches = random.integers(problem.samples, size=(count, batch))
-    together, alone = np.full((2, *models.shape), np.nan, dtype)
-    losses = problem.gradients(models, batches, together)
-    assert losses.tolist() == [*map(problem.gradient, models, batches, alone)]
-    assert np.array_equal(together, alone)
+    batched, single = np.full((2, *models.shape), np.nan, dtype)
+    losses = problem.gradients(models, batches, batched)
+    assert losses.tolist() == [*map(problem.gradient, models, batches, single)]
+    assert np.array_equal(batched, single)
 
 
 def test_models_are_copied_at_start_and_computed_in_few_calls(monkeypatch):
@@ -95,10 +95,10 @@ def test_batching_does_not_change_trial(kind, tmp_path, monkeypatch):
         compute=ComputeSpec("emulated", 1e-4, distribution="lognormal", variation=0.3),
         budget=BudgetSpec(steps=10),
     )
-    together = simulated(trial, tmp_path)
-    result = {name: together[name] for name in ("loss", "duration", "loss_of_mean")}
+    batched = simulated(trial, tmp_path)
+    result = {name: batched[name] for name in ("loss", "duration", "loss_of_mean")}
     monkeypatch.setattr(gradient_batching, "STACK_BYTES", 0)
     (tmp_path / "alone").mkdir()
-    alone = simulated(trial, tmp_path / "alone")
+    single = simulated(trial, tmp_path / "alone")
     for name, values in result.items():
-        np.testing.assert_array_equal(values, alone[name])
+        np.testing.assert_array_equal(values, single[name])
