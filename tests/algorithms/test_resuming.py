@@ -361,7 +361,7 @@ def test_damaged_checkpoint_error_gives_remedy(tmp_path: Path) -> None:
     place = trace.checkpoint.find(tmp_path)
     assert place is not None
     (place / "rank-0001.h5").write_bytes(b"nothing of the kind")
-    with pytest.raises(TraceError, match=r"remove .*checkpoint to run the trial from"):
+    with pytest.raises(TraceError, match=r"remove .*checkpoint to restart the trial"):
         run(trial, tmp_path)
 
 
