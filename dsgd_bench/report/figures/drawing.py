@@ -44,7 +44,7 @@ Subject = TypeVar("Subject")
 
 @dataclass(frozen=True)
 class FigureKind(Generic[Subject]):
-    """A kind of figure; each ``*_figure.py`` module defines one as ``FIGURE``.
+    """A kind of figure; each figure module defines one as ``FIGURE``.
 
     Attributes
     ----------

@@ -85,6 +85,22 @@ def build_table(studies: Sequence[StudyReport]) -> ReportTable | None:
     if not configs:
         return None
     columns = [
+        column
+        for column in _columns(configs)
+        if column.left or any(column.cell(config) != MISSING for config in configs)
+    ]
+    cells = tuple(
+        tuple(column.cell(config) for column in columns) for config in configs
+    )
+    conditions = [condition_label(config) for config in configs]
+    block_starts = tuple(
+        i for i in range(1, len(configs)) if conditions[i] != conditions[i - 1]
+    )
+    return ReportTable(tuple(columns), cells, block_starts)
+
+
+def _columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
+    return [
         ReportColumn("links and compute", "", condition_label, left=True),
         ReportColumn("algorithm", "", lambda config: config.algorithm, left=True),
         ReportColumn("lower bound", "formula", _formula, left=True),
@@ -113,19 +129,6 @@ def build_table(studies: Sequence[StudyReport]) -> ReportTable | None:
             _median_formatter(lambda run: run.traffic.nic_ratio, format_number),
         ),
     ]
-    columns = [
-        column
-        for column in columns
-        if column.left or any(column.cell(config) != MISSING for config in configs)
-    ]
-    cells = tuple(
-        tuple(column.cell(config) for column in columns) for config in configs
-    )
-    conditions = [condition_label(config) for config in configs]
-    block_starts = tuple(
-        i for i in range(1, len(configs)) if conditions[i] != conditions[i - 1]
-    )
-    return ReportTable(tuple(columns), cells, block_starts)
 
 
 def _sort_key(config: ConfigSummary) -> tuple[object, ...]:

@@ -379,31 +379,31 @@ def _weights_cell(config: ConfigSummary) -> str:
 
 _OPTIONAL_COLUMNS = (
     ReportColumn(
-        "energy", "J, to target or per epoch", _cost_formatter(lambda row: row.energy)
+        "energy", "J, to target or per epoch", _cost_formatter(lambda run: run.energy)
     ),
     ReportColumn(
         "server sent",
         "kB/grad.",
-        _kilobytes_formatter(lambda row: row.traffic.server_out),
+        _kilobytes_formatter(lambda run: run.traffic.server_out),
     ),
     ReportColumn(
         "server received",
         "kB/grad.",
-        _kilobytes_formatter(lambda row: row.traffic.server_in),
+        _kilobytes_formatter(lambda run: run.traffic.server_in),
     ),
     ReportColumn(
         "loose staleness",
         "mean/max",
         _mean_max_formatter(
-            lambda row: row.staleness.loose_mean,
-            lambda row: row.staleness.loose_max,
+            lambda run: run.staleness.loose_mean,
+            lambda run: run.staleness.loose_max,
         ),
     ),
     ReportColumn(
         "age",
         "steps",
         _mean_max_formatter(
-            lambda row: row.staleness.age_mean, lambda row: row.staleness.age_max
+            lambda run: run.staleness.age_mean, lambda run: run.staleness.age_max
         ),
     ),
     ReportColumn("push-sum weight", f"min{DASH}max", _weights_cell),
