@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Parser for the figures of merit in benchmark output."""
 
 
 def parse_foms(lines):

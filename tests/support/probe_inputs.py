@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Probe options, and message times from a known latency and bandwidth."""
 
 from pathlib import Path
 from typing import Any

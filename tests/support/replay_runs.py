@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Simulated runs with a straggler, as input for replays."""
 
 from pathlib import Path
 

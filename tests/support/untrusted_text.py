@@ -1,4 +1,4 @@
-"""Helpers shared by several test files."""
+"""Text with control characters and markup, for tests of output escaping."""
 
 import os
 import subprocess

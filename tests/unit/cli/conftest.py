@@ -1,4 +1,4 @@
-"""Shared fixtures."""
+"""Results folders for the tests of the commands."""
 
 import itertools
 
@@ -16,4 +16,12 @@ def toy_study(tmp_path_factory):
         for name in ("clock_offset_start", "clock_offset_end", "clock_error"):
             toy.arrays[name] = np.zeros(toy.trial.ranks)
         synthetic.save(toy, folder)
+    return folder
+
+
+@pytest.fixture
+def single_run(tmp_path, any_trace_is_valid):
+    """Return a results folder with one finished trial."""
+    folder = tmp_path / "toy"
+    synthetic.save(synthetic.make_trace(synthetic.make_trial("allreduce")), folder)
     return folder

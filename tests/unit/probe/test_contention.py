@@ -2,22 +2,26 @@
 
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.probe import contention, tables
-from dsgd_bench.probe.sampling import ProbeOptions
+from dsgd_bench.probe.sampling import ProbeOptions, SampleSeries
 from dsgd_bench.spec.machine_profile import Contention
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
+from tests.support.probe_inputs import RATE, SECONDS, SIZES, exact_times
 
 OPTIONS = ProbeOptions((8, 400_000), 1, 0, (), full=False, output=Path())
 
-RATE = 8e6
+LINK_BANDWIDTH = 8e6
 
 
 def probe_simulated_network(nodes: int, **keys) -> Contention:
-    spec = NetworkSpec(inter_node=LinkSpec(bandwidth=RATE), model="flows", **keys)
+    spec = NetworkSpec(
+        inter_node=LinkSpec(bandwidth=LINK_BANDWIDTH), model="flows", **keys
+    )
     world = World(nodes, create_interconnect(spec, nodes))
     size, seconds = world.run(lambda fabric: contention.time_patterns(fabric, OPTIONS))[
         0
@@ -27,7 +31,7 @@ def probe_simulated_network(nodes: int, **keys) -> Contention:
 
 def test_busiest_nic_determines_the_pattern_time():
     result = probe_simulated_network(6)
-    alone = 8 * result.size / RATE
+    alone = 8 * result.size / LINK_BANDWIDTH
     ones = "one message", "ring", "exchange", "pairs at once", "exchanges at once"
     fans = {f"fan-{way} of {k}": k for way in ("in", "out") for k in (2, 4, 5)}
     times = {name: time.measured / alone for name, time in result.patterns.items()}
@@ -66,3 +70,25 @@ def test_cpu_rate_counts_bytes_sent_and_received(left, rate, monkeypatch):
     )
     result = World(3).run(lambda fabric: contention.measure_cpu_rate(fabric, 1000, 2.0))
     assert result == pytest.approx([rate] * 3)
+
+
+@pytest.mark.parametrize(
+    ("size", "factor", "warned"),
+    [
+        (3 << 20, 1.05, False),
+        (3 << 20, 1.2, True),
+        (3 << 20, 0.8, True),
+        (96, 2, False),
+    ],
+)
+def test_warns_if_the_bandwidth_drifts_during_the_probe(size, factor, warned):
+    pair = SampleSeries(
+        SIZES, [np.full((1, 2), time) for time in exact_times()]
+    ).measured()
+    later = dict.fromkeys(
+        contention.build_patterns(2), factor * (SECONDS + 8 * size / RATE)
+    )
+    message = contention.warn_about_drift(
+        pair, contention.fit_nic_parameters(2, size, later)
+    )
+    assert ("probe again" in "".join(message)) == warned

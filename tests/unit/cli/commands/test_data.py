@@ -1,0 +1,9 @@
+"""The ``data`` command."""
+
+from dsgd_bench import cli
+from dsgd_bench.problems import catalog
+
+
+def test_empty_folder_lists_every_data_set_as_not_downloaded(tmp_path, capsys):
+    assert cli.main(["data", "list", "--folder", str(tmp_path)]) == 0
+    assert capsys.readouterr().out.count("not downloaded") == len(catalog.DATA_SETS)

@@ -1,0 +1,24 @@
+"""Choice between the short and the full output."""
+
+import argparse
+import sys
+
+import pytest
+
+from dsgd_bench.cli.output_options import OutputMode, add_output_options
+
+
+@pytest.mark.parametrize(
+    ("argv", "terminal", "expected"),
+    [
+        ([], True, OutputMode(full=False, fom=False)),
+        (["--fom"], True, OutputMode(full=False, fom=True)),
+        (["--verbose"], True, OutputMode(full=True, fom=True)),
+        ([], False, OutputMode(full=True, fom=True)),
+    ],
+)
+def test_only_a_terminal_gets_the_short_report(monkeypatch, argv, terminal, expected):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
+    parser = argparse.ArgumentParser()
+    add_output_options(parser)
+    assert OutputMode.choose(parser.parse_args(argv)) == expected
