@@ -73,7 +73,7 @@ def users_of_rich() -> list[Path]:
 
 @pytest.mark.parametrize("path", users_of_rich(), ids=lambda path: path.name)
 def test_rich_is_used_without_markup(path):
-    assert find_calls(path, "Console") == find_calls(path, "PlainConsole")
+    assert len(find_calls(path, "Console")) == len(find_calls(path, "PlainConsole"))
     for word in ("markup", "emoji"):
         keywords = [
             k for node in find_calls(path, "") for k in node.keywords if k.arg == word

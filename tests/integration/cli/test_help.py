@@ -68,7 +68,8 @@ def test_every_option_has_help_that_states_its_default(parsers):
     for parser in parsers:
         for action in parser._actions:
             assert action.help, (parser.prog, action.dest)
-            if action.option_strings and action.nargs != 0:
+            hidden = action.help == argparse.SUPPRESS  # the former name of a flag
+            if action.option_strings and action.nargs != 0 and not hidden:
                 expected = "(required)" if action.required else "(default: "
                 assert expected in action.help, (parser.prog, action.dest)
 

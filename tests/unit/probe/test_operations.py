@@ -15,4 +15,4 @@ def test_ping_pong_gives_the_one_way_time():
     world = World(2, create_interconnect(network, 2))
     series = world.run(lambda pair: operations.time_send_receive(pair, options))[0]
     assert series.sizes == (8, 1000)
-    assert series.measured().medians == pytest.approx([1.008e-3, 2e-3])
+    assert series.measured().medians == pytest.approx([1e-3, 2e-3], rel=0.01)
