@@ -4,7 +4,7 @@ import pytest
 
 from dsgd_bench.replay.recorded_run import RecordedRun
 from dsgd_bench.replay.whatif import CauseCost, ReplayResults
-from dsgd_bench.spec.network import preset
+from dsgd_bench.spec.network import get_preset
 from tests.support import synthetic
 
 
@@ -18,7 +18,7 @@ def results(tmp_path):
     epoch = recorded.epoch_seconds
     return ReplayResults(
         recorded,
-        preset("ethernet-10"),
+        get_preset("ethernet-10"),
         replayed=epoch,
         scenarios={"no slowdown": epoch / 2},
         causes=(CauseCost("network", epoch / 4),),
