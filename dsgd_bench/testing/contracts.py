@@ -65,7 +65,7 @@ def _traits(*names: str) -> frozenset[str]:
 
 LOSSY_HINT = (
     "if the method compresses or alters gradients on purpose, give settings at which "
-    "it is exact, as in Facts(checked_with={'share': 1.0}), or add the trait 'lossy'"
+    "it is exact, as in Facts(checked_with={'density': 1.0}), or add the trait 'lossy'"
 )
 
 FINAL_MODEL_HINT = (

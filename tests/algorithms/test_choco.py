@@ -18,7 +18,7 @@ from dsgd_bench.testing.harness import (
 )
 from tests.support.worlds import Ranks
 
-LR, SHARE, STEPS = 0.1, 0.3, 9
+LR, DENSITY, STEPS = 0.1, 0.3, 9
 
 for_each_codec = pytest.mark.parametrize("codec", CODECS)
 
@@ -39,7 +39,7 @@ def decoded_rows(codec: CodecName, rows: Array, turn: int) -> Array:
     """Return the rows as receivers decode them after compression."""
     out = np.empty_like(rows)
     for row, there in zip(rows, out, strict=True):
-        coder = CODECS[codec](row, SHARE)
+        coder = CODECS[codec](row, DENSITY)
         coded = allocate_encoded(coder, row)
         coder.encode(row, coded, turn)
         coder.decode(coded, there, turn)
@@ -52,7 +52,7 @@ def test_models_follow_paper_recursion(
 ) -> None:
     """Q = C(X - Xh); Xh <- Xh + Q; X <- X + gamma (W - I) Xh."""
     gamma = 0.4
-    records = run(world, size, codec=codec, density=SHARE, gamma=gamma, graph="star")
+    records = run(world, size, codec=codec, density=DENSITY, gamma=gamma, graph="star")
     weights = graphs.make("star", size).weights()
     x = np.array([w.models[0] for w in records])
     known = np.zeros_like(x)
@@ -70,7 +70,7 @@ def test_sender_and_receiver_keep_same_estimate(
     world: Ranks, size: int, codec: CodecName
 ) -> None:
     """s_i = sum_j w_ij xh_j, so sum_i x_i moves by exactly -lr sum_i g_i."""
-    records = run(world, size, codec=codec, density=SHARE)
+    records = run(world, size, codec=codec, density=DENSITY)
     known = np.array([w.state.arrays["sent"] for w in records])
     around = [w.state.arrays["sent around"] for w in records]
     expected = graphs.make("ring", size).weights() @ known

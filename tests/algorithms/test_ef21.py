@@ -15,7 +15,7 @@ from dsgd_bench.testing.harness import RankRecord, run_rank
 from tests.algorithms.test_choco import decoded_rows
 from tests.support.worlds import Ranks
 
-LR, SHARE, STEPS = 0.1, 0.3, 9
+LR, DENSITY, STEPS = 0.1, 0.3, 9
 
 
 @pytest.mark.parametrize("codec", CODECS)
@@ -28,7 +28,7 @@ def test_models_follow_paper_recursion(
     """
 
     def work(fabric: Fabric) -> RankRecord:
-        settings = {"codec": codec, "density": SHARE}
+        settings = {"codec": codec, "density": DENSITY}
         return run_rank(fabric, "ef21", steps=STEPS, settings=settings)
 
     records = world.together(size, work)

@@ -23,7 +23,7 @@ from dsgd_bench.testing.harness import (
     run_rank,
     zero_gradient,
 )
-from tests.algorithms.test_choco import SHARE, decoded_rows
+from tests.algorithms.test_choco import DENSITY, decoded_rows
 from tests.support.worlds import Ranks
 
 LR, STEPS = 0.1, 9
@@ -58,7 +58,7 @@ def test_models_follow_the_recursion(
 ) -> None:
     """Q = C(X - Xh); Xh <- Xh + Q; X <- X + gamma (P - I) Xh; w alike; Z = X / w."""
     gamma = 0.4
-    records = run(world, size, codec=codec, density=SHARE, gamma=gamma, graph=graph)
+    records = run(world, size, codec=codec, density=DENSITY, gamma=gamma, graph=graph)
     edges = graphs.make(graph, size)
     x, w = np.array([each.models[0] for each in records]), np.ones(size)
     known = np.zeros((edges.period, *x.shape))
@@ -78,7 +78,7 @@ def test_sender_and_receiver_keep_same_estimate(
     world: Ranks, size: int, codec: Codec
 ) -> None:
     """So only gradients change the sum of the numerators, and weights sum to n."""
-    records = run(world, size, codec=codec, density=SHARE, graph="star")
+    records = run(world, size, codec=codec, density=DENSITY, graph="star")
     known = np.array([each.state.arrays["sent"] for each in records])
     around = [each.state.arrays["sent around"] for each in records]
     expected = graphs.make("star", size).shares() @ known
@@ -101,7 +101,7 @@ def test_uncompressed_matches_sgp(world: Ranks, size: int, graph: str) -> None:
 
 def final_models(codec: str, graph: str, slope: GradientFunction, steps: int) -> Array:
     """Return five workers' models after `steps` steps from different initial models."""
-    settings = {"codec": codec, "density": SHARE, "graph": graph}
+    settings = {"codec": codec, "density": DENSITY, "graph": graph}
     options: dict[str, Any] = {"compute": 0.0, "optimizer": OptimizerSpec(lr=0.05)}
 
     def work(fabric: Fabric) -> RankRecord:

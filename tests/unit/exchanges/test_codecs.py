@@ -14,13 +14,13 @@ from dsgd_bench.exchanges.codecs import (
     compressed_fraction,
 )
 
-SHARE = 0.1
+DENSITY = 0.1
 
 LONG = BLOCK_BYTES // 4 + 13  # elements: more than one block, and not a multiple of 8
 
 
 def round_trip(name: CodecName, values: Array, turn: int = 0) -> Array:
-    codec = CODECS[name](values, SHARE)
+    codec = CODECS[name](values, DENSITY)
     coded, out = allocate_encoded(codec, values), np.full_like(values, np.nan)
     codec.encode(values, coded, turn)
     codec.decode(coded, out, turn)
@@ -63,7 +63,7 @@ def test_sign_preserves_mean_absolute_value() -> None:
 def test_topk_keeps_largest_elements_in_place() -> None:
     x = random_vector(LONG)
     kept = round_trip("topk", x)
-    largest = np.argsort(-np.abs(x))[: round(SHARE * LONG)]
+    largest = np.argsort(-np.abs(x))[: round(DENSITY * LONG)]
     expected = np.zeros_like(x)
     expected[largest] = x[largest]
     np.testing.assert_array_equal(kept, expected)
@@ -86,7 +86,7 @@ def test_topk_keeps_largest_elements_despite_ties(dtype: Any) -> None:
 def test_topk_prefers_first_of_equal_elements(dtype: Any, zeros: float) -> None:
     x = np.round(4 * random_vector(LONG)).astype(dtype)
     x[np.random.default_rng(1).random(LONG) < zeros] = 0.0
-    largest = np.argsort(-np.abs(x), kind="stable")[: round(SHARE * LONG)]
+    largest = np.argsort(-np.abs(x), kind="stable")[: round(DENSITY * LONG)]
     expected = np.zeros_like(x)
     expected[largest] = x[largest]
     np.testing.assert_array_equal(round_trip("topk", x), expected)
@@ -95,7 +95,7 @@ def test_topk_prefers_first_of_equal_elements(dtype: Any, zeros: float) -> None:
 def test_topk_rejects_indices_beyond_int32() -> None:
     huge = np.broadcast_to(np.float32(0), 2**31)
     with pytest.raises(ConfigError, match=r"32-bit indices .* 2,147,483,648 elements"):
-        CODECS["topk"](huge, SHARE)
+        CODECS["topk"](huge, DENSITY)
 
 
 def test_stride_covers_every_element_in_turn() -> None:
@@ -106,13 +106,13 @@ def test_stride_covers_every_element_in_turn() -> None:
 
 
 def test_encoded_size_matches_declared_fraction() -> None:
-    shares = {name: compressed_fraction(name, SHARE) for name in CODECS}
+    shares = {name: compressed_fraction(name, DENSITY) for name in CODECS}
     expected = {
         "none": 1.0,
         "bfloat16": 0.5,
         "fp16": 0.5,
         "sign": 1 / 32,
-        "topk": 2 * SHARE,
-        "stride": SHARE,
+        "topk": 2 * DENSITY,
+        "stride": DENSITY,
     }
     assert shares == pytest.approx(expected, rel=0.01)
