@@ -47,7 +47,7 @@ def trace(name: str, tmp_path: Path) -> Trace:
 
 
 @each
-def test_it_is_of_the_schema_that_its_name_says(schema, name, tmp_path):
+def test_stored_trace_has_the_expected_schema(schema, name, tmp_path):
     with h5py.File(unpacked(name, tmp_path)) as file:
         assert file.attrs["dsgd_schema_version"] == schema
         names = set(RENAMED_VARIABLES) if schema in RENAMED else set()
@@ -55,19 +55,19 @@ def test_it_is_of_the_schema_that_its_name_says(schema, name, tmp_path):
 
 
 @each
-def test_every_variable_of_today_is_there(schema, name, trace):
+def test_all_current_variables_are_available(schema, name, trace):
     for variable in VARIABLES:
         assert trace[variable].ndim == len(VARIABLES[variable][0])
 
 
 @each
-def test_its_accounts_add_up_to_the_step(schema, name, trace):
+def test_time_categories_sum_to_the_step_duration(schema, name, trace):
     spent = sum(trace[span] for span in (*TIME_CATEGORIES, "other"))
     np.testing.assert_allclose(spent, trace["duration"], atol=1e-9)
 
 
 @each
-def test_values_are_those_under_the_former_names(schema, name, tmp_path):
+def test_renamed_variables_keep_their_values(schema, name, tmp_path):
     path = unpacked(name, tmp_path)
     trace = open_trace(path)
     with h5py.File(path) as file:
@@ -78,7 +78,7 @@ def test_values_are_those_under_the_former_names(schema, name, tmp_path):
 
 
 @pytest.mark.parametrize("name", BY_SCHEMA[1])
-def test_staleness_of_schema_1_has_become_changes(name, tmp_path):
+def test_schema_1_staleness_is_read_as_changes(name, tmp_path):
     path = unpacked(name, tmp_path)
     trace = open_trace(path)
     with h5py.File(path) as file:
@@ -94,18 +94,18 @@ def test_staleness_of_schema_1_has_become_changes(name, tmp_path):
 
 
 @pytest.mark.parametrize("name", BY_SCHEMA[1])
-def test_schema_1_knew_no_servers(name, trace):
+def test_schema_1_has_no_servers(name, trace):
     assert (trace["serves"] == 0.0).all()
     assert np.isnan(trace["norm_of_mean"]).all()
 
 
-def test_the_server_of_schema_2_is_one(tmp_path):
+def test_schema_2_server_is_recognized(tmp_path):
     trace = open_trace(unpacked("2-asgd", tmp_path))
     assert trace["serves"].tolist() == [0.0, 0.0, 1.0]
 
 
 @each
-def test_pairs_were_a_matrix_and_are_a_list(schema, name, tmp_path):
+def test_pair_matrix_is_converted_to_a_list(schema, name, tmp_path):
     path = unpacked(name, tmp_path)
     trace = open_trace(path)
     with h5py.File(path) as file:
@@ -117,13 +117,13 @@ def test_pairs_were_a_matrix_and_are_a_list(schema, name, tmp_path):
 
 
 @each
-def test_every_loss_was_exact_before_there_were_samples(schema, name, trace):
+def test_losses_before_sampling_are_exact(schema, name, trace):
     assert (trace["loss_error"] == 0.0).all()
     assert len(trace["loss_error"]) == len(trace["loss_of_mean"]) > 0
 
 
 @each
-def test_what_every_schema_has_must_be_there(schema, name, tmp_path):
+def test_rejects_trace_without_a_required_variable(schema, name, tmp_path):
     path = unpacked(name, tmp_path)
     with h5py.File(path, "r+") as file:
         del file["duration"]
@@ -132,7 +132,7 @@ def test_what_every_schema_has_must_be_there(schema, name, tmp_path):
 
 
 @pytest.mark.parametrize("version", [0, SCHEMA + 1, "three"])
-def test_a_schema_that_there_never_was_is_refused_in_a_sentence(version, tmp_path):
+def test_rejects_unknown_schema(version, tmp_path):
     path = unpacked("1-allreduce", tmp_path)
     with h5py.File(path, "r+") as file:
         file.attrs["dsgd_schema_version"] = version
@@ -152,7 +152,7 @@ def test_a_stored_trace_of_schema_9_keeps_its_time_to_target(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_results_folder_of_schema_3_gives_its_table(tmp_path, capsys):
+def test_schema_3_results_can_be_reported(tmp_path, capsys):
     study = tmp_path / "tiny2"
     for name in BY_SCHEMA[3]:
         folder = study / Path(name).parent.name

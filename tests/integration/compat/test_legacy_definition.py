@@ -202,7 +202,7 @@ def test_compare_uses_time_to_target_within_a_definition(old, new):
         assert (OPTION in compared.terminal()) == warns
 
 
-def test_history_does_not_judge_a_change_of_definition(old, new, tmp_path, capsys):
+def test_history_does_not_compare_across_definitions(old, new, tmp_path, capsys):
     path = tmp_path / "archive.db"
     for folder in (old, new):
         archive.add_runs(path, run_set.read_runs(folder))
@@ -283,7 +283,7 @@ def test_setting_aside_overwrites_nothing(old, tmp_path):
     assert traces(old / SUPERSEDED) == traces(old / SUPERSEDED / "2") == before
 
 
-def test_a_linked_trial_stays_readable_and_a_held_one_stays_in_place(old, tmp_path):
+def test_linked_trial_stays_readable_and_locked_trial_is_not_moved(old, tmp_path):
     before = traces(old)
     linked, held = (old / name for name in sorted(before)[:2])
     linked.rename(tmp_path / "elsewhere")

@@ -69,7 +69,7 @@ def trial(**changes: object) -> Trial:
     return msgspec.structs.replace(plain, **changes)
 
 
-def test_only_what_was_asked_counts_at_every_level():
+def test_only_non_default_values_are_hashed():
     assert non_default_values(trial()) == {
         "ranks": 2,
         "algorithm": {"kind": "dpsgd"},
@@ -97,30 +97,34 @@ def test_only_what_was_asked_counts_at_every_level():
         trial(algorithm=AlgorithmSpec("dpsgd", rule=2)),
     ],
 )
-def test_whatever_is_no_default_makes_another_trial(other):
+def test_non_default_value_changes_the_id(other):
     assert trial_id(other) != trial_id(trial())
 
 
-class Then(Struct, frozen=True):
+class OldRecord(Struct, frozen=True):
     steps: int
     every: int = 1
 
 
-class Now(Struct, frozen=True):
+class NewRecord(Struct, frozen=True):
     steps: int
     every: int = 1
-    inner: Then = Then(5, every=2)
+    inner: OldRecord = OldRecord(5, every=2)
     late: bool = False
 
 
-def test_a_key_that_comes_later_with_a_default_changes_nothing():
-    assert non_default_values(Now(3)) == non_default_values(Then(3)) == {"steps": 3}
-    assert non_default_values(Now(3, late=True)) == {"steps": 3, "late": True}
-    whole = non_default_values(Now(3, inner=Then(5)))
+def test_new_key_with_a_default_keeps_the_id():
+    assert (
+        non_default_values(NewRecord(3))
+        == non_default_values(OldRecord(3))
+        == {"steps": 3}
+    )
+    assert non_default_values(NewRecord(3, late=True)) == {"steps": 3, "late": True}
+    whole = non_default_values(NewRecord(3, inner=OldRecord(5)))
     assert whole == {"steps": 3, "inner": {"steps": 5}}, "1 is not the default here"
 
 
-def test_a_setting_that_comes_later_changes_no_id(monkeypatch):
+def test_new_setting_with_a_default_keeps_the_id(monkeypatch):
     def steps(x, worker, *, graph="ring", damping=0.5):
         yield x
 
@@ -131,12 +135,10 @@ def test_a_setting_that_comes_later_changes_no_id(monkeypatch):
     assert trial_id(trial(algorithm=AlgorithmSpec("dpsgd", {"damping": 0.6}))) != before
 
 
-def test_a_revised_rule_makes_another_trial_and_the_old_one_is_named(
-    tmp_path, monkeypatch
-):
-    old = {each.algorithm.kind: each for each in tiny(tmp_path).trials}
+def test_revised_rule_changes_the_id_and_labels_the_old_trial(tmp_path, monkeypatch):
+    old = {each.algorithm.kind: each for each in tiny_study(tmp_path).trials}
     monkeypatch.setitem(ALGORITHMS, "dpsgd", replace(ALGORITHMS["dpsgd"], rule=2))
-    new = {each.algorithm.kind: each for each in tiny(tmp_path).trials}
+    new = {each.algorithm.kind: each for each in tiny_study(tmp_path).trials}
     assert new["allreduce"] == old["allreduce"]
     assert trial_id(new["dpsgd"]) != trial_id(old["dpsgd"])
     assert naming.label(new["dpsgd"].algorithm) == "dpsgd"
@@ -144,7 +146,7 @@ def test_a_revised_rule_makes_another_trial_and_the_old_one_is_named(
 
 
 @pytest.mark.parametrize("kind", [k for k in ALGORITHMS if ALGORITHMS[k].rule > 1])
-def test_every_earlier_rule_is_labelled_and_can_be_run_again(kind):
+def test_earlier_rules_are_labeled_and_runnable(kind):
     algorithm = ALGORITHMS[kind]
     assert list(algorithm.earlier_rules) == list(range(1, algorithm.rule))
     for rule, settings in algorithm.earlier_rules.items():
@@ -156,12 +158,12 @@ def test_every_earlier_rule_is_labelled_and_can_be_run_again(kind):
         assert identity.to_runnable(new) == new
 
 
-def tiny(folder: Path):
+def tiny_study(folder: Path):
     (folder / "tiny.toml").write_text(STUDY)
     return config.read_study(folder / "tiny.toml")
 
 
-def earlier(results: Path, mark: str = READY) -> list[Path]:
+def earlier_results(results: Path, mark: str = READY) -> list[Path]:
     """Put the folders of commit cf87a62 into a results folder."""
     shutil.copytree(EARLIER, results / "tiny")
     folders = sorted((results / "tiny").iterdir())
@@ -170,7 +172,7 @@ def earlier(results: Path, mark: str = READY) -> list[Path]:
     return folders
 
 
-class Said:
+class RecordingObserver:
     def __init__(self) -> None:
         self.ended_as: list[str] = []
 
@@ -184,16 +186,16 @@ class Said:
         self.ended_as.append(outcome)
 
 
-def test_what_an_earlier_version_finished_is_not_run_again(tmp_path):
-    folders = earlier(tmp_path)
-    said = Said()
-    outcome = runner.run_study(tiny(tmp_path), Machine(), tmp_path, said)
+def test_trial_finished_by_an_earlier_version_is_skipped(tmp_path):
+    folders = earlier_results(tmp_path)
+    said = RecordingObserver()
+    outcome = runner.run_study(tiny_study(tmp_path), Machine(), tmp_path, said)
     assert said.ended_as == ["skipped", "skipped"]
     assert sorted(outcome.places.of(each).path for each in outcome.skipped) == folders
 
 
-def test_what_an_earlier_version_stopped_goes_on_in_its_folder(tmp_path):
-    folders = earlier(tmp_path, STOPPED)
+def test_trial_stopped_by_an_earlier_version_resumes_in_its_folder(tmp_path):
+    folders = earlier_results(tmp_path, STOPPED)
     begun = []
 
     def start(job: Job, folder: TrialFolder) -> TrialResult:
@@ -201,30 +203,32 @@ def test_what_an_earlier_version_stopped_goes_on_in_its_folder(tmp_path):
         folder.ready.touch()
         return FINISHED
 
-    class Quiet(Said):
+    class Quiet(RecordingObserver):
         def starting(self, trial: Trial, number: int, of: int, /) -> None: ...
 
-    runner.run_study(tiny(tmp_path), Machine(), tmp_path, Quiet(), start)
+    runner.run_study(tiny_study(tmp_path), Machine(), tmp_path, Quiet(), start)
     assert sorted(begun) == folders
     assert sorted(path.name for path in (tmp_path / "tiny").iterdir()) == [
         path.name for path in folders
     ]
 
 
-def test_without_a_job_the_trace_tells_whose_folder_it_is(tmp_path):
-    folders = earlier(tmp_path)
+def test_folder_without_a_job_file_is_identified_by_its_trace(tmp_path):
+    folders = earlier_results(tmp_path)
     for folder in folders:
         job = Job.read(folder / JOB)
         (folder / JOB).unlink()
         with h5py.File(folder / TRACE, "w") as file:
             file.attrs["dsgd_trial"] = job.trial.to_json()
     places = trials.TrialLocator(tmp_path / "tiny")
-    assert sorted(places.of(each).path for each in tiny(tmp_path).trials) == folders
+    assert (
+        sorted(places.of(each).path for each in tiny_study(tmp_path).trials) == folders
+    )
 
 
-def test_a_folder_of_todays_name_comes_before_an_earlier_one(tmp_path):
-    earlier(tmp_path)
-    for each in tiny(tmp_path).trials:
+def test_folder_with_the_current_id_takes_precedence(tmp_path):
+    earlier_results(tmp_path)
+    for each in tiny_study(tmp_path).trials:
         folder = tmp_path / "tiny" / trial_id(each)
         folder.mkdir()
         assert trials.TrialLocator(folder.parent).of(each).path != folder, (
@@ -234,15 +238,15 @@ def test_a_folder_of_todays_name_comes_before_an_earlier_one(tmp_path):
         assert trials.TrialLocator(folder.parent).of(each).path == folder
 
 
-def test_a_folder_that_somebody_has_copied_is_nobodys_place(tmp_path):
-    folder = earlier(tmp_path)[0]
+def test_copied_folder_is_not_used_for_a_trial(tmp_path):
+    folder = earlier_results(tmp_path)[0]
     folder.rename(folder.parent / "kept")
     places = trials.TrialLocator(folder.parent)
-    others = {places.of(each).path for each in tiny(tmp_path).trials}
+    others = {places.of(each).path for each in tiny_study(tmp_path).trials}
     assert folder.parent / "kept" not in others
 
 
-def test_an_earlier_folder_counts_as_its_trial_in_a_report(tmp_path):
+def test_report_counts_an_earlier_folder_as_its_trial(tmp_path):
     toy = synthetic.make_trace(synthetic.make_trial())
     home = synthetic.save(toy, tmp_path / "toy")
     home.rename(home.parent / "0123456789ab")
@@ -254,7 +258,7 @@ def test_an_earlier_folder_counts_as_its_trial_in_a_report(tmp_path):
 # --- renamed settings
 
 
-def test_a_setting_that_was_renamed_is_the_same_trial():
+def test_renamed_setting_keeps_the_id():
     for biased in (False, True):
         then = trial(algorithm=AlgorithmSpec("osgp", {"biased": biased, "tau": 2}))
         now = trial(algorithm=AlgorithmSpec("osgp", {"weights": not biased, "tau": 2}))
@@ -264,7 +268,7 @@ def test_a_setting_that_was_renamed_is_the_same_trial():
     assert trial_id(then) == trial_id(plain)
 
 
-def test_a_trace_with_a_renamed_setting_is_read_in_the_settings_of_today(tmp_path):
+def test_trace_with_a_former_setting_is_read_with_the_current_one(tmp_path):
     then = synthetic.make_trial("osgp", settings={"biased": True})
     toy = replace(synthetic.make_trace(synthetic.make_trial("osgp")), trial=then)
     folder = synthetic.save(toy, tmp_path / "toy")

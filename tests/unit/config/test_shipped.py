@@ -17,11 +17,11 @@ from tests.support.paths import ROOT
 
 
 @pytest.fixture(autouse=True)
-def somewhere_else(tmp_path, monkeypatch):
+def empty_working_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def test_all_of_configs_and_jobs_come_with_the_package():
+def test_configs_and_jobs_are_bundled():
     for shipped_there, folder in (
         (shipped.studies(), "configs"),
         (shipped.machines(), "jobs"),
@@ -31,7 +31,7 @@ def test_all_of_configs_and_jobs_come_with_the_package():
         }
 
 
-def test_a_name_that_is_no_file_is_a_study_that_comes_with_the_package():
+def test_bare_name_selects_a_bundled_study():
     study = read_study("smoke")
     assert (study.name, study.path.name) == ("smoke", "smoke.toml")
     assert study.trials == read_study(ROOT / "configs" / "smoke.toml").trials
@@ -39,7 +39,7 @@ def test_a_name_that_is_no_file_is_a_study_that_comes_with_the_package():
     assert Path(read_machine("slurm-cpu").slurm.template).exists()
 
 
-def test_a_file_of_that_name_wins_and_a_folder_does_not(tmp_path):
+def test_local_file_takes_precedence_but_a_folder_does_not(tmp_path):
     Path("straggler").mkdir()
     assert len(read_study("straggler").trials) == 16
     text = (ROOT / "configs" / "smoke.toml").read_text()
@@ -48,7 +48,7 @@ def test_a_file_of_that_name_wins_and_a_folder_does_not(tmp_path):
 
 
 @pytest.mark.parametrize("verb", ["plan", "run", "simulate", "status"])
-def test_an_unknown_name_is_one_sentence_with_the_known_ones(verb, capsys):
+def test_unknown_name_lists_the_bundled_names(verb, capsys):
     assert dispatch.main([verb, "smokes"]) == 2
     said = capsys.readouterr().err
     meant = "dsgd-bench: smokes is not a file (did you mean 'smoke'?): give a path, or"
@@ -57,21 +57,21 @@ def test_an_unknown_name_is_one_sentence_with_the_known_ones(verb, capsys):
     assert said.count("\n") == 1
 
 
-def test_a_command_from_a_document_is_answered_with_the_name():
+def test_missing_repository_path_suggests_the_bundled_name():
     with pytest.raises(ConfigError, match=r"\(did you mean 'smoke'\?\): give"):
         read_study("configs/smoke.toml")
     with pytest.raises(ConfigError, match=r"\(did you mean 'laptop'\?\): give"):
         read_machine("jobs/laptop.toml")
 
 
-def test_jobs_are_made_by_names_alone(tmp_path, capsys):
+def test_submit_accepts_bundled_names(tmp_path, capsys):
     assert (
         dispatch.main(["submit", "smoke", "--machine", "slurm-cpu", "--dry-run"]) == 0
     )
     assert "--machine" in capsys.readouterr().out
 
 
-def test_new_copies_and_never_over_what_is_there(capsys):
+def test_new_copies_without_overwriting(capsys):
     assert dispatch.main(["new", "study", "--from", "straggler"]) == 0
     assert Path("straggler.toml").read_bytes() == (
         (ROOT / "configs" / "straggler.toml").read_bytes()
@@ -81,7 +81,7 @@ def test_new_copies_and_never_over_what_is_there(capsys):
     assert len(read_study("straggler.toml").trials) == 16
 
 
-def test_new_copies_into_a_folder_and_prints_what_a_shell_reads(capsys):
+def test_new_copies_into_a_folder_and_quotes_the_path(capsys):
     Path("my code").mkdir()
     assert dispatch.main(["new", "algorithm", "my code"]) == 0
     assert Path("my code", "my_sgd.py").exists()
@@ -92,7 +92,7 @@ def test_new_copies_into_a_folder_and_prints_what_a_shell_reads(capsys):
     assert not Path("mine.toml").exists()
 
 
-def test_new_code_works_before_it_is_changed(capsys):
+def test_plugin_templates_run_unchanged(capsys):
     assert dispatch.main(["new", "algorithm", "lazy"]) == 0
     assert "dsgd-bench check lazy.py:my_sgd" in capsys.readouterr().out
     assert dispatch.main(["check", "lazy.py:my_sgd", "--no-mpi", "--ranks", "3"]) == 0
@@ -112,7 +112,7 @@ def test_new_code_works_before_it_is_changed(capsys):
         assert g[axis] == pytest.approx((more - less) / 2e-6, rel=1e-6)
 
 
-def test_an_algorithm_of_ours_is_copied_to_be_changed(capsys):
+def test_new_copies_a_builtin_algorithm(capsys):
     assert dispatch.main(["new", "algorithm", "mine.py", "--from", "dpsgd-atc"]) == 0
     assert "dsgd-bench check mine.py:dpsgd_atc" in capsys.readouterr().out
     copy = ALGORITHMS[resolve_algorithm("mine.py:dpsgd_atc")]
@@ -121,7 +121,7 @@ def test_an_algorithm_of_ours_is_copied_to_be_changed(capsys):
     assert "did you mean 'dpsgd'?" in capsys.readouterr().err
 
 
-def test_a_copied_machine_file_finds_the_templates_that_come_with_the_package():
+def test_copied_machine_file_finds_bundled_templates():
     assert dispatch.main(["new", "machine", "mine.toml"]) == 0
     template = Path(read_machine("mine.toml").slurm.template)
     assert template.samefile(ROOT / "jobs" / "mpich.sbatch.j2")

@@ -29,7 +29,7 @@ def study(tmp_path):
     return read
 
 
-def seen(study, *names):
+def swept_values(study, *names):
     """Return the sorted values that the trials have for the given keys."""
     rows = [tuple(trial.flat().get(name) for name in names) for trial in study.trials]
     return sorted(rows)
@@ -38,7 +38,7 @@ def seen(study, *names):
 def test_lists_are_swept_as_a_product(study):
     result = study(optimizer="lr = [0.1, 0.2, 0.4]\nmomentum = [0.0, 0.9]")
     product = [(lr, mu) for lr in (0.1, 0.2, 0.4) for mu in (0.0, 0.9)]
-    assert seen(result, "optimizer.lr", "optimizer.momentum") == product
+    assert swept_values(result, "optimizer.lr", "optimizer.momentum") == product
 
 
 def test_nested_lists_and_ranks_are_swept_too(study):
@@ -46,15 +46,15 @@ def test_nested_lists_and_ranks_are_swept_too(study):
         study="ranks = [2, 4]\nbudget = { steps = [5, 10] }",
         problem='kind="quadratic"\nshards = { by = "dirichlet", alpha = [0.1, 1.0] }',
     )
-    rows = seen(result, "ranks", "budget.steps", "problem.shards.alpha")
+    rows = swept_values(result, "ranks", "budget.steps", "problem.shards.alpha")
     assert rows == [(n, s, a) for n in (2, 4) for s in (5, 10) for a in (0.1, 1.0)]
 
 
-def test_a_list_is_a_value_where_the_key_wants_one(study):
+def test_list_is_one_value_for_a_list_key(study):
     one = study(problem='kind = "mlp"\nhidden = [8, 4]')
-    assert seen(one, "problem.hidden") == [((8, 4),)]
+    assert swept_values(one, "problem.hidden") == [((8, 4),)]
     two = study(problem='kind = "mlp"\nhidden = [[8, 4], []]')
-    assert seen(two, "problem.hidden") == [((),), ((8, 4),)]
+    assert swept_values(two, "problem.hidden") == [((),), ((8, 4),)]
 
 
 def test_slow_ranks_are_swept_as_a_list_of_lists(study):
@@ -62,10 +62,10 @@ def test_slow_ranks_are_swept_as_a_list_of_lists(study):
         compute='mode = "emulated"\nseconds = 0.01',
         slowdown='kind = "constant"\nfactor = 10\nranks = [[0], [0, 1]]',
     )
-    assert seen(result, "slowdown.ranks") == [((0,),), ((0, 1),)]
+    assert swept_values(result, "slowdown.ranks") == [((0,),), ((0, 1),)]
 
 
-def test_an_array_of_tables_is_a_set_of_alternatives_with_sweeps_within(study):
+def test_array_of_tables_gives_alternatives_with_their_own_sweeps(study):
     result = study(
         algorithm="""
         [[algorithm]]
@@ -91,11 +91,11 @@ def test_inline_tables_are_alternatives_at_any_depth(study):
         shards = [{ by = "even" }, { by = "dirichlet", alpha = [0.1, 1.0] }]
         """
     )
-    rows = seen(result, "problem.shards.by", "problem.shards.alpha")
+    rows = swept_values(result, "problem.shards.by", "problem.shards.alpha")
     assert rows == [("dirichlet", 0.1), ("dirichlet", 1.0), ("even", 1.0)]
 
 
-def test_an_algorithm_may_have_an_optimizer_of_its_own(study):
+def test_algorithm_can_override_the_optimizer(study):
     result = study(
         optimizer="lr = [0.1, 0.2]\nmomentum = 0.9",
         algorithm="""
@@ -106,7 +106,7 @@ def test_an_algorithm_may_have_an_optimizer_of_its_own(study):
         optimizer = { lr = 0.05 }
         """,
     )
-    rows = seen(result, "algorithm.kind", "optimizer.lr", "optimizer.momentum")
+    rows = swept_values(result, "algorithm.kind", "optimizer.lr", "optimizer.momentum")
     assert rows == [
         ("adpsgd", 0.05, 0.9),
         ("allreduce", 0.1, 0.9),
@@ -124,7 +124,7 @@ def test_zipped_keys_advance_together(study):
         problem='kind = "quadratic"\nbatch = [64, 32]',
         optimizer="lr = [0.1, 0.2]",
     )
-    rows = seen(result, "ranks", "problem.batch", "optimizer.lr")
+    rows = swept_values(result, "ranks", "problem.batch", "optimizer.lr")
     assert rows == [(n, 128 // n, lr) for n in (2, 4) for lr in (0.1, 0.2)]
 
 
@@ -138,7 +138,7 @@ def test_zipped_keys_advance_together(study):
         ('["ranks"]', "study.zip is "),
     ],
 )
-def test_a_zip_that_cannot_be_is_refused(study, zipped, said):
+def test_rejects_invalid_zip(study, zipped, said):
     with pytest.raises(ConfigError, match=r"study\.toml: .*" + said):
         study(
             study=f"ranks = [2, 4]\nbudget = {{ steps = 10 }}\nzip = {zipped}",
@@ -146,7 +146,7 @@ def test_a_zip_that_cannot_be_is_refused(study, zipped, said):
         )
 
 
-def test_excluded_trials_are_kept_apart_with_their_reason(study):
+def test_excluded_trials_are_listed_with_their_reason(study):
     result = study(
         study="ranks = [4, 5]\nbudget = { steps = 10 }",
         algorithm='kind = "adpsgd"\ngraph = ["ring", "bipartite-exponential"]',
@@ -156,7 +156,7 @@ def test_excluded_trials_are_kept_apart_with_their_reason(study):
         reason = "two halves need an even number"
         """,
     )
-    assert seen(result, "ranks", "algorithm.graph") == [
+    assert swept_values(result, "ranks", "algorithm.graph") == [
         (4, "bipartite-exponential"),
         (4, "ring"),
         (5, "ring"),
@@ -180,12 +180,12 @@ def test_excluded_trials_are_kept_apart_with_their_reason(study):
         ('reason = "x"', "the key exclude.when is missing"),
     ],
 )
-def test_an_exclusion_that_cannot_be_is_refused(study, exclusion, said):
+def test_rejects_invalid_exclusion(study, exclusion, said):
     with pytest.raises(ConfigError, match=said):
         study(more=f"[[exclude]]\n{exclusion}\n")
 
 
-def test_an_exclusion_of_everything_by_no_condition_is_refused(study):
+def test_rejects_exclusion_without_conditions(study):
     with pytest.raises(ConfigError, match="exclude"):
         study(more='[[exclude]]\nwhen = {}\nreason = "x"\n')
 
@@ -195,18 +195,18 @@ def test_all_algorithms_of_a_repeat_share_its_seed(study):
         study="ranks = 4\nbudget = { steps = 10 }\nrepeats = 3\nseed = 7",
         algorithm='kind = ["allreduce", "adpsgd"]',
     )
-    assert seen(result, "algorithm.kind", "repeat", "seed") == [
+    assert swept_values(result, "algorithm.kind", "repeat", "seed") == [
         (kind, r, 7 + r) for kind in ("adpsgd", "allreduce") for r in range(3)
     ]
 
 
-def test_more_repeats_leave_the_first_ones_as_they_were(study):
+def test_adding_repeats_keeps_earlier_trials(study):
     few = {trial_id(t) for t in study(study=BASE["study"] + "\nrepeats = 2").trials}
     many = {trial_id(t) for t in study(study=BASE["study"] + "\nrepeats = 5").trials}
     assert few < many
 
 
-def test_the_order_is_shuffled_over_the_whole_study_and_the_same_each_time(study):
+def test_trial_order_is_a_deterministic_shuffle(study):
     lr = f"lr = {[round(0.01 * k, 2) for k in range(1, 41)]}"
     first = [t.optimizer.lr for t in study(optimizer=lr).trials]
     assert first == [t.optimizer.lr for t in study(optimizer=lr).trials]
@@ -215,32 +215,32 @@ def test_the_order_is_shuffled_over_the_whole_study_and_the_same_each_time(study
     assert first != [t.optimizer.lr for t in seeded.trials], "the seed decides"
 
 
-def test_equal_trials_are_run_once(study):
+def test_duplicate_trials_are_dropped(study):
     assert len(study(optimizer="lr = [0.1, 0.1]").trials) == 1
 
 
 def test_overrides_change_values_and_sweep_them(study):
     result = study(["study.ranks=8", "optimizer.lr=[0.1,0.2]"])
-    assert seen(result, "ranks", "optimizer.lr") == [(8, 0.1), (8, 0.2)]
+    assert swept_values(result, "ranks", "optimizer.lr") == [(8, 0.1), (8, 0.2)]
 
 
-def test_an_override_reaches_every_alternative(study):
+def test_override_applies_to_every_alternative(study):
     two = '[[algorithm]]\nkind = "adpsgd"\n[[algorithm]]\nkind = "adpsgd-waitfree"\n'
     result = study(['algorithm.graph="ring"'], algorithm=two)
-    assert seen(result, "algorithm.kind", "algorithm.graph") == [
+    assert swept_values(result, "algorithm.kind", "algorithm.graph") == [
         ("adpsgd", "ring"),
         ("adpsgd-waitfree", "ring"),
     ]
 
 
-def test_a_word_needs_no_quotes_which_a_shell_takes_away(study):
+def test_override_accepts_an_unquoted_word(study):
     result = study(["algorithm.kind=allreduce", "optimizer.nesterov=false"])
-    assert seen(result, "algorithm.kind", "optimizer.nesterov") == [
+    assert swept_values(result, "algorithm.kind", "optimizer.nesterov") == [
         ("allreduce", False)
     ]
 
 
-def test_an_override_that_is_no_assignment_is_refused(study):
+def test_rejects_override_that_is_not_an_assignment(study):
     for text in ("ranks", "algorithm.kind=all reduce"):
         with pytest.raises(ConfigError, match=f"the override {text} cannot be read"):
             study([text])

@@ -22,7 +22,7 @@ from dsgd_bench.trial.run import TrialRun
 from tests.support import synthetic
 from tests.support.trial_folders import tiny_trial
 from tests.support.validation_runs import measured_trace, simulation_of
-from tests.unit.spec.test_profile import a_profile
+from tests.unit.spec.test_machine_profile import make_profile
 
 
 def names_in(folder):
@@ -130,7 +130,7 @@ def finished_trial(tmp_path_factory):
 
 
 def write_profile(path, _):
-    a_profile().write(path)
+    make_profile().write(path)
 
 
 def write_job(path, _):

@@ -50,7 +50,7 @@ def study(tmp_path, monkeypatch):
     return read
 
 
-def test_a_trial_is_known_by_the_text_of_its_code_and_not_by_the_place(study, tmp_path):
+def test_trial_id_depends_on_source_not_location(study, tmp_path):
     trial = study()
     assert trial.algorithm.kind.startswith("my_sgd@")
     assert trial.algorithm.settings == {"rate": 0.1}
@@ -58,16 +58,14 @@ def test_a_trial_is_known_by_the_text_of_its_code_and_not_by_the_place(study, tm
     assert trial_id(study(code=SGD.replace("0.1", "0.2"))) != trial_id(trial)
 
 
-def test_a_file_beside_the_study_comes_before_one_in_the_working_folder(
-    study, tmp_path
-):
+def test_study_folder_takes_precedence_over_working_folder(study, tmp_path):
     here = study()
     (tmp_path / "mine.py").write_text("raise SystemExit('the wrong one')")
     beside = study(folder=tmp_path / "beside")
     assert beside.algorithm == here.algorithm
 
 
-def test_a_rank_runs_the_text_that_came_with_the_trial(study, tmp_path):
+def test_rank_runs_the_source_stored_in_the_trial(study, tmp_path):
     written = study().to_json()
     (tmp_path / "mine.py").unlink()
     code = f"""if True:
@@ -84,7 +82,7 @@ def test_a_rank_runs_the_text_that_came_with_the_trial(study, tmp_path):
     assert done.stdout == "Descends alone.\n"
 
 
-def test_code_in_a_result_is_run_only_if_it_lies_here_as_it_was(tmp_path):
+def test_stored_source_is_trusted_only_if_unchanged_on_disk(tmp_path):
     ours = tmp_path / "ours.py"
     ours.write_text("def f(): yield 1")
     there = PluginSource(str(ours), "def f(): yield 1")
@@ -114,14 +112,14 @@ def test_code_in_a_result_is_run_only_if_it_lies_here_as_it_was(tmp_path):
         ("mysgd", "", "or a plug-in as 'file.py:name'"),
     ],
 )
-def test_code_that_cannot_be_run_is_one_sentence(study, kind, code, said):
+def test_invalid_plugin_gives_a_one_line_error(study, kind, code, said):
     with pytest.raises(ConfigError, match=r"algorithm\.kind") as refused:
         study(kind, code)
     assert said in str(refused.value)
     assert "\n" not in str(refused.value)
 
 
-def test_a_study_can_leave_out_its_own_code(study, tmp_path):
+def test_exclusion_can_name_a_plugin(study, tmp_path):
     study()
     path = tmp_path / "study.toml"
     text = (
@@ -134,14 +132,12 @@ def test_a_study_can_leave_out_its_own_code(study, tmp_path):
     assert [t.algorithm.kind for t in read_study(path).trials] == ["allreduce"]
 
 
-def test_an_unknown_setting_of_own_code_is_refused_by_name(study):
+def test_rejects_unknown_plugin_setting(study):
     with pytest.raises(ConfigError, match="did you mean 'rate'"):
         study(more=", rat = 1.0")
 
 
-def test_an_installed_package_adds_a_name_by_an_entry_point(
-    study, tmp_path, monkeypatch
-):
+def test_entry_point_registers_a_name(study, tmp_path, monkeypatch):
     info = tmp_path / "site" / "their_package-1.0.dist-info"
     info.mkdir(parents=True)
     (tmp_path / "site" / "their_sgd.py").write_text(SGD)
@@ -156,7 +152,7 @@ def test_an_installed_package_adds_a_name_by_an_entry_point(
     assert "their-sgd" in ALGORITHMS.installed()
 
 
-def test_own_graphs_are_checked_as_ours_are(tmp_path):
+def test_plugin_graphs_are_validated(tmp_path):
     (tmp_path / "graphs.py").write_text(
         "def line(n): return [[r for r in (i - 1, i + 1) if 0 <= r < n]"
         " for i in range(n)]\n"
@@ -173,7 +169,7 @@ def test_own_graphs_are_checked_as_ours_are(tmp_path):
         make(loader.pin(f"{place}:beyond"), 3)
 
 
-def test_an_own_slowdown_is_a_function_of_a_uniform_number(tmp_path):
+def test_plugin_slowdown_is_a_function_of_a_uniform_number(tmp_path):
     (tmp_path / "slow.py").write_text(
         "def sometimes(u, factor): return factor if u < 0.5 else 1\n"
     )
@@ -196,7 +192,7 @@ class Bowl:
 '''
 
 
-def test_an_own_problem_needs_samples_dimension_and_gradient_only(study, tmp_path):
+def test_plugin_problem_needs_only_samples_dimension_and_gradient(study, tmp_path):
     from dsgd_bench import problems
 
     (tmp_path / "bowl.py").write_text(BOWL)

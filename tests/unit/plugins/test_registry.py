@@ -9,7 +9,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.plugins.registry import Registry
 
 
-def test_every_algorithm_has_the_name_that_the_table_gives_it():
+def test_algorithm_names_match_their_registry_keys():
     assert [entry.name for entry in ALGORITHMS.values()] == list(ALGORITHMS)
 
 
@@ -30,7 +30,7 @@ def test_an_entry_can_be_replaced_added_and_removed():
         ("problems", "PROBLEMS", "quadratic", "mlp"),
     ],
 )
-def test_only_the_entry_that_is_asked_for_is_imported(package, table, kind, other):
+def test_lookup_imports_only_the_requested_entry(package, table, kind, other):
     code = f"""if True:
         import sys
         from dsgd_bench.{package} import {table}

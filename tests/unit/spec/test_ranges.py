@@ -15,7 +15,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import batch, machine_profile, network, schema, trial
 from dsgd_bench.study.plan import estimate_costs
 
-WITHOUT_ENDS = {
+UNBOUNDED = {
     "Profile.dsgd_profile": "it is compared with the one version that is read",
     "Job.job": "none",
 }
@@ -29,7 +29,7 @@ RECORDS = [
 ]
 
 
-def numbers(kind: Any, name: str):
+def numeric_types(kind: Any, name: str):
     """Yield name and type of every number in a type, those in lists included."""
     left = [(kind if isinstance(kind, inspect.Type) else inspect.type_info(kind), name)]
     while left:
@@ -43,7 +43,7 @@ def numbers(kind: Any, name: str):
             left += [(each, name) for each in info.types]
 
 
-def ends(info):
+def limits(info):
     """Return the lower and upper bound of a type, or None."""
     step = 1 if isinstance(info, inspect.IntType) else 0
     low = info.ge if info.ge is not None else info.gt
@@ -55,24 +55,24 @@ def ends(info):
     return low, high
 
 
-def of_records():
+def record_types():
     """Yield every numeric field of every record that is read from a file."""
     for record in RECORDS:
         for key, (kind, _) in schema.keys_of(record).items():
-            yield from numbers(kind, f"{record.__name__}.{key}")
+            yield from numeric_types(kind, f"{record.__name__}.{key}")
     for section in ("problem", "algorithm"):
         for of in study_keys.SECTION_REGISTRIES[section]:
             for key, (kind, _) in study_keys.kind_settings(section, of).items():
-                yield from numbers(kind, f"{section} {of}.{key}")
+                yield from numeric_types(kind, f"{section} {of}.{key}")
     for key, (kind, _) in study_keys.STUDY_TABLE_KEYS.items():
-        yield from numbers(kind, f"study.{key}")
+        yield from numeric_types(kind, f"study.{key}")
 
 
-def test_every_number_has_two_ends_or_a_reason():
-    found = dict(of_records())
+def test_every_numeric_key_has_both_limits():
+    found = dict(record_types())
     assert len(found) > 120
-    open_ended = {name for name, info in found.items() if None in ends(info)}
-    assert open_ended <= set(WITHOUT_ENDS)
+    open_ended = {name for name, info in found.items() if None in limits(info)}
+    assert open_ended <= set(UNBOUNDED)
 
 
 NEEDS: dict[str, dict[str, Any]] = {
@@ -99,7 +99,7 @@ NEEDS: dict[str, dict[str, Any]] = {
 
 
 @cache
-def asked() -> dict[str, tuple[str, Any, str, str]]:
+def study_key_types() -> dict[str, tuple[str, Any, str, str]]:
     """Return every numeric setting: location -> key, type, problem and algorithm."""
     found: dict[str, tuple[str, Any, str, str]] = {}
     for name, (kind, _) in (
@@ -123,7 +123,8 @@ def asked() -> dict[str, tuple[str, Any, str, str]]:
     return {
         where: asks
         for where, asks in found.items()
-        if list(numbers(asks[1], "")) and asks[2] != "torch"  # may not be installed
+        if list(numeric_types(asks[1], ""))
+        and asks[2] != "torch"  # may not be installed
     }
 
 
@@ -173,18 +174,18 @@ seconds = 0.002
 
 def extremes(kind: Any) -> list[Any]:
     """Return values at and beyond the bounds of a type, and some non-numbers."""
-    (_, info), *_ = numbers(kind, "")
-    low, high = ends(info)
+    (_, info), *_ = numeric_types(kind, "")
+    low, high = limits(info)
     return [
         low, high, low - 1, high + 1, 10**20, -(10**20), 1.7e308, 5e-324,
         math.nan, math.inf, -math.inf,
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize("where", sorted(asked()))
+@pytest.mark.parametrize("where", sorted(study_key_types()))
 @pytest.mark.slow
-def test_big_numbers_are_refused_by_name_or_planned(where, tmp_path):
-    key, kind, problem, algorithm = asked()[where]
+def test_extreme_values_are_rejected_or_can_be_planned(where, tmp_path):
+    key, kind, problem, algorithm = study_key_types()[where]
     path = tmp_path / "study.toml"
     path.write_text(PLAIN)
     several = schema.is_list(kind)

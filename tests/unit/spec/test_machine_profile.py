@@ -23,7 +23,9 @@ SMOKE = ROOT / "configs" / "smoke.toml"
 FIRST_PROFILE = DATA / "traces" / "profile.json.xz"
 
 
-def measured(seconds: float, rate: float, overhead: float = 0.0) -> OperationTimings:
+def make_timings(
+    seconds: float, rate: float, overhead: float = 0.0
+) -> OperationTimings:
     sizes = (8, 1024)
     times = tuple(seconds + 8 * size / rate for size in sizes)
     return OperationTimings(
@@ -42,12 +44,12 @@ def operations(factor: float = 1.0) -> dict[str, OperationTimings]:
         "compare_and_swap",
     )
     return {
-        name: measured(factor * (number + 1) * 1e-6, (number + 1) * 1e9, 1e-7)
+        name: make_timings(factor * (number + 1) * 1e-6, (number + 1) * 1e9, 1e-7)
         for number, name in enumerate(names)
     }
 
 
-def a_profile(
+def make_profile(
     *, far: bool = False, verdict: machine_profile.ProgressClass = "passive"
 ) -> MachineProfile:
     classes = ("near", "far") if far else ("near",)
@@ -62,8 +64,8 @@ def a_profile(
         nodes=len(classes),
         ranks_per_node=4,
         pairs={name: operations(1.0 if name == "near" else 10.0) for name in classes},
-        allreduce={2: measured(2e-3, 2e8), 4: measured(4e-3, 4e8)},
-        neighborhood={2: measured(1e-4, 1e9)},
+        allreduce={2: make_timings(2e-3, 2e8), 4: make_timings(4e-3, 4e8)},
+        neighborhood={2: make_timings(1e-4, 1e9)},
         busy_target=0.06,
         busy={name: {"allocate": answers, "create": answers} for name in classes},
         remedies=("a sentence",),
@@ -72,8 +74,8 @@ def a_profile(
     )
 
 
-def test_a_profile_is_written_whatever_bytes_the_variables_have(tmp_path: Path) -> None:
-    profile = a_profile()
+def test_writes_provenance_with_invalid_utf8(tmp_path: Path) -> None:
+    profile = make_profile()
     profile.provenance["environment"] = {"UCX_NET_DEVICES": "caf\udce9"}
     profile.write(tmp_path / "cluster.json")
     found = machine_profile.read_profile(tmp_path / "cluster.json")
@@ -81,21 +83,21 @@ def test_a_profile_is_written_whatever_bytes_the_variables_have(tmp_path: Path) 
 
 
 @pytest.fixture
-def file(tmp_path: Path) -> Path:
+def profile_path(tmp_path: Path) -> Path:
     path = tmp_path / "cluster.json"
-    a_profile().write(path)
+    make_profile().write(path)
     return path
 
 
-def test_what_is_written_is_read_again_under_the_name_of_the_file(file):
-    assert machine_profile.read_profile(file) == structs.replace(
-        a_profile(), name="cluster"
+def test_round_trip_takes_the_name_of_the_file(profile_path):
+    assert machine_profile.read_profile(profile_path) == structs.replace(
+        make_profile(), name="cluster"
     )
-    assert [path.name for path in file.parent.iterdir()] == ["cluster.json"]
-    assert json.loads(file.read_text())["dsgd_profile"] == 1
+    assert [path.name for path in profile_path.parent.iterdir()] == ["cluster.json"]
+    assert json.loads(profile_path.read_text())["dsgd_profile"] == 1
 
 
-def refusal(path: Path) -> str:
+def error_message(path: Path) -> str:
     with pytest.raises(ConfigError) as caught:
         machine_profile.read_profile(path)
     said = str(caught.value)
@@ -105,59 +107,61 @@ def refusal(path: Path) -> str:
     return said
 
 
-def test_a_profile_that_is_missing_is_refused(tmp_path):
-    assert "No such file" in refusal(tmp_path / "none.json")
+def test_rejects_missing_file(tmp_path):
+    assert "No such file" in error_message(tmp_path / "none.json")
 
 
 @pytest.mark.parametrize("text", ["", "{", "# a comment", "\xff"])
-def test_what_is_not_json_is_refused(file, text):
-    file.write_bytes(text.encode("latin-1"))
-    assert ("not UTF-8" if text == "\xff" else "invalid JSON") in refusal(file)
+def test_rejects_invalid_json(profile_path, text):
+    profile_path.write_bytes(text.encode("latin-1"))
+    assert ("not UTF-8" if text == "\xff" else "invalid JSON") in error_message(
+        profile_path
+    )
 
 
 @pytest.mark.parametrize("text", ["[]", "3", "{}", '{"pairs": {}}'])
-def test_other_json_is_refused(file, text):
-    file.write_text(text)
-    assert "not a machine profile" in refusal(file)
+def test_rejects_unrelated_json(profile_path, text):
+    profile_path.write_text(text)
+    assert "not a machine profile" in error_message(profile_path)
 
 
 @pytest.mark.parametrize("version", [0, 2, "new"])
-def test_another_schema_is_refused(file, version):
-    content = json.loads(file.read_text()) | {"dsgd_profile": version}
-    file.write_text(json.dumps(content | {"new": 1}))
-    assert f"schema version {version!r}" in refusal(file)
+def test_rejects_other_schema_version(profile_path, version):
+    content = json.loads(profile_path.read_text()) | {"dsgd_profile": version}
+    profile_path.write_text(json.dumps(content | {"new": 1}))
+    assert f"schema version {version!r}" in error_message(profile_path)
 
 
-def test_a_damaged_profile_is_refused_with_the_place(file):
-    content = json.loads(file.read_text())
+def test_rejects_damaged_profile_with_the_key(profile_path):
+    content = json.loads(profile_path.read_text())
     del content["pairs"]["near"]["put"]["rate"]
-    file.write_text(json.dumps(content))
-    assert "rate" in refusal(file)
+    profile_path.write_text(json.dumps(content))
+    assert "rate" in error_message(profile_path)
 
 
-def test_a_profile_without_an_operation_is_refused(file):
-    content = json.loads(file.read_text())
+def test_rejects_missing_operation(profile_path):
+    content = json.loads(profile_path.read_text())
     del content["pairs"]["near"]["put"]
-    file.write_text(json.dumps(content))
-    assert "put" in refusal(file)
+    profile_path.write_text(json.dumps(content))
+    assert "put" in error_message(profile_path)
 
 
-def test_more_ranks_on_a_node_than_measured_are_refused():
+def test_rejects_more_ranks_per_node_than_measured():
     with pytest.raises(ConfigError, match="4 ranks per node, fewer than the 5"):
-        a_profile(far=True).network(100, ranks_per_node=5)
+        make_profile(far=True).network(100, ranks_per_node=5)
 
 
-def test_one_node_is_no_cluster():
-    assert a_profile().network(4).ranks_per_node == 4
+def test_single_node_profile_cannot_model_several_nodes():
+    assert make_profile().network(4).ranks_per_node == 4
     with pytest.raises(ConfigError, match="on one node with 4 ranks"):
-        a_profile().network(5)
+        make_profile().network(5)
     with pytest.raises(ConfigError, match="on one node"):
-        a_profile().network(4, ranks_per_node=2)
-    assert a_profile(far=True).network(1000).ranks_per_node == 4
+        make_profile().network(4, ranks_per_node=2)
+    assert make_profile(far=True).network(1000).ranks_per_node == 4
 
 
-def test_a_message_costs_what_it_was_measured_to():
-    spec = a_profile(far=True).network(8)
+def test_message_cost_matches_the_measurement():
+    spec = make_profile(far=True).network(8)
     for link, factor in ((spec.intra_node, 1.0), (spec.inter_node, 10.0)):
         assert link.overhead == 1e-7
         assert link.latency + link.overhead == pytest.approx(factor * 1e-6)
@@ -168,9 +172,9 @@ def test_a_message_costs_what_it_was_measured_to():
     assert network.message(0, 4, nbytes, 0.0)[1] == pytest.approx(1e-5 + 8e-3)
 
 
-def test_an_overhead_longer_than_an_empty_message_leaves_no_latency():
-    slow = operations() | {"send_receive": measured(1e-6, 1e9, overhead=5e-6)}
-    link = structs.replace(a_profile(), pairs={"near": slow}).network(4).near
+def test_latency_is_zero_if_overhead_exceeds_the_message_time():
+    slow = operations() | {"send_receive": make_timings(1e-6, 1e9, overhead=5e-6)}
+    link = structs.replace(make_profile(), pairs={"near": slow}).network(4).near
     assert (link.overhead, link.latency) == (1e-6, 0.0)
 
 
@@ -183,24 +187,24 @@ def test_an_overhead_longer_than_an_empty_message_leaves_no_latency():
         ("fetch", "get_accumulate"),
     ],
 )
-def test_an_operation_costs_what_it_was_measured_to(ours, theirs):
-    network = Interconnect(a_profile().network(4), 4)
+def test_operation_cost_matches_the_measurement(ours, theirs):
+    network = Interconnect(make_profile().network(4), 4)
     line = operations()[theirs]
     nbytes = 1_000_000
     expected = line.seconds + 8 * nbytes / line.rate
     assert network.operation(ours, 0, 1, nbytes, 0.0) == pytest.approx(expected)
 
 
-def test_a_word_costs_the_mean_of_both_measured():
-    network = Interconnect(a_profile().network(4), 4)
+def test_atomic_cost_is_the_mean_of_both_atomics():
+    network = Interconnect(make_profile().network(4), 4)
     assert network.operation("word", 0, 1, 8, 0.0) == pytest.approx(6.5e-6)
 
 
 @pytest.mark.parametrize(("ranks", "line"), [(2, 2), (3, 2), (4, 4)])
-def test_an_allreduce_takes_what_as_many_or_the_next_fewer_ranks_took(ranks, line):
-    network = Interconnect(a_profile().network(ranks), ranks)
+def test_allreduce_uses_the_nearest_smaller_rank_count(ranks, line):
+    network = Interconnect(make_profile().network(ranks), ranks)
     found = sum(network.collective("all-reduce", 1_000_000, 0, 0.0))
-    took = a_profile().allreduce[line]
+    took = make_profile().allreduce[line]
     assert found == pytest.approx(took.seconds + 8e6 / took.rate)
 
 
@@ -208,37 +212,40 @@ def test_an_allreduce_takes_what_as_many_or_the_next_fewer_ranks_took(ranks, lin
     ("verdict", "progress"),
     [("passive", "hardware"), ("needs-progress", "thread"), ("none", "none")],
 )
-def test_who_answers_while_a_target_computes_was_measured_between_nodes(
-    verdict, progress
-):
-    assert a_profile(far=True, verdict=verdict).network(8).progress == progress
-    assert a_profile(verdict=verdict).network(4).progress == "hardware"
+def test_progress_source_follows_the_inter_node_measurement(verdict, progress):
+    assert make_profile(far=True, verdict=verdict).network(8).progress == progress
+    assert make_profile(verdict=verdict).network(4).progress == "hardware"
 
 
-def test_an_update_costs_what_the_largest_one_took():
-    took = structs.replace(measured(1e-6, 1e9), medians=(1e-6, 4e-6))
-    profile = structs.replace(a_profile(), updates={"update": took})
+def test_update_throughput_comes_from_the_largest_size():
+    took = structs.replace(make_timings(1e-6, 1e9), medians=(1e-6, 4e-6))
+    profile = structs.replace(make_profile(), updates={"update": took})
     spec = profile.network(4).update
     assert (spec.rate, spec.busy_rate) == (pytest.approx(8 * 1024 / 4e-6), 0.0)
-    assert not a_profile().network(4).update.rate, "earlier profiles lack it"
+    assert not make_profile().network(4).update.rate, "earlier profiles lack it"
 
 
-def test_fitted_ports_are_simulated_and_cores_are_shared_on_request(file):
+def test_uses_fitted_contention_and_cpu_cost_on_request(profile_path):
     sharing = machine_profile.Contention(2, 1024, {}, 1.5, 0.8, cpu_rate=3e9)
-    structs.replace(a_profile(far=True), sharing=sharing).write(file)
-    study = networks.with_simulated_network(read_study(SMOKE), str(file))
-    for each, rate in ((study, 0.0), (networks.with_cpu_cost(study, str(file)), 3e9)):
+    structs.replace(make_profile(far=True), sharing=sharing).write(profile_path)
+    study = networks.with_simulated_network(read_study(SMOKE), str(profile_path))
+    for each, rate in (
+        (study, 0.0),
+        (networks.with_cpu_cost(study, str(profile_path)), 3e9),
+    ):
         spec = each.trials[0].network
         assert spec is not None
         assert (spec.duplex, spec.crowded, spec.cpu_rate) == (1.5, 0.8, rate)
 
 
-def test_a_profile_of_the_first_probe_is_read(file):
-    file.write_bytes(lzma.decompress(FIRST_PROFILE.read_bytes()))
-    written = json.loads(file.read_text())
+def test_reads_the_oldest_profile_format(profile_path):
+    profile_path.write_bytes(lzma.decompress(FIRST_PROFILE.read_bytes()))
+    written = json.loads(profile_path.read_text())
     assert not {"updates", "sharing", "codecs"} & set(written)
     spec = (
-        networks.with_simulated_network(read_study(SMOKE), str(file)).trials[0].network
+        networks.with_simulated_network(read_study(SMOKE), str(profile_path))
+        .trials[0]
+        .network
     )
     assert spec is not None
     assert spec.inter_node.bandwidth == written["pairs"]["far"]["send_receive"]["rate"]
@@ -246,22 +253,20 @@ def test_a_profile_of_the_first_probe_is_read(file):
 
 
 @pytest.mark.parametrize(("per_node", "ports"), [(1, (1.5, 0.8)), (2, (2.0, 1.0))])
-def test_without_fitted_ports_rings_tell_of_them_if_each_rank_has_its_own(
-    per_node, ports
-):
+def test_estimates_contention_from_rings_with_one_rank_per_node(per_node, ports):
     """A NIC with a duplex factor of 1.5 carries 0.75 of its bandwidth each way.
 
     On a ring, contention leaves 0.8 of that, shared by two messages in each direction.
     """
-    profile = a_profile(far=True)
+    profile = make_profile(far=True)
     each_way = 0.75 * profile.pairs["far"]["send_receive"].rate
-    rings = {2: measured(1e-6, each_way), 4: measured(1e-6, 0.8 * each_way / 2)}
+    rings = {2: make_timings(1e-6, each_way), 4: make_timings(1e-6, 0.8 * each_way / 2)}
     profile = structs.replace(profile, ranks_per_node=per_node, neighborhood=rings)
     spec = profile.network(4)
     assert (spec.duplex, spec.crowded) == pytest.approx(ports)
 
 
-def test_cores_cannot_be_shared_where_that_was_not_measured(file):
-    for profile in (None, "ethernet-10", str(file)):
+def test_cpu_cost_needs_a_measurement(profile_path):
+    for profile in (None, "ethernet-10", str(profile_path)):
         with pytest.raises(ConfigError, match="probed on several nodes, or set"):
             networks.with_cpu_cost(read_study(SMOKE), profile)

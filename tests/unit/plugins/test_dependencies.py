@@ -1,6 +1,5 @@
-"""The modules that a plug-in imports are part of its identity, and are reloaded."""
+"""Discovery and hashing of the modules that a plug-in imports."""
 
-import importlib
 import sys
 from pathlib import Path
 
@@ -16,20 +15,12 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.study import unhashed_imports
-
-IMPORTS = [
-    "from lab.helper import VALUE\ndef f(): return VALUE",
-    "from .helper import VALUE\ndef f(): return VALUE",
-    "from . import helper\ndef f(): return helper.VALUE",
-    "import lab.helper\ndef f(): return lab.helper.VALUE",
-    "from lab.middle import *\ndef f(): return VALUE",
-    "def f():\n    from lab import helper\n    return helper.VALUE",
-]
+from tests.support.plugin_packages import IMPORTS
 
 
 @pytest.fixture(autouse=True)
-def lab(tmp_path, monkeypatch):
-    """Make an importable package `lab` in the working folder."""
+def user_package(tmp_path, monkeypatch):
+    """Make an importable package `user_package` in the working folder."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(reloading, "_hashes", {})
@@ -43,38 +34,6 @@ def lab(tmp_path, monkeypatch):
     for name in list(sys.modules):
         if name.partition(".")[0] in ("lab", "sibling"):
             del sys.modules[name]
-
-
-@pytest.mark.parametrize("namespace", [False, True])
-@pytest.mark.parametrize("text", IMPORTS)
-def test_an_edited_import_gives_a_new_name_and_new_code(text, namespace):
-    if namespace:
-        Path("lab/__init__.py").unlink()
-    Path("lab/main.py").write_text(text)
-    names = []
-    for value in (1, 2, 1):  # same size and same second: bytecode would look current
-        Path("lab/helper.py").write_text(f"VALUE = {value}")
-        names.append(loader.pin("lab.main:f"))
-        assert loader.load(names[-1])() == value
-    assert names[0] == names[2] != names[1]
-
-
-@pytest.mark.parametrize("imported_by_session", [False, True])
-def test_an_edited_module_is_reloaded(imported_by_session):
-    Path("lab/main.py").write_text("def f(): return 1")
-    if imported_by_session:
-        importlib.import_module("lab.main")
-    else:
-        loader.load("lab.main:f")
-    Path("lab/main.py").write_text("def f(): return 2")
-    assert loader.load("lab.main:f")() == 2
-
-
-def test_an_unedited_module_keeps_its_state():
-    Path("lab/main.py").write_text(IMPORTS[2])
-    loader.load("lab.main:f")
-    sys.modules["lab.helper"].VALUE = 7
-    assert loader.load("lab.main:f")() == 7
 
 
 def test_a_file_is_identified_by_its_imports_too():

@@ -62,7 +62,7 @@ def chain(size, path):
     return [[(rank - 1) % size, (rank + 1) % size] for rank in range(size)]
 """
 
-OWN = 'problem.kind="code/own.py:Mean"'
+PLUGIN_PROBLEM = 'problem.kind="code/own.py:Mean"'
 RING = "0 1\n1 0\n1 2\n2 1\n"
 EDGES = ('algorithm={kind="dpsgd", graph="file:edges.txt"}',)
 
@@ -127,10 +127,10 @@ def final_loss(trial):
         (['problem={kind="transformer", file="y.txt"}'], "y.txt"),
         (['compute={mode="resampled", trace="y.txt", seconds=0.0}'], "y.txt"),
         (EDGES, "edges.txt"),
-        ([OWN], "y.txt"),
-        ([OWN, 'problem.more={files=[["z.txt"]]}'], "z.txt"),
-        ([OWN, 'problem.data_dir="shards"'], "shards/a/part.txt"),
-        ([OWN, 'problem.file="~/z.txt"'], "z.txt"),
+        ([PLUGIN_PROBLEM], "y.txt"),
+        ([PLUGIN_PROBLEM, 'problem.more={files=[["z.txt"]]}'], "z.txt"),
+        ([PLUGIN_PROBLEM, 'problem.data_dir="shards"'], "shards/a/part.txt"),
+        ([PLUGIN_PROBLEM, 'problem.file="~/z.txt"'], "z.txt"),
         (['problem.kind="code/own.py:Beside"'], "code/beside.txt"),
         (['algorithm.kind="code/own.py:scaled"'], "y.txt"),
         (['algorithm={kind="dpsgd", graph="code/own.py:chain:y.txt"}'], "y.txt"),
@@ -151,7 +151,7 @@ def test_the_id_follows_the_content_of_an_input(changes, name, folder, monkeypat
     "setting", ['log_file="z.txt"', 'data_dir="."', 'more="shards"', 'more="~nobody7"']
 )
 def test_outputs_and_accidental_matches_are_not_inputs(setting):
-    (trial,) = read_study("study.toml", [OWN, f"problem.{setting}"]).trials
+    (trial,) = read_study("study.toml", [PLUGIN_PROBLEM, f"problem.{setting}"]).trials
     assert [file.path for file in trial.inputs] == ["y.txt"]
 
 
@@ -166,10 +166,10 @@ def test_results_and_link_cycles_in_a_directory_are_not_hashed():
 def test_inputs_past_the_limits_are_not_read(monkeypatch, capsys):
     monkeypatch.setattr(input_files, "MAX_HASHED_BYTES", 10)
     monkeypatch.setattr(input_files, "MAX_DIRECTORY_FILES", 0)
-    before = ids(OWN, 'problem.data_dir="shards"')
+    before = ids(PLUGIN_PROBLEM, 'problem.data_dir="shards"')
     assert "directory shards are not detected" in capsys.readouterr().err
     os.utime("y.txt", (1, 1))
-    assert ids(OWN, 'problem.data_dir="shards"') != before
+    assert ids(PLUGIN_PROBLEM, 'problem.data_dir="shards"') != before
 
 
 @pytest.mark.slow
@@ -184,7 +184,7 @@ def test_a_libsvm_file_is_loaded_again_after_an_edit():
 
 @pytest.mark.slow
 def test_an_edited_file_is_run_again_and_not_pooled_with_the_old_one():
-    study = read_study("study.toml", [OWN])
+    study = read_study("study.toml", [PLUGIN_PROBLEM])
     (old,) = db.simulate(study, progress=False).traces
     edit()
     (new,) = db.simulate(study, progress=False).traces  # read before the edit
@@ -195,15 +195,15 @@ def test_an_edited_file_is_run_again_and_not_pooled_with_the_old_one():
 
 
 def test_results_are_readable_without_their_input():
-    simulate(OWN)
+    simulate(PLUGIN_PROBLEM)
     Path("y.txt").unlink()
     assert dispatch.main(["report", "results/study"]) == 0
-    study = networks.with_simulated_network(read_study("study.toml", [OWN]))
+    study = networks.with_simulated_network(read_study("study.toml", [PLUGIN_PROBLEM]))
     assert status.read_status(Path("results/study"), study).counts == {"finished": 1}
 
 
 def test_a_file_that_changes_during_a_run_fails_the_remaining_trials():
-    study = networks.with_simulated_network(read_study("study.toml", [OWN]))
+    study = networks.with_simulated_network(read_study("study.toml", [PLUGIN_PROBLEM]))
     edit()
     outcome = simulation.simulate_study(study, Path("results"), SilentDisplay())
     ((_, reason),) = outcome.failed
@@ -213,7 +213,10 @@ def test_a_file_that_changes_during_a_run_fails_the_remaining_trials():
 
 @pytest.mark.parametrize(
     ("changes", "name", "text"),
-    [([OWN], "y.txt", "2\n" * 120), (EDGES, "edges.txt", RING + "0 2\n2 0\n")],
+    [
+        ([PLUGIN_PROBLEM], "y.txt", "2\n" * 120),
+        (EDGES, "edges.txt", RING + "0 2\n2 0\n"),
+    ],
     ids=["data", "edges"],
 )
 @pytest.mark.slow
@@ -229,17 +232,17 @@ def test_results_without_hashes_are_reused_until_an_edit(changes, name, text, ca
 
 
 def test_new_repeats_join_the_results_without_hashes():
-    old = simulate_without_hashes(OWN)
-    assert simulate(OWN, "study.repeats=2") > old
+    old = simulate_without_hashes(PLUGIN_PROBLEM)
+    assert simulate(PLUGIN_PROBLEM, "study.repeats=2") > old
     assert dispatch.main(["report", "results/study"]) == 0
     assert "problem.inputs" not in Path("results/study/summary.csv").read_text()
 
 
 def test_a_damaged_record_is_an_error_that_names_it():
-    simulate_without_hashes(OWN)
+    simulate_without_hashes(PLUGIN_PROBLEM)
     Path("results/study", unhashed_results.RECORD_FILE).write_text("{")
     with pytest.raises(TraceError, match=unhashed_results.RECORD_FILE):
-        simulate(OWN)
+        simulate(PLUGIN_PROBLEM)
 
 
 @pytest.fixture
@@ -285,7 +288,7 @@ def test_a_job_keeps_a_table_wherever_it_is(submit, folder, name):
 
 @pytest.mark.slow
 def test_a_job_reads_copies_of_inputs_that_were_edited_or_removed(submit):
-    changes = (OWN, 'problem.data_dir="shards"', *EDGES)
+    changes = (PLUGIN_PROBLEM, 'problem.data_dir="shards"', *EDGES)
     (expected,) = simulate(*changes)
     loss = final_loss(expected)
     shutil.rmtree("results")
@@ -301,7 +304,7 @@ def test_a_job_reads_copies_of_inputs_that_were_edited_or_removed(submit):
 @pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_ranks_of_a_job_read_the_copy(submit):
-    job = submit(OWN, "study.ranks=2")
+    job = submit(PLUGIN_PROBLEM, "study.ranks=2")
     edit(text="not a number\n")
     words = f"run {job}/study.toml --trials {job}/trials.txt --results results"
     assert dispatch.main(shlex.split(words)) == 0
@@ -310,7 +313,7 @@ def test_ranks_of_a_job_read_the_copy(submit):
 
 def test_a_large_input_is_not_copied_and_must_not_change(submit, monkeypatch, capsys):
     monkeypatch.setattr(job_snapshot, "MAX_COPIED_BYTES", 10)
-    job = submit(OWN)
+    job = submit(PLUGIN_PROBLEM)
     assert "y.txt is larger than" in capsys.readouterr().err
     assert not job_snapshot.input_store(Path("results/study")).exists()
     assert job_study(job).trials
@@ -325,8 +328,8 @@ def test_the_snapshot_does_not_replace_another_study(submit):
 
 
 def test_a_job_queued_without_hashes_keeps_its_trials(submit):
-    job = submit(OWN)
-    study = read_study("study.toml", [OWN])
+    job = submit(PLUGIN_PROBLEM)
+    study = read_study("study.toml", [PLUGIN_PROBLEM])
     (old,) = map(unhashed_id, study.trials)
     structs.replace(records.read_record(job), trials=(old,)).write(job)
     (job / "trials.txt").write_text(f"{old} allreduce\n")
