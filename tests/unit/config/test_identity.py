@@ -59,7 +59,7 @@ snapshots = 4
 """The study that was run with commit cf87a62."""
 
 
-def trial(**changes: object) -> Trial:
+def read_trial(**changes: object) -> Trial:
     plain = Trial(
         ranks=2,
         algorithm=AlgorithmSpec("dpsgd"),
@@ -70,35 +70,35 @@ def trial(**changes: object) -> Trial:
 
 
 def test_only_non_default_values_are_hashed():
-    assert non_default_values(trial()) == {
+    assert non_default_values(read_trial()) == {
         "ranks": 2,
         "algorithm": {"kind": "dpsgd"},
         "problem": {"kind": "softmax"},
         "budget": {"steps": 1},
     }
-    spelled = trial(
+    spelled = read_trial(
         algorithm=AlgorithmSpec("dpsgd", {"graph": "ring"}),
         problem=ProblemSpec("softmax", settings={"data": "digits"}),
         optimizer=OptimizerSpec(lr=0.1, momentum=0.0),
     )
     assert ALGORITHMS["dpsgd"].settings["graph"][1] == "ring"
-    assert trial_id(spelled) == trial_id(trial())
+    assert trial_id(spelled) == trial_id(read_trial())
 
 
 @pytest.mark.parametrize(
     "other",
     [
-        trial(seed=1),
-        trial(algorithm=AlgorithmSpec("dpsgd", {"graph": "complete"})),
-        trial(problem=ProblemSpec("softmax", shards=ShardsSpec("dirichlet"))),
-        trial(problem=ProblemSpec("softmax", settings={"data": "mnist"})),
-        trial(optimizer=OptimizerSpec(lr=0.1000001)),
-        trial(optimizer=OptimizerSpec(clip=1.0)),
-        trial(algorithm=AlgorithmSpec("dpsgd", rule=2)),
+        read_trial(seed=1),
+        read_trial(algorithm=AlgorithmSpec("dpsgd", {"graph": "complete"})),
+        read_trial(problem=ProblemSpec("softmax", shards=ShardsSpec("dirichlet"))),
+        read_trial(problem=ProblemSpec("softmax", settings={"data": "mnist"})),
+        read_trial(optimizer=OptimizerSpec(lr=0.1000001)),
+        read_trial(optimizer=OptimizerSpec(clip=1.0)),
+        read_trial(algorithm=AlgorithmSpec("dpsgd", rule=2)),
     ],
 )
 def test_non_default_value_changes_the_id(other):
-    assert trial_id(other) != trial_id(trial())
+    assert trial_id(other) != trial_id(read_trial())
 
 
 class OldRecord(Struct, frozen=True):
@@ -128,11 +128,17 @@ def test_new_setting_with_a_default_keeps_the_id(monkeypatch):
     def steps(x, worker, *, graph="ring", damping=0.5):
         yield x
 
-    before = trial_id(trial())
+    before = trial_id(read_trial())
     later = replace(ALGORITHMS["dpsgd"], steps=steps)
     monkeypatch.setitem(ALGORITHMS, "dpsgd", later)
-    assert trial_id(trial(algorithm=AlgorithmSpec("dpsgd", {"damping": 0.5}))) == before
-    assert trial_id(trial(algorithm=AlgorithmSpec("dpsgd", {"damping": 0.6}))) != before
+    assert (
+        trial_id(read_trial(algorithm=AlgorithmSpec("dpsgd", {"damping": 0.5})))
+        == before
+    )
+    assert (
+        trial_id(read_trial(algorithm=AlgorithmSpec("dpsgd", {"damping": 0.6})))
+        != before
+    )
 
 
 def test_revised_rule_changes_the_id_and_labels_the_old_trial(tmp_path, monkeypatch):
@@ -151,7 +157,7 @@ def test_earlier_rules_are_labeled_and_runnable(kind):
     assert list(algorithm.earlier_rules) == list(range(1, algorithm.rule))
     for rule, settings in algorithm.earlier_rules.items():
         assert settings.keys() <= algorithm.settings.keys()
-        old = trial(algorithm=AlgorithmSpec(kind, rule=rule))
+        old = read_trial(algorithm=AlgorithmSpec(kind, rule=rule))
         assert naming.label(old.algorithm) == f"{kind}, rule {rule}"
         new = identity.to_runnable(old)
         assert new.algorithm == AlgorithmSpec(kind, dict(settings), rule=algorithm.rule)
@@ -260,11 +266,13 @@ def test_report_counts_an_earlier_folder_as_its_trial(tmp_path):
 
 def test_renamed_setting_keeps_the_id():
     for biased in (False, True):
-        then = trial(algorithm=AlgorithmSpec("osgp", {"biased": biased, "tau": 2}))
-        now = trial(algorithm=AlgorithmSpec("osgp", {"weights": not biased, "tau": 2}))
+        then = read_trial(algorithm=AlgorithmSpec("osgp", {"biased": biased, "tau": 2}))
+        now = read_trial(
+            algorithm=AlgorithmSpec("osgp", {"weights": not biased, "tau": 2})
+        )
         assert trial_id(then) == trial_id(now)
-    plain = trial(algorithm=AlgorithmSpec("osgp"))
-    then = trial(algorithm=AlgorithmSpec("osgp", {"biased": False}))
+    plain = read_trial(algorithm=AlgorithmSpec("osgp"))
+    then = read_trial(algorithm=AlgorithmSpec("osgp", {"biased": False}))
     assert trial_id(then) == trial_id(plain)
 
 

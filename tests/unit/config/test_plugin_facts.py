@@ -156,7 +156,7 @@ def remove_stored_facts(path):
     path.with_name("job.json").write_text(json.dumps(job | {"trial": trial}))
 
 
-def warning_kinds(trace):
+def failed_checks(trace):
     """Return the failed checks and failed expectations of a trace."""
     lines = comparison.compare_configs(group_runs([summarize(trace)]))
     findings = [
@@ -215,7 +215,7 @@ def test_analysis_is_the_same_without_the_code(simulate, monkeypatch, plugin):
     trace = db.open_trace(path)
     assert repr((summarize(trace), verify_trace(trace))) == before
     assert not loader._trusted_sources
-    assert warning_kinds(trace) == []
+    assert failed_checks(trace) == []
 
 
 def test_stored_facts_are_checked_and_shown(simulate, monkeypatch):
@@ -284,5 +284,5 @@ def test_undeclared_facts_raise_no_alarm(simulate, kind, stored):
     trace = db.open_trace(path)
     if stored == "nothing":
         trace.trial = structs.replace(trace.trial, plugin_facts=None)
-    assert warning_kinds(trace) == []
+    assert failed_checks(trace) == []
     assert summarize(trace).trial.servers == trace["serves"].sum()
