@@ -1,0 +1,16 @@
+"""Network presets."""
+
+import pytest
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec.network import PRESETS, get_preset
+
+
+@pytest.mark.parametrize("name", PRESETS)
+def test_preset_has_the_bandwidth_in_its_name(name):
+    assert get_preset(name).inter_node.bandwidth == 1e9 * int(name.partition("-")[2])
+
+
+def test_unknown_preset_suggests_the_closest():
+    with pytest.raises(ConfigError, match="did you mean 'ethernet-25'"):
+        get_preset("ethernet25")
