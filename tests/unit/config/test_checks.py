@@ -407,10 +407,10 @@ def test_slow_links_can_be_swept(link_study):
         ('{ pairs = ["2-2"], bandwidth = 1e6 }', "a rank to itself"),
         ('{ pairs = ["0-1", "1-0"], bandwidth = 1e6 }', "twice"),
         ('{ pairs = ["0:1"], bandwidth = 1e6 }', 'two ranks such as "0-1"'),
-        ("{ ranks = [3] }", "neither seconds nor rate"),
+        ("{ ranks = [3] }", "neither seconds nor bandwidth"),
         ("{ bandwidth = -1 }", "at least 0"),
-        ("{ speed = 1 }", "choose one of ranks, pairs, seconds, rate"),
-        ("3", "must be a table of ranks, pairs, seconds, rate"),
+        ("{ speed = 1 }", "choose one of ranks, pairs, seconds, bandwidth"),
+        ("3", "must be a table of ranks, pairs, seconds, bandwidth"),
     ],
 )
 def test_rejects_invalid_slow_links(link_study, links, why):

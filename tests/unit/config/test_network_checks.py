@@ -27,7 +27,7 @@ from tests.support.network_studies import read
         ),
         ("inter_node.operations.gett.bandwidth = 1e9", "a key of .*did you mean 'get'"),
         ("update.codecs.top1.encode = 1e9", "'top1', which is not a codec"),
-        ("update.codecs.top.encode = -1", "network.update.codecs.top.encode"),
+        ("update.codecs.topk.encode = -1", "network.update.codecs.topk.encode"),
         ('topology = { kind = "ring" }', "network.topology.kind"),
         (
             'preset = "ethernet-10"\ntopology = { oversubscription = 8 }',

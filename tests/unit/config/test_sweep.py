@@ -242,5 +242,5 @@ def test_override_accepts_an_unquoted_word(study):
 
 def test_rejects_override_that_is_not_an_assignment(study):
     for text in ("ranks", "algorithm.kind=all reduce"):
-        with pytest.raises(ConfigError, match=f"the override {text} cannot be read"):
+        with pytest.raises(ConfigError, match=f"the override {text} is not TOML"):
             study([text])

@@ -16,7 +16,7 @@ from dsgd_bench.spec import batch, machine_profile, network, schema, trial
 from dsgd_bench.study.plan import estimate_costs
 
 UNBOUNDED = {
-    "Profile.dsgd_profile": "it is compared with the one version that is read",
+    "MachineProfile.dsgd_profile": "it is compared with the one version that is read",
     "Job.job": "none",
 }
 """Unbounded numbers, with the reason for each."""
