@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from dsgd_bench import config, report
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config import identity, naming
+from dsgd_bench.config import identity, naming, read_study
 from dsgd_bench.config.identity import non_default_values, trial_id
 from dsgd_bench.io.trial_folder import (
     JOB,
@@ -36,6 +36,7 @@ from dsgd_bench.study.outcomes import FINISHED, TrialResult
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.reader import Trace
 from tests.support import synthetic
+from tests.support.config_studies import MINIMAL_STUDY, trial
 from tests.support.paths import DATA
 
 EARLIER = DATA / "jobs"
@@ -283,3 +284,34 @@ def test_trace_with_a_former_setting_is_read_with_the_current_one(tmp_path):
     found = Trace(folder / TRACE).trial.algorithm
     assert found == AlgorithmSpec("osgp", {"weights": False}, rule=found.rule)
     assert naming.label(found) == "osgp, rule 1, weights False"
+
+
+def test_id_is_twelve_hex_digits():
+    assert len(trial_id(trial())) == 12
+    int(trial_id(trial()), 16)
+
+
+def test_id_depends_only_on_content(study, tmp_path):
+    (first,) = study(MINIMAL_STUDY).trials
+    reordered = """
+    # a comment
+    [algorithm]
+    kind = "allreduce"
+    [problem]
+    batch = 32
+    kind = "quadratic"
+    conditioning = 10
+    [study]
+    budget = { steps = 10 }
+    ranks = 4
+    """
+    (same,) = study(reordered).trials
+    assert trial_id(same) == trial_id(first), (
+        "order, defaults written out and 10 for 10.0"
+    )
+    (other,) = study(MINIMAL_STUDY, ["problem.batch=33"]).trials
+    assert trial_id(other) != trial_id(first)
+    renamed = tmp_path / "renamed.toml"
+    renamed.write_text(MINIMAL_STUDY)
+    assert trial_id(read_study(renamed).trials[0]) == trial_id(first)
+    assert read_study(renamed).name == "renamed"
