@@ -40,7 +40,15 @@ from dsgd_bench.spec.trial import (
 
 
 class TargetTable(Struct, frozen=True, forbid_unknown_fields=True):
-    """The ``measure.target`` table of a study file."""
+    """The ``measure.target`` table of a study file.
+
+    Attributes
+    ----------
+    loss : float or None
+        Training loss that a model must reach.
+    accuracy : float or None
+        Held-out accuracy that a model must reach.
+    """
 
     loss: FiniteFloat | None = None
     accuracy: Fraction | None = None
@@ -54,6 +62,21 @@ STUDY_TABLE_KEYS: Keys = {
     "zip": (tuple[tuple[str, ...], ...], ()),
 }
 """Keys of [study]. ``ranks`` and ``budget`` can be swept and are read per trial."""
+
+KEY_DESCRIPTIONS = {
+    "study.ranks": "Number of MPI ranks, including parameter servers.",
+    "study.budget": "Limits on a trial's length, of which at least one is required. "
+    "The trial ends at the first limit reached.",
+    "study.repeats": "Number of runs of each configuration, each with its own seed.",
+    "study.seed": "Seed of the first repeat; repeat r uses `seed` + r.",
+    "study.zip": "Groups of swept keys that vary together instead of forming a "
+    "product.",
+    "algorithm.kind": "The distributed SGD algorithm.",
+    "algorithm.optimizer": "Keys of [optimizer] to override for this algorithm.",
+    "measure.target": "The loss or accuracy for the time to target.",
+    "network.preset": "Network whose values are the defaults of the other keys.",
+}
+"""Meaning of the keys that are not fields of a struct, for the reference manual."""
 
 STRUCT_SECTIONS: dict[str, type[Struct]] = {
     "optimizer": OptimizerSpec,

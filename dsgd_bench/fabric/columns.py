@@ -2,7 +2,7 @@
 
 Each dataclass field below is a column. The field's default is its initial value, and
 its unit, description and former names become trace metadata. The row layout, the values
-reset after each step, the trace variables and `docs/reference/trace-format.md` are all
+reset after each step, the trace variables and their reference page are all
 derived from the fields. To add a column, add a field here and the code that updates it.
 
 Columns are fields rather than strings so that the type checker catches misspelled

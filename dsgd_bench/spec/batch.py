@@ -100,22 +100,22 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
     Attributes
     ----------
     template : str
-        Job script template, relative to the machine file. It becomes an absolute path
-        when the machine file is read.
+        Job script template: one of the bundled ``*.sbatch.j2`` files, or a file next to
+        the machine file. It is resolved to an absolute path when the file is read.
     ranks_per_node : int
         Maximum number of ranks per node. A job requests as few nodes as this allows.
     cores_per_rank : int or None
-        Cores per rank. None means the machine's `threads_per_rank`.
+        Cores per rank, by default `threads_per_rank`. Add one for a progress thread.
     gpus_per_node : int
         GPUs per node; 0 requests none.
     account, partition, qos, constraint : str or None
-        Site-specific values of the sbatch options with the same names.
+        Value of the sbatch option of the same name; by default the site's choice.
     exclusive : bool
         Whether to request exclusive use of the nodes.
     array : int
-        Number of identical jobs that share the trials of one size.
+        Number of job array tasks that share the trials of one rank count.
     at_once : int or None
-        Maximum number of array jobs running concurrently; None means no limit.
+        Maximum number of array tasks that run concurrently; by default unlimited.
     modules : tuple of str
         Environment modules to load, in order, after ``module purge`` and before the
         preamble.

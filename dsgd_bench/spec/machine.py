@@ -19,16 +19,22 @@ ETHERNET_MTU = 1500
 
 @former_attributes(LINK_FIELDS)
 class LinksSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """Bandwidth of the hosts' network links, in bit/s per direction; 0 means unknown.
+    """Bandwidth of the hosts' network links.
 
-    These values configure nothing. The report uses them to compare measured step times
-    with the bandwidth limit.
+    These values configure nothing. The report derives lower bounds on the time per step
+    from them.
 
-    `hosts` overrides the bandwidth by host name. Names are case-insensitive, and a
-    short name matches that host in any domain. A name that matches none of a trial's
-    hosts is rejected when the trial starts. `mtu` is the maximum packet size in bytes,
-    as shown by ``ip link``. It determines the fraction of packet headers in the byte
-    counters of the network devices.
+    Attributes
+    ----------
+    bandwidth : float
+        Bandwidth of each host's link in bit/s per direction; 0 means unknown.
+    hosts : dict
+        Bandwidths that differ from `bandwidth`, by host name. Names are
+        case-insensitive, and a short name matches that host in any domain. A name that
+        matches none of a trial's hosts is rejected when the trial starts.
+    mtu : int
+        Maximum packet size in bytes, as shown by ``ip link``. It determines the
+        fraction of packet headers in the byte counters of the network devices.
     """
 
     bandwidth: BitRate = field(default=0.0, name="rate")
@@ -39,11 +45,15 @@ class LinksSpec(Struct, frozen=True, forbid_unknown_fields=True):
 class GpuSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """GPU settings of a machine.
 
-    `transport` selects how vectors in GPU memory reach other ranks: ``staged`` copies
-    them through pinned host memory, ``ipc`` uses CUDA IPC within one host,
-    ``gpu-aware`` passes them directly to a GPU-aware MPI library, and ``auto`` picks
-    the best transport that passes a test. `memory` is the fraction of a GPU's memory
-    that its ranks may use in total.
+    Attributes
+    ----------
+    transport : str
+        How vectors in GPU memory reach other ranks: ``staged`` copies them through
+        pinned host memory, ``ipc`` uses CUDA IPC within one host, ``gpu-aware`` passes
+        them directly to a GPU-aware MPI library, and ``auto`` picks the best transport
+        that passes a test.
+    memory : float
+        Fraction of a GPU's memory that its ranks may use in total.
     """
 
     transport: Literal["auto", "staged", "gpu-aware", "ipc"] = "auto"
@@ -58,11 +68,14 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     launcher : tuple of str
         Command that starts the ranks; ``{ranks}`` is replaced by their number.
     env : dict
-        Environment variables for every rank.
+        Environment variables for every rank. They override the shell's variables and
+        those that dsgd-bench sets.
     threads_per_rank : int
-        Number of BLAS threads per rank.
+        Number of BLAS threads per rank; sets ``OMP_NUM_THREADS``,
+        ``OPENBLAS_NUM_THREADS`` and ``MKL_NUM_THREADS``.
     watchdog : float
-        Seconds without a step after which a trial is aborted.
+        Seconds without a step after which a trial is aborted and all stack traces are
+        printed. It must exceed the longest step, including slowdowns.
     progress : str
         Source of asynchronous MPI progress during gradient computation: ``thread``
         starts a progress thread, ``none`` does not, and ``auto`` starts one if the
@@ -72,14 +85,15 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
         stores in shared memory, ``mpi`` uses MPI calls, and ``auto`` uses shared memory
         if a preflight shows that it works.
     stop_margin : float
-        Seconds before a batch job's time limit at which the ranks stop voluntarily.
+        Seconds before a batch job's time limit at which the ranks stop cleanly. Slurm
+        may signal them up to a minute earlier.
     when_stopped : str
         How a stopped trial continues: ``resume`` from a checkpoint, or ``rerun`` from
         the start, which suits benchmarks that take only minutes.
     slurm : SlurmSpec or None
-        Slurm job settings; None if Slurm is not used.
+        Settings for Slurm jobs. ``submit`` requires either this table or `local`.
     local : LocalSpec or None
-        Job settings for the local queue; None if it is not used.
+        Settings for jobs in the local queue.
     links : LinksSpec
         Bandwidth of the hosts' network links, if known.
     gpu : GpuSpec

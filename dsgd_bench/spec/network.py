@@ -43,7 +43,15 @@ Operation = Literal["get", "put", "fetch", "accumulate", "word"]
 
 @former_attributes(LINK_FIELDS)
 class OperationSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """Measured cost of an RMA operation: zero-byte time and bandwidth in bit/s."""
+    """Measured cost of an RMA operation.
+
+    Attributes
+    ----------
+    seconds : float
+        Duration of a zero-byte operation.
+    bandwidth : float
+        Bandwidth of the operation in bit/s.
+    """
 
     seconds: Seconds = 0.0
     bandwidth: BitRate = field(default=0.0, name="rate")
@@ -75,9 +83,15 @@ class LinkSpec(Struct, frozen=True, forbid_unknown_fields=True):
 class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """Algorithm and performance limits of the all-reduce.
 
-    ``auto`` selects the fastest of the three algorithms for each size. A zero-byte
-    all-reduce takes at least `seconds`. `bandwidth` caps the algorithm bandwidth (model
-    size divided by all-reduce time) in bit/s; with 0, only the links limit it.
+    Attributes
+    ----------
+    algorithm : str
+        The all-reduce algorithm; ``auto`` selects the fastest one for each size.
+    seconds : float
+        Minimum duration of a zero-byte all-reduce.
+    bandwidth : float
+        Limit on the algorithm bandwidth (model size divided by all-reduce time) in
+        bit/s; with 0, only the links limit it.
     """
 
     algorithm: Literal["auto", "ring", "recursive-doubling", "rabenseifner"] = "auto"
@@ -88,8 +102,14 @@ class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
 class BackgroundSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """Background traffic from other users of the network.
 
-    In every interval of `period` seconds, each node's NIC is congested with the given
-    `probability`. Only the fraction 1 - `share` of its bandwidth is then available.
+    Attributes
+    ----------
+    share : float
+        Fraction of a congested NIC's bandwidth that background traffic takes.
+    probability : float
+        Probability that a node's NIC is congested during an interval.
+    period : float
+        Length of the intervals in seconds.
     """
 
     share: FractionBelowOne = 0.0
@@ -114,7 +134,8 @@ class TopologySpec(Struct, frozen=True, forbid_unknown_fields=True):
     spines : int
         Number of spine switches in a fat tree.
     cables : tuple of str
-        Lines "from,to,bandwidth" for kind ``cables``; see `fabric.virtual.link_graph`.
+        Lines "from,to,bandwidth" for kind ``cables``. A study file may give the name of
+        a file instead.
     """
 
     kind: Literal["switch", "two-level", "fat-tree", "dragonfly", "cables"] = "switch"
@@ -125,7 +146,15 @@ class TopologySpec(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CodecSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """Codec throughput in bit/s of the uncompressed vector; 0 means instantaneous."""
+    """Throughput of a compression codec.
+
+    Attributes
+    ----------
+    encode : float
+        Encoding throughput in bit/s of the uncompressed vector; 0 means instantaneous.
+    decode : float
+        Decoding throughput in bit/s of the uncompressed vector; 0 means instantaneous.
+    """
 
     encode: BitRate = 0.0
     decode: BitRate = 0.0
@@ -163,8 +192,10 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     ----------
     name : str
         Name of the preset or machine profile that it is based on, shown in tables.
-    inter_node, intra_node : LinkSpec
-        The inter-node link, which uses a NIC of each node, and the intra-node link.
+    inter_node : LinkSpec
+        The link between nodes, which uses a NIC of each node.
+    intra_node : LinkSpec
+        The link between the ranks of one node.
     ranks_per_node : int
         Number of ranks per node, assigned in blocks of consecutive ranks.
     rails : int
@@ -185,7 +216,7 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Background traffic from other users.
     rates : tuple of str
         Lines "seconds,node,bandwidth", each setting the bandwidth of a node's NICs from
-        that time on.
+        that time on. A study file may give the name of a file instead.
     wire_bytes : int
         Size of the model on the wire; 0 means its actual size.
     seed : int

@@ -91,9 +91,20 @@ class ScheduleSpec(
 ):
     """Learning rate schedule; times are in epochs, counted over all ranks together.
 
-    ``constant`` keeps `lr` fixed. ``step`` multiplies it by `factor` at each epoch in
-    `at`. ``cosine`` anneals from `lr` to 0 over `length`. ``warmup-step`` rises
-    linearly to `lr` over `warmup` and then behaves like ``step``.
+    Attributes
+    ----------
+    kind : str
+        ``constant`` keeps `lr` fixed. ``step`` multiplies it by `factor` at each epoch
+        in `at`. ``cosine`` anneals from `lr` to 0 over `length`. ``warmup-step`` rises
+        linearly to `lr` over `warmup` and then behaves like ``step``.
+    at : tuple of float
+        Epochs at which the learning rate is multiplied by `factor`.
+    factor : float
+        Multiplier of the learning rate at each epoch in `at`.
+    length : float
+        Length of the cosine schedule, in epochs.
+    warmup : float
+        Length of the linear warm-up, in epochs.
     """
 
     kind: Literal["constant", "step", "cosine", "warmup-step"] = "constant"
@@ -108,11 +119,33 @@ class OptimizerSpec(
 ):
     """Optimizer hyperparameters, common to all algorithms.
 
-    `lr` is normalized across algorithms: the average model moves by `lr` times the mean
-    gradient. With `raw_lr`, it is instead used unchanged in the algorithm's own update
-    formula. Adam normalizes the gradient by its magnitude, so there `lr` is roughly the
-    change of each element per step. `clip` is the Euclidean norm to which gradients are
-    clipped; 0 disables clipping.
+    Attributes
+    ----------
+    kind : str
+        The optimizer: SGD, Adam, or Adam with decoupled weight decay.
+    lr : float
+        Learning rate, normalized across algorithms: the average model moves by `lr`
+        times the mean gradient. Adam normalizes the gradient by its magnitude, so there
+        `lr` is roughly the change of each element per step.
+    momentum : float
+        Momentum coefficient of SGD.
+    nesterov : bool
+        Whether SGD uses Nesterov momentum.
+    weight_decay : float
+        Weight decay coefficient.
+    beta1 : float
+        Decay rate of Adam's first moment estimate.
+    beta2 : float
+        Decay rate of Adam's second moment estimate.
+    epsilon : float
+        Constant added to the denominator of Adam's update.
+    clip : float
+        Euclidean norm to which gradients are clipped; 0 disables clipping.
+    schedule : ScheduleSpec
+        Learning rate schedule.
+    raw_lr : bool
+        Whether `lr` is used unchanged in the algorithm's own update formula, instead of
+        being normalized.
     """
 
     kind: Literal["sgd", "adam", "adamw"] = "sgd"
@@ -131,7 +164,16 @@ class OptimizerSpec(
 class ShardsSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """Partitioning of samples among ranks; a small `alpha` gives non-IID classes."""
+    """Partitioning of the training samples among the workers.
+
+    Attributes
+    ----------
+    by : str
+        ``even`` gives IID shards. ``dirichlet`` gives non-IID shards, by splitting each
+        class among the workers in proportions drawn from a Dirichlet distribution.
+    alpha : float
+        Concentration of the Dirichlet distribution; smaller values are more non-IID.
+    """
 
     by: Literal["even", "dirichlet"] = "even"
     alpha: Concentration = 1.0
@@ -140,7 +182,21 @@ class ShardsSpec(
 class ProblemSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """The problem and all its settings; `batch` is the batch size per rank."""
+    """The training problem and all its settings.
+
+    Attributes
+    ----------
+    kind : str
+        The model and loss function to train.
+    batch : int
+        Mini-batch size per worker.
+    dtype : str
+        Floating-point type of models and gradients.
+    shards : ShardsSpec
+        Partitioning of the training samples among the workers.
+    settings : dict
+        Settings of the kind, by name.
+    """
 
     kind: str
     batch: PositiveInt = 32
@@ -157,14 +213,26 @@ class ComputeSpec(
 ):
     """Timing mode, device and precision of the gradient computation.
 
-    Gradients are always computed. ``measured`` uses their actual duration. ``emulated``
-    pads them by sleeping to a mean of `seconds`, either constant or drawn from
-    `distribution` with the coefficient of variation `variation`. ``resampled`` pads
-    them to times drawn from the recorded `trace`: rank r draws from that trace's rank r
-    modulo its number of workers.
-
-    `device` selects the CPU or a GPU. On a GPU, float32 matrices may be multiplied at a
-    lower `precision`; sums are still accumulated in float32.
+    Attributes
+    ----------
+    mode : str
+        Gradients are always computed. ``measured`` uses their actual duration.
+        ``emulated`` pads them by sleeping to a mean of `seconds`. ``resampled`` pads
+        them to times drawn from `trace`.
+    seconds : float
+        Mean emulated gradient time in seconds.
+    distribution : str
+        Distribution of the emulated gradient times.
+    variation : float
+        Coefficient of variation of `distribution`: standard deviation divided by mean.
+    trace : str
+        Path of the trace from which gradient times are resampled. Rank r draws from
+        that trace's rank r modulo its number of workers.
+    device : str
+        Location of the models and the computation: the CPU or an NVIDIA GPU.
+    precision : str
+        Precision at which a GPU multiplies float32 matrices; sums are always
+        accumulated in float32.
     """
 
     mode: Literal["measured", "emulated", "resampled"] = "measured"
@@ -180,10 +248,18 @@ class ComputeSpec(
 class SlowLinksSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """Slow links emulated in software; all links if `ranks` and `pairs` are empty.
+    """Slow links emulated in software.
 
-    `bandwidth` is the limit in bit/s per direction, and `seconds` is latency added
-    after transmission. A value of 0 disables the limit or the latency.
+    Attributes
+    ----------
+    ranks : tuple of int
+        Ranks whose links are all slow. If `ranks` and `pairs` are empty, every link is.
+    pairs : tuple of str
+        Pairs of ranks whose link is slow.
+    seconds : float
+        Latency in seconds that is added after transmission.
+    bandwidth : float
+        Bandwidth limit in bit/s per direction; 0 means unlimited.
     """
 
     ranks: tuple[RankIndex, ...] = ()
@@ -210,12 +286,30 @@ class SlowLinksSpec(
 class SlowdownSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """Injected stragglers and slow links; empty `ranks` selects all ranks.
+    """Injected stragglers and slow links.
 
-    `speeds` holds lines of the form "seconds,rank,factor".
-
-    Mode ``minimum`` pads a step to `factor` times the emulated gradient time. Mode
-    ``added`` sleeps for (`factor` - 1) times the duration of the gradient.
+    Attributes
+    ----------
+    kind : str
+        ``constant`` slows every gradient, ``transient`` slows each with `probability`,
+        ``heavy-tailed`` draws each factor from a Pareto tail, and ``recorded`` replays
+        `speeds`.
+    ranks : tuple of int
+        Ranks of the stragglers; empty selects all ranks.
+    factor : float
+        Duration of a slow gradient relative to a normal one.
+    probability : float
+        Probability that a gradient is slow, for kind ``transient``.
+    alpha : float
+        Index of the Pareto tail, for kind ``heavy-tailed``; smaller is heavier.
+    mode : str
+        ``minimum`` pads a step to `factor` times the emulated gradient time. ``added``
+        sleeps for (`factor` - 1) times the duration of the gradient.
+    speeds : tuple of str
+        Lines "seconds,rank,factor" for kind ``recorded``. A study file may give the
+        name of a file instead.
+    links : SlowLinksSpec
+        Slow links emulated in software.
     """
 
     kind: SlowdownKind = "none"
@@ -233,7 +327,16 @@ class BudgetSpec(
 ):
     """Limits on a trial's length; it ends when the first of them is reached.
 
-    `steps` is counted per rank; `samples` and `epochs` are totals over all ranks.
+    Attributes
+    ----------
+    seconds : float or None
+        Training time in seconds.
+    steps : int or None
+        Number of steps per rank.
+    samples : int or None
+        Number of samples, summed over all ranks.
+    epochs : float or None
+        Number of epochs, counting the samples of all ranks.
     """
 
     seconds: PositiveSeconds | None = None
@@ -248,10 +351,20 @@ class MeasureSpec(
 ):
     """Target loss or accuracy, and evaluation settings.
 
-    The loss curve has at most `snapshots` intervals. If the training set has more than
-    `sample` samples, the loss is estimated from that many; with 0 it is always exact.
-    `final_average` affects the time to target: "charged" includes the time to form the
-    average model if no rank holds it, and "free" excludes it, as most papers do.
+    Attributes
+    ----------
+    target_loss, target_accuracy : float or None
+        Training loss or held-out accuracy that a model must reach.
+    snapshots : int
+        Maximum number of intervals of the loss curve, on a time grid that all
+        algorithms share.
+    sample : int
+        Number of training samples from which the loss is estimated, if the training set
+        is larger; 0 always uses all samples.
+    final_average : str
+        With ``charged``, the time to target includes the all-reduce that forms the
+        average model, unless a rank already holds that model. With ``free`` it does
+        not, as in most papers.
     """
 
     target_loss: FiniteFloat | None = None

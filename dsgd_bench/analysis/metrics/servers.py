@@ -31,17 +31,26 @@ class ServerLoad:
     ----------
     algorithm : str
         Label of the algorithm, without the number of servers.
-    workers, servers : int
-        Number of workers and of parameter servers.
+    workers : int
+        Number of workers.
+    servers : int
+        Number of parameter servers.
     rate : float
         Total throughput of the workers, in gradients per second.
     unhindered : float
         Throughput if only computation (including injected slowdowns) took time.
-    waiting, transfer, update, other : float
-        Fractions of the servers' time spent waiting for messages, transferring data,
-        updating the model, and on everything else.
-    bytes_in, bytes_out : float
-        Bytes per second per server, averaged over the servers.
+    waiting : float
+        Fraction of the servers' time spent waiting for messages.
+    transfer : float
+        Fraction of the servers' time spent transferring data.
+    update : float
+        Fraction of the servers' time spent updating the model.
+    other : float
+        Fraction of the servers' time spent on everything else.
+    bytes_in : float
+        Bytes that a server receives per second, averaged over the servers.
+    bytes_out : float
+        Bytes that a server sends per second, averaged over the servers.
     """
 
     algorithm: str

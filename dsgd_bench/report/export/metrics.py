@@ -171,3 +171,112 @@ JSON_ONLY_FIELDS: Mapping[str, Callable[[RunMetrics], Any]] = {
     "progress": lambda row: row.progress,
 }
 """Lists and mappings that only the JSON export includes for each run."""
+
+COLUMN_DESCRIPTIONS = {
+    "study": "Name of the study.",
+    "case": "Settings that the study varies besides algorithm and slowdown, such as "
+    "the number of ranks.",
+    "algorithm": "Kind of the algorithm, with the settings that distinguish it.",
+    "slowdown": "Label of the injected slowdown.",
+    "slow_factor": "Slowdown factor; 1 without a slowdown, empty if it is not one "
+    "constant.",
+    "ranks": "Number of ranks, including parameter servers.",
+    "servers": "Number of parameter servers.",
+    "target": "Label of the target loss or accuracy.",
+    "runs": "Number of runs.",
+    "reached": "Number of runs that reached the target.",
+    "trial_id": "Id of the trial, which is the name of its folder.",
+    "repeat": "Index of the repeat, from 0.",
+    "seed": "Seed of the trial.",
+    "status": "How the run ended: `reached`, `exhausted`, `diverged`, `crashed` or "
+    "`unreadable`.",
+    "reason": "Explanation of `status`.",
+    "valid": "Whether the trial passed verification.",
+    "fabric": "`mpi` if the run was measured, `virtual` if it was simulated.",
+    "interruptions": "Number of times that the run was stopped and resumed.",
+    "crashed": "Number of runs that crashed.",
+    "unreadable": "Number of runs whose trace cannot be read.",
+    "diverged": "Number of runs that diverged.",
+    "time_to_target": "Time until a rank holds a model that meets the target, "
+    "including a final all-reduce if one is needed.",
+    "time_to_target_bound": "Lower bound on `time_to_target`, if misses make it "
+    "infinite.",
+    "epochs_to_target": "Epochs processed by all workers until the target was reached.",
+    "target_gap": "Resolution of the time to target; for a configuration, the coarsest "
+    "among its runs.",
+    "free_average_time": "Time to target by the papers' convention, which excludes "
+    "forming the average model.",
+    "final_all_reduce": "Time to form the average model, whether or not the time to "
+    "target includes it.",
+    "target_rule": "Holder of the model that met the target: `all-workers`, `server`, "
+    "`all-reduce`, `median-worker` or `free-average`; joined by `+` if runs differ.",
+    "target_definition": "Definition of the time to target: `causal`, or `legacy` for "
+    "trace formats 1 to 8.",
+    "against_reference": "Time to target divided by the reference algorithm's "
+    "(AllReduce-SGD), paired by repeat; below 1 is faster. Without a target, the time "
+    "per epoch is compared.",
+    "against_reference_bound": "Lower bound on `against_reference` if misses make it "
+    "infinite, or upper bound if they make it 0.",
+    "told": "Result of the significance test against the reference algorithm: "
+    "`faster`, `slower` or `cannot be told yet` (inconclusive).",
+    "more_repeats": "Estimated number of additional repeats needed for significance.",
+    "time_per_epoch": "Samples per epoch divided by the workers' total throughput in "
+    "samples per second.",
+    "time_per_step": "Number of workers divided by their total gradients per second, "
+    "excluding the first steps.",
+    "own_slowdown": "Measured slowdown: time per epoch relative to the same algorithm "
+    "without the injected slowdown.",
+    "model_slowdown": "Value of `own_slowdown` that the straggler model predicts.",
+    "paper_slowdown": "Value of `own_slowdown` in the AD-PSGD paper.",
+    "compute": "Fraction of the workers' time spent computing gradients.",
+    "injected": "Fraction of the workers' time spent in injected slowdowns.",
+    "waiting": "Fraction of the workers' time spent waiting for other ranks.",
+    "transfer": "Fraction of the workers' time spent transferring data.",
+    "update": "Fraction of the workers' time spent on optimizer updates and averaging.",
+    "snapshot": "Fraction of the workers' time spent copying models for evaluation.",
+    "other": "Fraction of the workers' time in no other category.",
+    "blocked": "Waiting plus transfer time, per worker.",
+    "overlapped": "Communication time that overlaps gradient computation, per worker.",
+    "worst_rank": "Worker with the most compute and injected time per step.",
+    "waited_for": "Rank that the workers waited for most often.",
+    "energy": "Energy that all hosts used to reach the target, or per epoch if there "
+    "is no target. It requires energy counters.",
+    "gradients": "Number of gradients that all workers computed.",
+    "loss": "Final training loss of the average model.",
+    "loss_error": "Standard error of `loss`; 0 if all training samples were evaluated.",
+    "accuracy": "Final held-out accuracy of the average model.",
+    "more_accurate": "Final accuracy minus the reference algorithm's, paired by "
+    "repeat.",
+    "excess": "Loss of the average model minus the optimum, averaged over the run; "
+    "empty if the optimum is unknown.",
+    "own_excess": "As `excess`, for the workers' local models.",
+    "consensus_distance": "Final root-mean-square distance of the workers' models from "
+    "the average model.",
+    "distance_max": "Largest consensus distance at any evaluation point.",
+    "staleness_mean": "Mean staleness of all gradients.",
+    "staleness_max": "Largest staleness of any gradient.",
+    "loose_mean": "Mean loose staleness (DASGD): earlier gradients that at least one "
+    "worker is still missing.",
+    "loose_max": "Largest loose staleness.",
+    "age_mean": "Mean age, in steps, of the oldest model that a step averaged in.",
+    "age_max": "Largest age, in steps, of a model that a step averaged in.",
+    "weight_min": "Smallest push-sum weight of any worker and step.",
+    "weight_max": "Largest push-sum weight of any worker and step.",
+    "weight_total": "Largest relative deviation of the sum of the push-sum weights "
+    "from the number of workers.",
+    "model_bytes": "Size of one model.",
+    "bytes_per_gradient": "Bytes that a worker submits for sending, per gradient.",
+    "messages_per_step": "Messages that a worker submits for sending, per gradient.",
+    "exchanges_per_gradient": "Pairwise exchanges started, per gradient.",
+    "server_bytes_out": "Bytes that all servers together send, per gradient.",
+    "server_bytes_in": "Bytes that all servers together receive, per gradient.",
+    "counted_bytes": "Payload counted by the NICs divided by the bytes that the suite "
+    "recorded.",
+    "links": "Label of the link bandwidths in the machine file.",
+    "bound": "Lower bound on the time per step at those bandwidths.",
+    "bound_formula": "Formula of `bound`.",
+    "over_bound": "Time per step divided by its lower bound.",
+    "over_bare": "Time per step divided by its lower bound at the bandwidth that the "
+    "raw-MPI baseline achieved.",
+}
+"""Meaning of every column of the configuration and run records, for the manual."""
