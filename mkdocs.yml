@@ -11,10 +11,14 @@ extra_css: [docs/site/style.css]
 nav:
   - Getting started:
       - Overview: README.md
-      - Glossary: docs/reference/glossary.md
+      - Installation: docs/getting-started/installation.md
+      - A first study: docs/getting-started/first-study.md
+      - Reading a report: docs/getting-started/reading-a-report.md
       - Upgrading: docs/getting-started/upgrading.md
       - Changelog: CHANGES.md
   - How-to:
+      - Study files and sweeps: configs/README.md
+      - Machine files: jobs/README.md
       - Clusters and Slurm: docs/how-to/cluster.md
       - Emulated clusters: jobs/emulate/README.md
       - Simulation, probe and replay: docs/how-to/simulation.md
@@ -25,20 +29,25 @@ nav:
       - PyTorch: docs/how-to/torch.md
       - GPUs: docs/how-to/gpu.md
       - Python: docs/how-to/python.md
-      - Example notebook: docs/notebook.md
+      - Example notebook: docs/how-to/notebook.md
       - Packaging and test harnesses: contrib/README.md
+      - Troubleshooting: docs/how-to/troubleshooting.md
   - Reference:
-      - Study files: configs/README.md
-      - Machine files: jobs/README.md
+      - Commands: docs/reference/commands.md
+      - Study keys: docs/reference/study-keys.md
+      - Machine keys: docs/reference/machine-keys.md
+      - Result columns: docs/reference/result-columns.md
+      - Trace variables: docs/reference/trace-variables.md
       - docs/reference/algorithms.md # no title: hooks.py inserts the algorithm pages after this entry
       - Data sets: docs/reference/data.md
       - Graphs: docs/reference/graphs.md
       - Output and exit codes: docs/reference/output.md
       - Trace format: docs/reference/trace-format.md
+      - Glossary: docs/reference/glossary.md
       - Python API:
-          - "dsgd_bench": docs/api/dsgd_bench.md
-          - "dsgd_bench.algorithms.kit": docs/api/kit.md
-          - "dsgd_bench.testing": docs/api/testing.md
+          - "dsgd_bench": docs/reference/api/dsgd_bench.md
+          - "dsgd_bench.algorithms.kit": docs/reference/api/kit.md
+          - "dsgd_bench.testing": docs/reference/api/testing.md
   - Explanation:
       - Measurement method: docs/explanation/measuring.md
       - Statistics: docs/explanation/statistics.md
@@ -49,7 +58,7 @@ nav:
   - Developers:
       - Architecture: docs/developers/architecture.md
       - Adding an algorithm: docs/developers/adding-an-algorithm.md
-      - Tests of the papers' claims: docs/developers/testing.md
+      - Testing: docs/developers/testing.md
       - Contributing: CONTRIBUTING.md
       - Security: SECURITY.md
 

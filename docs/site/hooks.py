@@ -1,8 +1,8 @@
-"""What MkDocs asks for when it makes the site: the documents, and pages made of code.
+"""MkDocs hooks that collect the documents and generate the algorithm and API pages.
 
-The site has the folders of the repository, so a link between two documents leads to the
-same place here and on a forge. The pages of algorithms and of the Python interface are
-made from docstrings, facts and signatures; no file has them.
+The site mirrors the folders of the repository, so relative links work both on the site
+and in a checkout. The pages generated here exist only on the site; `generate.py` writes
+the reference pages that are committed.
 """
 
 import inspect
@@ -25,13 +25,14 @@ from dsgd_bench.host.links import HostLinks
 
 ROOT = Path(__file__).resolve().parents[2]
 
-SHOWN = (
+SITE_FILE_PATTERNS = (
     "*.md",
     "LICENSE",
     "CITATION.cff",
     "configs/**/*",
     "contrib/**/*",
-    "docs/*",
+    "docs/**/*.md",
+    "docs/**/*.png",
     "docs/site/style.css",
     "jobs/**/*",
     "results/README.md",
@@ -40,53 +41,52 @@ SHOWN = (
     "results/reference/*",
     "tests/algorithms/test_speedup.py",
 )
-"""What of the repository the site has: documents, and what they link to."""
+"""Repository files on the site: the documents and the files that they link to."""
 
 NOTEBOOK = "docs/how-to/notebook.ipynb"
-ALGORITHM = "docs/algorithms/{}.md"
-INTERFACES = {
-    "docs/api/dsgd_bench.md": (
+ALGORITHM_INDEX = "docs/reference/algorithms.md"
+ALGORITHM_PAGE = "docs/reference/algorithms/{}.md"
+API_PAGES = {
+    "docs/reference/api/dsgd_bench.md": (
         "dsgd_bench",
         dsgd_bench.__all__,
-        "All that `import dsgd_bench as db` offers; [From Python](../python.md) shows "
-        "how it is used.",
+        "The Python API. [Python](../../how-to/python.md) has examples.",
     ),
-    "docs/api/kit.md": (
+    "docs/reference/api/kit.md": (
         "dsgd_bench.algorithms.kit",
         [name for name in kit.__all__ if name in vars(kit)],  # without old names
-        "All that the file of an algorithm needs; [Your own](../your-own.md) shows how "
-        "it is used.",
+        "The API for algorithms. [Plug-ins](../../how-to/plugins.md) has examples.",
     ),
-    "docs/api/testing.md": (
+    "docs/reference/api/testing.md": (
         "dsgd_bench.testing",
         testing.__all__,
-        "What `dsgd-bench check` tries, for tests of your own.",
+        "The contract tests of `dsgd-bench check`, for use in your own tests.",
     ),
 }
-"""Page -> module, its public names, and what to say first."""
+"""Page -> module, its public names, and the introduction."""
 
-BOUNDS = "measuring.md#lower-bounds-on-the-step-time"
+BOUNDS_LINK = "../../explanation/measuring.md#lower-bounds-on-the-step-time"
 
 RANKS = 8
-"""For numbers that depend on it."""
+"""Number of ranks for which the algorithm pages state the traffic."""
 
 
 def on_config(config: MkDocsConfig) -> MkDocsConfig:
-    """Put a page for every algorithm behind the page that lists them."""
+    """Insert the algorithm pages into the navigation, after their index."""
     for section in config.nav:
         for pages in section.values():
-            if "docs/reference/algorithms.md" in pages:
-                at = pages.index("docs/reference/algorithms.md") + 1
-                each = [{name: ALGORITHM.format(name)} for name in ALGORITHMS]
-                pages.insert(at, {"Each algorithm": each})
+            if ALGORITHM_INDEX in pages:
+                entries = [{name: ALGORITHM_PAGE.format(name)} for name in ALGORITHMS]
+                position = pages.index(ALGORITHM_INDEX) + 1
+                pages.insert(position, {"Each algorithm": entries})
     return config
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Return the files of the theme, those of the repository, and those made here."""
-    of_theme = [file for file in files if file.src_dir != config.docs_dir]
-    paths = {path for pattern in SHOWN for path in ROOT.glob(pattern) if path.is_file()}
-    ours = [
+    """Return the theme's files, the repository's files and the generated pages."""
+    theme = [file for file in files if file.src_dir != config.docs_dir]
+    paths = {path for pattern in SITE_FILE_PATTERNS for path in ROOT.glob(pattern)}
+    repository = [
         File(
             path.relative_to(ROOT).as_posix(),
             str(ROOT),
@@ -94,56 +94,58 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
             config.use_directory_urls,
         )
         for path in sorted(paths)
-        if path.suffix != ".ipynb" and "__pycache__" not in path.parts
+        if path.is_file() and "__pycache__" not in path.parts
     ]
-    made = [File.generated(config, name, content=text) for name, text in _made()]
-    return Files([*of_theme, *ours, *made])
+    generated = [
+        File.generated(config, name, content=text) for name, text in _generate_files()
+    ]
+    return Files([*theme, *repository, *generated])
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Let links lead to the pages that are made here."""
-    if page.file.src_uri != "docs/reference/algorithms.md":
-        return markdown.replace("(notebook.ipynb)", "(notebook.md)")
-    return re.sub(r"^\| `([a-z-]+)` \|", _linked, markdown, flags=re.MULTILINE)
+    """Add links to the generated pages."""
+    if page.file.src_uri != ALGORITHM_INDEX:
+        return markdown.replace("notebook.ipynb)", "notebook.md)")
+    return re.sub(r"^\| `([a-z0-9-]+)` \|", _link_row, markdown, flags=re.MULTILINE)
 
 
-def _linked(row: re.Match[str]) -> str:
+def _link_row(row: re.Match[str]) -> str:
     name = row[1]
     return f"| [`{name}`](algorithms/{name}.md) |" if name in ALGORITHMS else row[0]
 
 
-def _made() -> Iterator[tuple[str, str | bytes]]:
+def _generate_files() -> Iterator[tuple[str, str | bytes]]:
     for name, entry in ALGORITHMS.items():
-        yield ALGORITHM.format(name), algorithm(entry)
-    for path, (module, names, about) in INTERFACES.items():
-        yield path, interface(module, names, about)
+        yield ALGORITHM_PAGE.format(name), algorithm_page(entry)
+    for path, (module, names, introduction) in API_PAGES.items():
+        yield path, api_page(module, names, introduction)
     text, resources = MarkdownExporter().from_filename(ROOT / NOTEBOOK)
     yield NOTEBOOK.replace(".ipynb", ".md"), text
-    for name, picture in resources["outputs"].items():
-        yield f"docs/{name}", picture
+    for name, image in resources["outputs"].items():
+        yield Path(NOTEBOOK).with_name(name).as_posix(), image
 
 
-def interface(module: str, names: list[str], about: str) -> str:
-    """Return the page of a module: every public name, with its docstring."""
-    last = {name: (name.endswith("Error"), name[0].isupper()) for name in names}
-    each = (f"::: {module}.{name}" for name in sorted(names, key=last.__getitem__))
-    return "\n\n".join([f"# `{module}`", about, *each])
+def api_page(module: str, names: list[str], introduction: str) -> str:
+    """Return the page of a module: functions first, then classes, then exceptions."""
+    order = {name: (name.endswith("Error"), name[0].isupper()) for name in names}
+    entries = (f"::: {module}.{name}" for name in sorted(names, key=order.__getitem__))
+    return "\n\n".join([f"# `{module}`", introduction, *entries])
 
 
-def algorithm(entry: Algorithm) -> str:
-    """Return the page of an algorithm: its rule, its facts, its settings, its code."""
+def algorithm_page(entry: Algorithm) -> str:
+    """Return the page of an algorithm: update rule, properties, settings and code."""
     module = inspect.getmodule(entry.steps)
-    title, *text, said = inspect.getdoc(module).split("\n\n")
-    name, _, rest = title.partition(": ")
-    facts = _said(said) | _facts(entry)
-    rows = [f"| {key} | {_marked(value)} |" for key, value in facts.items()]
+    title, *text, last_paragraph = inspect.getdoc(module).split("\n\n")
+    name, _, summary = title.partition(": ")
+    properties = _parse_properties(last_paragraph) | _declared_properties(entry)
+    rows = [f"| {key} | {_add_links(value)} |" for key, value in properties.items()]
     return "\n\n".join(
         [
             f"# {name}",
-            f"**`{entry.name}`**: {rest or title}",
-            *(part if part.startswith("    ") else _marked(part) for part in text),
-            "\n".join(["| fact | by default |", "|---|---|", *rows]),
-            f"[The least time](../{BOUNDS}) has {bounds.FORMULA_LEGEND}."
+            f"**`{entry.name}`**: {summary or title}",
+            *(part if part.startswith("    ") else _add_links(part) for part in text),
+            "\n".join(["| property | with default settings |", "|---|---|", *rows]),
+            f"Symbols of the [lower bound]({BOUNDS_LINK}): {bounds.FORMULA_LEGEND}."
             if entry.bound
             else "",
             "## Settings and code",
@@ -152,35 +154,35 @@ def algorithm(entry: Algorithm) -> str:
     )
 
 
-def _said(block: str) -> dict[str, str]:
-    """Return what the end of the docstring says of traffic, memory and fixed point."""
-    found = re.findall(r"^(\S.{12})(.+(?:\n {13}.+)*)", block, re.MULTILINE)
-    return {key.strip(): " ".join(value.split()) for key, value in found}
+def _parse_properties(paragraph: str) -> dict[str, str]:
+    """Parse the table of traffic, memory and fixed point that ends a docstring."""
+    rows = re.findall(r"^(\S.{12})(.+(?:\n {13}.+)*)", paragraph, re.MULTILINE)
+    return {key.strip(): " ".join(value.split()) for key, value in rows}
 
 
-def _facts(entry: Algorithm) -> dict[str, str]:
-    """Return what the algorithm says of itself, for its default settings."""
+def _declared_properties(entry: Algorithm) -> dict[str, str]:
+    """Return the facts that an algorithm declares, for its default settings."""
     setup = entry.setup({}, RANKS)
-    least, most = entry.models(setup)
+    fewest, most = entry.models(setup)
     links = HostLinks(tuple(map(str, range(RANKS))), 1e9, {})
-    case = BoundInputs(setup, np.full(setup.workers, 5e-3), 1e6, "float32", links)
-    bound = entry.bound and entry.bound(case)
+    inputs = BoundInputs(setup, np.full(setup.workers, 5e-3), 1e6, "float32", links)
+    bound = entry.bound and entry.bound(inputs)
     return {
         "Waits for": WAITS_FOR[entry.waits_for],
-        "Models sent": f"{least:.3g} per gradient, with {RANKS} ranks"
-        if least == most
-        else "a result of the run",
-        "Least time per step": f"`{bound.formula}`" if bound else "not known",
+        "Models sent": f"{fewest:.3g} per gradient, with {RANKS} ranks"
+        if fewest == most
+        else "depends on the run",
+        "Lower bound on the step time": f"`{bound.formula}`" if bound else "unknown",
         "Staleness": STALENESS[entry.staleness],
-        "Promises": "; ".join(TRAITS[each] for each in sorted(entry.traits)),
+        "Traits": "; ".join(TRAITS[trait] for trait in sorted(entry.traits)),
     }
 
 
-def _marked(text: str) -> str:
-    """Return text of a docstring with links to papers and to other algorithms."""
+def _add_links(text: str) -> str:
+    """Link the arXiv numbers and algorithm names in a docstring."""
     text = re.sub(r"arXiv:(\d+\.\d+)", r"[arXiv:\1](https://arxiv.org/abs/\1)", text)
     return re.sub(
-        r"`([a-z-]+)`",
+        r"`([a-z0-9-]+)`",
         lambda word: f"[{word[0]}]({word[1]}.md)" if word[1] in ALGORITHMS else word[0],
         text,
     )

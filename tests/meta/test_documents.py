@@ -2,47 +2,76 @@
 
 import ast
 import re
+import runpy
 
 import pytest
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS, kit
 from dsgd_bench.algorithms.facts import STALENESS
+from dsgd_bench.compat import renamed_settings
+from dsgd_bench.config import study_keys
 from dsgd_bench.report.tables.numbers import DASH
 from dsgd_bench.report.tables.results import TIME_CATEGORIES
 from dsgd_bench.testing.contracts import CONTRACTS
-from dsgd_bench.trace.variables import RENAMED_VARIABLES, SCHEMA, VARIABLES
+from dsgd_bench.trace.variables import RENAMED_VARIABLES, SCHEMA
 from tests.support.paths import ROOT
 
 ARITHMETIC = ("dsgd_bench.arrays", "dsgd_bench.arrays.updates")
 DOCUMENTS = sorted(
     path
-    for folder in (".", "configs", "contrib", "docs", "jobs", "results")
-    for path in (ROOT / folder).glob("*.md")
+    for folder in (".", "configs", "contrib", "docs/*", "jobs", "results")
+    for path in ROOT.glob(f"{folder}/*.md")
 )
+GENERATOR = runpy.run_path(str(ROOT / "docs/site/generate.py"))
 
 
-def test_the_trace_format_has_the_tables_of_the_variables():
+@pytest.mark.parametrize("page", GENERATOR["PAGES"])
+def test_generated_reference_is_up_to_date(page):
+    committed = (ROOT / "docs/reference" / page).read_text(encoding="utf-8")
+    assert committed == GENERATOR["render"](page), "run make reference"
+
+
+def test_generator_rejects_key_without_description():
+    keys = {"known": (int, 1), "unknown": (int, 2)}
+    with pytest.raises(GENERATOR["MissingDescriptionError"], match="unknown of mine"):
+        list(GENERATOR["key_rows"](keys, {"known": "A key."}, "mine"))
+
+
+def test_study_keys_page_has_every_key():
+    text = (ROOT / "docs/reference/study-keys.md").read_text()
+    keys = set(study_keys.all_keys()) - {"repeat"}  # set by the sweep, not by users
+    names = [
+        key if key.startswith("budget.") else key.split(".", 1)[-1] for key in keys
+    ]
+    assert not [name for name in names if f"| `{name}` |" not in text]
+
+
+def test_upgrading_page_lists_every_former_name():
+    text = (ROOT / "docs/getting-started/upgrading.md").read_text()
+    tables = [
+        renamed_settings.ALGORITHM_NAMES,
+        renamed_settings.CODEC_NAMES,
+        renamed_settings.FLAGS,
+        *renamed_settings.STUDY_KEYS.values(),
+    ]
+    names = {name for table in tables for pair in table.items() for name in pair}
+    assert not [name for name in names if f"`{name}`" not in text]
+
+
+def test_trace_format_page_names_current_schema():
     text = (ROOT / "docs/reference/trace-format.md").read_text()
-    tables = {}
-    for name, (dimensions, unit, doc) in VARIABLES.items():
-        row = f"| `{name}` | {unit} | {doc.replace('|', chr(92) + '|')} |"
-        tables.setdefault(f"**({', '.join(dimensions)})**", []).append(row)
-    head = "\n\n| variable | units | meaning |\n|---|---|---|\n"
-    for title, rows in tables.items():
-        table = title + head + "\n".join(rows) + "\n\n"
-        assert table in text, f"docs/reference/trace-format.md lacks:\n{table}"
     assert text.startswith(f"# The trace format, schema {SCHEMA}\n")
 
 
-def test_the_trace_format_tells_the_former_names():
+def test_trace_format_page_lists_former_variable_names():
     text = (ROOT / "docs/reference/trace-format.md").read_text()
     listed = ", ".join(f"`{name}`" for name in RENAMED_VARIABLES)
     named = ", ".join(f"`{name}`" for name in RENAMED_VARIABLES.values())
     assert f"| 3 | {listed} are the old names of {named}; " in text
 
 
-def test_the_page_on_graphs_says_what_the_graphs_are():
+def test_graphs_page_matches_traffic_and_spectral_gaps():
     text = (ROOT / "docs/reference/graphs.md").read_text()
     row = re.compile(r"^\| `([a-z-]+)[^`]*` \|.*\| (.+), (.+) \| (.+), (.+) \|$", re.M)
     listed = {name: numbers for name, *numbers in row.findall(text)}
@@ -65,7 +94,7 @@ def graph_of(entry):
     return "undirected" if "undirected" in entry.traits else "any"
 
 
-def test_the_page_on_algorithms_lists_all_with_paper_and_graph():
+def test_algorithms_page_lists_papers_and_graphs():
     text = (ROOT / "docs/reference/algorithms.md").read_text()
     row = re.compile(r"^\| `([a-z0-9-]+)` \| .+ \| (.+) \| (.+) \| (\S+) \|$", re.M)
     listed = {name: rest for name, *rest in row.findall(text)}
@@ -79,13 +108,13 @@ def test_the_page_on_algorithms_lists_all_with_paper_and_graph():
         assert (waits_for in {"no worker", "servers only"}) == free, name
 
 
-def test_the_glossary_explains_the_time_columns_and_every_family_of_staleness():
+def test_glossary_has_time_categories_and_staleness_families():
     text = (ROOT / "docs/reference/glossary.md").read_text()
     assert not [name for name in TIME_CATEGORIES if f"`{name}`" not in text]
     assert not [name for name in STALENESS if f"| family `{name}` |" not in text]
 
 
-def test_the_table_of_learning_rates_has_every_algorithm():
+def test_learning_rate_table_has_every_algorithm():
     text = (ROOT / "docs/explanation/measuring.md").read_text()
     section = text.partition("## The learning rate")[2].partition("\n## ")[0]
     named = {
@@ -101,67 +130,68 @@ def test_the_table_of_learning_rates_has_every_algorithm():
     }
 
 
-def test_the_table_of_bounds_has_every_algorithm_that_has_one():
+def test_lower_bound_table_has_every_algorithm_with_a_bound():
     page = (ROOT / "docs/explanation/measuring.md").read_text()
     table = page.partition("| algorithm | bound |")[2].partition("\n\n")[0]
     listed = set(re.findall(r"`([a-z0-9-]+)`", table))
     assert listed == {name for name, entry in ALGORITHMS.items() if entry.bound}
 
 
-def test_the_trace_format_explains_every_family_of_staleness():
+def test_trace_format_page_has_every_staleness_family():
     text = (ROOT / "docs/reference/trace-format.md").read_text()
     families = re.findall(r"^\| `(\w+)` \| [^|]{9,} \|.+\| .+ \|$", text, re.M)
     assert set(families) == set(STALENESS)
 
 
-def test_the_page_on_tests_names_tests_that_are_there_and_every_algorithm():
-    """Each row lists files, each followed by tests that it contains."""
-    rows = re.findall(
-        r"^\| (.+?) \| .+ \| (.+) \|$",
-        (ROOT / "docs/developers/testing.md").read_text(),
-        re.MULTILINE,
-    )
-    source, named = "", set()
-    for algorithms, tests in rows:
-        named |= set(re.findall(r"[a-z0-9-]+", algorithms))
-        for name in re.findall(r"`(test_\w+(?:\.py)?)`", tests):
-            if name.endswith(".py"):
-                paths = (ROOT / "tests").rglob(name)
-                source = "".join(path.read_text() for path in paths)
-            else:
-                assert f"def {name}(" in source, name
-        assert CONTRACTS.keys() >= set(re.findall(r"contract `([\w-]+)`", tests))
-    forms = {"adpsgd-overlapped", "adpsgd-delta"}  # "and its forms"
-    assert named | forms >= set(ALGORITHMS)
+def test_testing_page_names_existing_contracts():
+    text = (ROOT / "docs/developers/testing.md").read_text()
+    table = text.partition("| contract | property |")[2].partition("\n\n")[0]
+    listed = set(re.findall(r"`([\w-]+)`", table))
+    assert listed
+    assert listed <= CONTRACTS.keys()
 
 
-def test_the_page_on_architecture_lists_every_room_and_only_files_that_exist():
+def test_documents_name_only_existing_source_and_test_paths():
+    missing = [
+        (document.name, path)
+        for document in DOCUMENTS
+        for path in re.findall(
+            r"`((?:dsgd_bench|tests)/[\w/.]*)`", document.read_text()
+        )
+        if not (ROOT / path).exists()
+    ]
+    assert not missing
+
+
+def test_architecture_page_lists_every_package_and_only_existing_files():
     text = (ROOT / "docs/developers/architecture.md").read_text()
     package = ROOT / "dsgd_bench"
-    rooms = {path.name for path in package.iterdir() if (path / "__init__.py").exists()}
+    packages = {
+        path.name for path in package.iterdir() if (path / "__init__.py").exists()
+    }
     named = re.findall(r"^\| `(\w+)/` \| \w", text, re.M)
-    assert sorted(named) == sorted(rooms)
+    assert sorted(named) == sorted(packages)
     files = re.findall(r"`(\w+/[\w/]+\.(?:py|cu))`", text)
     files = [name for name in files if not name.startswith("tests/")]
     assert not [name for name in files if not (package / name).exists()]
 
 
-def test_the_page_on_architecture_lists_every_exchange():
+def test_architecture_page_lists_every_exchange():
     text = (ROOT / "docs/developers/architecture.md").read_text()
     files = {path.name for path in (ROOT / "dsgd_bench/exchanges").glob("[a-z]*.py")}
     assert set(re.findall(r"^\| `exchanges/(\w+\.py)` \|", text, re.M)) == files
 
 
-def test_the_kit_has_what_algorithms_to_copy_import():
+def test_kit_exports_all_imports_of_the_example_algorithms():
     text = (ROOT / "docs/developers/adding-an-algorithm.md").read_text()
     rows = re.findall(r"^ +\| .+ \| (`.+`) \| (.+) \|$", text, re.M)
-    needed = set(re.findall(r"`(\w+)`", " ".join(stands_on for _, stands_on in rows)))
+    needed = set(re.findall(r"`(\w+)`", " ".join(exchanges for _, exchanges in rows)))
     for name in re.findall(r"\w+\.py", " ".join(files for files, _ in rows)):
         source = ast.parse((ROOT / "dsgd_bench/algorithms" / name).read_text())
         for node in ast.walk(source):
             if isinstance(node, ast.ImportFrom) and node.module not in ARITHMETIC:
-                ours = (node.module or "").startswith("dsgd_bench")
-                needed |= {alias.name for alias in node.names if ours}
+                internal = (node.module or "").startswith("dsgd_bench")
+                needed |= {alias.name for alias in node.names if internal}
     assert len(needed) > 20
     assert not [name for name in needed if not hasattr(kit, name)]
 
@@ -169,12 +199,12 @@ def test_the_kit_has_what_algorithms_to_copy_import():
 @pytest.mark.parametrize(
     "path", DOCUMENTS, ids=lambda path: path.relative_to(ROOT).as_posix()
 )
-def test_links_between_documents_lead_somewhere(path):
+def test_relative_links_resolve(path):
     links = re.findall(r"\]\((?!https?:)([^)#\s]+)", path.read_text())
     assert not [link for link in links if not (path.parent / link).exists()]
 
 
-def test_the_makefile_lists_the_targets_that_documents_name():
+def test_documented_make_targets_exist():
     targets = set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.M))
     named = {
         name

@@ -1,0 +1,415 @@
+"""Generator of the reference pages in docs/reference; run it with ``make reference``.
+
+The pages are committed, so that they can be read in a checkout. Their content comes
+from the argument parsers, the schemas and the numpydoc docstrings of the package.
+"""
+
+import argparse
+import inspect
+import json
+import re
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, get_args, get_origin
+
+import msgspec
+
+import dsgd_bench
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.metrics.servers import LOAD_METRICS, ServerLoad
+from dsgd_bench.cli import dispatch
+from dsgd_bench.config import study_keys
+from dsgd_bench.problems import PROBLEMS
+from dsgd_bench.report.export.metrics import COLUMN_DESCRIPTIONS
+from dsgd_bench.report.tables import servers
+from dsgd_bench.spec import schema
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.network import NetworkSpec
+from dsgd_bench.spec.trial import MeasureSpec, ProblemSpec
+from dsgd_bench.trace.variables import VARIABLES
+
+REFERENCE = Path(__file__).resolve().parents[1] / "reference"
+NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
+KEY_HEADER = ("key", "values", "default", "meaning")
+
+Row = Sequence[str]
+
+
+class MissingDescriptionError(Exception):
+    """A key, option or column has no description in the code."""
+
+
+def require(description: str | None, name: str) -> str:
+    """Return the description of `name`, which must not be empty."""
+    if not description:
+        raise MissingDescriptionError(f"{name} has no description: add one to the code")
+    return description
+
+
+def table(header: Row, rows: Iterable[Row]) -> str:
+    """Return a Markdown table."""
+    lines = [
+        "| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |"
+        for row in (header, *rows)
+    ]
+    return "\n".join([lines[0], "|" + "---|" * len(header), *lines[1:]])
+
+
+def documented_fields(owner: Any) -> dict[str, str]:
+    """Return the numpydoc parameters and attributes of a function or class, by name."""
+    owners = reversed(owner.__mro__) if inspect.isclass(owner) else [owner]
+    entry = re.compile(r"^(\w+(?:, \w+)*)(?: : .*)?\n((?: {4}.*\n?)+)", re.MULTILINE)
+    section = re.compile(
+        r"^(?:Parameters|Attributes)\n-+\n(.*?)(?:\n\n\S|\Z)", re.M | re.S
+    )
+    return {
+        name: " ".join(text.replace("``", "`").split())
+        for each in owners
+        for body in section.findall(inspect.cleandoc(each.__doc__ or ""))
+        for names, text in entry.findall(body)
+        for name in names.split(", ")
+    }
+
+
+# ---------------------------------------------------------------- commands
+
+
+def commands() -> Iterator[str]:
+    """Yield the blocks of the page on commands."""
+    parsers = subcommands(dispatch.parser())
+    yield "# Commands"
+    yield (
+        "This page lists every command of `dsgd-bench` with its options, as "
+        "`dsgd-bench COMMAND --help` prints them. See also the "
+        "[output and exit statuses](output.md)."
+    )
+    yield table(
+        ("command", "purpose"),
+        (
+            (f"[`{name}`](#{name})", summary)
+            for group in dispatch.HELP_SECTIONS.values()
+            for name, summary in group.items()
+        ),
+    )
+    for title, group in dispatch.HELP_SECTIONS.items():
+        yield f"## {title.capitalize()}"
+        for name in group:
+            yield from command(name, parsers[name])
+
+
+def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    """Return the parsers of the subcommands, by name."""
+    return {
+        name: subparser
+        for action in parser._actions
+        if isinstance(action, argparse._SubParsersAction)
+        for name, subparser in action.choices.items()
+    }
+
+
+def command(name: str, parser: argparse.ArgumentParser) -> Iterator[str]:
+    """Yield the description, examples and options of a command and its subcommands."""
+    yield f"{'#' * (3 + name.count(' '))} {name}"
+    yield require(parser.description, name)
+    if parser.epilog:
+        yield "```text\n" + parser.epilog + "\n```"
+    formatter = argparse.HelpFormatter(parser.prog)
+    rows = [
+        (
+            f"`{invocation(action, formatter)}`",
+            require(action.help, f"{name} {action.dest}")
+            % {**vars(action), "prog": parser.prog},
+        )
+        for action in parser._actions
+        if action.help != argparse.SUPPRESS
+        and not isinstance(action, argparse._HelpAction | argparse._SubParsersAction)
+    ]
+    if rows:
+        yield table(("argument", "meaning"), rows)
+    for subname, subparser in subcommands(parser).items():
+        yield from command(f"{name} {subname}", subparser)
+
+
+def invocation(action: argparse.Action, formatter: argparse.HelpFormatter) -> str:
+    """Return an option with its value; argparse's format varies with the version."""
+    if not action.option_strings:
+        return formatter._format_action_invocation(action)
+    value = (
+        "" if action.nargs == 0 else formatter._format_args(action, action.dest.upper())
+    )
+    return f"{', '.join(action.option_strings)} {value}".strip()
+
+
+# ---------------------------------------------------------------- keys
+
+
+def key_rows(
+    keys: schema.Keys, descriptions: Mapping[str, str], owner: str, prefix: str = ""
+) -> Iterator[Row]:
+    """Yield a row for each key, followed by the rows of its nested table, if any."""
+    for key, (type_, default) in keys.items():
+        name = prefix + key
+        meaning = require(descriptions.get(key), f"{name} of {owner}")
+        struct = next(filter(schema.is_struct, (type_, *get_args(type_))), None)
+        if struct is None:
+            yield f"`{name}`", format_type(type_), format_default(default), meaning
+            continue
+        values = "table"
+        if get_origin(type_) is dict:
+            values = f"table of tables, by NAME: {format_type(get_args(type_)[0])}"
+        required = "required" if default is schema.REQUIRED else ""
+        yield f"`{name}`", values, required, meaning
+        name += ".NAME." if get_origin(type_) is dict else "."
+        yield from key_rows(
+            schema.keys_of(struct), documented_fields(struct), owner, name
+        )
+
+
+def format_type(type_: Any) -> str:
+    """Return the valid values of a type, in a shorter form than error messages use."""
+    text = schema.describe(msgspec.inspect.type_info(type_))
+    if names := [name for name in schema.accepted_names(type_) if name != ""]:
+        plugin = ", or a plug-in" if "plug-in" in text else ""
+        return ", ".join(f"`{name}`" for name in names) + plugin
+    text = re.sub(r"\b1(0{6,})\b", lambda match: f"1e{len(match[1])}", text)
+    text = re.sub(r"e\+?(-?)0?(\d)", r"e\1\2", text)
+    brackets = {"above": "(", "at least": "[", "below": ")", "at most": "]"}
+    text = re.sub(
+        r"(above|at least) (\S+) and (below|at most) ([^\s,]+)",
+        lambda m: f"in {brackets[m[1]]}{m[2]}, {m[4]}{brackets[m[3]]}",
+        text,
+    )
+    return re.sub(r"^an? ", "", text.replace(" in which every item is", ", each"))
+
+
+def format_default(default: Any) -> str:
+    """Return a default value in TOML syntax."""
+    if default is schema.REQUIRED:
+        return "required"
+    if default is None:
+        return "unset"
+    text = (
+        schema.format_exact(default)
+        if isinstance(default, float)
+        else json.dumps(default)
+    )
+    return f"`{text}`"
+
+
+def study_key_page() -> Iterator[str]:
+    """Yield the blocks of the page on study keys."""
+    yield "# Study keys"
+    yield (
+        "This page lists every key of a study file. "
+        "[Study files](../../configs/README.md) explains sweeps, repeats and "
+        "`[[exclude]]`. The settings of each kind are in "
+        "[Problem settings](#problem-settings) and "
+        "[Algorithm settings](#algorithm-settings). On the command line, "
+        "`--set TABLE.KEY=VALUE` overrides a key."
+    )
+    structs = study_keys.STRUCT_SECTIONS | {
+        "problem": ProblemSpec,
+        "measure": MeasureSpec,
+        study_keys.NETWORK: NetworkSpec,
+    }
+    for section in (*study_keys.SECTIONS, study_keys.NETWORK):
+        keys = study_keys.section_keys(section, ())
+        if section == "study":
+            keys = study_keys.STUDY_TABLE_KEYS | keys
+        descriptions = documented_fields(structs[section]) if section in structs else {}
+        for name, text in study_keys.KEY_DESCRIPTIONS.items():
+            if name.startswith(f"{section}."):
+                descriptions[name.partition(".")[2]] = text
+        yield f"## `[{section}]`"
+        yield SECTION_NOTES[section]
+        yield table(KEY_HEADER, key_rows(keys, descriptions, section))
+    yield "## Problem settings"
+    yield "These keys belong in `[problem]`. [Data sets](data.md) describes the data."
+    for kind, problem in PROBLEMS.items():
+        yield from kind_settings("problem", kind, problem, inspect.getdoc(problem))
+    yield "## Algorithm settings"
+    yield (
+        "These keys belong in `[[algorithm]]`. [Algorithms](algorithms.md) gives the "
+        "papers, and [Graphs](graphs.md) the values of a graph setting."
+    )
+    for kind, entry in ALGORITHMS.items():
+        summary = inspect.getdoc(inspect.getmodule(entry.steps))
+        yield from kind_settings("algorithm", kind, entry.steps, summary)
+
+
+SECTION_NOTES = {
+    "study": "The size, length and repeats of the trials.",
+    "problem": "The model and its data; each kind has [more keys](#problem-settings).",
+    "algorithm": "Usually written as `[[algorithm]]`, once per algorithm. Each kind "
+    "has [more keys](#algorithm-settings).",
+    "optimizer": "See the "
+    "[learning-rate convention](../explanation/measuring.md#the-learning-rate).",
+    "compute": "See [gradient times](../how-to/simulation.md#gradient-times) and "
+    "[GPUs](../how-to/gpu.md).",
+    "slowdown": "See "
+    "[recorded slowdowns](../explanation/measuring.md#recorded-slowdowns) "
+    "and [slow links](../explanation/measuring.md#slow-links-in-software).",
+    "measure": "See [evaluation](../explanation/measuring.md#evaluation).",
+    "network": "A study with this table is simulated. The defaults below apply "
+    "without a preset. See the [network model](../how-to/simulation.md#network-model).",
+}
+"""Introduction to each table of a study file."""
+
+
+def kind_settings(
+    section: str, kind: str, owner: Any, doc: str | None
+) -> Iterator[str]:
+    """Yield the summary and the settings of one kind of problem or algorithm."""
+    keys = study_keys.kind_settings(section, kind)
+    rows = [
+        (key, "graph" if "`ring`" in values else values, *rest)
+        for key, values, *rest in key_rows(keys, documented_fields(owner), kind)
+    ]
+    yield f"### `{kind}`"
+    yield require(doc, kind).partition("\n")[0].replace("``", "`")
+    yield table(KEY_HEADER, rows) if rows else f"This {section} has no settings."
+
+
+def machine_key_page() -> Iterator[str]:
+    """Yield the blocks of the page on machine keys."""
+    yield "# Machine keys"
+    yield (
+        "This page lists every key of a machine file. "
+        "[Machine files](../../jobs/README.md) explains launchers, job submission and "
+        "templates. The keys of `[slurm]` and `[local]` are required only if the file "
+        "has that table."
+    )
+    keys = schema.keys_of(Machine)
+    yield table(KEY_HEADER, key_rows(keys, documented_fields(Machine), "a machine"))
+
+
+# ---------------------------------------------------------------- results
+
+SAMPLE_STUDY = """
+study = { ranks = 2, budget = { steps = 2 } }
+problem = { kind = "quadratic" }
+algorithm = { kind = "allreduce" }
+compute = { mode = "emulated", seconds = 0.001 }
+"""
+"""A minimal study, which is simulated to obtain the columns in their actual order."""
+
+INTERVAL_SUFFIXES = {
+    "low": "Lower end of the interval of `{}`.",
+    "high": "Upper end of the interval of `{}`.",
+    "confidence": "Confidence level of the interval of `{}`.",
+}
+
+
+def column_rows(columns: Any) -> Iterator[Row]:
+    """Yield the name, unit and meaning of each column of a result table."""
+    for name in columns:
+        stem, _, suffix = name.rpartition("_")
+        meaning = COLUMN_DESCRIPTIONS.get(name)
+        if suffix in INTERVAL_SUFFIXES and stem in COLUMN_DESCRIPTIONS:
+            meaning = INTERVAL_SUFFIXES[suffix].format(stem)
+        yield f"`{name}`", columns.units.get(name, ""), require(meaning, name)
+
+
+def result_columns() -> Iterator[str]:
+    """Yield the blocks of the page on result columns."""
+    with tempfile.TemporaryDirectory() as folder:
+        study = Path(folder, "sample.toml")
+        study.write_text(SAMPLE_STUDY)
+        results = dsgd_bench.simulate(study, results=folder, progress=False)
+        configs = list(column_rows(results.points))
+        runs = list(column_rows(results.trials))
+    header = ("column", "unit", "meaning")
+    yield "# Result columns"
+    yield (
+        "This page lists the columns of `summary.csv` and of the result tables in "
+        "[Python](../how-to/python.md). A CSV "
+        "header appends the unit, as in `time_to_target [s]`; the unit 1 marks a "
+        "dimensionless number. A value that does not apply is empty in CSV, `null` in "
+        "JSON and NaN in Python. Each study key that varies between the trials is an "
+        "additional column, such as `optimizer.lr`. [Command output](output.md) lists "
+        "the FOM lines, the other report files and the aliases of five columns."
+    )
+    yield "## Configurations"
+    yield (
+        "`summary.csv` and `results.points` have one row per configuration: the trials "
+        "that differ only in their repeat. Measured values are medians over the runs, "
+        "except for counts, minima and maxima. For the time to target, a run that "
+        "missed the target counts as infinite. An interval is a 95 % "
+        "[confidence interval](../explanation/statistics.md); if there are too few "
+        "runs for one, it is their range and its confidence level is empty."
+    )
+    yield table(header, configs)
+    yield "## Trials"
+    yield "`results.trials` has one row per trial, including those that crashed."
+    yield table(header, runs)
+    yield "## Parameter servers"
+    yield (
+        "`servers.csv` has one row per configuration with parameter servers. Its first "
+        "column is `study`."
+    )
+    meanings = documented_fields(ServerLoad)
+    units = {name: servers.UNITS.get(name, "1") for name in LOAD_METRICS}
+    yield table(
+        header,
+        (
+            (f"`{name}`", units.get(name, ""), require(meanings.get(name), name))
+            for name in ("algorithm", "servers", "workers", *LOAD_METRICS)
+        ),
+    )
+    yield "## JSON"
+    yield (
+        "In `summary.json`, the configurations are in `studies[i].points`, and the "
+        "trials of a configuration are in its list `each`. The keys are the column "
+        "names above, with these differences:"
+    )
+    yield (
+        "- The two main times are `time_to_target_s` and `time_per_epoch_s`.\n"
+        "- A value with an interval is one object instead of four columns.\n"
+        "- The time categories are grouped in `shares`, the other medians in "
+        "`medians`, and the maxima in `maxima`.\n"
+        "- Infinite values are `null`."
+    )
+
+
+def trace_variables() -> Iterator[str]:
+    """Yield the blocks of the page on trace variables."""
+    yield "# Trace variables"
+    yield (
+        "This page lists the variables of `trace.h5` by their dimensions. A `moment` "
+        "is an evaluation point, and a `pair` is two ranks that averaged their "
+        "models. [The trace format](trace-format.md) explains how to read them."
+    )
+    groups: dict[str, list[Row]] = {}
+    for name, (dimensions, unit, meaning) in VARIABLES.items():
+        row = (f"`{name}`", unit, require(meaning, name))
+        groups.setdefault(", ".join(dimensions), []).append(row)
+    for dimensions, rows in groups.items():
+        yield f"## ({dimensions})"
+        yield table(("variable", "unit", "meaning"), rows)
+
+
+PAGES: dict[str, Callable[[], Iterator[str]]] = {
+    "commands.md": commands,
+    "study-keys.md": study_key_page,
+    "machine-keys.md": machine_key_page,
+    "result-columns.md": result_columns,
+    "trace-variables.md": trace_variables,
+}
+"""File name in `REFERENCE` -> function that yields the blocks of the page."""
+
+
+def render(name: str) -> str:
+    """Return the Markdown of a page.
+
+    Raises
+    ------
+    MissingDescriptionError
+        If an item of the page has no description.
+    """
+    return "\n\n".join([NOTICE, *PAGES[name]()]) + "\n"
+
+
+if __name__ == "__main__":
+    for page in PAGES:
+        (REFERENCE / page).write_text(render(page), encoding="utf-8")

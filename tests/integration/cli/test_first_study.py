@@ -1,0 +1,45 @@
+"""The tutorial "A first study": write its study file and run all of its commands."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.paths import ROOT
+
+PAGE = ROOT / "docs/getting-started/first-study.md"
+SHORTER = {
+    "seconds = 3.0": "seconds = 0.2",
+    "[measure]": "[measure]\nsnapshots = 8",
+    "repeats=6": "repeats=2",
+}
+TARGET_MISSED = 4
+"""Exit status of a valid run, which the shortened budget causes."""
+
+
+@pytest.mark.slow
+def test_tutorial_commands_run(tmp_path):
+    text = PAGE.read_text()
+    for long, short in SHORTER.items():
+        assert long in text
+        text = text.replace(long, short)
+    (study,) = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
+    (tmp_path / "first.toml").write_text(study)
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    for command in re.findall(r"```sh\n(.*)\n```", text):
+        process = subprocess.run(
+            ["sh", "-c", command],
+            check=False,
+            cwd=tmp_path,
+            env=os.environ | {"PATH": path},
+            capture_output=True,
+            text=True,
+        )
+        assert process.returncode in {0, TARGET_MISSED}, f"{command}\n{process.stderr}"
+    results = tmp_path / "results/first"
+    assert len(list(results.glob("*/trace.h5"))) == 2 * 4 + 4  # measured and simulated
+    assert (results / "report.html").exists()
+    assert (results / "summary.csv").exists()
