@@ -70,11 +70,11 @@ def test_detects_one_gradient_estimate_for_all_workers(
     """EF21 with C(g_i - h) instead of C(g_i - h_i) is correct only on IID data."""
 
     def steps(
-        x: Array, worker: Any, *, codec: Any = "topk", share: float = 0.1
+        x: Array, worker: Any, *, codec: Any = "topk", density: float = 0.1
     ) -> Steps:
         g, h, state = np.zeros_like(x), np.zeros_like(x), worker.state
         coded = partial(
-            CompressedAllReduce, worker.fabric, g, codec, share, state=state
+            CompressedAllReduce, worker.fabric, g, codec, density, state=state
         )
         mean = coded(feedback=False)
         while True:
