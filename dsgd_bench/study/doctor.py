@@ -125,7 +125,7 @@ def _check_memory() -> Diagnostic:
 
 
 def _check_shared_memory(ranks: int) -> Diagnostic:
-    """Compare what ranks need in ``/dev/shm`` with what is there."""
+    """Compare the free space in ``/dev/shm`` with the needs of the ranks."""
     free, needed = shared_memory.free_bytes(), capacity.shared_memory_needed(ranks)
     if free is None:
         return Diagnostic("shared memory", f"{shared_memory.SHM} does not exist", NOTE)

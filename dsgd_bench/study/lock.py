@@ -32,7 +32,7 @@ HEARTBEAT_SECONDS = 15.0
 STALE_SECONDS = 90.0
 """Seconds without a refresh after which the owner of a lease is presumed dead."""
 
-BUSY, ACQUIRED, UNSUPPORTED = "taken", "ours", "unknown"
+BUSY, ACQUIRED, UNSUPPORTED = "busy", "acquired", "unsupported"
 """Results of `flock`: held by another process, acquired, or not supported."""
 
 TAKEOVER_WAIT_SECONDS = 0.2
