@@ -450,6 +450,7 @@ NAMES: dict[str, dict[str, str]] = {
         "BITS": "BITS_PER_BYTE",
         "FRAME_HEADER": "FRAME_HEADER_BYTES",
         "Links": "HostLinks",
+        "PREFIXES": "spec.trial.BIT_RATE_UNITS",
         "TCP_HEADERS": "TCP_HEADER_BYTES",
         "payload": "payload_fraction",
     },

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from dsgd_bench.host import identity
 from dsgd_bench.host.provenance_lookup import find_value
 from dsgd_bench.spec.machine import ETHERNET_MTU
-from dsgd_bench.spec.schema import format_exact, format_rounded
+from dsgd_bench.spec.trial import format_bit_rate
 
 Floats = NDArray[np.float64]
 
@@ -22,8 +22,6 @@ BITS_PER_BYTE = 8
 
 TCP_HEADER_BYTES, FRAME_HEADER_BYTES = 52, 14
 """Header bytes per frame: IP plus TCP with timestamps, and Ethernet."""
-
-PREFIXES = ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s"))
 
 
 def payload_fraction(provenance: Mapping[str, Any]) -> float:
@@ -63,11 +61,11 @@ class HostLinks:
     def label(self) -> str:
         """The bandwidths as text, such as "200 Mbit/s, host3 20 Mbit/s"."""
         overrides = [
-            f"{host} {_rate(rate)}"
+            f"{host} {format_bit_rate(rate)}"
             for host in sorted(set(self.hosts))
             if (rate := self._override(host)) is not None
         ]
-        return ", ".join([_rate(self.rate), *overrides])
+        return ", ".join([format_bit_rate(self.rate), *overrides])
 
     def slower(self, factor: float) -> "HostLinks":
         """Return the links with all bandwidths divided by `factor`."""
@@ -130,11 +128,3 @@ class HostLinks:
         rates = self._bytes_per_second
         seconds = nbytes / np.minimum(rates[:, None], rates[None, :])
         return np.where(self._same_host, 0.0, seconds)
-
-
-def _rate(bits: float) -> str:
-    """Format a bandwidth with a suitable unit, such as "200 Mbit/s"."""
-    for size, name in PREFIXES:
-        if bits >= size:
-            return f"{format_rounded(bits / size)} {name}"
-    return f"{format_exact(bits)} bit/s"

@@ -270,7 +270,7 @@ class SlowLinksSpec(
     @property
     def label(self) -> str:
         """A short description of the slow links for tables; empty if there are none."""
-        parts = [_format_bit_rate(self.bandwidth)] if self.bandwidth else []
+        parts = [format_bit_rate(self.bandwidth)] if self.bandwidth else []
         if self.seconds:
             parts.append(f"{format_rounded(self.seconds * 1e3)} ms later")
         if not parts:
@@ -503,9 +503,12 @@ class Study(Struct, frozen=True):
         )
 
 
-def _format_bit_rate(rate: float) -> str:
+BIT_RATE_UNITS = ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s"))
+
+
+def format_bit_rate(rate: float) -> str:
     """Format a bandwidth in bit/s with a suitable unit."""
-    for unit, suffix in ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s")):
+    for unit, suffix in BIT_RATE_UNITS:
         if rate >= unit:
             return f"{format_rounded(rate / unit)} {suffix}"
     return f"{format_exact(rate)} bit/s"

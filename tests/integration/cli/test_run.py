@@ -73,7 +73,7 @@ def test_uses_the_ranks_of_the_enclosing_mpi_job(dsgd_bench):
 def test_rejects_a_study_larger_than_the_enclosing_job(dsgd_bench):
     process = dsgd_bench.in_job(2, "run", dsgd_bench.study(), "--set", "study.ranks=5")
     assert process.returncode != 0
-    assert process.stderr.count("asks for 5 ranks but this MPI job has 2") == 1
+    assert process.stderr.count("needs 5 ranks but this MPI job has 2") == 1
     assert "Traceback" not in process.stderr
 
 
