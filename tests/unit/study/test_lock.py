@@ -5,6 +5,7 @@ import multiprocessing
 import os
 import shutil
 import signal
+import sys
 import threading
 import time
 from collections import Counter
@@ -202,6 +203,20 @@ def test_fifo_in_place_of_the_lease_raises_without_blocking(
 
 WATCH: list[Any] = []
 """The active callback, if any, for every change to the file system."""
+
+
+WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+
+
+def _audited(event: str, arguments: tuple[Any, ...]) -> None:
+    changes = event in {"os.mkdir", "os.remove", "os.rename", "os.rmdir", "os.truncate"}
+    if event == "open" and isinstance(arguments[2], int):
+        changes = bool(arguments[2] & WRITE_FLAGS)
+    if changes and WATCH:
+        WATCH[0](arguments[0])
+
+
+sys.addaudithook(_audited)
 
 
 @contextmanager

@@ -1,7 +1,6 @@
 """Trial folders: symbolic links, file ownership, and who may write when."""
 
 import os
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -32,10 +31,6 @@ from tests.support.trial_folders import (
     simulate_tiny_study,
     tiny_trial,
 )
-from tests.unit.study.test_lock import WATCH
-
-WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
-
 
 # -------------------------------------------------------------------- trial discovery
 
@@ -207,20 +202,6 @@ def test_one_unusable_folder_does_not_block_other_trials(tmp_path: Path) -> None
     assert {each.repeat for each, _ in outcome.failed} == {1, 2}
     assert all("cannot be written" in reason for _, reason in outcome.failed)
     assert (tmp_path / "tiny" / trial_id(tiny_trial(2))).read_text() == NOTES
-
-
-# ----------------------------------------------------------- writes require the lease
-
-
-def _audited(event: str, arguments: tuple[Any, ...]) -> None:
-    changes = event in {"os.mkdir", "os.remove", "os.rename", "os.rmdir", "os.truncate"}
-    if event == "open" and isinstance(arguments[2], int):
-        changes = bool(arguments[2] & WRITE_FLAGS)
-    if changes and WATCH:
-        WATCH[0](arguments[0])
-
-
-sys.addaudithook(_audited)
 
 
 # ---------------------------------------------------------------------- written files
