@@ -32,6 +32,8 @@ from dsgd_bench.trace.variables import VARIABLES
 REFERENCE = Path(__file__).resolve().parents[1] / "reference"
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
 KEY_HEADER = ("key", "values", "default", "meaning")
+DATA_MODULES = re.compile(r"`dsgd_bench\.problems\.(?:data|catalog)`")
+"""References in docstrings that the manual replaces with a link."""
 
 Row = Sequence[str]
 
@@ -151,6 +153,7 @@ def key_rows(
     for key, (type_, default) in keys.items():
         name = prefix + key
         meaning = require(descriptions.get(key), f"{name} of {owner}")
+        meaning = DATA_MODULES.sub("[Data sets](data.md)", meaning)
         struct = next(filter(schema.is_struct, (type_, *get_args(type_))), None)
         if struct is None:
             yield f"`{name}`", format_type(type_), format_default(default), meaning
@@ -180,6 +183,14 @@ def format_type(type_: Any) -> str:
         lambda m: f"in {brackets[m[1]]}{m[2]}, {m[4]}{brackets[m[3]]}",
         text,
     )
+    text = re.sub(r"\(0, (\S+), at least (\S+) if not 0", r"[\2, \1", text)
+    text = re.sub(r"in \[0, (\S+), at least (\S+) if not 0", r"in [\2, \1, or 0", text)
+    text = re.sub(
+        r"list (?:of (at most \d+ )items )?in which every item is an? (\w+)",
+        r"list of \1\2s",
+        text.replace("a list in which every item is a list", "a list of lists"),
+    )
+    text = text.replace("lists in which every item is a string", "lists of strings")
     return re.sub(r"^an? ", "", text.replace(" in which every item is", ", each"))
 
 
@@ -267,7 +278,8 @@ def kind_settings(
         for key, values, *rest in key_rows(keys, documented_fields(owner), kind)
     ]
     yield f"### `{kind}`"
-    yield require(doc, kind).partition("\n")[0].replace("``", "`")
+    summary = require(doc, kind).partition("\n")[0].replace("``", "`")
+    yield summary.replace("; see `Problem` for the methods", "")
     yield table(KEY_HEADER, rows) if rows else f"This {section} has no settings."
 
 

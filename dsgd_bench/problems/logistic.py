@@ -54,8 +54,10 @@ class Logistic:
         see `dsgd_bench.problems.data`.
     regularization : float
         L2 regularization coefficient c, applied to the weights and the bias.
-    samples, features : int
-        Size of generated data.
+    samples : int
+        Number of generated samples.
+    features : int
+        Number of features of a generated sample.
     seed : int
         Seed of generated data. The initial model is always zero.
     dtype : str

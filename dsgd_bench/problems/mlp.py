@@ -44,8 +44,12 @@ class MLP(Classifier):
         Widths of the hidden layers, first to last. May be empty.
     regularization : float
         L2 regularization coefficient c, applied to weights and biases.
-    samples, features, classes : int
-        Size of generated data.
+    samples : int
+        Number of generated samples.
+    features : int
+        Number of features of a generated sample.
+    classes : int
+        Number of classes of generated data.
     recorded : bool
         Whether GPU kernels are captured in a CUDA graph and replayed.
     seed : int

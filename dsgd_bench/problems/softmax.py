@@ -31,8 +31,12 @@ class Softmax(MLP):
         Path of a LIBSVM file to use instead of `data`.
     regularization : float
         L2 regularization coefficient c, applied to weights and biases.
-    samples, features, classes : int
-        Size of generated data.
+    samples : int
+        Number of generated samples.
+    features : int
+        Number of features of a generated sample.
+    classes : int
+        Number of classes of generated data.
     recorded : bool
         Whether GPU kernels are captured in a CUDA graph and replayed.
     seed : int

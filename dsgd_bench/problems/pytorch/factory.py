@@ -57,8 +57,12 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
         UTF-8 text, which defaults to Python's built-in documentation.
     length : int
         Sequence length of text samples, in bytes.
-    samples, features, classes : int
-        Size of generated data.
+    samples : int
+        Number of generated samples.
+    features : int
+        Number of features of a generated sample.
+    classes : int
+        Number of classes of generated data.
     seed : int
         Seed of the initial model, generated data and the module's random numbers.
     dtype : str
