@@ -10,6 +10,11 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 
+TYPE_CHECKING = False  # type checkers recognize this name; `typing` is slow to import
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
 PREFIX = "dsgd_bench."
 
 
@@ -69,7 +74,7 @@ def _is_submodule(module: ModuleType, name: str) -> bool:
     return bool(folders) and _find(f"{module.__name__}.{name}", folders) is not None
 
 
-def _find(name: str, folders: list[str] | None) -> ModuleSpec | None:
+def _find(name: str, folders: "Sequence[str] | None") -> ModuleSpec | None:
     """Find a module on disk, ignoring a stale folder that holds only bytecode."""
     spec = PathFinder.find_spec(name, folders)
     return spec if spec is not None and spec.origin is not None else None
@@ -97,7 +102,7 @@ class _Finder:
     """Finder for the modules below ``dsgd_bench``."""
 
     def find_spec(
-        self, name: str, folders: list[str] | None, _target: object = None
+        self, name: str, folders: "Sequence[str] | None", _target: object = None, /
     ) -> ModuleSpec | None:
         if not name.startswith(PREFIX) or name.startswith(f"{PREFIX}compat"):
             return None

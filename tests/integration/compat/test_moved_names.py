@@ -2,10 +2,9 @@
 
 import importlib
 import json
+from pathlib import Path
 
-from tests.integration.compat.released_data import DATA
-
-RELEASED = json.loads((DATA / "fbbef06-modules.json").read_text())
+RELEASED = json.loads(Path(__file__).with_name("released_modules.json").read_text())
 
 NEEDS_CUPY = (
     "dsgd_bench.arrays.cuda",
