@@ -32,8 +32,13 @@ from dsgd_bench.trace.variables import VARIABLES
 REFERENCE = Path(__file__).resolve().parents[1] / "reference"
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
 KEY_HEADER = ("key", "values", "default", "meaning")
-DATA_MODULES = re.compile(r"`dsgd_bench\.problems\.(?:data|catalog)`")
-"""References in docstrings that the manual replaces with a link."""
+DOCSTRING_LINKS = {
+    r"`dsgd_bench\.problems\.(data|catalog|images|text)`": "[Data sets](data.md)",
+    r"`dsgd_bench\.problems\.torch_models`": "[PyTorch](../how-to/torch.md)",
+    r"`dsgd_bench\.graphs\.GRAPHS`": "[Graphs](graphs.md)",
+    r"`allreduce_compressed`": "[Algorithms](algorithms.md)",
+}
+"""Patterns of source references in docstrings, and the links that replace them."""
 
 Row = Sequence[str]
 
@@ -153,7 +158,8 @@ def key_rows(
     for key, (type_, default) in keys.items():
         name = prefix + key
         meaning = require(descriptions.get(key), f"{name} of {owner}")
-        meaning = DATA_MODULES.sub("[Data sets](data.md)", meaning)
+        for pattern, link in DOCSTRING_LINKS.items():
+            meaning = re.sub(pattern, link, meaning)
         struct = next(filter(schema.is_struct, (type_, *get_args(type_))), None)
         if struct is None:
             yield f"`{name}`", format_type(type_), format_default(default), meaning
@@ -279,7 +285,7 @@ def kind_settings(
     ]
     yield f"### `{kind}`"
     summary = require(doc, kind).partition("\n")[0].replace("``", "`")
-    yield summary.replace("; see `Problem` for the methods", "")
+    yield re.sub(r"; see `Problem`[^.]*", "", summary)
     yield table(KEY_HEADER, rows) if rows else f"This {section} has no settings."
 
 

@@ -75,7 +75,7 @@ def allreduce_compressed(
     worker : Worker
         Provides this rank's gradients, optimizer and fabric.
     codec : str
-        Gradient compression method; see the module docstring.
+        Compression method for the gradients.
     density : float
         Fraction of the elements that the sparsifying codecs `topk` and `stride` send.
     feedback : bool

@@ -81,8 +81,10 @@ def async_localsgd(  # noqa: PLR0913 (every setting is an argument)
         Number of server ranks. They are the last ranks and compute no gradients.
     every : int
         Steps H between two exchanges with the servers.
-    outer_lr, outer_momentum : float
-        Learning rate a and momentum mu of the servers' outer optimizer.
+    outer_lr : float
+        Learning rate a of the servers' outer optimizer.
+    outer_momentum : float
+        Momentum mu of the servers' outer optimizer.
     delay : int, optional
         Number N of arrivals between two momentum updates; by default the number of
         workers.

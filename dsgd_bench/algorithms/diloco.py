@@ -100,8 +100,10 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
         Provides this rank's gradients, optimizer and fabric.
     every : int
         Steps H between two outer steps.
-    outer_lr, outer_momentum : float
-        Learning rate a and momentum mu of the outer optimizer.
+    outer_lr : float
+        Learning rate a of the outer optimizer.
+    outer_momentum : float
+        Momentum mu of the outer optimizer.
     nesterov : bool
         Whether the outer optimizer uses Nesterov instead of heavy-ball momentum.
     fragments : int

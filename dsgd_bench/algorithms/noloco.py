@@ -100,8 +100,10 @@ def noloco(
         outer step.
     every : int
         Steps H between two outer steps.
-    outer_lr, outer_momentum : float
-        Learning rate a and momentum mu of the outer optimizer.
+    outer_lr : float
+        Learning rate a of the outer optimizer.
+    outer_momentum : float
+        Momentum mu of the outer optimizer.
     """
     g = np.zeros_like(x)
     z = worker.state.keep("outer model", x.copy())

@@ -48,7 +48,7 @@ class LazyFigure:
         return content.getvalue()
 
     def __repr__(self) -> str:
-        return f"<Picture: {self.caption}>"
+        return f"<Figure: {self.caption}>"
 
 
 NOTEBOOK_DPI = 90

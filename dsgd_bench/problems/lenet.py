@@ -57,8 +57,10 @@ class LeNet(ConvClassifier):
         L2 regularization coefficient c, applied to weights and biases.
     augmentation : bool
         Whether training images are randomly shifted and flipped.
-    samples, classes : int
-        Size of generated data, which are 32 x 32 images with three channels.
+    samples : int
+        Number of generated samples, which are 32 x 32 images with three channels.
+    classes : int
+        Number of classes of generated data.
     recorded : bool
         Whether GPU kernels are captured in a CUDA graph and replayed.
     seed : int

@@ -59,8 +59,10 @@ class ResNet20(ConvClassifier):
         L2 regularization coefficient c, applied to all parameters.
     augmentation : bool
         Whether training images are randomly shifted by up to 4 pixels and flipped.
-    samples, classes : int
-        Size of generated data, which are 32 x 32 images with three channels.
+    samples : int
+        Number of generated samples, which are 32 x 32 images with three channels.
+    classes : int
+        Number of classes of generated data.
     recorded : bool
         Whether GPU kernels are captured in a CUDA graph and replayed.
     seed : int
