@@ -21,6 +21,11 @@ from dsgd_bench.arrays import (
     gpu_kernels,
     on_gpu,
 )
+from dsgd_bench.compat.renamed_settings import (
+    ADAPTIVE_COMPENSATE_KEYWORDS,
+    COMPENSATE_KEYWORDS,
+    former_keywords,
+)
 
 
 class ScratchPair(NamedTuple):
@@ -186,6 +191,7 @@ EPSILON = 1e-7
 """Keeps adaptive delay compensation finite where all gradients have been 0."""
 
 
+@former_keywords(COMPENSATE_KEYWORDS)
 def compensate(
     g: Array, x: Array, x_old: Array, strength: float, scratch: ScratchPair
 ) -> None:
@@ -202,6 +208,7 @@ def compensate(
         g[part] += correction
 
 
+@former_keywords(ADAPTIVE_COMPENSATE_KEYWORDS)
 def compensate_adaptively(
     g: Array,
     x: Array,

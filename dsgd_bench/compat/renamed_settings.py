@@ -75,6 +75,11 @@ CONDITIONS = {
 }
 """Renamed fields of `Conditions`, which are also the axes of ``recommend --map``."""
 
+ALGORITHM_METHODS = {"today": "convert_legacy_settings"}
+FROM_PLUGIN_KEYWORDS = {"found": "plugin"}
+COMPENSATE_KEYWORDS = {"before": "x_old"}
+ADAPTIVE_COMPENSATE_KEYWORDS = COMPENSATE_KEYWORDS | {"rates": "coefficients"}
+
 _T = TypeVar("_T")
 _Callable = TypeVar("_Callable", bound=Callable[..., Any])
 
@@ -248,7 +253,9 @@ def former_keywords(renamed: Mapping[str, str]) -> Callable[[_Callable], _Callab
     def decorate(function: Any) -> Any:
         @functools.wraps(function)
         def convert(*args: Any, **keywords: Any) -> Any:
-            return function(*args, **with_current_keys(keywords, renamed))
+            if keywords:
+                keywords = with_current_keys(keywords, renamed)
+            return function(*args, **keywords)
 
         signature = inspect.signature(function)
         former = [
@@ -269,7 +276,7 @@ def former_attributes(renamed: Mapping[str, str]) -> Callable[[type[_T]], type[_
     """
 
     def decorate(cls: Any) -> Any:
-        if hasattr(cls, "__dataclass_fields__"):
+        if getattr(cls, "__dataclass_fields__", {}).keys() & renamed.values():
             cls.__init__ = former_keywords(renamed)(cls.__init__)
         for old, new in renamed.items():
             setattr(cls, old, property(attrgetter(new), doc=f"Former name of {new}."))

@@ -247,23 +247,13 @@ def _expand_trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], 
     table["study"] = {key: study_table[key] for key in ("ranks", "budget")}
     kept: dict[str, Trial] = {}
     excluded: dict[str, tuple[Trial, str]] = {}
-    for combination in _combinations(table, study_table["zip"], study_table["repeats"]):
-        first, checked = (
-            _build_trial(combination, repeat=0, seed=study_table["seed"]),
-            False,
-        )
-        for repeat in range(study_table["repeats"]):
-            trial = structs.replace(
-                first, repeat=repeat, seed=study_table["seed"] + repeat
-            )
-            values = trial.flat() if exclusions else {}
-            if exclusions:
-                spec = trial.algorithm
-                values = renamed_settings.former_trial_values(values) | values
-                values |= former_settings.flat_switches(spec.kind, spec.settings)
-            reasons = [e.reason for e in exclusions if e.matches(values)]
-            if reasons:
-                excluded[trial_id(trial)] = (trial, reasons[0])
+    seed, repeats = study_table["seed"], study_table["repeats"]
+    for combination in _combinations(table, study_table["zip"], repeats):
+        first, checked = _build_trial(combination, repeat=0, seed=seed), False
+        for repeat in range(repeats):
+            trial = structs.replace(first, repeat=repeat, seed=seed + repeat)
+            if reason := _exclusion_reason(trial, exclusions):
+                excluded[trial_id(trial)] = (trial, reason)
                 continue
             if not checked:  # the result is the same for all repeats
                 check_trial(trial)
@@ -274,7 +264,17 @@ def _expand_trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], 
             kept[trial_id(trial)] = trial
     if not kept:
         raise ConfigError("exclude matches every trial: narrow its conditions")
-    return list(kept.values()), list(excluded.values()), study_table["seed"]
+    return list(kept.values()), list(excluded.values()), seed
+
+
+def _exclusion_reason(trial: Trial, exclusions: Sequence[Exclusion]) -> str:
+    """Return the reason of the first exclusion that matches a trial; empty if none."""
+    if not exclusions:
+        return ""
+    values, spec = trial.flat(), trial.algorithm
+    values = renamed_settings.former_trial_values(values) | values
+    values |= former_settings.flat_switches(spec.kind, spec.settings)
+    return next((each.reason for each in exclusions if each.matches(values)), "")
 
 
 def _read_exclusions(tables: Any) -> list[Exclusion]:

@@ -28,7 +28,7 @@ class Registry(MutableMapping[str, Entry]):
     locations : mapping of str to str
         Location of each component within the package, as ``"module.attribute"``.
     adopt : callable, optional
-        Called as ``adopt(name, found)`` to convert a plug-in object into a registry
+        Called as ``adopt(name, plugin)`` to convert a plug-in object into a registry
         entry. It raises `ConfigError` if the object is unsuitable.
     former_names : mapping of str to str, optional
         Former name -> current name. Lookups accept both; iteration lists the latter.

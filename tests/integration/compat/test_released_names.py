@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 import dsgd_bench
 from dsgd_bench.cli import dispatch
-from dsgd_bench.compat.renamed_settings import ALGORITHM_SETTINGS
+from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
@@ -17,6 +17,12 @@ from dsgd_bench.report.figures.drawing import RenderedFigure
 from tests.integration.compat import released_names
 from tests.integration.compat.released_data import NAMES, RAISED_RULES, RELEASES, unpack
 from tests.support.paths import ROOT
+
+RENAMED_KEYWORDS = (
+    renamed_settings.ALGORITHM_SETTINGS
+    | renamed_settings.FROM_PLUGIN_KEYWORDS
+    | renamed_settings.ADAPTIVE_COMPENSATE_KEYWORDS
+)
 
 pytestmark = pytest.mark.parametrize("release", RELEASES)
 
@@ -102,7 +108,7 @@ def test_imports_keep_their_members_and_parameters(release):
             return [name for name in members if not hasattr(value, name)]
         current = released_names.interface(value)
         # A renamed parameter keeps its position; its former keyword is listed itself.
-        for old, new in ALGORITHM_SETTINGS.items():
+        for old, new in RENAMED_KEYWORDS.items():
             current += [member.replace(f"={new}", f"={old}") for member in current]
         return missing(members, current)
 

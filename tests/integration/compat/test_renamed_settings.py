@@ -2,13 +2,15 @@
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 import dsgd_bench as db
 from dsgd_bench import cli
-from dsgd_bench.algorithms import ALGORITHMS, kit
+from dsgd_bench.algorithms import ALGORITHMS, base, kit
+from dsgd_bench.arrays import updates
 from dsgd_bench.compat import renamed_settings as renamed
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
@@ -205,6 +207,18 @@ def test_python_lookups_accept_former_names():
             assert table[old] is table[new]
             assert old not in list(table)
     assert np.isclose(kit.compressed_fraction("top", share=0.25), 0.5)
+
+
+def test_functions_accept_former_keywords_and_methods():
+    osgp = base.from_plugin("mine", found=ALGORITHMS["osgp"])
+    assert osgp.today({"biased": True}) == {"weights": False}
+    g, x, scratch = np.ones(2), np.ones(2), SimpleNamespace(step=np.ones(2))
+    scratch.decayed = np.ones(2)
+    updates.compensate(g, x, before=np.zeros(2), strength=1.0, scratch=scratch)
+    updates.compensate_adaptively(
+        g, x, before=x, mean_square=np.ones(2), rates=(1.0, 0.5), scratch=scratch
+    )
+    assert g.tolist() == [2.0, 2.0]
 
 
 @pytest.mark.usefixtures("few_figures", "command")

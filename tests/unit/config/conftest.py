@@ -25,9 +25,9 @@ def error_message(study, tmp_path):
     def read(text, overrides=()):
         with pytest.raises(ConfigError) as caught:
             study(text, overrides)
-        sentence = str(caught.value)
-        assert sentence.startswith(f"{tmp_path / 'study.toml'}: ")
-        assert "\n" not in sentence
-        return sentence
+        error_text = str(caught.value)
+        assert error_text.startswith(f"{tmp_path / 'study.toml'}: ")
+        assert "\n" not in error_text
+        return error_text
 
     return read

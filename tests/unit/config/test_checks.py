@@ -77,12 +77,12 @@ INVALID_COMBINATIONS = [
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "expected_text"),
     [c[1:] for c in INVALID_COMBINATIONS],
     ids=[c[0] for c in INVALID_COMBINATIONS],
 )
-def test_rejects_invalid_combination(error_message, changes, said):
-    assert said in error_message(MINIMAL_STUDY, [changes])
+def test_rejects_invalid_combination(error_message, changes, expected_text):
+    assert expected_text in error_message(MINIMAL_STUDY, [changes])
 
 
 @pytest.mark.parametrize(
@@ -96,8 +96,8 @@ def test_accepts_clipping_of_unsharded_gradients(study, change):
 
 
 def test_rejects_empty_budget_and_lists_its_keys(error_message):
-    sentence = error_message(MINIMAL_STUDY.replace("steps = 10", ""))
-    assert "seconds, steps, samples, epochs" in sentence
+    error_text = error_message(MINIMAL_STUDY.replace("steps = 10", ""))
+    assert "seconds, steps, samples, epochs" in error_text
 
 
 def test_accepts_stragglers_with_emulated_compute(study):
@@ -161,9 +161,9 @@ def algorithm_error(algorithm_study):
     def read(*words, **more):
         with pytest.raises(ConfigError) as caught:
             algorithm_study(*words, **more)
-        sentence = str(caught.value)
-        assert "\n" not in sentence
-        return sentence
+        error_text = str(caught.value)
+        assert "\n" not in error_text
+        return error_text
 
     return read
 
@@ -193,10 +193,12 @@ def test_directed_graph_needs_an_algorithm_that_supports_it(
     algorithm_study, algorithm_error, name
 ):
     assert algorithm_study("one-way", f"graph = '{name}'")
-    sentence = algorithm_error("both-ways", f"graph = '{name}'", more=["study.ranks=6"])
-    assert f"algorithm.graph: both-ways cannot run on graph '{name}'" in sentence
-    assert "directed over 6 workers" in sentence
-    assert "'ring'" in sentence
+    error_text = algorithm_error(
+        "both-ways", f"graph = '{name}'", more=["study.ranks=6"]
+    )
+    assert f"algorithm.graph: both-ways cannot run on graph '{name}'" in error_text
+    assert "directed over 6 workers" in error_text
+    assert "'ring'" in error_text
 
 
 def test_accepts_graph_that_is_undirected_for_few_ranks(algorithm_study):
@@ -224,18 +226,18 @@ def test_rejects_time_varying_graph(algorithm_error, monkeypatch):
 def test_checks_second_graph_unless_empty(algorithm_study, algorithm_error):
     assert algorithm_study("both-ways", "late_graph = ''")
     assert algorithm_study("one-way", "late_graph = 'exponential'")
-    sentence = algorithm_error("both-ways", "late_graph = 'exponential'")
-    assert "algorithm.late_graph: both-ways cannot run on" in sentence
+    error_text = algorithm_error("both-ways", "late_graph = 'exponential'")
+    assert "algorithm.late_graph: both-ways cannot run on" in error_text
     assert "must be one of ring, torus" in algorithm_error("one-way", "graph = ''")
 
 
 def test_rejects_misspelled_graph(algorithm_error):
     for name in ("tours", "tours:2x2"):
-        sentence = algorithm_error("one-way", f"graph = '{name}'")
+        error_text = algorithm_error("one-way", f"graph = '{name}'")
         meant = (
             f"""algorithm.graph is "{name}" (did you mean 'torus'?) but must be one"""
         )
-        assert f"{meant} of ring, torus" in sentence
+        assert f"{meant} of ring, torus" in error_text
     assert "one of ring" in algorithm_error("one-way", "graph = 3")
 
 
@@ -247,8 +249,8 @@ def test_rejects_exclusion_with_misspelled_graph(algorithm_error):
 
 
 def test_rejects_graph_with_unsupported_rank_count(algorithm_error):
-    sentence = algorithm_error("one-way", "graph = 'torus:2x4'")
-    assert "algorithm.graph: graph 'torus:2x4' has 8 ranks, not 4" in sentence
+    error_text = algorithm_error("one-way", "graph = 'torus:2x4'")
+    assert "algorithm.graph: graph 'torus:2x4' has 8 ranks, not 4" in error_text
 
 
 def test_edge_file_is_read_with_the_study(algorithm_study, algorithm_error, tmp_path):
@@ -262,17 +264,17 @@ def test_edge_file_is_read_with_the_study(algorithm_study, algorithm_error, tmp_
 
 def test_graph_excludes_servers(algorithm_study, algorithm_error):
     """Three of the four ranks are workers, and three is not a power of two."""
-    sentence = algorithm_error("served", "graph = 'hypercube'")
-    assert "needs a power-of-two number of ranks, not 3" in sentence
+    error_text = algorithm_error("served", "graph = 'hypercube'")
+    assert "needs a power-of-two number of ranks, not 3" in error_text
     assert algorithm_study("served", "graph = 'hypercube'", "servers = 2")
 
 
 def test_rejects_trial_without_workers(algorithm_study, algorithm_error):
     assert algorithm_study("served", "servers = 3")
     for servers in (4, 5):
-        sentence = algorithm_error("served", f"servers = {servers}")
-        assert f"algorithm.servers is {servers} but study.ranks is 4" in sentence
-        assert "at most 3" in sentence
+        error_text = algorithm_error("served", f"servers = {servers}")
+        assert f"algorithm.servers is {servers} but study.ranks is 4" in error_text
+        assert "at most 3" in error_text
 
 
 def test_single_rank_needs_no_server(algorithm_study):
@@ -282,9 +284,9 @@ def test_single_rank_needs_no_server(algorithm_study):
 def test_rejects_server_as_straggler(algorithm_study, algorithm_error):
     slow = "slowdown={kind='constant', factor=2, mode='added', ranks=[%s]}"
     assert algorithm_study("served", more=[slow % "0, 2"])
-    sentence = algorithm_error("served", more=[slow % "0, 3"])
-    assert "slowdown.ranks contains rank 3, which is a server of served" in sentence
-    assert "from 0 to 2" in sentence
+    error_text = algorithm_error("served", more=[slow % "0, 3"])
+    assert "slowdown.ranks contains rank 3, which is a server of served" in error_text
+    assert "from 0 to 2" in error_text
     assert algorithm_study("one-way", more=[slow % "3"])
 
 
@@ -306,17 +308,17 @@ def test_rejects_server_as_straggler(algorithm_study, algorithm_error):
 def test_plain_sgd_algorithm_rejects_optimizer_extras(
     algorithm_study, algorithm_error, change, named
 ):
-    sentence = algorithm_error("served", more=[change])
-    assert f"algorithm served needs plain SGD: {named}" in sentence
+    error_text = algorithm_error("served", more=[change])
+    assert f"algorithm served needs plain SGD: {named}" in error_text
     assert algorithm_study("one-way", more=[change])
 
 
 def test_algorithm_with_own_momentum_rejects_optimizer_momentum(
     algorithm_study, algorithm_error
 ):
-    sentence = algorithm_error("pushed", more=["optimizer.momentum=0.9"])
-    assert "algorithm pushed has its own momentum: remove" in sentence
-    assert "optimizer.momentum" in sentence
+    error_text = algorithm_error("pushed", more=["optimizer.momentum=0.9"])
+    assert "algorithm pushed has its own momentum: remove" in error_text
+    assert "optimizer.momentum" in error_text
     assert algorithm_study("pushed", more=["optimizer.weight_decay=1e-4"])
     assert algorithm_study("one-way", more=["optimizer.momentum=0.9"])
 
@@ -400,7 +402,7 @@ def test_slow_links_can_be_swept(link_study):
 
 
 @pytest.mark.parametrize(
-    ("links", "why"),
+    ("links", "expected_reason"),
     [
         ("{ ranks = [4], bandwidth = 1e6 }", "contains rank 4 but study.ranks is 4"),
         ('{ pairs = ["0-7"], bandwidth = 1e6 }', "contains rank 7"),
@@ -413,10 +415,10 @@ def test_slow_links_can_be_swept(link_study):
         ("3", "must be a table of ranks, pairs, seconds, bandwidth"),
     ],
 )
-def test_rejects_invalid_slow_links(link_study, links, why):
+def test_rejects_invalid_slow_links(link_study, links, expected_reason):
     with pytest.raises(ConfigError) as caught:
         link_study("[slowdown]", f"links = {links}")
-    assert why in str(caught.value)
+    assert expected_reason in str(caught.value)
     assert "slowdown.links" in str(caught.value)
 
 

@@ -195,9 +195,9 @@ class RecordingObserver:
 
 def test_trial_finished_by_an_earlier_version_is_skipped(tmp_path):
     folders = earlier_results(tmp_path)
-    said = RecordingObserver()
-    outcome = runner.run_study(tiny_study(tmp_path), Machine(), tmp_path, said)
-    assert said.ended_as == ["skipped", "skipped"]
+    expected_text = RecordingObserver()
+    outcome = runner.run_study(tiny_study(tmp_path), Machine(), tmp_path, expected_text)
+    assert expected_text.ended_as == ["skipped", "skipped"]
     assert sorted(outcome.places.of(each).path for each in outcome.skipped) == folders
 
 
@@ -257,8 +257,8 @@ def test_report_counts_an_earlier_folder_as_its_trial(tmp_path):
     toy = synthetic.make_trace(synthetic.make_trial())
     home = synthetic.save(toy, tmp_path / "toy")
     home.rename(home.parent / "0123456789ab")
-    found = report.read_report(tmp_path / "toy")
-    standing = found.status({trial_id(toy.trial)})
+    actual = report.read_report(tmp_path / "toy")
+    standing = actual.status({trial_id(toy.trial)})
     assert standing.states == ((trial_id(toy.trial), TrialOutcome.FINISHED),)
 
 
@@ -281,9 +281,9 @@ def test_trace_with_a_former_setting_is_read_with_the_current_one(tmp_path):
     then = synthetic.make_trial("osgp", settings={"biased": True})
     toy = replace(synthetic.make_trace(synthetic.make_trial("osgp")), trial=then)
     folder = synthetic.save(toy, tmp_path / "toy")
-    found = Trace(folder / TRACE).trial.algorithm
-    assert found == AlgorithmSpec("osgp", {"weights": False}, rule=found.rule)
-    assert naming.label(found) == "osgp, rule 1, weights False"
+    actual = Trace(folder / TRACE).trial.algorithm
+    assert actual == AlgorithmSpec("osgp", {"weights": False}, rule=actual.rule)
+    assert naming.label(actual) == "osgp, rule 1, weights False"
 
 
 def test_id_is_twelve_hex_digits():

@@ -34,7 +34,7 @@ def test_machine_has_defaults_and_rejects_invalid_keys(tmp_path):
     path.write_text("")
     assert read_machine(path).launcher == ("mpiexec", "-n", "{ranks}")
     assert read_machine(path).watchdog == 120.0
-    for text, said in (
+    for text, expected_text in (
         (
             "watchdg = 3",
             "the key watchdg .*'watchdog'.* does not exist",
@@ -45,5 +45,5 @@ def test_machine_has_defaults_and_rejects_invalid_keys(tmp_path):
         ("env = { A = 1 }", "env is "),
     ):
         path.write_text(text)
-        with pytest.raises(ConfigError, match=said):
+        with pytest.raises(ConfigError, match=expected_text):
             read_machine(path)

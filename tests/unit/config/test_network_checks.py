@@ -7,7 +7,7 @@ from tests.support.network_studies import read
 
 
 @pytest.mark.parametrize(
-    ("table", "said"),
+    ("table", "expected_text"),
     [
         ('preset = "ethernet-11"', "did you mean 'ethernet-10'"),
         ("latency = 1.0", r"network.latency \(.*\) does not exist"),
@@ -49,8 +49,8 @@ from tests.support.network_studies import read
         ),
     ],
 )
-def test_rejects_invalid_network(tmp_path, table, said):
-    with pytest.raises(ConfigError, match=said):
+def test_rejects_invalid_network(tmp_path, table, expected_text):
+    with pytest.raises(ConfigError, match=expected_text):
         read(tmp_path, f"[network]\n{table}\n")
 
 
@@ -62,7 +62,7 @@ def test_simulated_trial_needs_gradient_times(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("change", "said"),
+    ("change", "expected_text"),
     [
         ('compute.distribution="gamma"', "compute.variation is missing"),
         ("compute.variation=0.1", "compute.variation has no effect"),
@@ -71,6 +71,6 @@ def test_simulated_trial_needs_gradient_times(tmp_path):
         ('compute.trace="t.h5"', "compute.trace has no effect"),
     ],
 )
-def test_rejects_invalid_gradient_times(tmp_path, change, said):
-    with pytest.raises(ConfigError, match=said):
+def test_rejects_invalid_gradient_times(tmp_path, change, expected_text):
+    with pytest.raises(ConfigError, match=expected_text):
         read(tmp_path, "", change)

@@ -35,11 +35,11 @@ def test_presets_and_keys_are_swept(tmp_path):
     table = '[network]\npreset = ["ethernet-10", "ethernet-100"]\n'
     table += "wire_bytes = [0, 1000]\nfar = { latency = [1e-6, 2e-6] }\n"
     trials = read(tmp_path, table).trials
-    found = {
+    actual = {
         (t.network.name, t.network.wire_bytes, t.network.inter_node.latency)
         for t in trials
     }
-    assert len(trials) == len(found) == 8
+    assert len(trials) == len(actual) == 8
 
 
 def test_accepts_measured_operation_costs(tmp_path):
@@ -72,9 +72,9 @@ def test_table_rows_get_short_distinct_labels(tmp_path):
     table = f'[network]\npreset = "ethernet-10"\ntopology = {{ {topology} }}\n'
     factors = [labels.config_settings(trial) for trial in read(tmp_path, table).trials]
     (key,) = labels.varying_keys(factors)
-    said = {labels.format_settings(each, [key]) for each in factors}
-    assert len(said) == 2
-    assert all(each.startswith("cables 3 lines ") for each in said)
+    expected_text = {labels.format_settings(each, [key]) for each in factors}
+    assert len(expected_text) == 2
+    assert all(each.startswith("cables 3 lines ") for each in expected_text)
 
 
 RECORDED = {
@@ -97,10 +97,16 @@ def test_reports_recordings_shorter_than_the_trial(tmp_path, capsys, key, last, 
     asked, toy = study.trials[0], synthetic.make_trial(seconds=4.0)
     toy = structs.replace(toy, network=asked.network, slowdown=asked.slowdown)
     synthetic.save(synthetic.make_trace(toy), tmp_path / "toy")
-    (found,) = report.read_report(tmp_path / "toy").studies
-    said = [each.text for each in found.warnings if each.kind == "short-recordings"]
-    late = [text for text in said if text.startswith(f"{key} has no effect before 60")]
+    (actual,) = report.read_report(tmp_path / "toy").studies
+    expected_text = [
+        each.text for each in actual.warnings if each.kind == "short-recordings"
+    ]
+    late = [
+        text
+        for text in expected_text
+        if text.startswith(f"{key} has no effect before 60")
+    ]
     assert len(late) == (last == 60)
-    said = [text for text in said if text not in late]
+    expected_text = [text for text in expected_text if text not in late]
     expected = f"{key} end at 1.50 s, but 1 of 1 runs lasted longer"
-    assert [expected in text for text in said] == [True] * short
+    assert [expected in text for text in expected_text] == [True] * short

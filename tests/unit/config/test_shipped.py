@@ -50,11 +50,11 @@ def test_local_file_takes_precedence_but_a_folder_does_not(tmp_path):
 @pytest.mark.parametrize("verb", ["plan", "run", "simulate", "status"])
 def test_unknown_name_lists_the_bundled_names(verb, capsys):
     assert dispatch.main([verb, "smokes"]) == 2
-    said = capsys.readouterr().err
+    expected_text = capsys.readouterr().err
     meant = "dsgd-bench: smokes is not a file (did you mean 'smoke'?): give a path, or"
-    assert said.startswith(meant)
-    assert all(name in said for name in shipped.studies())
-    assert said.count("\n") == 1
+    assert expected_text.startswith(meant)
+    assert all(name in expected_text for name in shipped.studies())
+    assert expected_text.count("\n") == 1
 
 
 def test_missing_repository_path_suggests_the_bundled_name():
@@ -85,8 +85,8 @@ def test_new_copies_into_a_folder_and_quotes_the_path(capsys):
     Path("my code").mkdir()
     assert dispatch.main(["new", "algorithm", "my code"]) == 0
     assert Path("my code", "my_sgd.py").exists()
-    said = capsys.readouterr().out
-    assert shlex.split(said)[-1] == "my code/my_sgd.py:my_sgd"
+    expected_text = capsys.readouterr().out
+    assert shlex.split(expected_text)[-1] == "my code/my_sgd.py:my_sgd"
     assert dispatch.main(["new", "algorithm", "mine.toml"]) == 2
     assert "name must end in .py" in capsys.readouterr().err
     assert not Path("mine.toml").exists()

@@ -65,12 +65,14 @@ UNKNOWN_NAMES = [
 
 
 @pytest.mark.parametrize(
-    ("change", "said"), UNKNOWN_NAMES, ids=[c for c, _ in UNKNOWN_NAMES]
+    ("change", "expected_text"), UNKNOWN_NAMES, ids=[c for c, _ in UNKNOWN_NAMES]
 )
-def test_rejects_unknown_name_with_choices_and_suggestion(error_message, change, said):
-    sentence = error_message(MINIMAL_STUDY, [change])
-    for words in said:
-        assert words in sentence
+def test_rejects_unknown_name_with_choices_and_suggestion(
+    error_message, change, expected_text
+):
+    error_text = error_message(MINIMAL_STUDY, [change])
+    for words in expected_text:
+        assert words in error_text
 
 
 INVALID_VALUES = [
@@ -99,10 +101,12 @@ INVALID_VALUES = [
 
 
 @pytest.mark.parametrize(
-    ("change", "said"), INVALID_VALUES, ids=[c for c, _ in INVALID_VALUES]
+    ("change", "expected_text"), INVALID_VALUES, ids=[c for c, _ in INVALID_VALUES]
 )
-def test_rejects_invalid_value_with_the_expected_type(error_message, change, said):
-    assert said in error_message(MINIMAL_STUDY, [change])
+def test_rejects_invalid_value_with_the_expected_type(
+    error_message, change, expected_text
+):
+    assert expected_text in error_message(MINIMAL_STUDY, [change])
 
 
 @pytest.mark.parametrize("missing", ["study", "problem", "algorithm"])

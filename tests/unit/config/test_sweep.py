@@ -129,7 +129,7 @@ def test_zipped_keys_advance_together(study):
 
 
 @pytest.mark.parametrize(
-    ("zipped", "said"),
+    ("zipped", "expected_text"),
     [
         ('[["ranks", "problem.batch"]]', "study.ranks has 2, problem.batch has 3"),
         ('[["ranks", "problem.dtype"]]', "problem.dtype, which is not swept"),
@@ -138,8 +138,8 @@ def test_zipped_keys_advance_together(study):
         ('["ranks"]', "study.zip is "),
     ],
 )
-def test_rejects_invalid_zip(study, zipped, said):
-    with pytest.raises(ConfigError, match=r"study\.toml: .*" + said):
+def test_rejects_invalid_zip(study, zipped, expected_text):
+    with pytest.raises(ConfigError, match=r"study\.toml: .*" + expected_text):
         study(
             study=f"ranks = [2, 4]\nbudget = {{ steps = 10 }}\nzip = {zipped}",
             problem='kind = "quadratic"\nbatch = [64, 32, 16]',
@@ -166,7 +166,7 @@ def test_excluded_trials_are_listed_with_their_reason(study):
 
 
 @pytest.mark.parametrize(
-    ("exclusion", "said"),
+    ("exclusion", "expected_text"),
     [
         ("when = { ranks = 3 }", "the key exclude.reason is missing"),
         ('when = { ranks = 3 }\nreason = ""', "exclude.reason is"),
@@ -180,8 +180,8 @@ def test_excluded_trials_are_listed_with_their_reason(study):
         ('reason = "x"', "the key exclude.when is missing"),
     ],
 )
-def test_rejects_invalid_exclusion(study, exclusion, said):
-    with pytest.raises(ConfigError, match=said):
+def test_rejects_invalid_exclusion(study, exclusion, expected_text):
+    with pytest.raises(ConfigError, match=expected_text):
         study(more=f"[[exclude]]\n{exclusion}\n")
 
 

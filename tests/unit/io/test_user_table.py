@@ -186,7 +186,7 @@ def test_rejects_ambiguous_tables(tmp_path, text, message):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("from,to,bandwidth\n0,A,1e9", 'column "bandwidth" at line 1 and no column'),
+        ("from,to,capacity\n0,A,1e9", 'column "capacity" at line 1 and no column'),
         ("from,to,rate (Gbit/s)\n0,A,10G", "and no column bandwidth"),
         ("from,to,rate\n01-Mar,A,1e9", '"01-Mar" at line 2.* ranges into dates'),
         (

@@ -97,7 +97,7 @@ def test_stored_source_is_trusted_only_if_unchanged_on_disk(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("kind", "code", "said"),
+    ("kind", "code", "expected_text"),
     [
         ("theirs.py:my_sgd", "", "there is no file theirs.py in"),
         ("mine.py:yours", SGD, "mine.py does not define yours"),
@@ -112,11 +112,11 @@ def test_stored_source_is_trusted_only_if_unchanged_on_disk(tmp_path):
         ("mysgd", "", "or a plug-in as 'file.py:name'"),
     ],
 )
-def test_invalid_plugin_gives_a_one_line_error(study, kind, code, said):
-    with pytest.raises(ConfigError, match=r"algorithm\.kind") as refused:
+def test_invalid_plugin_gives_a_one_line_error(study, kind, code, expected_text):
+    with pytest.raises(ConfigError, match=r"algorithm\.kind") as raised:
         study(kind, code)
-    assert said in str(refused.value)
-    assert "\n" not in str(refused.value)
+    assert expected_text in str(raised.value)
+    assert "\n" not in str(raised.value)
 
 
 def test_exclusion_can_name_a_plugin(study, tmp_path):

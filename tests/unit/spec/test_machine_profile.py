@@ -78,8 +78,8 @@ def test_writes_provenance_with_invalid_utf8(tmp_path: Path) -> None:
     profile = make_profile()
     profile.provenance["environment"] = {"UCX_NET_DEVICES": "caf\udce9"}
     profile.write(tmp_path / "cluster.json")
-    found = machine_profile.read_profile(tmp_path / "cluster.json")
-    assert found.provenance["environment"] == {"UCX_NET_DEVICES": "caf?"}
+    actual = machine_profile.read_profile(tmp_path / "cluster.json")
+    assert actual.provenance["environment"] == {"UCX_NET_DEVICES": "caf?"}
 
 
 @pytest.fixture
@@ -100,11 +100,11 @@ def test_round_trip_takes_the_name_of_the_file(profile_path):
 def error_message(path: Path) -> str:
     with pytest.raises(ConfigError) as caught:
         machine_profile.read_profile(path)
-    said = str(caught.value)
-    assert said.startswith(f"{path}: ")
-    assert "\n" not in said
-    assert "dsgd-bench probe" in said
-    return said
+    expected_text = str(caught.value)
+    assert expected_text.startswith(f"{path}: ")
+    assert "\n" not in expected_text
+    assert "dsgd-bench probe" in expected_text
+    return expected_text
 
 
 def test_rejects_missing_file(tmp_path):
@@ -203,9 +203,9 @@ def test_atomic_cost_is_the_mean_of_both_atomics():
 @pytest.mark.parametrize(("ranks", "line"), [(2, 2), (3, 2), (4, 4)])
 def test_allreduce_uses_the_nearest_smaller_rank_count(ranks, line):
     network = Interconnect(make_profile().network(ranks), ranks)
-    found = sum(network.collective("all-reduce", 1_000_000, 0, 0.0))
+    actual = sum(network.collective("all-reduce", 1_000_000, 0, 0.0))
     took = make_profile().allreduce[line]
-    assert found == pytest.approx(took.seconds + 8e6 / took.rate)
+    assert actual == pytest.approx(took.seconds + 8e6 / took.rate)
 
 
 @pytest.mark.parametrize(

@@ -196,7 +196,10 @@ def test_extreme_values_are_rejected_or_can_be_planned(where, tmp_path):
             found = config.read_study(path, changes)
             estimate_costs(found)
         except ConfigError as error:
-            said = str(error)
-            assert key in said or key.rpartition(".")[2] in said, (value, said)
-            assert len(said) < 600
+            expected_text = str(error)
+            assert key in expected_text or key.rpartition(".")[2] in expected_text, (
+                value,
+                expected_text,
+            )
+            assert len(expected_text) < 600
         assert time.process_time() - began < 20, value  # a second, on a quiet machine
