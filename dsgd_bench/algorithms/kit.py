@@ -23,7 +23,7 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CodecName, compressed_fraction
+from dsgd_bench.exchanges.codecs import CodecName, codec_settings, compressed_fraction
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
@@ -91,6 +91,7 @@ __all__ = [
     "Worker",
     "algorithm",
     "bounds",
+    "codec_settings",
     "compressed_fraction",
     "create_mixer",
     "dissemination_time",
