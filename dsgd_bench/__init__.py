@@ -3,11 +3,11 @@
 >>> import dsgd_bench as db
 >>> results = db.simulate("smoke")  # doctest: +SKIP
 
-`run` runs a study on MPI and `simulate` runs it in the simulator. `recommend` ranks
-algorithms for a machine and a workload by simulation. `load` reads existing results,
-`read_study` reads a study from a file or dictionary, and `open_trace` opens the trace
-of one trial. These names are imported on first use, from `dsgd_bench.api.functions`
-and `dsgd_bench.recommender.api`.
+`run` runs a study on MPI and `simulate` runs it in the simulator. `tune` searches
+the best settings of its algorithms. `recommend` ranks algorithms for a machine and a
+workload by simulation. `load` reads existing results, `read_study` reads a study from a
+file or dictionary, and `open_trace` opens the trace of one trial. These names are
+imported on first use, from `dsgd_bench.api` and `dsgd_bench.recommender`.
 """
 
 from dsgd_bench.compat import imports as _old_imports
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
         run,
         simulate,
     )
+    from dsgd_bench.api.tuning import tune
     from dsgd_bench.recommender.api import Recommendation, recommend
 
 __version__ = "0.2.0"
@@ -50,6 +51,7 @@ __all__ = [
     "recommend",
     "run",
     "simulate",
+    "tune",
 ]
 
 
@@ -60,6 +62,10 @@ if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled names
             from dsgd_bench.recommender import api
 
             return getattr(api, name)
+        if name == "tune":
+            from dsgd_bench.api import tuning
+
+            return tuning.tune
         if name in __all__:
             from dsgd_bench.api import functions
 

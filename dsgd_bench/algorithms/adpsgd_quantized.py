@@ -34,6 +34,7 @@ from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas, RemainderType
 from dsgd_bench.spec.ranges import GraphName, PositiveFloat
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 def models_sent(setup: Setup) -> tuple[float, float]:
@@ -77,6 +78,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         one_sided=True,
         in_turn=True,
         checked_with={"word": "whole", "theta": 16.0},
+        search_space=SearchSpace({"theta": Log(0.25, 8.0)}),
     ),
 )
 def adpsgd_quantized(

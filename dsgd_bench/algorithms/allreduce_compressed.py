@@ -28,11 +28,17 @@ Fixed point  same as `allreduce`, up to the residuals in e and the e_i
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CodecName, codec_settings, compressed_fraction
+from dsgd_bench.exchanges.codecs import (
+    SPARSE_CODECS,
+    CodecName,
+    codec_settings,
+    compressed_fraction,
+)
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 from dsgd_bench.spec.ranges import Fraction
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 def lower_bound(case: BoundInputs) -> Bound:
@@ -41,6 +47,13 @@ def lower_bound(case: BoundInputs) -> Bound:
     ratio = compressed_fraction(*codec_settings(settings), case.dtype)
     seconds = case.compute.max() + ratio * bounds.ring_seconds(case).max()
     return Bound(seconds, "t + 2(n-1)/n·c·M/B")
+
+
+def search_space(setup: Setup) -> SearchSpace:
+    """Return the settings to tune; a sparse codec adds its density."""
+    if setup.settings["codec"] not in SPARSE_CODECS:
+        return SearchSpace()
+    return SearchSpace({"density": Log(0.005, 0.5, maximum=1.0)})
 
 
 @algorithm(
@@ -56,6 +69,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         traffic="all-reduce",
         bound=lower_bound,
         checked_with={"codec": "none"},
+        search_space=search_space,
     ),
 )
 def allreduce_compressed(

@@ -22,6 +22,7 @@ from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import RatioAtLeastOne, ServerCount
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 @algorithm(
@@ -36,6 +37,7 @@ from dsgd_bench.spec.ranges import RatioAtLeastOne, ServerCount
         staleness="versions",
         bound=bounds.after_server,
         checked_with={"allowed": 1e9},
+        search_space=SearchSpace({"allowed": Log(1.0, 8.0, minimum=1.0)}),
     ),
 )
 def asgd_adaptive(

@@ -41,6 +41,7 @@ from dsgd_bench.spec.ranges import (
     PositiveInt,
     ServerCount,
 )
+from dsgd_bench.spec.search_space import Log, Momentum, SearchSpace
 
 
 @algorithm(
@@ -57,6 +58,14 @@ from dsgd_bench.spec.ranges import (
         bound=bounds.after_server,
         local_steps=True,
         checked_with={"every": 1, "outer_lr": 1.0, "outer_momentum": 0.0},
+        search_space=SearchSpace(
+            {
+                "every": Log(1, 64),
+                "outer_lr": Log(0.2, 1.5),
+                "outer_momentum": Momentum(scales="outer_lr"),
+            },
+            starts=[{"every": 4, "outer_momentum": 0.0}],
+        ),
     ),
 )
 def async_localsgd(  # noqa: PLR0913 (every setting is an argument)

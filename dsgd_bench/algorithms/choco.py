@@ -33,9 +33,15 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CodecName, codec_settings, compressed_fraction
+from dsgd_bench.exchanges.codecs import (
+    SPARSE_CODECS,
+    CodecName,
+    codec_settings,
+    compressed_fraction,
+)
 from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
 from dsgd_bench.spec.ranges import Fraction, GraphName
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 def default_gamma(codec: CodecName, density: float) -> float:
@@ -63,6 +69,15 @@ def lower_bound(case: BoundInputs) -> Bound:
     return Bound(seconds, f"t + {bounds.degree_factor(case)}c·M/B")
 
 
+def search_space(setup: Setup) -> SearchSpace:
+    """Return the settings to tune; a sparse codec adds its density and gamma."""
+    if setup.settings["codec"] not in SPARSE_CODECS:
+        return SearchSpace()
+    return SearchSpace(
+        {"density": Log(0.005, 0.5, maximum=1.0), "gamma": Log(0.02, 1.0, maximum=1.0)}
+    )
+
+
 @algorithm(
     "choco",
     Facts(
@@ -75,6 +90,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         bound=lower_bound,
         max_skew=dissemination_time,
         checked_with={"codec": "none"},
+        search_space=search_space,
     ),
 )
 def choco(

@@ -29,6 +29,7 @@ from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
 from dsgd_bench.spec.ranges import NonNegativeInt
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 def gradients_per_sum(setup: Setup) -> int:
@@ -62,6 +63,7 @@ def models_sent(setup: Setup) -> tuple[float, float]:
         loses_messages=True,
         summed=gradients_per_sum,
         claims={"slow-network"},
+        search_space=SearchSpace({"every": Log(1, 16)}),
     ),
 )
 def dasgd(x: Array, worker: Worker, *, every: NonNegativeInt = 1) -> Steps:

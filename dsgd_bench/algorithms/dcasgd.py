@@ -26,6 +26,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.delay_compensation import DelayCompensation
 from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import FractionBelowOne, NonNegativeFloat, ServerCount
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 def server_vectors(setup: Setup) -> int:
@@ -46,6 +47,9 @@ def server_vectors(setup: Setup) -> int:
         staleness="versions",
         bound=bounds.after_server,
         checked_with={"strength": 0.0},
+        search_space=SearchSpace(
+            {"strength": Log(0.01, 8.0)}, starts=[{"strength": 0.05}]
+        ),
     ),
 )
 def dcasgd(

@@ -30,6 +30,7 @@ from dsgd_bench.spec.ranges import (
     PositiveInt,
     ServerCount,
 )
+from dsgd_bench.spec.search_space import Log, Momentum, SearchSpace
 
 
 @algorithm(
@@ -44,6 +45,9 @@ from dsgd_bench.spec.ranges import (
         bound=bounds.overlapped_server,
         local_steps=True,
         checked_with={"beta": 0.0, "mu": 0.0},
+        search_space=SearchSpace(
+            {"mu": Momentum(scales="lr"), "every": Log(1, 16), "beta": Log(0.2, 4.0)}
+        ),
     ),
 )
 def eamsgd(

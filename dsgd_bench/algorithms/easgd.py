@@ -27,6 +27,7 @@ from dsgd_bench.algorithms.facts import Facts, one_per_period
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt, ServerCount
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 @algorithm(
@@ -41,6 +42,7 @@ from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt, ServerCount
         bound=bounds.overlapped_server,
         local_steps=True,
         checked_with={"beta": 0.0},
+        search_space=SearchSpace({"every": Log(1, 16), "beta": Log(0.2, 4.0)}),
     ),
 )
 def easgd(

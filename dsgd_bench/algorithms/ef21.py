@@ -27,7 +27,7 @@ Fixed point  same as `allreduce`
 
 import numpy as np
 
-from dsgd_bench.algorithms.allreduce_compressed import lower_bound
+from dsgd_bench.algorithms.allreduce_compressed import lower_bound, search_space
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array, copy
@@ -49,6 +49,7 @@ from dsgd_bench.spec.ranges import Fraction
         traffic="all-reduce",
         bound=lower_bound,
         checked_with={"codec": "none"},
+        search_space=search_space,
     ),
 )
 def ef21(

@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.graphs import Graph
+from dsgd_bench.spec.search_space import SearchSpace
 
 Floats = NDArray[np.float64]
 
@@ -301,6 +302,9 @@ class Facts:
         results, so that older results are neither reused nor pooled with new ones.
     earlier_rules : mapping
         For each lower `rule`, the settings that select the same method in this version.
+    search_space : SearchSpace or callable
+        The settings that ``dsgd-bench tune`` searches; by default the learning rate and
+        the momentum.
     """
 
     paper: str = ""
@@ -335,6 +339,9 @@ class Facts:
     checked_with: Mapping[str, Any] = field(default_factory=dict)
     rule: int = 1
     earlier_rules: Mapping[int, Mapping[str, Any]] = field(default_factory=dict)
+    search_space: SearchSpace | Callable[[Setup], SearchSpace] = field(
+        default_factory=SearchSpace
+    )
 
     def __post_init__(self) -> None:
         unknown = [

@@ -33,6 +33,7 @@ from dsgd_bench.algorithms.facts import (
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import GraphName, PositiveInt
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 def models_sent(setup: Setup) -> float:
@@ -61,6 +62,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         bound=lower_bound,
         max_skew=lambda setup: min(dissemination_time(setup), setup.every),
         all_reduced=lambda setup: 1.0 / (setup.every * models_sent(setup)),
+        search_space=SearchSpace({"every": Log(1, 64)}),
     ),
 )
 def gossip_pga(

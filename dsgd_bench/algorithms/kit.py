@@ -54,6 +54,7 @@ from dsgd_bench.spec.ranges import (
     ServerCount,
     SmallPositiveInt,
 )
+from dsgd_bench.spec.search_space import Linear, Log, Momentum, SearchSpace
 
 __all__ = [
     "Array",
@@ -71,8 +72,11 @@ __all__ = [
     "GraphName",
     "Inbox",
     "LatestMailbox",
+    "Linear",
+    "Log",
     "LowRankAllReduce",
     "MinibatchAccumulator",
+    "Momentum",
     "NonNegativeFloat",
     "NonNegativeInt",
     "OverlappedPushSum",
@@ -82,6 +86,7 @@ __all__ = [
     "PositiveInt",
     "Replicas",
     "RestartingParameterServer",
+    "SearchSpace",
     "ServerCount",
     "Setup",
     "SmallPositiveInt",

@@ -22,6 +22,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period, period
 from dsgd_bench.arrays import Array
 from dsgd_bench.spec.ranges import PositiveInt
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 @algorithm(
@@ -39,6 +40,7 @@ from dsgd_bench.spec.ranges import PositiveInt
         overlapped_form_of="allreduce",
         claims={"absorbs-delays"},
         checked_with={"every": 2},
+        search_space=SearchSpace({"every": Log(1, 64)}),
     ),
 )
 def localsgd(x: Array, worker: Worker, *, every: PositiveInt = 8) -> Steps:

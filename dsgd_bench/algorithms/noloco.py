@@ -46,6 +46,7 @@ from dsgd_bench.spec.ranges import (
     PositiveFloat,
     PositiveInt,
 )
+from dsgd_bench.spec.search_space import Log, Momentum, SearchSpace
 
 
 def models_sent(setup: Setup) -> tuple[float, float]:
@@ -76,6 +77,14 @@ def lower_bound(case: BoundInputs) -> Bound:
         overlapped_form_of="dpsgd-atc",
         claims={"absorbs-delays"},
         checked_with={"every": 2, "outer_lr": 1.0, "outer_momentum": 0.0},
+        search_space=SearchSpace(
+            {
+                "every": Log(1, 64),
+                "outer_lr": Log(0.2, 1.5),
+                "outer_momentum": Momentum(scales="outer_lr"),
+            },
+            starts=[{"every": 4}],
+        ),
     ),
 )
 def noloco(

@@ -36,6 +36,7 @@ from dsgd_bench.spec.ranges import (
     NonNegativeInt,
     ServerCount,
 )
+from dsgd_bench.spec.search_space import Linear, Log, SearchSpace
 
 
 @algorithm(
@@ -55,6 +56,10 @@ from dsgd_bench.spec.ranges import (
         overlapped_form_of="ssgd",
         claims={"slow-network"},
         checked_with={"warmup": 3, "local": "none"},
+        search_space=SearchSpace(
+            {"warmup": Linear(0, 200), "strength": Log(0.01, 8.0)},
+            starts=[{"warmup": 0}, {"warmup": 0, "strength": 0.05}],
+        ),
     ),
 )
 def odsgd(  # noqa: PLR0913 (every setting is an argument)

@@ -52,6 +52,7 @@ from dsgd_bench.algorithms.facts import (
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.overlapped_push_sum import OverlappedPushSum
 from dsgd_bench.spec.ranges import GraphName, NonNegativeInt
+from dsgd_bench.spec.search_space import Linear, SearchSpace
 
 
 def lower_bound(case: BoundInputs) -> Bound:
@@ -83,6 +84,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         claims={"absorbs-delays", "slow-network"},
         rule=2,
         earlier_rules={1: {"split_first": True}},
+        search_space=SearchSpace({"tau": Linear(1, 5, 1)}),
     ),
 )
 def osgp(

@@ -34,6 +34,7 @@ from dsgd_bench.arrays import Array, SgdRule, axpy, copy
 from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
 from dsgd_bench.spec.ranges import FractionBelowOne, PositiveInt
+from dsgd_bench.spec.search_space import Linear, Log, Momentum, SearchSpace
 
 
 @algorithm(
@@ -51,6 +52,13 @@ from dsgd_bench.spec.ranges import FractionBelowOne, PositiveInt
         overlapped_form_of="allreduce",
         claims={"absorbs-delays"},
         checked_with={"every": 2, "alpha": 0.0},
+        search_space=SearchSpace(
+            {
+                "every": Log(1, 64),
+                "beta": Momentum(),
+                "alpha": Linear(0.1, 0.9, 0.01, 0.99),
+            }
+        ),
     ),
 )
 def overlap_localsgd(

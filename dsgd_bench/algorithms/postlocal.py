@@ -19,6 +19,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, period
 from dsgd_bench.arrays import Array
 from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 @algorithm(
@@ -34,6 +35,7 @@ from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt
         all_reduced=1.0,
         max_skew=period,
         checked_with={"after": 0.01, "every": 2},
+        search_space=SearchSpace({"every": Log(1, 64)}),
     ),
 )
 def postlocal(

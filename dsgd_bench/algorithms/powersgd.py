@@ -32,6 +32,7 @@ from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.low_rank_allreduce import LowRankAllReduce
 from dsgd_bench.spec.ranges import SmallPositiveInt
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 FLOAT32_BYTES = 4
 """Bytes per model element that the lower bound assumes (float32)."""
@@ -63,6 +64,7 @@ def lower_bound(case: BoundInputs) -> Bound | None:
         traffic="all-reduce",
         all_reduced=1.0,
         bound=lower_bound,
+        search_space=SearchSpace({"r": Log(1, 8)}),
     ),
 )
 def powersgd(

@@ -37,6 +37,7 @@ from dsgd_bench.algorithms.facts import Facts, dissemination_time, to_neighbors
 from dsgd_bench.arrays import Array, Scratch, axpy, copy
 from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import FractionBelowOne, GraphName
+from dsgd_bench.spec.search_space import Momentum, SearchSpace
 
 
 @algorithm(
@@ -52,6 +53,7 @@ from dsgd_bench.spec.ranges import FractionBelowOne, GraphName
         max_skew=dissemination_time,
         changing_graphs=True,
         checked_with={"mu": 0.0},
+        search_space=SearchSpace({"mu": Momentum()}),
     ),
 )
 def qgm(

@@ -29,6 +29,7 @@ from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
 from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.exchanges.restarting_server import RestartingParameterServer
 from dsgd_bench.spec.ranges import PositiveInt, ServerCount
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 @algorithm(
@@ -43,6 +44,9 @@ from dsgd_bench.spec.ranges import PositiveInt, ServerCount
         bound=bounds.restarting_server,
         rule=2,
         earlier_rules={1: {"restart": False}},
+        search_space=lambda setup: SearchSpace(
+            {"batch": Log(max(1, setup.workers // 4), 4 * setup.workers)}
+        ),
     ),
 )
 def rennala(

@@ -26,6 +26,7 @@ from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import PositiveInt, ServerCount
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 @algorithm(
@@ -40,6 +41,9 @@ from dsgd_bench.spec.ranges import PositiveInt, ServerCount
         staleness="versions",
         bound=bounds.after_server,
         checked_with={"limit": 10**9},
+        search_space=lambda setup: SearchSpace(
+            {"limit": Log(setup.workers, 4 * setup.workers)}
+        ),
     ),
 )
 def ringmaster(

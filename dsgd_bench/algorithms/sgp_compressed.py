@@ -34,8 +34,10 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.choco import lower_bound, models_sent
 from dsgd_bench.algorithms.facts import Facts, Setup, dissemination_time
 from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.codecs import SPARSE_CODECS
 from dsgd_bench.exchanges.compressed_push_sum import CompressedPushSum
 from dsgd_bench.spec.ranges import Fraction, GraphName
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 Codec = Literal["none", "bfloat16", "fp16", "topk", "stride"]
 
@@ -55,6 +57,15 @@ def worker_vectors(setup: Setup) -> int:
     return 5 + 2 * setup.graphs["graph"].period
 
 
+def search_space(setup: Setup) -> SearchSpace:
+    """Return the settings to tune; a sparse codec adds its density and gamma."""
+    if setup.settings["codec"] not in SPARSE_CODECS:
+        return SearchSpace()
+    return SearchSpace(
+        {"density": Log(0.005, 0.5, maximum=1.0), "gamma": Log(0.02, 1.0, maximum=1.0)}
+    )
+
+
 @algorithm(
     "sgp-compressed",
     Facts(
@@ -67,6 +78,7 @@ def worker_vectors(setup: Setup) -> int:
         bound=lower_bound,
         max_skew=dissemination_time,
         checked_with={"codec": "none"},
+        search_space=search_space,
     ),
 )
 def sgp_compressed(

@@ -23,6 +23,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.spec.ranges import Fraction
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 def models_sent(setup: Setup) -> float:
@@ -56,6 +57,9 @@ def lower_bound(case: BoundInputs) -> Bound:
         bound=lower_bound,
         all_reduced=1.0,
         checked_with={"density": 0.5},
+        search_space=SearchSpace(
+            {"density": Log(0.005, 0.5, maximum=1.0)}, starts=[{"density": 0.2}]
+        ),
     ),
 )
 def sparta(x: Array, worker: Worker, *, density: Fraction = 0.01) -> Steps:

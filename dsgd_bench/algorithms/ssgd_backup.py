@@ -26,6 +26,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.gated_server import GatedParameterServer
 from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
 from dsgd_bench.spec.ranges import NonNegativeInt, ServerCount
+from dsgd_bench.spec.search_space import Linear, SearchSpace
 
 
 @algorithm(
@@ -38,6 +39,9 @@ from dsgd_bench.spec.ranges import NonNegativeInt, ServerCount
         models_sent=1,
         traffic="server",
         bound=bounds.after_server,
+        search_space=lambda setup: SearchSpace(
+            {"backups": Linear(0, max(1, setup.workers // 4), 0, setup.workers - 1)}
+        ),
     ),
 )
 def ssgd_backup(

@@ -25,6 +25,7 @@ from dsgd_bench.algorithms.facts import Facts, Range, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.gated_server import GatedParameterServer
 from dsgd_bench.spec.ranges import NonNegativeInt, ServerCount
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 def staleness_limits(setup: Setup) -> Range:
@@ -48,6 +49,7 @@ def staleness_limits(setup: Setup) -> Range:
         staleness="versions",
         staleness_limits=staleness_limits,
         bound=bounds.after_server,
+        search_space=SearchSpace({"slack": Log(1, 32)}),
     ),
 )
 def ssp(

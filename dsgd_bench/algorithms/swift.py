@@ -47,6 +47,7 @@ from dsgd_bench.algorithms.facts import Facts, to_neighbors
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.latest_mailbox import LatestMailbox
 from dsgd_bench.spec.ranges import GraphName, PositiveInt
+from dsgd_bench.spec.search_space import Log, SearchSpace
 
 
 @algorithm(
@@ -63,6 +64,7 @@ from dsgd_bench.spec.ranges import GraphName, PositiveInt
         loses_messages=True,
         rule=2,
         earlier_rules={1: {"send_first": True}},
+        search_space=SearchSpace({"every": Log(1, 16)}),
     ),
 )
 def swift(

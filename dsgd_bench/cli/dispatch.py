@@ -25,6 +25,7 @@ COMMANDS = Registry[Callable[[Subparsers], None]](
         "replay": "replay.add_parser",
         "timeline": "timeline.add_parser",
         "plan": "plan.add_parser",
+        "tune": "tune.add_parser",
         "submit": "submit.add_parser",
         "status": "status.add_parser",
         "report": "report.add_parser",
@@ -52,6 +53,7 @@ internal: the suite launches them on MPI ranks."""
 HELP_SECTIONS = {
     "run studies": {
         "plan": "estimate the memory use, traffic and duration of a study",
+        "tune": "search the best settings of every algorithm in a study",
         "run": "run a study on MPI and print the report",
         "submit": "submit a study to Slurm or a local queue",
         "status": "show the progress of a study and its jobs",

@@ -30,6 +30,7 @@ def trial_id(trial: Trial) -> str:
         trial,
         sources={},  # pinned plug-in names already contain the source hashes
         plugin_facts=None,
+        tuning=None,
         inputs=identifying_inputs(trial.inputs),
     )
     table = non_default_values(with_current_settings(trial))

@@ -24,6 +24,7 @@ from dsgd_bench.config import (
     replaced_settings,
     study_keys,
     sweep,
+    tuned,
 )
 from dsgd_bench.config.checks import check_trial
 from dsgd_bench.config.identity import trial_id, unhashed_id
@@ -229,14 +230,19 @@ def check_measured(study: Study) -> None:
             f"{study.path}: the study has a [network] table, so it can only be "
             "simulated: use dsgd-bench simulate, or remove the table"
         )
+    if any(trial.measure.stop_at_target for trial in study.trials):
+        raise ConfigError(
+            f"{study.path}: measure.stop_at_target needs the simulator, because MPI "
+            "ranks evaluate only after a trial: use dsgd-bench simulate, or remove it"
+        )
 
 
 def _expand_trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
     """Return the trials, the excluded trials with reasons, and the study's seed."""
-    table = dict(table)
+    table = tuned.with_scopes(table)
     exclusions = _read_exclusions(table.pop("exclude", []))
     for name in table:
-        tables = (*SECTIONS, NETWORK, "exclude")
+        tables = (*SECTIONS, NETWORK, "exclude", tuned.TUNE)
         schema.check_choice(name, tables, f"the table {name}")
     for name in ("study", "problem", "algorithm"):
         if name not in table:
@@ -249,32 +255,49 @@ def _expand_trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], 
     excluded: dict[str, tuple[Trial, str]] = {}
     seed, repeats = study_table["seed"], study_table["repeats"]
     for combination in _combinations(table, study_table["zip"], repeats):
-        first, checked = _build_trial(combination, repeat=0, seed=seed), False
-        for repeat in range(repeats):
-            trial = structs.replace(first, repeat=repeat, seed=seed + repeat)
-            if reason := _exclusion_reason(trial, exclusions):
+        for trial, reason in _repeats(combination, seed, repeats, exclusions):
+            if reason:
                 excluded[trial_id(trial)] = (trial, reason)
-                continue
-            if not checked:  # the result is the same for all repeats
-                check_trial(trial)
-                facts = evaluate_plugin_facts(trial)
-                first = structs.replace(first, plugin_facts=facts)
-                trial = structs.replace(trial, plugin_facts=facts)
-                checked = True
-            kept[trial_id(trial)] = trial
+            else:
+                kept[trial_id(trial)] = trial
     if not kept:
-        raise ConfigError("exclude matches every trial: narrow its conditions")
+        raise ConfigError(
+            "exclude matches every trial: narrow its conditions"
+            if excluded
+            else "algorithm.when matches no trial: tune the study for these conditions"
+        )
     return list(kept.values()), list(excluded.values()), seed
+
+
+def _repeats(
+    table: Table, seed: int, repeats: int, exclusions: Sequence[Exclusion]
+) -> Iterator[tuple[Trial, str]]:
+    """Yield the trials of one configuration, each with the reason if it is excluded."""
+    scope = tuned.pop_scope(table)
+    first, checked = _build_trial(table, repeat=0, seed=seed), False
+    if not scope.includes(first):
+        return
+    for repeat in range(repeats):
+        trial = structs.replace(first, repeat=repeat, seed=seed + repeat)
+        if reason := _exclusion_reason(trial, exclusions):
+            yield trial, reason
+            continue
+        if not checked:  # the result is the same for all repeats
+            check_trial(trial)
+            first = structs.replace(first, plugin_facts=evaluate_plugin_facts(trial))
+            checked = True
+        record = scope.record_of(trial)
+        yield structs.replace(trial, plugin_facts=first.plugin_facts, tuning=record), ""
 
 
 def _exclusion_reason(trial: Trial, exclusions: Sequence[Exclusion]) -> str:
     """Return the reason of the first exclusion that matches a trial; empty if none."""
     if not exclusions:
         return ""
-    values, spec = trial.flat(), trial.algorithm
+    values, algorithm = trial.flat(), trial.algorithm
     values = renamed_settings.former_trial_values(values) | values
-    values |= former_settings.flat_switches(spec.kind, spec.settings)
-    return next((each.reason for each in exclusions if each.matches(values)), "")
+    values |= former_settings.flat_switches(algorithm.kind, algorithm.settings)
+    return next((rule.reason for rule in exclusions if rule.matches(values)), "")
 
 
 def _read_exclusions(tables: Any) -> list[Exclusion]:

@@ -1,6 +1,7 @@
 """Formatting of one trial's settings as a human-readable TOML study file."""
 
 import json
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -60,8 +61,33 @@ def _defaults(*, simulated: bool) -> dict[str, Any]:
 
 def _format_value(value: Any) -> str:
     """Format a value as TOML, which matches JSON for all trial values except floats."""
-    if isinstance(value, tuple):
+    if isinstance(value, dict):
+        pairs = [
+            f"{_key(k)} = {_format_value(v)}" for k, v in value.items() if v is not None
+        ]
+        return f"{{ {', '.join(pairs)} }}" if pairs else "{}"
+    if isinstance(value, tuple | list):
         return f"[{', '.join(map(_format_value, value))}]"
     if isinstance(value, float):
         return repr(value)
     return json.dumps(value, ensure_ascii=False)
+
+
+def format_tables(tables: Mapping[str, Any]) -> str:
+    """Return TOML with a section per table; tables within a section are inline.
+
+    The keys of `tables` are written as they are, so they may be dotted.
+    """
+    sections = []
+    for name, value in tables.items():
+        header = f"[[{name}]]" if isinstance(value, list) else f"[{name}]"
+        for table in value if isinstance(value, list) else [value]:
+            lines = [
+                f"{_key(key)} = {_format_value(item)}" for key, item in table.items()
+            ]
+            sections.append("\n".join([header, *lines]) + "\n")
+    return "\n".join(sections)
+
+
+def _key(key: str) -> str:
+    return key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else _format_value(key)

@@ -36,6 +36,9 @@ CodecName = Literal[
     "none", "bfloat16", "fp16", "sign", "topk", "stride", FormerCodecName
 ]
 
+SPARSE_CODECS = ("topk", "stride")
+"""The codecs that send only the fraction `density` of the elements."""
+
 INDEX_VALUE_BYTES = 8
 """Bytes of one (index, value) pair."""
 

@@ -50,6 +50,7 @@ from dsgd_bench.spec.schema import (
     one_of_or_plugin,
 )
 from dsgd_bench.spec.source import PluginSource
+from dsgd_bench.spec.tuning import SearchRecord
 
 if TYPE_CHECKING:
     import numpy as np
@@ -365,6 +366,8 @@ class MeasureSpec(
         With ``charged``, the time to target includes the all-reduce that forms the
         average model, unless a rank already holds that model. With ``free`` it does
         not, as in most papers.
+    stop_at_target : bool
+        Whether a simulated trial ends as soon as it has met the target or diverged.
     """
 
     target_loss: FiniteFloat | None = None
@@ -372,6 +375,7 @@ class MeasureSpec(
     snapshots: SnapshotCount = field(default=40, name="copies")
     sample: SampleSize = 8192
     final_average: Literal["charged", "free"] = "charged"
+    stop_at_target: bool = False
 
     @property
     def has_target(self) -> bool:
@@ -412,7 +416,8 @@ class Trial(
     A trial with a `network` is simulated in virtual time; otherwise it runs on MPI.
     `sources` holds the source code of its plug-ins by hash, and `plugin_facts` holds
     their properties as data, for analysis. `inputs` lists the files that it reads at
-    run time, with their content hashes.
+    run time, with their content hashes. `tuning` records the search that chose its
+    settings, if there was one; it is not part of the trial's id.
     """
 
     ranks: RankCount
@@ -429,6 +434,7 @@ class Trial(
     sources: dict[str, PluginSource] = {}
     plugin_facts: PluginFacts | None = None
     inputs: tuple[InputFile, ...] = ()
+    tuning: SearchRecord | None = None
 
     def to_stored(self) -> dict[str, Any]:
         """Return the trial as built-in types, under the names that files store."""
@@ -438,6 +444,11 @@ class Trial(
             algorithm["kind"], algorithm["settings"]
         )
         renamed_settings.store_codec_costs(table)
+        # Omitted where unused, so that earlier versions can read such trials.
+        if self.tuning is None:
+            del table["tuning"]
+        if not self.measure.stop_at_target:
+            del table["measure"]["stop_at_target"]
         return table
 
     def to_json(self) -> str:
@@ -461,10 +472,9 @@ class Trial(
     def flat(self) -> dict[str, Any]:
         """Return all values as a flat dict, keyed by dotted names as in study files."""
         values: dict[str, Any] = {}
-        _flatten(
-            msgspec.structs.replace(self, sources={}, plugin_facts=None), "", values
-        )
-        del values["plugin_facts"], values["inputs"]
+        bare = msgspec.structs.replace(self, sources={}, plugin_facts=None, tuning=None)
+        _flatten(bare, "", values)
+        del values["plugin_facts"], values["inputs"], values["tuning"]
         for metric in ("loss", "accuracy"):
             values[f"measure.target.{metric}"] = values.pop(f"measure.target_{metric}")
         return values

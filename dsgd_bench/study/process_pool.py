@@ -1,7 +1,7 @@
-"""Helper processes that simulate the trials of one study in parallel.
+"""Helper processes that simulate trials or searches in parallel.
 
-Each process picks trials that no other has locked. They coordinate through the same
-folder locks as separate commands that share a results folder.
+For a study, each process picks trials that no other has locked. They coordinate
+through the same folder locks as separate commands that share a results folder.
 """
 
 import multiprocessing
@@ -9,20 +9,29 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor, as_completed
+from concurrent.futures.process import BrokenProcessPool
 from contextlib import contextmanager, suppress
 from multiprocessing import resource_tracker
 from pathlib import Path
 from types import ModuleType
-from typing import TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
-from dsgd_bench.errors import DsgdError
+from threadpoolctl import threadpool_limits
+
+from dsgd_bench.errors import DsgdError, LaunchError
 from dsgd_bench.host import environment
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study
 
 SimulateFunction: TypeAlias = Callable[[Study, Path, "SilentDisplay"], object]
 """A function that simulates all remaining trials of a study."""
+
+_SPAWN = multiprocessing.get_context("spawn")
+"""A forked child would inherit locks held by this process's threads."""
+
+_Result = TypeVar("_Result")
 
 
 class SilentDisplay:
@@ -50,28 +59,74 @@ def helper_processes(
     Yields a function that returns whether any helper is still alive. Helpers are
     terminated when the block ends, and exit if this process is killed.
     """
-    # A forked child would inherit locks held by this process's threads.
-    context = multiprocessing.get_context("spawn")
     arguments = simulate, study, results
     helpers = [
-        context.Process(target=_run_helper, args=arguments, daemon=True)
+        _SPAWN.Process(target=_run_helper, args=arguments, daemon=True)
         for _ in range(count)
     ]
-    resource_tracker.ensure_running()  # starting it later would unblock SIGINT
-    # Helpers inherit the mask, so only this process gets Ctrl-C, once all have started.
-    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
-        with _hide_main_module():
+        with _starting_helpers():
             for helper in helpers:
                 helper.start()
-        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
         yield lambda: any(helper.is_alive() for helper in helpers)
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
         for helper in helpers:
             if helper.pid is not None:
                 helper.terminate()
                 helper.join()
+
+
+def map_unordered(
+    function: Callable[..., _Result], calls: Sequence[tuple[Any, ...]], processes: int
+) -> Iterator[tuple[int, _Result]]:
+    """Call a function in parallel processes; yield each call's index and result.
+
+    The processes are terminated when the iteration ends, and exit if this one is
+    killed. With a single process, the calls are made here.
+
+    Raises
+    ------
+    LaunchError
+        If a process dies, for example for lack of memory.
+    """
+    processes = min(processes, len(calls))
+    if processes <= 1:
+        yield from ((index, function(*call)) for index, call in enumerate(calls))
+        return
+    others = set(multiprocessing.active_children())
+    pool = ProcessPoolExecutor(processes, _SPAWN, _prepare_helper)
+    try:
+        with _starting_helpers():
+            futures = {pool.submit(function, *call): i for i, call in enumerate(calls)}
+        for future in as_completed(futures):
+            yield futures[future], future.result()
+    except BrokenProcessPool:
+        raise LaunchError(
+            "a helper process died, perhaps for lack of memory: run the command again "
+            "with a lower -j; finished work is kept"
+        ) from None
+    finally:
+        for helper in set(multiprocessing.active_children()) - others:
+            helper.terminate()
+        pool.shutdown(cancel_futures=True)
+
+
+@contextmanager
+def _starting_helpers() -> Iterator[None]:
+    """Block Ctrl-C; helpers inherit the mask, so that only this process receives it."""
+    resource_tracker.ensure_running()  # starting it later would unblock SIGINT
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    try:
+        with _hide_main_module():
+            yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
+
+
+def _prepare_helper() -> None:
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
+    environment.limit_threads()
+    threadpool_limits(1, "blas")  # NumPy is loaded already
 
 
 @contextmanager
@@ -90,8 +145,7 @@ def _hide_main_module() -> Iterator[None]:
 
 def _run_helper(simulate: SimulateFunction, study: Study, results: Path) -> None:
     """Simulate the remaining trials; each outcome is recorded in the trial's folder."""
-    threading.Thread(target=_exit_with_parent, daemon=True).start()
-    environment.limit_threads()
+    _prepare_helper()
     for trial in study.trials:
         loader.trust(trial.sources)
     with suppress(DsgdError):  # the main process hits the same error and reports it

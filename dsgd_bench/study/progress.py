@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from datetime import timedelta
 
 from rich.progress import (
     BarColumn,
@@ -187,6 +188,24 @@ def show_stage_progress(
             display.ended(MeasurementStage(description), "finished")
 
         yield stage
+
+
+@contextmanager
+def show_task_progress(count: int, *, silent: bool) -> Iterator[Callable[[str], None]]:
+    """Show the progress of parallel tasks; yield a function to call as each ends."""
+    started, numbers = time.monotonic(), itertools.count(1)
+    with _open_display(count, silent=silent) as display:
+
+        def finished(description: str) -> None:
+            stage, number = MeasurementStage(description), next(numbers)
+            outcome = "finished"
+            if isinstance(display, LogProgress) and number < count:  # a bar has its own
+                left = (time.monotonic() - started) * (count - number) / number
+                outcome += f", about {timedelta(seconds=round(left))} remaining"
+            display.starting(stage, number, count)
+            display.ended(stage, outcome)
+
+        yield finished
 
 
 def format_evaluation(done: int, total: int) -> str:

@@ -45,10 +45,10 @@ class SimulationProgress:
         The trial being simulated.
     """
 
-    def __init__(self, trial: Trial, world: World, together: SharedState) -> None:
+    def __init__(self, trial: Trial, world: World, shared: SharedState) -> None:
         self.trial = trial
-        self._world, self._together = world, together
-        self._steps = _total_step_budget(trial, together.problem.samples)
+        self._world, self._shared = world, shared
+        self._steps = _total_step_budget(trial, shared.problem.samples)
         self._began = time.monotonic()
 
     @property
@@ -59,7 +59,7 @@ class SimulationProgress:
     @property
     def steps(self) -> int:
         """Total number of steps taken by all ranks."""
-        return sum(map(len, self._together.rows))
+        return sum(map(len, self._shared.rows))
 
     @property
     def fraction_done(self) -> float:
@@ -151,26 +151,35 @@ def _simulate_trial(
 def _run_ranks(job: Job, folder: TrialFolder, display: SimulationDisplay) -> None:
     """Run all ranks of a trial, and write its trace."""
     trial = job.trial
-    problem = problems.make(trial.problem, trial.seed)
-    together = SharedState(
+    world, shared = _prepare(trial, problems.make(trial.problem, trial.seed))
+    display.running(SimulationProgress(trial, world, shared))
+    origin = provenance.collect()
+    world.run(
+        TrialRun(
+            trial, folder.path, job.study, "none", origin, resumes=False, shared=shared
+        )
+    )
+    trace.write_trace(folder.path, shared.shards)
+
+
+def simulate_search_run(trial: Trial, limit: float) -> dict[int, trace.Shard]:
+    """Simulate a trial in memory until it is decided, or for `limit` seconds."""
+    world, shared = _prepare(trial, problems.make(trial.problem, trial.seed), limit)
+    world.run(TrialRun(trial, Path(), "", "none", {}, resumes=False, shared=shared))
+    return shared.shards
+
+
+def _prepare(
+    trial: Trial, problem: Problem, search_limit: float | None = None
+) -> tuple[World, SharedState]:
+    """Return the simulated ranks of a trial and the state that they share."""
+    seconds = all_reduce_seconds(trial, problem)
+    shared = SharedState(
         problem,
         batcher=gradient_batching.make_batcher(problem, trial.problem.batch),
-        live=LiveEvaluation(trial, problem, all_reduce_seconds(trial, problem)),
+        live=LiveEvaluation(trial, problem, seconds, search_limit),
     )
-    world = build_world(trial, problem)
-    progress = SimulationProgress(trial, world, together)
-    display.running(progress)
-    work = TrialRun(
-        trial,
-        folder.path,
-        job.study,
-        progress="none",
-        provenance=provenance.collect(),
-        resumes=False,
-        shared=together,
-    )
-    world.run(work)
-    trace.write_trace(folder.path, together.shards)
+    return build_world(trial, problem), shared
 
 
 def all_reduce_seconds(trial: Trial, problem: Problem) -> float:

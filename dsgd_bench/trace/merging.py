@@ -83,7 +83,7 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
         If the file cannot be written.
     """
     metadata = next(iter(shards.values())).metadata
-    arrays = _assemble(shards, metadata)
+    arrays = assemble(shards)
     trial = Trial.from_json(json.dumps(metadata["trial"]))
     with np.errstate(all="ignore"):  # divergence is a valid result
         target = time_to_target.compute(arrays, trial)
@@ -188,8 +188,9 @@ def _sum_counts(shards: dict[int, Shard]) -> dict[str, int]:
     return total
 
 
-def _assemble(shards: dict[int, Shard], metadata: dict[str, Any]) -> Arrays:
-    """Stack the ranks' columns, padded with NaN, on the common clock."""
+def assemble(shards: dict[int, Shard]) -> Arrays:
+    """Return the variables of a trace: the ranks' columns on the common clock."""
+    metadata = next(iter(shards.values())).metadata
     ranks = metadata["trial"]["ranks"]
     steps = max(shard.steps for shard in shards.values())
     arrays = {name: np.full((ranks, steps), np.nan) for name in COLUMN_NAMES}

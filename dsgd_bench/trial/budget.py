@@ -43,6 +43,9 @@ class Budget:
         be None on all ranks or on none.
     step : int
         Steps that this rank had already taken, if the run is resumed.
+    expired : callable, optional
+        Returns whether to end as if the time limit had passed. All ranks must see the
+        same answer, so only the simulator can provide it.
 
     Attributes
     ----------
@@ -65,6 +68,7 @@ class Budget:
         lead: Callable[[], int] = lambda: 1,
         stop: Callable[[], bool] | None = None,
         step: int = 0,
+        expired: Callable[[], bool] | None = None,
     ) -> None:
         size = workers
         limits = [settings.steps * size] if settings.steps else []
@@ -84,7 +88,7 @@ class Budget:
         self._report_every = max(1.0, steps_per_report)
         self._counted_steps, self._counted_at = step, -math.inf
         self.epochs = board.counted * self._epochs_per_gradient
-        self._stop = stop
+        self._stop, self._expired = stop, expired
         self.stopped = False
 
     def allows_step(self, steps: int, elapsed: float) -> bool:
@@ -97,6 +101,8 @@ class Budget:
         elapsed : float
             Seconds since its clock started.
         """
+        if self._expired is not None and self._expired():
+            self._seconds = 0.0
         if self._synchronous:
             return self._allows_synchronous_step(steps, elapsed)
         return self._allows_asynchronous_step(steps, elapsed)

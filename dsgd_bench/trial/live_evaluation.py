@@ -69,12 +69,19 @@ class LiveEvaluation:
         Its problem.
     all_reduce_seconds : float
         Time needed to compute the average model; NaN if no all-reduce is needed.
+    search_limit : float, optional
+        Marks a run of a hyperparameter search, and ends it after this many seconds.
+        Such a run needs only the time to target, so its loss curve is coarse.
     """
 
     batch = 1
 
     def __init__(
-        self, trial: Trial, problem: Problem, all_reduce_seconds: float
+        self,
+        trial: Trial,
+        problem: Problem,
+        all_reduce_seconds: float,
+        search_limit: float | None = None,
     ) -> None:
         self._trial, self._problem = trial, problem
         self.all_reduce_seconds = all_reduce_seconds
@@ -93,7 +100,11 @@ class LiveEvaluation:
             np.zeros(ranks),
         )
         self._capacity = frame_capacity(trial, problem)
-        self._due, self._count = 0.0, 0
+        self._search_limit = search_limit
+        self.may_end_early = measure.stop_at_target or search_limit is not None
+        self._diverged = False
+        self._has_own_blocks = measure.has_target and not self._limits.sample
+        self._time, self._due, self._count = 0.0, 0.0, 0
         self._interval, self._reached = -1, -1
         self._frames: dict[EvaluationPoint, _Frame] = {}
         self._final: EvaluationPoint | None = None
@@ -112,9 +123,15 @@ class LiveEvaluation:
         if time > self._due:
             self._visit(self._due)
             self._due = grid.time_after(time)
-        latest = self._latest
+        self._time, latest = time, self._latest
         latest.models[rank], latest.steps[rank], latest.times[rank] = x, steps, time
         return False
+
+    def is_decided(self) -> bool:
+        """Return whether the trial has met its target, diverged or passed its limit."""
+        if self._search_limit is not None and self._time > self._search_limit:
+            return True
+        return self._search.done or self._diverged
 
     def finish(self, fabric: Fabric, final: TimedModel) -> Evaluations:
         """Evaluate the final models and return this rank's results; collective."""
@@ -174,7 +191,11 @@ class LiveEvaluation:
             interval = intervals
         passed = range(self._interval + 1, interval + 1)
         self._interval = max(self._interval, interval)
-        if any(self._limits.includes_workers(k, intervals) for k in passed):
+        if self._search_limit is not None and self._has_own_blocks:
+            passed = passed if interval in (0, intervals) else range(0)
+        if self._search_limit is None and any(
+            self._limits.includes_workers(k, intervals) for k in passed
+        ):
             self.worker_margins([point])
         elif passed:
             self.average_margins([point])
@@ -183,7 +204,8 @@ class LiveEvaluation:
     def average_margins(self, points: Sequence[EvaluationPoint]) -> list[float]:
         for point in points:
             if point not in self._results:
-                self._results[point] = self._evaluate_average(point)
+                self._results[point] = row = self._evaluate_average(point)
+                self._diverged |= not np.isfinite(row.loss_of_mean)
         rows, margin = [self._results[p] for p in points], self._settings.measure.margin
         return [float(margin(row.loss_of_mean, row.accuracy_of_mean)) for row in rows]
 

@@ -451,6 +451,7 @@ class TrialRun(Struct, frozen=True):
         batch, epoch = self.trial.problem.batch, worker.problem.samples
         if worker.serves:
             return ServerBudget(batch / epoch)
+        live = self.shared.live if self.shared else None
         return Budget(
             settings,
             board,
@@ -462,4 +463,5 @@ class TrialRun(Struct, frozen=True):
             lead=lambda: worker.lead,
             stop=stop,
             step=worker.state.step,
+            expired=live.is_decided if live and live.may_end_early else None,
         )

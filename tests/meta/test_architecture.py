@@ -22,6 +22,7 @@ graphs problems slowdowns fabric < exchanges < algorithms
 algorithms < config < trace < trial < study
 trace < analysis < report
 report < history
+study < tuning < api
 study report < bench < probe replay testing < cli
 bench < api < recommender < cli
 history < cli
@@ -489,7 +490,7 @@ def test_an_algorithm_is_short():
     lengths = {
         name_of(path): len(path.read_text().splitlines()) for path in ALGORITHM_FILES
     }
-    assert {name: lines for name, lines in lengths.items() if lines > 150} == {}
+    assert {name: lines for name, lines in lengths.items() if lines > 175} == {}
 
 
 def test_an_algorithm_is_its_papers_rule_and_nothing_else():

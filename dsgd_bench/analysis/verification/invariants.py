@@ -191,7 +191,8 @@ def _check_budget(context: _CheckContext) -> Iterator[CheckResult]:
             "gradients",
             f"the budget is {limit} gradients, plus those in progress when it ran out",
         )
-    if limits and not budget.seconds:
+    ends_early = context.trial.measure.stop_at_target
+    if limits and not budget.seconds and not ends_early:
         reason = "only the budget ends a run"
         yield check_at_least(
             "budget used up", gradients, min(limits), "gradients", reason
@@ -199,7 +200,7 @@ def _check_budget(context: _CheckContext) -> Iterator[CheckResult]:
     if not budget.seconds:
         return
     last_start, elapsed = _clock_readings(context)
-    if not limits:
+    if not limits and not ends_early:
         deciding = elapsed[:1] if context.algorithm.end_together else elapsed
         reason = "only the budget ends a run"
         min_seconds = budget.seconds - CLOCK_TOLERANCE

@@ -19,6 +19,8 @@ from dsgd_bench.cli.repeat_option import add_until_significant
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.cli.study_input import read_study_for_mpi
 from dsgd_bench.cli.study_outcome import report_outcome
+from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.machine import Machine
@@ -60,6 +62,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "of each line (default: all trials)",
     )
     add_until_significant(command)
+    add_tune_option(command)
     add_rerun_legacy_option(command)
     add_output_options(command)
     add_mllog_option(command)
@@ -70,11 +73,17 @@ def execute(arguments: argparse.Namespace) -> int:
     """Run and report a study, on the enclosing MPI job's ranks if there is one."""
     environment.check_integer_variables()
     if environment.launcher_world_size() is not None:
+        if arguments.tune:
+            raise ConfigError(
+                "--tune cannot be used inside an MPI job: run dsgd-bench tune first, "
+                "and start the job with the study file that it writes"
+            )
         environment.limit_threads()
         return _run_in_job(arguments)
     from dsgd_bench.study import runner, unhashed_results
     from dsgd_bench.study.progress import show_study_progress
 
+    replace_with_tuned(arguments)
     study, machine = _read_inputs(arguments)
     study = unhashed_results.adopt(study, arguments.results)
 

@@ -16,6 +16,7 @@ from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.repeat_option import add_until_significant
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.cli.study_outcome import report_outcome
+from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TRACE
@@ -50,6 +51,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_results_option(command)
     _add_simulation_options(command)
     add_until_significant(command)
+    add_tune_option(command)
     add_rerun_legacy_option(command)
     add_output_options(command)
     add_mllog_option(command)
@@ -141,12 +143,18 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
         )
     except argparse.ArgumentTypeError as error:
         raise ConfigError(f"--seed: {error}") from None
-    overrides = list(arguments.set)
+    overrides = []
     if arguments.ranks:
         overrides.append(f"study.ranks={arguments.ranks}")
     if arguments.compute_from:
         overrides.append(_resampling_override(arguments.compute_from))
-    study = loader.read_study(arguments.study, overrides)
+    study = loader.read_study(arguments.study, [*arguments.set, *overrides])
+    if arguments.tune and not arguments.dry_run:
+        profile = arguments.profile or (
+            None if networks.has_network(study) else DEFAULT_PRESET
+        )
+        replace_with_tuned(arguments, overrides, profile, arguments.j)
+        study = loader.read_study(arguments.study)
     if arguments.profile is None and not networks.has_network(study):
         printing.print_line(
             f"no network specified: simulating all trials on {DEFAULT_PRESET}"

@@ -18,6 +18,7 @@ from dsgd_bench.cli.arguments import (
 from dsgd_bench.cli.console import create_console, create_table, format_duration
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option
 from dsgd_bench.cli.study_input import read_study_for_mpi, warn_about_mpi_bugs
+from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
 from dsgd_bench.io import printing
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--failed", action="store_true", help="submit only the trials that failed"
     )
+    add_tune_option(command)
     add_rerun_legacy_option(command)
     command.set_defaults(handler=execute)
 
@@ -63,6 +65,9 @@ def execute(arguments: argparse.Namespace) -> int:
     from dsgd_bench.study import unhashed_results
 
     study, machine = read_study_for_mpi(arguments)
+    if arguments.tune and not arguments.dry_run:
+        replace_with_tuned(arguments)
+        study, machine = read_study_for_mpi(arguments)
     overrides, results = tuple(arguments.set), arguments.results.resolve()
     study = unhashed_results.adopt(study, results, record=not arguments.dry_run)
     machine_file = shipped.machine_file(arguments.machine)

@@ -1,0 +1,132 @@
+"""Tuning from Python, and the tuned study file that the commands also write."""
+
+from collections.abc import Sequence
+from os import PathLike
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from threadpoolctl import threadpool_limits
+
+from dsgd_bench import config
+from dsgd_bench.api.execution import positive_int
+from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.host import environment
+from dsgd_bench.io import files, printing
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.study.loader import AnyStudy, read_study
+
+if TYPE_CHECKING:
+    from dsgd_bench.tuning.study_tuning import TunedStudy, TuningSetup
+
+PROBED_PROFILE = Path("profile.json")
+"""The file that ``dsgd-bench probe`` writes by default."""
+
+
+def tune(  # noqa: PLR0913 (mirrors the command-line options)
+    study: AnyStudy,
+    *,
+    ranks: int | Sequence[int] | None = None,
+    profile: str | PathLike[str] | None = None,
+    machine: str | PathLike[str] | None = None,
+    out: str | PathLike[str] | None = None,
+    jobs: int = 1,
+    results: str | PathLike[str] = "results",
+    progress: bool = True,
+) -> Study:
+    """Tune every algorithm of a study under each condition; return the tuned study.
+
+    Pass the result to `run` or `simulate`. The attribute ``tuning`` of each of its
+    trials is the record of the search. An interrupted search resumes.
+
+    Parameters
+    ----------
+    study : Study, path-like or mapping
+        Study to tune. Its ``[tune]`` table sets the budget and overrides ranges.
+    ranks : int or sequence of int, optional
+        Rank counts that override those of the study.
+    profile : str or path-like, optional
+        Network of the search if the study defines none: a preset or a machine profile.
+        The default is ``profile.json`` if that file exists, or else ``"ethernet-10"``.
+    machine : path-like, optional
+        Machine file, for a search that runs on MPI.
+    out : path-like, optional
+        The study file to write. The default is ``NAME-tuned.toml`` in `results`.
+    jobs : int
+        Number of searches to run in parallel. It does not affect the result.
+    results : path-like
+        Results folder, which also holds the logs of the searches.
+    progress : bool
+        Whether to show progress on standard error.
+
+    Raises
+    ------
+    ConfigError
+        If the study is invalid, or `out` exists and was not written by this function.
+    TraceError
+        If the results folder or `out` cannot be written.
+
+    Examples
+    --------
+    >>> import dsgd_bench as db
+    >>> results = db.simulate(db.tune("smoke", jobs=2))  # doctest: +SKIP
+    """
+    from dsgd_bench.tuning.study_tuning import TuningSetup
+
+    environment.check_working_directory()
+    resolved = read_study(study, {} if ranks is None else {"study.ranks": ranks})
+    setup = TuningSetup(
+        Path(results),
+        search_profile(resolved, None if profile is None else str(profile)),
+        Machine() if machine is None else config.read_machine(machine),
+        positive_int(jobs, "jobs"),
+        silent=not progress,
+        announce=printing.print_stderr if progress else lambda _: None,
+    )
+    with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
+        tuned, path = tune_to_file(resolved, setup, None if out is None else Path(out))
+    for warning in tuned.warnings:
+        printing.print_stderr(f"warning: {warning}")
+    return read_study(path)
+
+
+def search_profile(study: Study, profile: str | None) -> str | None:
+    """Return the given profile, or else the probed one if the study needs a network."""
+    from dsgd_bench.config import networks
+
+    if profile is None and not networks.has_network(study) and PROBED_PROFILE.is_file():
+        return str(PROBED_PROFILE)
+    return profile
+
+
+def tune_to_file(
+    study: Study, setup: "TuningSetup", path: Path | None
+) -> tuple["TunedStudy", Path]:
+    """Tune a study and write the tuned study file; return the result and the path.
+
+    Raises
+    ------
+    ConfigError
+        If the study is invalid, or the file exists with content that would be lost.
+    TraceError
+        If a file cannot be written.
+    """
+    from dsgd_bench.tuning import study_file, study_tuning
+
+    study_tuning.log_folder(setup.results, study.name)
+    path = path or setup.results / f"{study.name}-tuned.toml"
+    try:
+        files.check_writable(path)
+        if path.exists() and not study_file.is_unedited(files.read_text(path)):
+            raise ConfigError(
+                f"{path} was edited or was not written by dsgd-bench tune, and would "
+                "be overwritten: rename it, or choose another output file"
+            )
+        tuned = study_tuning.tune_study(study, setup)
+        files.write_text(path, tuned.text)
+    except OSError as error:
+        raise TraceError(
+            f"cannot write {error.filename or path} ({error.strerror}): choose another "
+            "output file or results folder"
+        ) from None
+    return tuned, path

@@ -1,0 +1,73 @@
+"""The ``tune`` command: hyperparameter search for every algorithm of a study."""
+
+import argparse
+import shlex
+from pathlib import Path
+
+from dsgd_bench.cli import exit_codes, tune_option
+from dsgd_bench.cli.arguments import (
+    Subparsers,
+    add_command,
+    add_machine_option,
+    add_results_option,
+    add_study_arguments,
+)
+from dsgd_bench.io import printing
+from dsgd_bench.spec import argument_types
+from dsgd_bench.spec.network import DEFAULT_PRESET
+
+DESCRIPTION = """\
+Search the learning rate, momentum and own settings of every algorithm under
+each condition of a study, with equal effort, and write a study file with the
+best settings. The same command resumes an interrupted search."""
+
+
+def add_parser(subparsers: Subparsers) -> None:
+    """Add the subcommand to the parser."""
+    command = add_command(
+        subparsers,
+        "tune",
+        DESCRIPTION,
+        "dsgd-bench tune smoke",
+        "dsgd-bench tune mine.toml --set tune.trials=40 --out mine-tuned.toml",
+    )
+    add_study_arguments(command)
+    command.add_argument(
+        "--out",
+        type=Path,
+        metavar="FILE",
+        help="study file to write (default: NAME-tuned.toml in the results folder)",
+    )
+    command.add_argument(
+        "--profile",
+        metavar="P",
+        help="network of the search, for a study without a [network] table: a preset "
+        "name or a machine profile (default: profile.json if it exists, or else "
+        f"{DEFAULT_PRESET})",
+    )
+    command.add_argument(
+        "-j",
+        type=argument_types.parse_count,
+        metavar="N",
+        help="number of searches to run in parallel; it does not affect the result "
+        "(default: the number of cores)",
+    )
+    add_machine_option(command)
+    add_results_option(command)
+    command.set_defaults(handler=execute)
+
+
+def execute(arguments: argparse.Namespace) -> int:
+    """Tune a study, print the chosen settings, and name the file that has them."""
+    from dsgd_bench.config import networks
+    from dsgd_bench.study import loader
+
+    study = loader.read_study(arguments.study, arguments.set)
+    tuned, path = tune_option.tune_and_print(
+        study, arguments, arguments.profile, arguments.j, arguments.out
+    )
+    command = "simulate" if networks.has_network(study) else "run"
+    printing.print_line(f"next: dsgd-bench {command} {shlex.quote(str(path))}")
+    if any(outcome.error for outcome in tuned.outcomes):
+        return exit_codes.FAILED
+    return exit_codes.TARGET_MISSED if tuned.missed else 0

@@ -1,0 +1,88 @@
+"""The ``--tune`` option of the commands that run trials, and the output of a search."""
+
+import argparse
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from dsgd_bench.io import printing
+
+if TYPE_CHECKING:
+    from dsgd_bench.spec.trial import Study
+    from dsgd_bench.tuning.study_tuning import TunedStudy
+
+
+def add_tune_option(command: argparse.ArgumentParser) -> None:
+    """Add the ``--tune`` option."""
+    command.add_argument(
+        "--tune",
+        action="store_true",
+        help="first tune every algorithm, as dsgd-bench tune does, and use the tuned "
+        "study",
+    )
+
+
+def replace_with_tuned(
+    arguments: argparse.Namespace,
+    changes: Sequence[str] = (),
+    profile: str | None = None,
+    jobs: int | None = None,
+) -> None:
+    """With ``--tune``, tune the study and point `arguments` at the tuned study file.
+
+    `changes` are overrides besides those of ``--set``.
+    """
+    if arguments.tune:
+        from dsgd_bench.study import loader
+
+        study = loader.read_study(arguments.study, [*arguments.set, *changes])
+        _, arguments.study = tune_and_print(study, arguments, profile, jobs)
+        arguments.set = []
+
+
+def tune_and_print(
+    study: "Study",
+    arguments: argparse.Namespace,
+    profile: str | None,
+    jobs: int | None,
+    out: Path | None = None,
+) -> tuple["TunedStudy", Path]:
+    """Tune a study, write the tuned study file, and print the chosen settings."""
+    from threadpoolctl import threadpool_limits
+
+    from dsgd_bench import config
+    from dsgd_bench.api.tuning import search_profile, tune_to_file
+    from dsgd_bench.host import provenance
+    from dsgd_bench.spec.machine import Machine
+    from dsgd_bench.tuning.study_tuning import TuningSetup
+
+    machine_file = getattr(arguments, "machine", None)
+    setup = TuningSetup(
+        arguments.results,
+        search_profile(study, profile),
+        config.read_machine(machine_file) if machine_file else Machine(),
+        jobs or max(1, int(provenance.usable_cores())),
+        announce=printing.print_stderr,
+    )
+    with threadpool_limits(1, "blas"):
+        tuned, path = tune_to_file(study, setup, out)
+    _print_choices(tuned)
+    printing.print_line(f"tuned study: {path}")
+    return tuned, path
+
+
+def _print_choices(tuned: "TunedStudy") -> None:
+    from dsgd_bench.report.tables import renderers, tuning
+
+    searches = [
+        tuning.SearchRow(outcome.task.algorithm, outcome.task.condition, outcome.record)
+        for outcome in tuned.outcomes
+        if outcome.record is not None
+    ]
+    if searches:
+        table = tuning.tuning_table(searches)
+        text = renderers.render_text(table, renderers.terminal_width())
+        printing.print_lines(text.splitlines())
+    for warning in tuned.warnings:
+        printing.print_line(f"warning: {warning}")
+    printing.print_line(f"{len(tuned.outcomes)} searches took {tuned.seconds:.0f} s")

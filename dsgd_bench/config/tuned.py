@@ -1,0 +1,154 @@
+"""The parts of a study file that belong to tuning.
+
+``[tune]`` holds the options of a search. A tuned study has one ``[[algorithm]]`` table
+per algorithm and condition: its key ``when`` selects the condition, and its key
+``search`` names the ``[search.NAME]`` table that records how the settings were found.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+from msgspec import structs
+
+from dsgd_bench.compat import renamed_settings
+from dsgd_bench.config import study_keys, sweep
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec import schema
+from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, MeasureSpec, Trial
+from dsgd_bench.spec.tuning import SearchRecord, TuneSpec
+
+TUNE, SEARCH, WHEN = "tune", "search", "when"
+
+_SCOPE = "(scope)"
+"""Key under which an algorithm table carries its `Scope` while a sweep is expanded."""
+
+
+@dataclass(frozen=True)
+class Scope:
+    """The trials that an algorithm table applies to, and the record of its search."""
+
+    when: Mapping[str, Any]
+    record: SearchRecord | None = None
+
+    def __deepcopy__(self, _memo: object) -> "Scope":
+        return self
+
+    def includes(self, trial: Trial) -> bool:
+        """Return whether a trial has all the values of `when`.
+
+        Raises
+        ------
+        ConfigError
+            If `when` has a key that no trial can have.
+        """
+        values = trial.flat() if self.when else {}
+        for key in self.when.keys() - values.keys():
+            schema.check_choice(
+                key, study_keys.all_keys(), f"algorithm.when: the key {key}"
+            )
+        return all(values.get(key) == value for key, value in self.when.items())
+
+    def record_of(self, trial: Trial) -> SearchRecord | None:
+        """Return the record, unless the trial is not what the search has tuned.
+
+        That is so if a setting or the condition was edited afterwards, or if the trial
+        uses one of the search's seeds.
+        """
+        record = self.record
+        if record is None or 0 <= trial.seed - record.first_seed < record.seeds:
+            return None
+        return record if record.fingerprint == fingerprint(trial) else None
+
+
+def fingerprint(trial: Trial) -> str:
+    """Return a hash of the parts of a trial on which its best settings depend.
+
+    The machine (network, device and gradient time) and the budget are left out, so that
+    a study that was tuned in the simulator still counts as tuned when it runs on MPI.
+    """
+    measure = trial.measure
+    return trial_id(
+        structs.replace(
+            trial,
+            seed=0,
+            repeat=0,
+            network=None,
+            compute=ComputeSpec(),
+            budget=BudgetSpec(),
+            measure=MeasureSpec(measure.target_loss, measure.target_accuracy),
+            inputs=(),
+        )
+    )
+
+
+def tune_options(tables: Table) -> TuneSpec:
+    """Read the ``[tune]`` table of a study.
+
+    Raises
+    ------
+    ConfigError
+        If it has an unknown key or an invalid value.
+    """
+    options: TuneSpec = schema.read_value(tables.get(TUNE, {}), TuneSpec, TUNE)
+    return options
+
+
+def with_scopes(tables: Table) -> Table:
+    """Return the tables ready for expansion: all tuning data is moved into scopes.
+
+    Raises
+    ------
+    ConfigError
+        If ``[tune]`` or a search record is invalid, or a record does not exist.
+    """
+    tune_options(tables)
+    records = tables.get(SEARCH)
+    if records is not None and not isinstance(records, dict):
+        raise ConfigError(f"{SEARCH} must be a table, as dsgd-bench tune writes it")
+    tables = {key: table for key, table in tables.items() if key not in (TUNE, SEARCH)}
+    algorithms = tables.get("algorithm")
+    if isinstance(algorithms, list):
+        tables["algorithm"] = [_with_scope(table, records) for table in algorithms]
+    elif algorithms is not None:
+        tables["algorithm"] = _with_scope(algorithms, records)
+    return tables
+
+
+def pop_scope(tables: Table) -> Scope:
+    """Remove the scope from the tables of one configuration, and return it."""
+    algorithm = tables["algorithm"]
+    scope = algorithm.pop(_SCOPE, None) if isinstance(algorithm, dict) else None
+    return scope or Scope({})
+
+
+def _with_scope(table: Any, records: Table | None) -> Any:
+    if not isinstance(table, dict):
+        return table
+    table = dict(table)
+    # A plug-in may have a setting with one of these names.
+    when = table.pop(WHEN) if isinstance(table.get(WHEN), dict) else {}
+    record = None
+    if records is not None and SEARCH in table:
+        record = _record(str(table.pop(SEARCH)), records)
+    values = {
+        renamed_settings.current_key(".".join(path).removeprefix("study.")): (
+            tuple(value) if isinstance(value, list) else value
+        )
+        for path, value in sweep.leaves(when)
+    }
+    return table | {_SCOPE: Scope(values, record)} if values or record else table
+
+
+def _record(name: str, records: Table) -> SearchRecord:
+    schema.check_choice(name, records, f"algorithm.search: the record {name}")
+    try:
+        return msgspec.convert(records[name], SearchRecord)
+    except msgspec.ValidationError as error:
+        raise ConfigError(
+            f"search.{name} is not as dsgd-bench tune wrote it ({error}): tune the "
+            "study again, or remove the key search from its algorithm"
+        ) from None

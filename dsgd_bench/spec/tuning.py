@@ -1,0 +1,140 @@
+"""The options of a hyperparameter search, and the record that it leaves in a study."""
+
+from typing import Annotated, Any, Literal
+
+from msgspec import Meta, Struct
+
+from dsgd_bench.spec.ranges import (
+    NonNegativeInt,
+    PositiveFloat,
+    PositiveSeconds,
+    Seconds,
+    Seed,
+)
+
+Backend = Literal["simulator", "mpi"]
+
+TOLERANCE = 0.1
+"""Learning rates count as near the best if they are at most this much slower."""
+
+
+class AlgorithmTuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
+    """The table ``[tune.algorithms.NAME]``: overrides for one algorithm.
+
+    Attributes
+    ----------
+    ranges : dict
+        Initial range ``[low, high]`` of a setting, by its study key.
+    fixed : tuple of str
+        Study keys that keep the study's value.
+    """
+
+    ranges: dict[str, Any] = {}
+    fixed: tuple[str, ...] = ()
+
+
+class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
+    """The table ``[tune]`` of a study file.
+
+    Attributes
+    ----------
+    trials : int
+        Number of candidate settings that each algorithm gets under each condition.
+    seeds : int
+        Number of seeds per candidate. The best candidates get twice as many.
+    seed : int
+        Selects the seeds of the search, which never overlap with those of the study.
+    backend : str
+        Where the search runs: ``simulator``, ``mpi``, or ``auto``, which is the
+        simulator unless a trial needs a GPU or more memory than one process can have.
+    target_at : float or None
+        Sets the target to the loss that tuned AllReduce-SGD reaches in this fraction of
+        the budget. A study without a target uses 0.5.
+    ranges : dict
+        Initial range ``[low, high]`` of a setting, by its study key. It applies to all
+        algorithms that have the setting.
+    fixed : tuple of str
+        Study keys that keep the study's value.
+    algorithms : dict of str to AlgorithmTuneSpec
+        `ranges` and `fixed` for single algorithms, by name.
+    """
+
+    trials: Annotated[int, Meta(ge=4, le=1000)] = 24
+    seeds: Annotated[int, Meta(ge=1, le=100)] = 3
+    seed: NonNegativeInt = 0
+    backend: Literal["auto", "simulator", "mpi"] = "auto"
+    target_at: Annotated[float, Meta(ge=0.01, le=1)] | None = None
+    ranges: dict[str, Any] = {}
+    fixed: tuple[str, ...] = ()
+    algorithms: dict[str, AlgorithmTuneSpec] = {}
+
+
+class LrPoint(Struct, frozen=True, array_like=True):
+    """The result of one learning rate, with all other settings as chosen.
+
+    Attributes
+    ----------
+    lr : float
+        The learning rate.
+    outcome : str
+        ``reached``; ``stopped`` once it had fallen behind the best; ``missed`` the
+        target within the budget; or ``diverged``.
+    seconds : float
+        Mean time to target on the search's seeds; a lower bound for ``stopped``, and 0
+        for ``missed`` and ``diverged``.
+    """
+
+    lr: PositiveFloat
+    outcome: Literal["reached", "stopped", "missed", "diverged"]
+    seconds: Seconds
+
+
+class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The table ``[search.NAME]`` of a tuned study: the result of one search.
+
+    Attributes
+    ----------
+    fingerprint : str
+        Hash of the chosen settings and the condition; see `config.tuned.fingerprint`.
+    backend : str
+        Where the search ran.
+    chosen, default : dict
+        The values of the searched settings, by study key. A default that the algorithm
+        computes is omitted.
+    trials, diverged : int
+        Number of candidates tried, and of those that diverged.
+    runs, steps : int
+        Number of training runs, and the total of their gradients.
+    first_seed, seeds : int
+        The search used `seeds` consecutive seeds from `first_seed` on.
+    tuned_seconds, default_seconds : float or None
+        Median time to target on the study's own seeds, measured on `backend` after the
+        choice was made; None if the target was missed.
+    at_edge : tuple of str
+        Settings whose chosen value is at the edge of the extended range.
+    curve : tuple of LrPoint
+        Sensitivity to the learning rate, in ascending order.
+    """
+
+    fingerprint: str
+    backend: Backend
+    chosen: dict[str, float | int | bool]
+    default: dict[str, float | int | bool]
+    trials: NonNegativeInt
+    diverged: NonNegativeInt
+    runs: NonNegativeInt
+    steps: Annotated[int, Meta(ge=0)]
+    first_seed: Seed
+    seeds: NonNegativeInt
+    tuned_seconds: PositiveSeconds | None = None
+    default_seconds: PositiveSeconds | None = None
+    at_edge: tuple[str, ...] = ()
+    curve: tuple[LrPoint, ...] = ()
+
+    @property
+    def near_best(self) -> tuple[float, float] | None:
+        """The lowest and highest learning rate within `TOLERANCE` of the best time."""
+        reached = [point for point in self.curve if point.outcome == "reached"]
+        best = min((point.seconds for point in reached), default=0.0)
+        near = [p.lr for p in reached if p.seconds <= (1 + TOLERANCE) * best]
+        return (min(near), max(near)) if near else None

@@ -1,0 +1,1 @@
+"""Hyperparameter tuning: an equal search for every algorithm under every condition."""

@@ -1,0 +1,122 @@
+"""Execution of search runs: short trials that yield one `RunResult` and no trace."""
+
+import math
+import shutil
+import statistics
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, ClassVar
+
+import numpy as np
+from msgspec import structs
+from numpy.typing import NDArray
+
+from dsgd_bench import problems
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import LaunchError
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import ComputeSpec, Study, Trial
+from dsgd_bench.spec.tuning import Backend
+from dsgd_bench.study import runner, simulation
+from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.trace import merging, open_trace, time_to_target
+from dsgd_bench.tuning.search import RunResult
+
+VARIABLES = ("loss_of_mean", "accuracy_of_mean", "copy_steps", "serves")
+"""The trace variables that `_result` reads."""
+
+TIMED_GRADIENTS = 9
+"""Number of gradients whose median time `gradient_seconds` returns."""
+
+
+@dataclass(frozen=True)
+class SimulatorBackend:
+    """Runs in the simulator, which end at the target, on divergence or at a limit."""
+
+    name: ClassVar[Backend] = "simulator"
+
+    def run(self, trial: Trial, limit: float) -> RunResult:
+        """Train for at most `limit` virtual seconds."""
+        measure = structs.replace(trial.measure, stop_at_target=True)
+        trial = structs.replace(trial, measure=measure)
+        variables = merging.assemble(simulation.simulate_search_run(trial, limit))
+        with np.errstate(all="ignore"):  # divergence is a valid result
+            seconds = time_to_target.compute(variables, trial).seconds
+        return _result(trial, variables, seconds)
+
+
+@dataclass(frozen=True)
+class MpiBackend:
+    """Runs on MPI ranks. Evaluation comes afterwards, so only a limit ends them early.
+
+    Attributes
+    ----------
+    machine : Machine
+        Defines how the ranks are launched.
+    folder : Path
+        Holds the trace of the current run, which is deleted once it has been read.
+    """
+
+    machine: Machine
+    folder: Path
+    name: ClassVar[Backend] = "mpi"
+
+    def run(self, trial: Trial, limit: float) -> RunResult:
+        """Train for at most `limit` seconds.
+
+        Raises
+        ------
+        LaunchError
+            If the run fails or is stopped.
+        """
+        if limit < (trial.budget.seconds or math.inf):
+            budget = structs.replace(trial.budget, seconds=max(limit, 1e-3))
+            trial = structs.replace(trial, budget=budget)
+        study = Study("run", self.folder, (trial,))
+        outcome = runner.run_study(study, self.machine, self.folder, SilentDisplay())
+        if not outcome.finished and not outcome.skipped:
+            reason = outcome.failed[0][1] if outcome.failed else "it was stopped"
+            raise LaunchError(f"a run of the search did not finish: {reason}")
+        folder = TrialFolder(outcome.folder / trial_id(trial))
+        trace = open_trace(folder.trace)
+        variables = {name: trace[name] for name in VARIABLES}
+        target = trace.time_to_target
+        result = _result(trial, variables, target.seconds if target else None)
+        shutil.rmtree(folder.path)
+        return result
+
+
+def _result(
+    trial: Trial, variables: Mapping[str, NDArray[Any]], seconds: float | None
+) -> RunResult:
+    """Summarize a run; without a target, its gap is the lowest loss."""
+    losses = gaps = variables["loss_of_mean"]
+    if trial.measure.has_target:
+        gaps = trial.measure.margin(losses, variables["accuracy_of_mean"])
+    finite = gaps[np.isfinite(gaps)]
+    diverged = seconds is None and not np.isfinite(losses[-1])
+    gap = float(finite.min()) if finite.size and not diverged else None
+    steps = variables["copy_steps"][variables["serves"] == 0, -1].sum()
+    return RunResult(seconds, gap, bool(diverged), int(steps))
+
+
+def gradient_seconds(trial: Trial) -> float:
+    """Measure the time of one gradient of a trial on this CPU, to 3 digits."""
+    problem = problems.make(trial.problem, trial.seed)
+    x = problem.initial()
+    gradient = np.zeros_like(x)
+    indices = np.arange(trial.problem.batch) % problem.samples
+    times = []
+    for _ in range(TIMED_GRADIENTS):
+        started = time.perf_counter()
+        problem.gradient(x, indices, gradient)
+        times.append(time.perf_counter() - started)
+    return float(f"{statistics.median(times):.3g}")
+
+
+def emulated(trial: Trial, seconds: float) -> Trial:
+    """Return a trial with a constant gradient time in place of the measured one."""
+    return structs.replace(trial, compute=ComputeSpec("emulated", seconds))

@@ -1,0 +1,76 @@
+"""The log of a search: one line of JSON per run, from which the search resumes.
+
+A search is a deterministic function of its runs' results. To resume, it starts again
+and takes every run that it finds in the log from there.
+"""
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import TraceError
+from dsgd_bench.io import files
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.tuning.search import RunResult
+
+
+class LoggedRun(Struct, frozen=True):
+    """One line of the log; `limit` is None for a run without a time limit."""
+
+    trial: str
+    limit: float | None
+    seed: int
+    settings: dict[str, Any]
+    result: RunResult
+
+
+class RunLog:
+    """The results of earlier runs, and the file to which new ones are appended."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._results: dict[tuple[str, float | None], RunResult] = {}
+        content = files.read_bytes(path) if path.exists() else b""
+        # The last line is incomplete if the process was killed while writing it.
+        self._separator = b"" if content.endswith(b"\n") or not content else b"\n"
+        for line in content.splitlines():
+            with suppress(ValueError, RecursionError):
+                run = msgspec.json.decode(line, type=LoggedRun)
+                self._results[run.trial, run.limit] = run.result
+
+    def result(
+        self,
+        trial: Trial,
+        limit: float,
+        settings: dict[str, Any],
+        run: Callable[[Trial, float], RunResult],
+    ) -> RunResult:
+        """Return the logged result of a run, or else run it and log the result.
+
+        Raises
+        ------
+        TraceError
+            If the log cannot be written.
+        """
+        key = trial_id(trial), limit if math.isfinite(limit) else None
+        if key not in self._results:
+            self._results[key] = run(trial, limit)
+            self._append(LoggedRun(*key, trial.seed, settings, self._results[key]))
+        return self._results[key]
+
+    def _append(self, run: LoggedRun) -> None:
+        try:
+            with self._path.open("ab") as file:
+                file.write(self._separator + msgspec.json.encode(run) + b"\n")
+        except OSError as error:
+            raise TraceError(
+                f"cannot write {self._path} ({error.strerror}): free some space there, "
+                "or choose another --results folder"
+            ) from None
+        self._separator = b""

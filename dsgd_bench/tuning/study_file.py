@@ -1,0 +1,116 @@
+"""The tuned study: an ordinary study file with the chosen settings."""
+
+import zlib
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from dsgd_bench.config import identity, to_toml, tuned
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.plugins import loader
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.tuning.conditions import condition_of, distinguishing_keys
+from dsgd_bench.tuning.tuner import SearchOutcome
+
+HEADER = """\
+# {name}, tuned by dsgd-bench tune. It can be edited and run like any other study.
+#
+# Each [[algorithm]] has the settings that were best under the condition in its `when`.
+# The [search] tables at the end record the searches for the report. An algorithm whose
+# settings or condition are changed afterwards is reported as untuned.
+"""
+
+CHECKSUM = "# checksum "
+"""Start of the last line, by which a later search recognizes an unedited file."""
+
+
+def tuned_tables(
+    study: Study, outcomes: Sequence[SearchOutcome], repeats: int
+) -> Table:
+    """Return the tables of the tuned study.
+
+    Raises
+    ------
+    ConfigError
+        See `distinguishing_keys`.
+    """
+    replaced = ("algorithm", "optimizer", "exclude", tuned.TUNE, tuned.SEARCH)
+    tables = {key: table for key, table in study.tables.items() if key not in replaced}
+    head = {key: value for key, value in tables["study"].items() if key != "zip"}
+    zipped = [
+        [key for key in keys if not key.startswith(("algorithm.", "optimizer."))]
+        for keys in tables["study"].get("zip", [])
+    ]
+    zipped = [keys for keys in zipped if len(keys) > 1]
+    tables["study"] = head | {"repeats": repeats} | ({"zip": zipped} if zipped else {})
+    conditions = [condition_of(outcome.trial) for outcome in outcomes]
+    excluded = [condition_of(trial) for trial, _ in study.excluded]
+    keys = distinguishing_keys(conditions + excluded)
+    algorithms, records = [], {}
+    for outcome, condition, name in zip(
+        outcomes, conditions, _record_names(outcomes), strict=True
+    ):
+        table = _algorithm_table(outcome)
+        if when := {
+            key: condition[key] for key in keys if condition.get(key) is not None
+        }:
+            table[tuned.WHEN] = when
+        if outcome.record is not None:
+            table[tuned.SEARCH] = name
+            records[name] = msgspec.to_builtins(outcome.record)
+        algorithms.append(table)
+    tables |= {"algorithm": algorithms, tuned.SEARCH: records}
+    return {name: _as_written(table) for name, table in tables.items()}
+
+
+def text(name: str, tables: Table) -> str:
+    """Return the content of the tuned study file."""
+    records = tables[tuned.SEARCH]
+    sections = {key: table for key, table in tables.items() if key != tuned.SEARCH}
+    sections |= {f"{tuned.SEARCH}.{key}": record for key, record in records.items()}
+    header = HEADER.format(name=" ".join(name.split()))
+    body = f"{header}\n{to_toml.format_tables(sections)}\n"
+    return f"{body}{CHECKSUM}{_checksum(body)}\n"
+
+
+def is_unedited(content: str) -> bool:
+    """Return whether a file is empty, or exactly as `text` returned it."""
+    body, _, checksum = content.rpartition(CHECKSUM)
+    return not content or checksum.strip() == _checksum(body)
+
+
+def _checksum(body: str) -> str:
+    return f"{zlib.crc32(body.encode()):08x}"
+
+
+def _algorithm_table(outcome: SearchOutcome) -> Table:
+    """Return the settings that were searched or differ from their defaults."""
+    trial, record = outcome.trial, outcome.record
+    tables = {
+        "algorithm": identity.non_default_values(trial.algorithm),
+        "optimizer": identity.non_default_values(trial.optimizer),
+    }
+    tables["algorithm"].pop("rule", None)
+    for key, value in record.chosen.items() if record else ():
+        table, _, name = key.partition(".")
+        tables[table][name] = value
+    return {**tables["algorithm"], "optimizer": tables["optimizer"]}
+
+
+def _record_names(outcomes: Sequence[SearchOutcome]) -> Iterator[str]:
+    counts: Counter[str] = Counter()
+    for outcome in outcomes:
+        name = outcome.trial.algorithm.kind.partition("@")[0]
+        counts[name] += 1
+        yield f"{name}-{counts[name]}"
+
+
+def _as_written(value: Any) -> Any:
+    """Return a value with lists for tuples, and plug-ins named by their location."""
+    if isinstance(value, dict):
+        return {key: _as_written(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_as_written(item) for item in value]
+    return loader.reference_to(value) if isinstance(value, str) else value

@@ -1,0 +1,299 @@
+"""Tuning of a whole study: choice of backend, relative target, and all searches."""
+
+import math
+import statistics
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config import networks, read_study, sweep, tuned
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.io import files
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.network import DEFAULT_PRESET
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    BudgetSpec,
+    SlowdownSpec,
+    Study,
+    Trial,
+)
+from dsgd_bench.spec.tuning import TuneSpec
+from dsgd_bench.study import plan, process_pool
+from dsgd_bench.study.progress import show_task_progress
+from dsgd_bench.tuning import backends, study_file
+from dsgd_bench.tuning.backends import MpiBackend, SimulatorBackend
+from dsgd_bench.tuning.tasks import SearchTask, search_tasks
+from dsgd_bench.tuning.tuner import SearchOutcome, Tuner
+
+LOGS = "search-logs"
+"""Folder below the results folder that holds one folder of logs per study."""
+
+REPEATS = 6
+"""Repeats if the study does not set them: the fewest that can be significant."""
+
+MAX_CHECKED_SEEDS = 5
+"""Number of the study's seeds on which tuned and default settings are compared."""
+
+TARGET_AT = 0.5
+"""Default of ``tune.target_at`` for a study without a target."""
+
+
+@dataclass(frozen=True)
+class TuningSetup:
+    """Where and how a study is tuned.
+
+    Attributes
+    ----------
+    results : Path
+        The results folder; the logs of the searches are kept below it.
+    profile : str, optional
+        Network preset or machine profile for a study without a network.
+    machine : Machine
+        Defines how ranks are launched if the search runs on MPI.
+    jobs : int
+        Number of searches that are simulated in parallel.
+    silent : bool
+        Whether to suppress the progress display.
+    announce : callable
+        Receives notes on the choices made, such as the backend and the target.
+    """
+
+    results: Path
+    profile: str | None = None
+    machine: Machine = Machine()  # noqa: RUF009 (it is immutable)
+    jobs: int = 1
+    silent: bool = False
+    announce: Callable[[str], None] = lambda _: None
+
+
+@dataclass(frozen=True)
+class TunedStudy:
+    """The result of `tune_study`.
+
+    Attributes
+    ----------
+    outcomes : tuple of SearchOutcome
+        One per algorithm and condition.
+    text : str
+        Content of the tuned study file.
+    seconds : float
+        Wall time of this call, which excludes the runs that it found in the logs.
+    """
+
+    outcomes: tuple[SearchOutcome, ...]
+    text: str
+    seconds: float
+
+    @property
+    def missed(self) -> bool:
+        """Whether an algorithm other than the control misses the target when tuned."""
+        return any(
+            outcome.record is not None and outcome.record.tuned_seconds is None
+            for outcome in self.outcomes
+            if not ALGORITHMS[outcome.trial.algorithm.kind].control
+        )
+
+    @property
+    def warnings(self) -> list[str]:
+        """Messages about searches that failed, missed the target or hit an edge."""
+        return [message for outcome in self.outcomes if (message := outcome.warning)]
+
+
+def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
+    """Search the best settings of every algorithm under every condition of a study.
+
+    Raises
+    ------
+    ConfigError
+        If the study or its ``[tune]`` table is invalid, or no target can be derived.
+    TraceError
+        If the logs cannot be written.
+    """
+    started = time.monotonic()
+    if not study.tables:
+        raise ConfigError(f"{study.path} is a trace: give a study file to tune")
+    try:
+        options = tuned.tune_options(study.tables)
+        search_tasks(study, options)  # reports invalid ranges before any run
+    except ConfigError as error:
+        raise ConfigError(f"{study.path}: {error}") from None
+    repeats = study.tables["study"].get("repeats", REPEATS)
+    tuner = _tuner(study, options, setup, repeats)
+    if options.target_at or not all(t.measure.has_target for t in study.trials):
+        study = _with_relative_target(study, tuner, setup)
+    tasks = search_tasks(study, options)
+    unsearched = [SearchOutcome(task, task.trial) for task in tasks]
+    study_file.tuned_tables(study, unsearched, repeats)  # fails before the searches
+    outcomes = run_searches(tasks, tuner, setup)
+    text = study_file.text(
+        study.name, study_file.tuned_tables(study, outcomes, repeats)
+    )
+    return TunedStudy(tuple(outcomes), text, time.monotonic() - started)
+
+
+def run_searches(
+    tasks: Sequence[SearchTask], tuner: Tuner, setup: TuningSetup
+) -> list[SearchOutcome]:
+    """Run searches, in parallel if they are simulated; keep the order of `tasks`."""
+    calls = [(task, _stand_in(task.trial, tuner, setup)) for task in tasks]
+    jobs = setup.jobs if tuner.backend.name == "simulator" else 1
+    outcomes = {}
+    with show_task_progress(len(tasks), silent=setup.silent) as finished:
+        for index, outcome in process_pool.map_unordered(tuner.tune, calls, jobs):
+            outcomes[index] = outcome
+            finished(f"search for {outcome.task.label}")
+    return [outcomes[index] for index in range(len(tasks))]
+
+
+def log_folder(results: Path, name: str) -> Path:
+    """Create and return the folder for the search logs of a study."""
+    folder = results / LOGS / name
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise TraceError(
+            f"cannot create {folder} ({error.strerror}): choose another results folder"
+        ) from None
+    return folder
+
+
+def _tuner(study: Study, options: TuneSpec, setup: TuningSetup, repeats: int) -> Tuner:
+    """Return a tuner with the backend that the study asks for or needs."""
+    folder = log_folder(setup.results, study.name)
+    first = min(trial.seed - trial.repeat for trial in study.trials)
+    seeds = range(first, first + min(repeats, MAX_CHECKED_SEEDS))
+    tuner = Tuner(options, SimulatorBackend(), folder, seeds)
+    has_network = networks.has_network(study)
+    if has_network and (options.backend == "mpi" or setup.profile):
+        unwanted = "the profile" if setup.profile else "tune.backend"
+        raise ConfigError(
+            f"{study.path}: the study has its own [network] table: remove that table "
+            f"or {unwanted}"
+        )
+    reason = "tune.backend is mpi"
+    if options.backend != "mpi":
+        try:
+            _check_simulation(study, tuner, setup)
+        except _NotSimulatedError as error:
+            if has_network or options.backend == "simulator":
+                raise ConfigError(f"{study.path}: {error}") from None
+            reason = str(error)
+        else:
+            network = (
+                "the study's network"
+                if has_network
+                else setup.profile or DEFAULT_PRESET
+            )
+            setup.announce(f"searching in the simulator, on {network}")
+            return tuner
+    plan.check(study, setup.machine)
+    setup.announce(f"searching on MPI ranks: {reason}")
+    return replace(tuner, backend=MpiBackend(setup.machine, folder))
+
+
+class _NotSimulatedError(Exception):
+    """The study is valid, but one process on the CPU cannot simulate it."""
+
+
+def _check_simulation(study: Study, tuner: Tuner, setup: TuningSetup) -> None:
+    if any(trial.compute.device != "cpu" for trial in study.trials):
+        raise _NotSimulatedError("the study needs a GPU, and the simulator uses none")
+    trials = [_stand_in(t, tuner, setup) for t in study.trials if t.repeat == 0]
+    costs = plan.estimate_costs(structs.replace(study, trials=tuple(trials)))
+    try:
+        plan.check_memory(costs)
+    except ConfigError as error:
+        raise _NotSimulatedError(str(error)) from None
+    plan.check_memory(costs, setup.jobs)
+
+
+def _stand_in(trial: Trial, tuner: Tuner, setup: TuningSetup) -> Trial:
+    """Return a trial as the backend runs it; the simulator needs emulated times."""
+    if tuner.backend.name == "mpi" or trial.network is not None:
+        return trial
+    if trial.compute.mode == "measured":
+        trial = backends.emulated(trial, _gradient_seconds(trial, tuner.folder))
+    network = networks.resolve_network(setup.profile or DEFAULT_PRESET, trial.ranks)
+    return structs.replace(trial, network=network)
+
+
+def _gradient_seconds(trial: Trial, folder: Path) -> float:
+    """Return a problem's gradient time, measured once so that searches can resume."""
+    problem_only = Trial(
+        ranks=1, algorithm=_reference(), problem=trial.problem, budget=BudgetSpec()
+    )
+    path = folder / f"gradient-seconds-{trial_id(problem_only)}.txt"
+    try:
+        seconds = float(files.read_text(path))
+    except (OSError, ValueError):
+        seconds = math.nan
+    if not 0 < seconds < math.inf:
+        seconds = backends.gradient_seconds(trial)
+        files.write_text(path, f"{seconds}\n")
+    return seconds
+
+
+def _reference() -> AlgorithmSpec:
+    kind = next(name for name in ALGORITHMS if ALGORITHMS[name].reference)
+    return AlgorithmSpec(kind, rule=ALGORITHMS[kind].rule)
+
+
+def _with_relative_target(study: Study, tuner: Tuner, setup: TuningSetup) -> Study:
+    """Return the study with the loss that tuned AllReduce-SGD reaches as its target.
+
+    AllReduce-SGD is tuned for the lowest loss under the first condition, without
+    slowdowns. The target is the median of its losses on the search's seeds.
+    """
+    first = search_tasks(study, tuner.options)[0].trial
+    if any(trial.problem != first.problem for trial in study.trials):
+        raise ConfigError(
+            f"{study.path} sweeps its problem, so no single target fits: set "
+            "measure.target, or tune each problem as a separate study"
+        )
+    fraction = tuner.options.target_at or TARGET_AT
+    trial = structs.replace(
+        first,
+        algorithm=_reference(),
+        slowdown=SlowdownSpec(),
+        budget=_scaled(first.budget, fraction),
+        measure=structs.replace(first.measure, target_loss=None, target_accuracy=None),
+        plugin_facts=None,
+    )
+    options = structs.replace(tuner.options, ranges={}, fixed=(), algorithms={})
+    (task,) = search_tasks(structs.replace(study, trials=(trial,)), options)
+    (outcome,) = run_searches([task], replace(tuner, study_seeds=()), setup)
+    losses: list[float | None] = [None]
+    if outcome.record is not None:
+        stand_in = _stand_in(trial, tuner, setup)
+        losses = tuner.lowest_losses(stand_in, outcome.record.chosen)
+    loss = statistics.median(math.inf if loss is None else loss for loss in losses)
+    if math.isinf(loss):
+        raise ConfigError(
+            f"{study.path}: no target can be derived from AllReduce-SGD "
+            f"({outcome.error or 'it diverges at every learning rate tried'}): set "
+            "measure.target"
+        )
+    loss = float(f"{loss:.3g}")
+    setup.announce(
+        f"target: loss {loss}, which tuned AllReduce-SGD reaches in {fraction:.0%} of "
+        "the budget"
+    )
+    tables = sweep.override(study.tables, {"measure.target": []})  # no accuracy remains
+    return read_study(
+        structs.replace(study, tables=tables), {"measure.target.loss": loss}
+    )
+
+
+def _scaled(budget: BudgetSpec, fraction: float) -> BudgetSpec:
+    return BudgetSpec(
+        seconds=budget.seconds and budget.seconds * fraction,
+        steps=budget.steps and math.ceil(budget.steps * fraction),
+        samples=budget.samples and math.ceil(budget.samples * fraction),
+        epochs=budget.epochs and budget.epochs * fraction,
+    )

@@ -1,0 +1,238 @@
+"""One search from start to record: its runs, its seeds and the check of its choice."""
+
+import math
+import statistics
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config import tuned
+from dsgd_bench.config.checks import check_trial
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
+from dsgd_bench.plugins import loader
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.tuning import LrPoint, SearchRecord, TuneSpec
+from dsgd_bench.tuning.backends import MpiBackend, SimulatorBackend
+from dsgd_bench.tuning.run_log import RunLog
+from dsgd_bench.tuning.search import LR, Candidate, RunResult, Search, Settings
+from dsgd_bench.tuning.tasks import SearchTask, with_settings
+
+FIRST_SEARCH_SEED = 2**62 + 10**6
+"""Seeds of searches start here, above the largest seed that a study can have."""
+
+SEEDS_PER_SEARCH = 1000
+"""Distance between the first seeds of consecutive values of ``tune.seed``."""
+
+FAILED_RUN = RunResult(None, None, diverged=True)
+
+
+@dataclass(frozen=True)
+class SearchOutcome:
+    """The result of one search.
+
+    Attributes
+    ----------
+    task : SearchTask
+        The algorithm and the condition.
+    trial : Trial
+        The task's trial with the chosen settings; unchanged if the search failed.
+    record : SearchRecord or None
+        The choice and the effort spent on it; None if the search failed.
+    error : str
+        The reason for a failure.
+    gap : float or None
+        How close the best candidate came to the target, if it missed it.
+    """
+
+    task: SearchTask
+    trial: Trial
+    record: SearchRecord | None = None
+    error: str = ""
+    gap: float | None = None
+
+    @property
+    def warning(self) -> str:
+        """What went wrong in the search and what to do about it; empty if nothing."""
+        label, record = self.task.label, self.record
+        if record is None:
+            return f"{label} is left untuned: {self.error}"
+        if record.diverged == record.trials:
+            return (
+                f"{label} diverged in all {record.trials} trials: check the problem's "
+                "data and gradient, or lower the range of optimizer.lr in tune.ranges"
+            )
+        if record.tuned_seconds is None and not self._is_control:
+            closest = "" if self.gap is None else f" (the best by {self.gap:.3g})"
+            return (
+                f"{label} misses the target with all {record.trials} settings"
+                f"{closest}: raise study.budget, or choose an easier target"
+            )
+        if record.at_edge:
+            return (
+                f"{label} is best at the edge of the range of "
+                f"{' and '.join(record.at_edge)}: give a wider range in tune.ranges"
+            )
+        return ""
+
+    @property
+    def _is_control(self) -> bool:
+        return ALGORITHMS[self.trial.algorithm.kind].control
+
+
+@dataclass(frozen=True)
+class Tuner:
+    """Everything that a search needs besides its task; it is sent to other processes.
+
+    Attributes
+    ----------
+    options : TuneSpec
+        The budget and the seeds of the search.
+    backend : SimulatorBackend or MpiBackend
+        Executes the runs.
+    folder : Path
+        Holds the logs of the searches.
+    study_seeds : sequence of int
+        Seeds on which the chosen and the default settings are compared afterwards.
+    """
+
+    options: TuneSpec
+    backend: SimulatorBackend | MpiBackend
+    folder: Path
+    study_seeds: Sequence[int] = ()
+
+    @property
+    def first_seed(self) -> int:
+        """The first seed of the search."""
+        return FIRST_SEARCH_SEED + SEEDS_PER_SEARCH * self.options.seed
+
+    def tune(self, task: SearchTask, stand_in: Trial) -> SearchOutcome:
+        """Run a search; `stand_in` is the task's trial as the backend can run it.
+
+        Raises
+        ------
+        TraceError
+            If the log cannot be read or written.
+        """
+        loader.trust(stand_in.sources)
+        runs = _Runs(self, stand_in, task.starts[0])
+        search = Search(
+            task.ranges, runs.train, self.options.trials, self.options.seeds
+        )
+        try:
+            best = search.run(task.starts)
+            tuned_seconds = runs.median_seconds(best.settings)
+            default_seconds = runs.median_seconds(task.starts[0])
+        except TraceError:
+            raise
+        except Exception as error:  # noqa: BLE001 (other searches do not depend on it)
+            reason = (
+                str(error)
+                if isinstance(error, DsgdError)
+                else loader.describe_exception(error)
+            )
+            return SearchOutcome(task, task.trial, error=reason)
+        trial = with_settings(task.trial, best.settings)
+        record = SearchRecord(
+            fingerprint=tuned.fingerprint(trial),
+            backend=self.backend.name,
+            chosen=_given(best.settings),
+            default=_given(task.starts[0]),
+            trials=len(search.tried),
+            diverged=sum(bool(c.miss and c.miss.diverged) for c in search.tried),
+            runs=len(runs.results),
+            steps=sum(result.steps for result in runs.results),
+            first_seed=self.first_seed,
+            seeds=2 * self.options.seeds,
+            tuned_seconds=tuned_seconds,
+            default_seconds=default_seconds,
+            at_edge=tuple(search.at_edge),
+            curve=tuple(sorted(_curve(search.tried, best), key=lambda p: p.lr)),
+        )
+        gap = best.miss.gap if best.miss else None
+        return SearchOutcome(task, trial, record, gap=gap)
+
+    def lowest_losses(self, trial: Trial, settings: Settings) -> list[float | None]:
+        """Return the lowest loss of a trial without a target on the search's seeds."""
+        runs = _Runs(self, trial, settings)
+        seeds = range(2 * self.options.seeds)
+        return [runs.train(settings, seed, math.inf).gap for seed in seeds]
+
+
+class _Runs:
+    """The runs of one search.
+
+    Attributes
+    ----------
+    results : list of RunResult
+        The results on the search's seeds, including those from the log.
+    """
+
+    def __init__(self, tuner: Tuner, trial: Trial, default: Settings) -> None:
+        self._tuner, self._trial, self._default = tuner, trial, default
+        self._log = RunLog(tuner.folder / f"{trial_id(trial)}.jsonl")
+        self.results: list[RunResult] = []
+
+    def train(self, settings: Settings, index: int, limit: float) -> RunResult:
+        """Run a candidate on one of the search's seeds; see `search.Train`."""
+        result = self._run(settings, self._tuner.first_seed + index, limit)
+        if result.seconds == 0.0:
+            raise ConfigError(
+                "the initial model already meets the target: choose a harder target"
+            )
+        self.results.append(result)
+        return result
+
+    def median_seconds(self, settings: Settings) -> float | None:
+        """Return the median time to target on the study's seeds, if it is finite."""
+        seeds, times = self._tuner.study_seeds, []
+        for seed in seeds:
+            times.append(self._run(settings, seed, math.inf).seconds or math.inf)
+            if 2 * times.count(math.inf) >= len(seeds):
+                return None
+        return _rounded(statistics.median(times)) if times else None
+
+    def _run(self, settings: Settings, seed: int, limit: float) -> RunResult:
+        """Run a candidate; an invalid one other than the default counts as diverged."""
+        trial = structs.replace(with_settings(self._trial, settings), seed=seed)
+        try:
+            check_trial(trial)
+            return self._log.result(trial, limit, settings, self._tuner.backend.run)
+        except (TraceError, LaunchError):
+            raise
+        except (DsgdError, ArithmeticError, ValueError):
+            if settings == self._default:
+                raise
+            return FAILED_RUN
+
+
+def _curve(tried: Sequence[Candidate], best: Candidate) -> Iterator[LrPoint]:
+    """Yield the candidates that differ from the best one only in the learning rate.
+
+    A candidate that ran on fewer seeds is compared with the best one on those seeds,
+    and that ratio is applied to the best one's mean.
+    """
+    for candidate in tried if LR in best.settings else ():
+        lr, miss = candidate.settings[LR], candidate.miss
+        if candidate.settings != best.settings | {LR: lr}:
+            continue
+        if miss is not None and miss.diverged:
+            yield LrPoint(lr, "diverged", 0.0)
+        elif miss is not None and math.isinf(candidate.limit):
+            yield LrPoint(lr, "missed", 0.0)
+        else:
+            times = candidate.times + ([candidate.limit] if miss else [])
+            ratio = sum(times) / sum(best.times[: len(times)])
+            seconds = _rounded(ratio * statistics.mean(best.times))
+            yield LrPoint(lr, "stopped" if miss else "reached", seconds)
+
+
+def _given(settings: Settings) -> Settings:
+    return {key: value for key, value in settings.items() if value is not None}
+
+
+def _rounded(seconds: float) -> float:
+    return float(f"{seconds:.4g}")
