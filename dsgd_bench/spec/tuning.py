@@ -59,8 +59,8 @@ class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
         `ranges` and `fixed` for single algorithms, by name.
     """
 
-    trials: Annotated[int, Meta(ge=4, le=1000)] = 24
-    seeds: Annotated[int, Meta(ge=1, le=100)] = 3
+    trials: Annotated[int, Meta(ge=4, le=1000)] = 20
+    seeds: Annotated[int, Meta(ge=1, le=100)] = 2
     seed: NonNegativeInt = 0
     backend: Literal["auto", "simulator", "mpi"] = "auto"
     target_at: Annotated[float, Meta(ge=0.01, le=1)] | None = None
