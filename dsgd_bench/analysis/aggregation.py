@@ -37,12 +37,12 @@ from dsgd_bench.analysis.stats.paired import (
     compare_pairs,
     estimate_difference,
 )
-from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
+    from dsgd_bench.spec.tuning import SearchRecord
     from dsgd_bench.trace.reader import Trace
 
 
@@ -65,6 +65,11 @@ class RunGroup:
     def first(self) -> RunMetrics:
         """The first run, whose settings and labels represent the group."""
         return self.rows[0]
+
+    @property
+    def tuning(self) -> "SearchRecord | None":
+        """The search that chose the settings; None if they are untuned."""
+        return self.first.trial.tuning
 
     @property
     def reached(self) -> int:
@@ -250,7 +255,7 @@ def trial_info(
         config_id=trial_id(replace(trial, seed=0, repeat=0, inputs=())),
         factors=factors,
         algorithm=trial.algorithm.kind,
-        label=naming.algorithm_label(trial),
+        label=labels.algorithm_label(trial),
         slowdown=labels.slowdown_label(trial),
         settings=settings,
         slow=slowed_workers(trial, trial.ranks - servers),
@@ -262,6 +267,7 @@ def trial_info(
         target=labels.target_label(trial.measure),
         facts=algorithm,
         random_slowdown=slowdown.random,
+        tuning=trial.tuning,
     )
 
 

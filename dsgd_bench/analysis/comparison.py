@@ -4,10 +4,14 @@ The *reference* of a configuration is AllReduce-SGD (the algorithm whose facts s
 `reference`) with the same slowdown and otherwise equal settings. Its optimizer may
 differ if there is exactly one such candidate. The *baseline* is the same algorithm
 without slowdown.
+
+Settings that a search chose belong to the algorithm: they are not part of its label,
+and they may differ from those of its tuned reference and its tuned baseline.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from math import inf
 from typing import Any
 
 from dsgd_bench.algorithms import ALGORITHMS
@@ -32,6 +36,9 @@ REFERENCE = next(name for name, each in ALGORITHMS.items() if each.reference)
 LABEL_PREFIXES = ("optimizer.", "algorithm.")
 """Prefixes of the settings that are shown with the algorithm, not with the case."""
 
+UNTUNED = "untuned"
+"""End of the label of an untuned configuration in a study with tuned ones."""
+
 
 @dataclass(frozen=True)
 class ConfigSummary:
@@ -45,6 +52,7 @@ class ConfigSummary:
         Other settings that the study varies ("8 ranks, alpha 0.1"); empty if none.
     algorithm : str
         Kind and settings ("adpsgd, ring"), including optimizer settings that vary.
+        Tuned settings are omitted; next to tuned algorithms, others end in "untuned".
     is_reference : bool
         Whether other configurations are compared with this one.
     reference : RunGroup or None
@@ -108,7 +116,7 @@ class ConfigSummary:
 def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
     """Summarize a study's configurations, sorted by case, slowdown and algorithm."""
     settings = [group.first.trial.factors for group in groups]
-    varying = labels.varying_keys(settings)
+    varying = labels.varying_fixed_keys([group.first.trial for group in groups])
     if "algorithm.inputs" in labels.varying_keys(settings, exclude=()):
         varying.append("algorithm.inputs")  # two versions of one edge list
     summaries = _add_significance(
@@ -158,18 +166,16 @@ def _summarize_config(
     group: RunGroup, groups: Sequence[RunGroup], varying: Sequence[str]
 ) -> ConfigSummary:
     row = group.first
-    label_keys = [key for key in varying if key.startswith(LABEL_PREFIXES)]
     case_keys = [key for key in varying if not key.startswith(LABEL_PREFIXES)]
-    parts = (row.trial.label, labels.format_settings(row.trial.factors, label_keys))
     reference = _find_reference(group, groups)
-    baseline = _find_matching(group, groups, ignore=("slowdown.",), factor=1.0)
+    baseline = _find_baseline(group, groups)
     relative_to_baseline = (
         straggler.measured_slowdown(group, baseline) if baseline else None
     )
     return ConfigSummary(
         group=group,
         case=labels.format_settings(row.trial.factors, case_keys),
-        algorithm=", ".join(part for part in parts if part),
+        algorithm=_algorithm_label(group, groups, varying),
         is_reference=row.trial.is_reference,
         reference=reference,
         baseline=baseline,
@@ -179,16 +185,73 @@ def _summarize_config(
     )
 
 
+def _algorithm_label(
+    group: RunGroup, groups: Sequence[RunGroup], varying: Sequence[str]
+) -> str:
+    """Return the label, which shows tuned settings only if it is ambiguous without.
+
+    That happens if a folder holds the results of two searches for one algorithm.
+    """
+    trial = group.first.trial
+    keys = [key for key in varying if key.startswith(LABEL_PREFIXES)]
+    parts = [trial.label, labels.format_settings(trial.fixed_factors, keys)]
+    if group.tuning is None:
+        parts.append(UNTUNED if any(other.tuning for other in groups) else "")
+    elif len(_tuned_variants(group, groups, ignore=())) > 1:
+        parts.append(labels.format_settings(trial.factors, list(group.tuning.chosen)))
+    return ", ".join(filter(None, parts))
+
+
+def _tuned_variants(
+    group: RunGroup, groups: Sequence[RunGroup], *, ignore: tuple[str, ...]
+) -> list[RunGroup]:
+    """Return the tuned groups of the same algorithm that differ only in `ignore`."""
+    label = group.first.trial.label
+    namesakes = [other for other in groups if other.first.trial.label == label]
+    return _tuned_matches(group, namesakes, ignore=("algorithm.", *ignore))
+
+
+def _tuned_matches(
+    group: RunGroup, groups: Sequence[RunGroup], *, ignore: tuple[str, ...]
+) -> list[RunGroup]:
+    """Return the tuned groups that differ only in `ignore` and in searched settings."""
+
+    def matches(other: RunGroup) -> bool:
+        searched = (*group.first.trial.searched_keys, *other.first.trial.searched_keys)
+        ignored = (*ignore, *searched)
+        return _settings_except(group, ignored) == _settings_except(other, ignored)
+
+    return [other for other in groups if other.tuning and matches(other)]
+
+
+def _find_baseline(group: RunGroup, groups: Sequence[RunGroup]) -> RunGroup | None:
+    """Return the same algorithm without slowdown; tuned if `group` is tuned."""
+    unslowed = [other for other in groups if other.first.trial.slow_factor == 1.0]
+    exact_match = _find_matching(group, unslowed, ignore=("slowdown.",))
+    if group.tuning is None or (exact_match and exact_match.tuning):
+        return exact_match
+    variants = _tuned_variants(group, unslowed, ignore=("slowdown.",))
+    return variants[0] if variants else exact_match
+
+
 def _find_reference(group: RunGroup, groups: Sequence[RunGroup]) -> RunGroup | None:
     """Return the reference with the same optimizer, or else the only other candidate.
 
     The fallback is for algorithms that reject the optimizer of the other algorithms
-    and therefore run with a different one.
+    and therefore run with a different one. A tuned reference has priority, unless
+    `group` is untuned and there is an untuned one with its optimizer. Of several tuned
+    references the fastest is used.
     """
     references = [
         candidate for candidate in groups if candidate.first.trial.is_reference
     ]
-    if exact_match := _find_matching(group, references, ignore=("algorithm.",)):
+    exact_match = _find_matching(group, references, ignore=("algorithm.",))
+    if exact_match and group.tuning is None:
+        return exact_match
+    tuned = _tuned_matches(group, references, ignore=("algorithm.",))
+    if tuned:
+        return min(tuned, key=_median_time_to_target)
+    if exact_match:
         return exact_match
     ignored = ("algorithm.", "optimizer.")
     settings = _settings_except(group, ignored)
@@ -197,7 +260,13 @@ def _find_reference(group: RunGroup, groups: Sequence[RunGroup]) -> RunGroup | N
         for candidate in references
         if _settings_except(candidate, ignored) == settings
     ]
+    similar = [candidate for candidate in similar if candidate.tuning] or similar
     return similar[0] if len(similar) == 1 else None
+
+
+def _median_time_to_target(group: RunGroup) -> float:
+    time = group.time_to_target
+    return inf if time is None else time.value
 
 
 def _find_matching(
@@ -205,13 +274,10 @@ def _find_matching(
     groups: Sequence[RunGroup],
     *,
     ignore: tuple[str, ...],
-    factor: float | None = None,
 ) -> RunGroup | None:
     """Return a group that differs only in settings with a prefix in `ignore`."""
     settings = _settings_except(group, ignore)
     for other in groups:
-        if factor not in (None, other.first.trial.slow_factor):
-            continue
         if _settings_except(other, ignore) == settings:
             return other
     return None

@@ -4,6 +4,8 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
+from msgspec.structs import replace
+
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import naming
 from dsgd_bench.plugins import loader
@@ -13,6 +15,7 @@ from dsgd_bench.spec.input_file import short_hashes
 from dsgd_bench.spec.schema import format_exact
 
 if TYPE_CHECKING:
+    from dsgd_bench.analysis.metrics.run_record import TrialInfo
     from dsgd_bench.spec.trial import MeasureSpec, SlowdownSpec, Trial
 
 MAX_VALUE_LENGTH = 40
@@ -20,6 +23,15 @@ MAX_VALUE_LENGTH = 40
 
 NETWORK_NAME_KEY = "network.name"
 """The setting that identifies a simulated network."""
+
+
+def algorithm_label(trial: "Trial") -> str:
+    """Return the label of the algorithm, without the settings that a search chose."""
+    searched = trial.tuning.chosen if trial.tuning else {}
+    settings = trial.algorithm.settings.items()
+    fixed = {name: x for name, x in settings if f"algorithm.{name}" not in searched}
+    algorithm = replace(trial.algorithm, settings=fixed)
+    return naming.algorithm_label(replace(trial, algorithm=algorithm))
 
 
 def slowdown_label(trial: "Trial") -> str:
@@ -87,6 +99,17 @@ def varying_keys(
         and not (key.endswith(".inputs") and _follows_from_settings(key, configs))
         and not (key.startswith("optimizer.") and _only_control_differs(key, configs))
     ]
+
+
+def varying_fixed_keys(trials: Sequence["TrialInfo"]) -> list[str]:
+    """Return the `varying_keys` of trials, ignoring the values that a search chose."""
+    fixed = [trial.fixed_factors for trial in trials]
+    searched = {key for trial in trials for key in trial.searched_keys}
+    neutral = {
+        key: next((factors[key] for factors in fixed if key in factors), None)
+        for key in searched
+    }
+    return varying_keys([neutral | factors for factors in fixed])
 
 
 def _only_control_differs(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:

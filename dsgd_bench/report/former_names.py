@@ -50,7 +50,7 @@ def respell(row: RunMetrics, *, former: bool) -> RunMetrics:
     label = trial.label
     if renamed_settings.is_affected(trial.algorithm):
         rule = trial.factors["algorithm.rule"]
-        spec = AlgorithmSpec(trial.algorithm, dict(trial.settings), rule)
+        spec = AlgorithmSpec(trial.algorithm, trial.fixed_settings, rule)
         label = naming.label(spec, former_names=former)
     return replace(
         row, trial=replace(trial, label=label, factors=convert(trial.factors))

@@ -5,7 +5,7 @@ configurations to findings. Notation: n workers, m of which are s times slower; 
 seconds per gradient and t_m seconds per exchange; b bytes per model.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations import staleness, timing, traffic
@@ -13,8 +13,11 @@ from dsgd_bench.analysis.expectations.findings import (
     TIMES,
     TOLERANCE,
     Expectation,
+    ExpectationFinding,
     ExpectationResult,
+    config_label,
     format_percent,
+    not_checked,
 )
 from dsgd_bench.analysis.expectations.timing import (
     MAX_WAITING_FRACTION,
@@ -25,6 +28,7 @@ from dsgd_bench.analysis.expectations.timing import (
 UPDATE_RULE_SOURCE = "the algorithm's update rule"
 ADPSGD_SOURCE = "arXiv:1710.06952, slow-worker table"
 DASGD_SOURCE = "arXiv:2309.03754, set-staleness"
+RETUNED_REASON = "tuning chose other algorithm settings than without slowdown"
 
 EXPECTATIONS = (
     Expectation(
@@ -34,6 +38,7 @@ EXPECTATIONS = (
         ADPSGD_SOURCE,
         f"{TIMES} slowdown",
         timing.check_synchronous_slowdown,
+        uses_baseline=True,
     ),
     Expectation(
         "rates-add-up",
@@ -42,6 +47,7 @@ EXPECTATIONS = (
         ADPSGD_SOURCE,
         f"{TIMES} slowdown",
         timing.check_asynchronous_slowdown,
+        uses_baseline=True,
     ),
     Expectation(
         "share-of-work",
@@ -50,6 +56,7 @@ EXPECTATIONS = (
         UPDATE_RULE_SOURCE,
         f"{TIMES} steps",
         timing.check_step_ratio,
+        uses_baseline=True,
     ),
     Expectation(
         "first-to-target",
@@ -101,6 +108,7 @@ EXPECTATIONS = (
         UPDATE_RULE_SOURCE,
         "% of the time",
         timing.check_server_waiting,
+        uses_baseline=True,
     ),
     Expectation(
         "for-the-slow-one",
@@ -134,6 +142,7 @@ EXPECTATIONS = (
         f"{UPDATE_RULE_SOURCE}; {DASGD_SOURCE}",
         "staleness",
         staleness.check_straggler_staleness,
+        uses_baseline=True,
     ),
     Expectation(
         "others-are-not",
@@ -150,6 +159,7 @@ EXPECTATIONS = (
         "arXiv:2210.14026",
         "staleness",
         staleness.check_mixed_model_staleness,
+        uses_baseline=True,
     ),
     Expectation(
         "same-model",
@@ -174,6 +184,7 @@ EXPECTATIONS = (
         "arXiv:1705.09056, 1811.10792",
         f"{TIMES} AllReduce-SGD's slowdown",
         timing.check_random_delays,
+        uses_baseline=True,
     ),
     Expectation(
         "slow-network",
@@ -194,7 +205,23 @@ def check_expectations(summaries: Sequence[ConfigSummary]) -> list[ExpectationRe
     if the study has no slowdown.
     """
     results = [
-        ExpectationResult(expectation, tuple(expectation.check(summaries)))
+        ExpectationResult(expectation, tuple(_findings(expectation, summaries)))
         for expectation in EXPECTATIONS
     ]
     return [result for result in results if result.findings]
+
+
+def _findings(
+    expectation: Expectation, summaries: Sequence[ConfigSummary]
+) -> Iterator[ExpectationFinding]:
+    """Yield the findings, leaving those with an incomparable baseline unchecked."""
+    incomparable = {
+        config_label(summary): summary
+        for summary in summaries
+        if expectation.uses_baseline
+        and summary.baseline
+        and summary.baseline.first.trial.settings != summary.group.first.trial.settings
+    }
+    for finding in expectation.check(summaries):
+        summary = incomparable.get(finding.subject)
+        yield not_checked(summary, RETUNED_REASON) if summary else finding

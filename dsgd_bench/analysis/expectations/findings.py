@@ -61,6 +61,8 @@ class Expectation:
     check : callable
         Maps a study's configurations to findings. It yields none if the expectation
         applies to no algorithm of the study.
+    uses_baseline : bool
+        Whether the check assumes that the run without slowdown has the same settings.
     """
 
     name: str
@@ -68,6 +70,7 @@ class Expectation:
     source: str
     unit: str
     check: Callable[[Sequence[ConfigSummary]], Iterable[ExpectationFinding]]
+    uses_baseline: bool = False
 
 
 @dataclass(frozen=True)

@@ -25,6 +25,7 @@ from dsgd_bench.analysis.expectations.findings import (
     straggler_configs,
 )
 from dsgd_bench.analysis.metrics import straggler
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
 
 MAX_WAITING_FRACTION = 0.05
 """Largest fraction of time spent waiting that still counts as not waiting."""
@@ -105,7 +106,13 @@ def check_overlap(summaries: Sequence[ConfigSummary]) -> Iterator[ExpectationFin
                 other.case,
                 other_row.trial.slowdown,
             )
-            if same_condition and sequential_kind == other_row.trial.algorithm:
+            if not same_condition or sequential_kind != other_row.trial.algorithm:
+                continue
+            if _differ_by_tuning(row.trial, other_row.trial):
+                yield not_checked(
+                    summary, "tuning chose different settings"
+                )
+            else:
                 overlapped, sequential = (
                     summary.group.time_per_epoch,
                     other.group.time_per_epoch,
@@ -257,6 +264,16 @@ def check_straggler_waiting(
         if waits_for_all and rank is not None and rank not in row.trial.slow:
             finding = mark_failed(finding, f"rank {rank:.0f} caused the most waits")
         yield finding
+
+
+def _differ_by_tuning(first: TrialInfo, second: TrialInfo) -> bool:
+    """Return whether a search chose different values of a common algorithm setting."""
+    searched = {*first.searched_keys, *second.searched_keys}
+    return any(
+        second.settings.get(name, value) != value
+        for name, value in first.settings.items()
+        if f"algorithm.{name}" in searched
+    )
 
 
 def _restarts_gradients(summary: ConfigSummary) -> bool:

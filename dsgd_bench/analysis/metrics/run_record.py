@@ -14,6 +14,7 @@ from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Bound
 from dsgd_bench.analysis.metrics.blocked_time import BlockedMap
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
+from dsgd_bench.spec.tuning import SearchRecord
 
 SPANS = ("compute", "injected", "waiting", "transfer", "update", "snapshot", "other")
 """Time categories (spans) of a step; they sum to the step's duration."""
@@ -33,6 +34,7 @@ class TrialInfo:
         all runs of a group.
     algorithm, label, slowdown : str
         Algorithm kind, label of the algorithm with its settings, and slowdown label.
+        Settings that a search chose are not part of the label.
     settings : dict
         Algorithm settings specified by the study.
     slow : tuple of int
@@ -49,6 +51,8 @@ class TrialInfo:
         The facts of the algorithm; None if they are unknown.
     random_slowdown : bool
         Whether the slowdown differs from step to step.
+    tuning : SearchRecord or None
+        The search that chose the settings; None if the trial is untuned.
     """
 
     study: str
@@ -68,6 +72,27 @@ class TrialInfo:
     target: str | None
     facts: Algorithm | None = field(default=None, compare=False, repr=False)
     random_slowdown: bool = False
+    tuning: SearchRecord | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def searched_keys(self) -> tuple[str, ...]:
+        """Study keys whose values a search chose; empty if the trial is untuned."""
+        keys = tuple(self.tuning.chosen) if self.tuning else ()
+        # A search turns Nesterov's variant off when it chooses no momentum.
+        return (*keys, "optimizer.nesterov") if "optimizer.momentum" in keys else keys
+
+    @property
+    def fixed_factors(self) -> dict[str, Any]:
+        """The `factors` that no search chose."""
+        searched = self.searched_keys
+        return {key: x for key, x in self.factors.items() if key not in searched}
+
+    @property
+    def fixed_settings(self) -> dict[str, Any]:
+        """The algorithm's `settings` that no search chose."""
+        searched = self.searched_keys
+        settings = self.settings.items()
+        return {name: x for name, x in settings if f"algorithm.{name}" not in searched}
 
     @property
     def keeps_step(self) -> bool | None:

@@ -108,12 +108,13 @@ def scaling_curves(rows: Sequence[RunMetrics]) -> list[ScalingCurve]:
     ]
     varying = [
         name
-        for name in labels.varying_keys([row.trial.factors for row in usable])
+        for name in labels.varying_fixed_keys([row.trial for row in usable])
         if not name.startswith(CURVE_PREFIXES)
     ]
     rows_by_curve: dict[tuple[str, int], list[RunMetrics]] = {}
     for row in usable:
-        parts = (row.trial.label, labels.format_settings(row.trial.factors, varying))
+        factors = row.trial.fixed_factors
+        parts = (row.trial.label, labels.format_settings(factors, varying))
         name = ", ".join(part for part in parts if part)
         rows_by_curve.setdefault((name, row.trial.workers), []).append(row)
     names = list(dict.fromkeys(name for name, _ in rows_by_curve))

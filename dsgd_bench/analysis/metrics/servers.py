@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.stats.medians import median
-from dsgd_bench.config import naming
 
 if TYPE_CHECKING:
     from dsgd_bench.trace.reader import Trace
@@ -166,6 +166,6 @@ def _label_without_servers(trace: "Trace") -> str:
     omitted = (f"servers {trial.algorithm.settings.get('servers')}", "")
     return ", ".join(
         part
-        for part in naming.algorithm_label(trial).split(", ")
+        for part in labels.algorithm_label(trial).split(", ")
         if part not in omitted
     )

@@ -119,7 +119,8 @@ def trial_names(
 
     A name consists of the algorithm and its settings, the rank count, the slowdown, any
     other settings that differ between the trials, and the seed if `seeds` is true. The
-    trial id is appended if the name is still ambiguous.
+    trial id is appended if the name is still ambiguous. Values that a search chose are
+    not part of a name.
 
     If `former` is true, renamed settings use their former names. If `rules` is false,
     an outdated rule version is omitted, as it was while that version was current,
@@ -148,7 +149,7 @@ def trial_names(
 
 def _label(row: RunMetrics, *, former: bool, with_rule: bool) -> str:
     algorithm = former_settings.with_former_switches(
-        row.trial.algorithm, row.trial.settings
+        row.trial.algorithm, row.trial.fixed_settings
     )
     label = naming.label(algorithm) if former and algorithm else row.trial.label
     rule = f"rule {row.trial.factors.get(RULE_KEY)}"
@@ -158,11 +159,10 @@ def _label(row: RunMetrics, *, former: bool, with_rule: bool) -> str:
 
 
 def _format_setting(row: RunMetrics, name: str) -> str:
-    return (
-        labels.format_short(row.trial.factors[name])
-        if name in row.trial.factors
-        else ""
-    )
+    if name in row.trial.searched_keys:
+        return "tuned"
+    factors = row.trial.factors
+    return labels.format_short(factors[name]) if name in factors else ""
 
 
 def _metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
@@ -198,7 +198,7 @@ def _target_metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
 
 def _varying_settings(rows: Sequence[RunMetrics]) -> list[str]:
     """Return the settings that differ between rows, except ranks and the definition."""
-    differing = labels.varying_keys([row.trial.factors for row in rows])
+    differing = labels.varying_fixed_keys([row.trial for row in rows])
     return [
         name for name in differing if name not in ("ranks", legacy_runs.DEFINITION_KEY)
     ]

@@ -192,6 +192,8 @@ COLUMN_DESCRIPTIONS = {
     "`unreadable`.",
     "reason": "Explanation of `status`.",
     "valid": "Whether the trial passed verification.",
+    "tuned": "Whether `dsgd-bench tune` chose the settings, which then have their own "
+    "columns and are not part of `algorithm`.",
     "fabric": "`mpi` if the run was measured, `virtual` if it was simulated.",
     "interruptions": "Number of times that the run was stopped and resumed.",
     "crashed": "Number of runs that crashed.",

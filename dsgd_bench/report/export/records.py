@@ -43,6 +43,8 @@ class FieldHeading(NamedTuple):
 Record = dict[FieldHeading, Any]
 """One table row, usually a configuration or a run; missing numbers are None."""
 
+TUNED = FieldHeading("tuned")
+
 
 def records_to_csv(records: Iterable[Record]) -> str:
     """Return CSV text with one row per record and units in the headers.
@@ -130,7 +132,8 @@ def added_columns(summary: ConfigSummary) -> Record:
         FieldHeading("against_reference_bound", "1"): summary.relative_to_reference,
     }
     limits = {name: value.bound if value else None for name, value in estimates.items()}
-    return target_details(summary.group) | limits
+    tuned = {TUNED: summary.group.tuning is not None}
+    return target_details(summary.group) | limits | tuned
 
 
 def run_records(studies: Sequence[StudyReport]) -> list[Record]:
@@ -148,6 +151,7 @@ def run_records(studies: Sequence[StudyReport]) -> list[Record]:
         }
         | {FieldHeading("valid"): row.trial.id in _valid_trial_ids(study)}
         | _setting_fields(row, differing)
+        | {TUNED: row.trial.tuning is not None}
         for study in studies
         for row in study.rows
     ]
@@ -158,7 +162,7 @@ def _valid_trial_ids(study: StudyReport) -> set[str]:
 
 
 def _varying_settings(rows: Iterable[RunMetrics]) -> list[str]:
-    """Return the settings that differ between rows and have no standard column."""
+    """Return the settings that were searched, or differ and have no standard column."""
     rows = list(rows)
     former = [former_names.respell(row, former=True) for row in rows]
     differing = [  # released columns come first, so that their order does not change
@@ -166,6 +170,8 @@ def _varying_settings(rows: Iterable[RunMetrics]) -> list[str]:
         for each in (former, rows)
         for name in labels.varying_keys([row.trial.factors for row in each], exclude=())
     ]
+    for row in rows:
+        differing += row.trial.tuning.chosen if row.trial.tuning else ()
     return [name for name in dict.fromkeys(differing) if "." in name]
 
 

@@ -6,6 +6,8 @@ from dataclasses import asdict
 from math import isfinite
 from typing import Any
 
+from msgspec import structs
+
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import (
@@ -28,6 +30,7 @@ from dsgd_bench.report.tables import (
     supplementary,
     verification,
 )
+from dsgd_bench.spec.tuning import SearchRecord
 from dsgd_bench.trace.variables import RENAMED_VARIABLES
 
 JSON_SCHEMA_VERSION = 1
@@ -170,6 +173,8 @@ def _config_json(summary: ConfigSummary) -> dict[str, Any]:
         "settings": {
             name: labels.format_value(value) for name, value in settings.items()
         },
+        "tuned": group.tuning is not None,
+        "search": _search_json(group.tuning),
         "runs": len(group.rows),
         "reached": group.reached,
         "statuses": dict(group.statuses),
@@ -189,6 +194,13 @@ def _config_json(summary: ConfigSummary) -> dict[str, Any]:
         "maxima": {metric.name: group.maximum(metric.of) for metric in MAX_METRICS},
         "each": [_run_json(row) for row in group.rows],
     }
+
+
+def _search_json(record: SearchRecord | None) -> dict[str, Any] | None:
+    if record is None:
+        return None
+    curve = [structs.asdict(point) for point in record.curve]
+    return structs.asdict(record) | {"curve": curve, "near_best": record.near_best}
 
 
 def _run_json(row: RunMetrics) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import TIMES, format_estimate, format_speedup
 from dsgd_bench.spec.trial import OptimizerSpec
-from tests.support import synthetic
+from tests.support import synthetic, tuned_runs
 from tests.support.run_metrics import OVERHEAD_SECONDS, metrics_of
 from tests.support.synthetic import COMPUTE_SECONDS
 from tests.support.timed_runs import summarize_runs, timed_runs
@@ -198,3 +198,37 @@ def test_time_per_epoch_is_compared_without_a_target():
     first, second = compare_configs(group_runs(rows))
     assert first.is_reference
     assert second.relative_to_reference.value == pytest.approx(1.0)
+
+
+def test_tuned_algorithm_is_one_algorithm_under_all_conditions():
+    configs = tuned_runs.straggler_study().configs
+    assert [(c.case, c.algorithm) for c in configs] == [
+        ("", "allreduce"),
+        ("", "localsgd"),
+    ] * 2
+    assert configs[3].reference is configs[2].group
+    assert configs[3].baseline is configs[1].group
+    assert configs[3].relative_to_reference.value == pytest.approx(0.25)
+    assert configs[3].relative_to_baseline.value == pytest.approx(2.0)
+
+
+def test_untuned_configuration_next_to_tuned_ones_is_labeled():
+    configs = tuned_runs.study_of(
+        tuned_runs.runs("allreduce", 1.0, lr=0.4),
+        tuned_runs.runs("allreduce", 3.0, lr=0.1, tuned=False),
+        tuned_runs.runs("adpsgd", 2.0, lr=0.1),
+    ).configs
+    labels = [config.algorithm for config in configs]
+    assert labels == ["allreduce", "allreduce, untuned", "adpsgd"]
+    assert configs[2].reference is configs[0].group
+
+
+def test_two_searches_for_one_algorithm_show_their_settings():
+    configs = tuned_runs.study_of(
+        tuned_runs.runs("allreduce", 2.0, lr=0.2),
+        tuned_runs.runs("allreduce", 1.0, lr=0.4),
+        tuned_runs.runs("adpsgd", 2.0, lr=0.2),
+    ).configs
+    labels = [config.algorithm for config in configs]
+    assert labels == ["allreduce, lr 0.2", "allreduce, lr 0.4", "adpsgd"]
+    assert configs[2].reference is configs[1].group

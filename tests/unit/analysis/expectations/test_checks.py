@@ -6,7 +6,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.comparison import keeps_step
 from dsgd_bench.analysis.expectations.checks import EXPECTATIONS, check_expectations
 from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, NOT_CHECKED
-from tests.support import synthetic
+from tests.support import synthetic, tuned_runs
 from tests.support.expectation_studies import (
     ASYNC_SLOWDOWN,
     FACTOR,
@@ -172,3 +172,10 @@ def test_crashed_runs_are_not_checked():
         assert answer.verdict == NOT_CHECKED, answer.expectation.name
         assert all(finding.why for finding in answer.findings)
     assert check_expectations([]) == []
+
+
+def test_baseline_with_other_tuned_settings_is_not_compared():
+    answers = tuned_runs.straggler_study().answers
+    (findings,) = [a.findings for a in answers if a.expectation.name == "all-wait"]
+    assert [finding.verdict for finding in findings] == ["holds", "not checked"]
+    assert "tuning chose" in findings[1].why

@@ -8,7 +8,7 @@ from dsgd_bench.cli import dispatch
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import read_report
 from dsgd_bench.report.export import fom
-from tests.support import synthetic
+from tests.support import synthetic, tuned_runs
 from tests.support.saved_study import SENTINEL, save_study
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
@@ -95,3 +95,9 @@ def test_report_prints_unwrapped_lines_before_the_table(
     assert all(FOM.match(line) for line in lines[:shown])
     assert not any(line.startswith("FOM ") for line in lines[shown:])
     assert SENTINEL.match(lines[-1])
+
+
+def test_names_omit_tuned_settings():
+    names = fom.trial_names(tuned_runs.straggler_study().rows, seeds=False).values()
+    assert "localsgd,ranks=4,slowdown=none,id=" in ",".join(names)
+    assert not any(".lr" in name or "every" in name for name in names)

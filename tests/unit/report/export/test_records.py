@@ -1,11 +1,13 @@
 """Flat records for CSV files and the Python API."""
 
 from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.report.export import records
 from dsgd_bench.report.export.records import (
     FieldHeading,
     estimate_fields,
     records_to_csv,
 )
+from tests.support import tuned_runs
 
 
 def test_csv_has_units_in_the_header_and_empty_missing_values():
@@ -23,3 +25,11 @@ def test_estimate_gives_four_fields_even_if_it_is_missing():
         "time_confidence [1]": 0.95,
     }
     assert estimate_fields("time", "s", None) == dict.fromkeys(fields)
+
+
+def test_tuned_configurations_keep_their_exact_settings():
+    study = tuned_runs.straggler_study()
+    for table in (records.config_records([study]), records.run_records([study])):
+        last = {heading.name: value for heading, value in table[-1].items()}
+        assert (last["algorithm"], last["tuned"]) == ("localsgd", True)
+        assert (last["optimizer.lr"], last["algorithm.every"]) == (0.1, 32)
