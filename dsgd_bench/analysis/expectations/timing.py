@@ -109,9 +109,7 @@ def check_overlap(summaries: Sequence[ConfigSummary]) -> Iterator[ExpectationFin
             if not same_condition or sequential_kind != other_row.trial.algorithm:
                 continue
             if _differ_by_tuning(row.trial, other_row.trial):
-                yield not_checked(
-                    summary, "tuning chose different settings"
-                )
+                yield not_checked(summary, "tuning chose different settings")
             else:
                 overlapped, sequential = (
                     summary.group.time_per_epoch,
