@@ -1,10 +1,10 @@
 """Cleanup of the shared-memory files that killed ranks leave in ``/dev/shm``.
 
 MPI libraries create files in ``/dev/shm`` and unlink them at exit, which a killed rank
-never reaches. Each rank therefore writes a record (`RankRecord`) to the same directory
-at start-up, and later adds the files that it has mapped. The launching process, or the
-next rank on that host, finds the records of dead ranks and removes the listed files
-that no live process uses.
+never reaches. Each rank therefore writes a record (`SegmentOwner`) to the same
+directory at start-up, and later adds the files that it has mapped. The launching
+process, or the next rank on that host, finds the records of dead ranks and removes the
+listed files that no live process uses.
 
 Files are not identified by name alone, because other jobs use the same name patterns.
 The exception is a rank that died in ``MPI_Init`` or while allocating a window, and so
@@ -71,7 +71,7 @@ MAX_RECORD_BYTES = 2**16
 
 
 @dataclass(frozen=True)
-class RankRecord:
+class SegmentOwner:
     """A rank's record of its identity and its shared-memory files.
 
     Attributes
@@ -140,7 +140,7 @@ def _write_record(
     host = identity.local_host()
     pid_namespace = identity.read_namespace(identity.PID_NAMESPACE)
     session = os.environ.get(SESSION_VARIABLE, "")
-    rank_record = RankRecord(
+    owner = SegmentOwner(
         os.getpid(),
         state[1],
         host.kernel,
@@ -151,15 +151,13 @@ def _write_record(
         ended,
     )
     with suppress(OSError):  # best effort: the directory may be missing or full
-        record_path = _record_path(rank_record.process, folder)
+        record_path = _record_path(owner.process, folder)
         # Pad instead of truncating, so that a kill cannot leave an empty record.
         with os.fdopen(
             os.open(record_path, os.O_WRONLY | os.O_CREAT, 0o644), "wb"
         ) as file:
             file.write(
-                json.dumps(asdict(rank_record))
-                .encode()
-                .ljust(record_path.stat().st_size)
+                json.dumps(asdict(owner)).encode().ljust(record_path.stat().st_size)
             )
 
 
@@ -204,15 +202,12 @@ def remove_leftovers(folder: Path = SHM) -> list[str]:
         The removed paths, excluding the records.
     """
     dead = [
-        (record_path, rank_record)
-        for record_path, rank_record in _read_records(folder)
-        if not _is_rank_running(rank_record)
+        (record_path, owner)
+        for record_path, owner in _read_records(folder)
+        if not _is_rank_running(owner)
     ]
     leftovers = set().union(
-        *(
-            _leftover_files(record_path, rank_record, folder)
-            for record_path, rank_record in dead
-        )
+        *(_leftover_files(record_path, owner, folder) for record_path, owner in dead)
     )
     used = set().union(*map(_files_in_use, _running_pids())) if leftovers else set()
     removed = []
@@ -221,8 +216,8 @@ def remove_leftovers(folder: Path = SHM) -> list[str]:
             with suppress(OSError):
                 Path(path).unlink()
                 removed.append(path)
-    for record_path, rank_record in dead:
-        if session := _dead_session(rank_record):
+    for record_path, owner in dead:
+        if session := _dead_session(owner):
             shutil.rmtree(session, ignore_errors=True)
             removed.append(str(session))
         with suppress(OSError):
@@ -252,7 +247,7 @@ def remove_session_directory(launcher: int, temporary: str) -> None:
                 shutil.rmtree(session, ignore_errors=True)
 
 
-def _read_records(folder: Path) -> Iterator[tuple[Path, RankRecord]]:
+def _read_records(folder: Path) -> Iterator[tuple[Path, SegmentOwner]]:
     """Yield this user's records from the current boot and PID namespace."""
     scope = identity.boot_id(), identity.read_namespace(identity.PID_NAMESPACE)
     for record_path in list(
@@ -262,14 +257,12 @@ def _read_records(folder: Path) -> Iterator[tuple[Path, RankRecord]]:
             status = record_path.lstat()
             if status.st_uid != os.getuid() or status.st_size > MAX_RECORD_BYTES:
                 continue
-            rank_record = RankRecord(
-                **json.loads(record_path.read_text(encoding="utf-8"))
-            )
-            files = [(str(p), int(d), int(i)) for p, d, i in rank_record.files or ()]
-            if (rank_record.kernel, rank_record.processes) == scope and files == [
-                tuple(file) for file in rank_record.files or ()
+            owner = SegmentOwner(**json.loads(record_path.read_text(encoding="utf-8")))
+            files = [(str(p), int(d), int(i)) for p, d, i in owner.files or ()]
+            if (owner.kernel, owner.processes) == scope and files == [
+                tuple(file) for file in owner.files or ()
             ]:
-                yield record_path, rank_record
+                yield record_path, owner
 
 
 def sees_all_processes() -> bool:
@@ -283,29 +276,26 @@ def is_running(pid: int) -> bool:
     return state is not None and state[0] not in "ZX"
 
 
-def _is_rank_running(rank_record: RankRecord) -> bool:
-    state = _process_state(rank_record.process)
+def _is_rank_running(owner: SegmentOwner) -> bool:
+    state = _process_state(owner.process)
     if state is None or state[0] in "ZX":
         return False
     # Start times from different time namespaces are not comparable.
-    return (
-        identity.local_host().time != rank_record.time
-        or state[1] == rank_record.started
-    )
+    return identity.local_host().time != owner.time or state[1] == owner.started
 
 
 def _leftover_files(
-    record_path: Path, rank_record: RankRecord, folder: Path
+    record_path: Path, owner: SegmentOwner, folder: Path
 ) -> set[tuple[str, int, int]]:
     """Return the files of a dead rank that still exist."""
     leftovers = {
         (path, device, inode)
-        for path, device, inode in rank_record.files or ()
+        for path, device, inode in owner.files or ()
         if Path(path).parent == folder and _file_id(path) == (device, inode)
     }
-    if not rank_record.ended and sees_all_processes():
+    if not owner.ended and sees_all_processes():
         leftovers |= _files_modified_after(record_path, WINDOW_FILES, math.inf)
-        if rank_record.files is None:
+        if owner.files is None:
             leftovers |= _files_modified_after(record_path, INIT_FILES, INIT_SECONDS)
     return leftovers
 
@@ -326,19 +316,15 @@ def _files_modified_after(
     return matches
 
 
-def _dead_session(rank_record: RankRecord) -> Path | None:
+def _dead_session(owner: SegmentOwner) -> Path | None:
     """Return a dead launcher's session directory, whose name ends in its PID.
 
     A launcher that is still running, or exits normally, removes the directory itself.
     """
-    path = Path(rank_record.session)
+    path = Path(owner.session)
     pid = path.name.rpartition(".")[2]
     known = path.name.startswith(SESSION_PREFIXES) and pid.isdigit()
-    if (
-        not rank_record.session
-        or not known
-        or path.parent != Path(tempfile.gettempdir())
-    ):
+    if not owner.session or not known or path.parent != Path(tempfile.gettempdir()):
         return None
     with suppress(OSError):
         if path.lstat().st_uid == os.getuid() and _process_state(int(pid)) is None:

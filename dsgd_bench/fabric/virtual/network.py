@@ -167,7 +167,10 @@ class Interconnect:
         fractions = available_fractions(spec, seed, slowest)
         self._out = [*map(Port, slowest, fractions)]
         self._in = [*map(Port, slowest, fractions)]
-        self._near, self._far = LinkCosts(spec.intra_node), LinkCosts(spec.inter_node)
+        self._near, self._far = (
+            LinkClassCosts(spec.intra_node),
+            LinkClassCosts(spec.inter_node),
+        )
         idle, busy = spec.update.rate, spec.update.busy_rate or spec.update.rate
         size_on_wire = model_bytes * self.scale
         self._update = size_on_wire * per_byte(idle), size_on_wire * per_byte(busy)
@@ -380,7 +383,7 @@ class Interconnect:
         return {(a, b): cost for (a, b), cost in pairs.items() if nodes[a] != nodes[b]}
 
 
-class LinkCosts:
+class LinkClassCosts:
     """Precomputed costs of one link class, either intra-node or inter-node."""
 
     def __init__(self, link: LinkSpec) -> None:
