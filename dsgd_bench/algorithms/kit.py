@@ -23,7 +23,12 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CodecName, codec_settings, compressed_fraction
+from dsgd_bench.exchanges.codecs import (
+    SPARSE_CODECS,
+    CodecName,
+    codec_settings,
+    compressed_fraction,
+)
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
@@ -57,6 +62,7 @@ from dsgd_bench.spec.ranges import (
 from dsgd_bench.spec.search_space import Linear, Log, Momentum, SearchSpace
 
 __all__ = [
+    "SPARSE_CODECS",
     "Array",
     "Bound",
     "BoundInputs",

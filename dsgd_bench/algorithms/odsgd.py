@@ -97,23 +97,22 @@ def odsgd(  # noqa: PLR0913 (every setting is an argument)
     memory : float
         Decay rate m of the running mean square.
     """
-    y = worker.state.keep("local", x.copy())
-    latest_two = worker.state.keep("global", np.stack([x, x]))
+    fabric, state = worker.fabric, worker.state
+    y = state.keep("local", x.copy())
+    latest_two = state.keep("global", np.stack([x, x]))
     g, pushed = np.zeros_like(x), np.zeros_like(x)
-    compensate = DelayCompensation(x, local, strength, memory, worker.state)
+    compensate = DelayCompensation(x, local, strength, memory, state)
     push_pending = False
 
     def respond(shard: Array, mean: Array, _last: int) -> Array:
         worker.update(shard, mean)
         return shard
 
-    with SynchronousParameterServer(
-        worker.fabric, x, respond, servers, worker.state
-    ) as server:
+    with SynchronousParameterServer(fabric, x, respond, servers, state) as server:
         if worker.serves:
             yield from server.serve()
             return
-        for k in count(worker.state.step):
+        for k in count(state.step):
             latest, previous = latest_two[k % 2], latest_two[1 - k % 2]
             if k <= warmup:
                 np.copyto(latest, y)

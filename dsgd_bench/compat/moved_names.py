@@ -997,6 +997,7 @@ NAMES: dict[str, dict[str, str]] = {
     "cli.check_display": {
         "BROKEN": "FAILED_LABEL",
         "HELD": "PASSED_LABEL",
+        "WIDTH": "testing.contracts.MAX_NAME_LENGTH",
     },
     "cli.check_rank": {
         "add": "add_parser",
@@ -1555,7 +1556,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "fabric.virtual.network": {
         "CONTROL": "MAX_CONTROL_BYTES",
-        "Costs": "LinkCosts",
+        "Costs": "LinkClassCosts",
         "FETCHING": "FETCHING_OPERATIONS",
         "Network": "AdversarialNetwork",
     },
@@ -1599,6 +1600,7 @@ NAMES: dict[str, dict[str, str]] = {
     "graphs.base": {
         "ITERATED": "MIN_ARNOLDI_RANKS",
         "Others": "AllOtherRanks",
+        "Vector": "graphs.spectrum.Vector",
     },
     "graphs.drawn": {
         "DRAWS": "MAX_SAMPLES",
@@ -1761,7 +1763,7 @@ NAMES: dict[str, dict[str, str]] = {
         "LASTING": "INIT_FILES",
         "LAUNCH": "LAUNCH_VARIABLE",
         "NOTE": "RECORD_PREFIX",
-        "Note": "RankRecord",
+        "Note": "SegmentOwner",
         "READABLE": "MAX_RECORD_BYTES",
         "SESSION": "SESSION_VARIABLE",
         "SESSIONS": "SESSION_PREFIXES",
@@ -1837,6 +1839,7 @@ NAMES: dict[str, dict[str, str]] = {
     "probe": {
         "MEMORY_SHARE": "probe.runner.MEMORY_FRACTION",
         "Probe": "probe.runner.Probe",
+        "ProbeOptions": "probe.sampling.ProbeOptions",
         "Stage": "probe.runner.StageDisplay",
         "VECTORS_HELD": "probe.runner.PEAK_VECTORS",
         "groups": "probe.runner.choose_group_sizes",
@@ -2121,7 +2124,7 @@ NAMES: dict[str, dict[str, str]] = {
         "ask": "analyze_run",
     },
     "report": {
-        "FOREIGN": "UNRELATED_FILE",
+        "FOREIGN": "report.report.UNRELATED_FILE",
         "Standing": "StudyStatus",
     },
     "report.across": {
@@ -2705,6 +2708,7 @@ NAMES: dict[str, dict[str, str]] = {
         "clear": "study.trial_launch.clear_previous_run",
         "jobs_of": "build_jobs",
         "log_tail": "study.trial_launch.log_tail",
+        "note": "compat.former_functions.note",
         "pass_over": "record_not_run",
         "prepare": "study.results_folder.check_writable",
     },

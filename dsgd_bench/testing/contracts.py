@@ -102,3 +102,6 @@ CONTRACTS = {
     )
 }
 """Contracts by name, in the order in which they are checked."""
+
+MAX_NAME_LENGTH = max(map(len, CONTRACTS))
+"""Length of the longest contract name."""

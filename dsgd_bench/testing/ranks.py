@@ -39,7 +39,7 @@ class RankBackend(Protocol):
 
 
 class VirtualRanks:
-    """Simulated `RankBackend`, for any rank count and with one schedule per seed."""
+    """`RankBackend` in the simulator, for any rank count, with a schedule per seed."""
 
     kind = "virtual"
 

@@ -142,14 +142,13 @@ class TrialRun(Struct, frozen=True):
             return self._run(fabric, device)
 
     def _run(self, fabric: Fabric, device: Device) -> bool:
-        algorithm = ALGORITHMS[self.trial.algorithm.kind]
+        trial = self.trial
+        algorithm = ALGORITHMS[trial.algorithm.kind]
         problem = self._problem(device)
         self._check_plugins(problem, fabric)
         transport = self.transport if device.kind == "cpu" else self.gpu.transport
         nbytes = problem.dimension * problem.dtype.itemsize
-        baseline = mpi_baseline.time_baseline(
-            fabric, self.trial, nbytes, self.provenance
-        )
+        baseline = mpi_baseline.time_baseline(fabric, trial, nbytes, self.provenance)
         fabric = devices.with_transport(fabric, device, transport, nbytes)
         provenance = self.provenance | devices.describe(fabric, device)
         verdict = preflight_reuse.reuse_preflight(

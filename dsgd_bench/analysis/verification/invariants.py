@@ -197,10 +197,15 @@ def _check_budget(context: _CheckContext) -> Iterator[CheckResult]:
         yield check_at_least(
             "budget used up", gradients, min(limits), "gradients", reason
         )
-    if not budget.seconds:
-        return
+    if budget.seconds:
+        yield from _check_time_limit(context, ends_run=not limits and not ends_early)
+
+
+def _check_time_limit(context: _CheckContext, ends_run: bool) -> Iterator[CheckResult]:
+    """Check the budget's time limit; `ends_run` if nothing else can end the run."""
+    budget = context.trial.budget
     last_start, elapsed = _clock_readings(context)
-    if not limits and not ends_early:
+    if ends_run:
         deciding = elapsed[:1] if context.algorithm.end_together else elapsed
         reason = "only the budget ends a run"
         min_seconds = budget.seconds - CLOCK_TOLERANCE

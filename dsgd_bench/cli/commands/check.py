@@ -111,11 +111,11 @@ class CheckDisplay:
     """
 
     def __init__(self, command: str) -> None:
-        from dsgd_bench.testing.contracts import CONTRACTS
+        from dsgd_bench.testing.contracts import MAX_NAME_LENGTH
 
         self.failures: list[ContractResult] = []
         self._command = command
-        self._name_width = max(map(len, CONTRACTS))
+        self._name_width = MAX_NAME_LENGTH
         self._console = create_console()
         self._passed_on_mpi = 0
         self._not_applicable: list[str] = []

@@ -156,7 +156,8 @@ except TraceError as error:
 from pathlib import Path
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine_profile import MachineProfile
-measured = MachineProfile(**{name: None for name in MachineProfile.__struct_fields__})
+fields = dict.fromkeys(MachineProfile.__struct_fields__)
+measured = MachineProfile(**fields | {"codecs": {}})
 try:
     measured.write(Path("disk/profile.json"))
 except ConfigError as error:

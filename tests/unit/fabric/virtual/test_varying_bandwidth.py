@@ -29,7 +29,7 @@ def test_nic_follows_recorded_bandwidth(model: Any) -> None:
 
 
 HALF_BANDWIDTH: dict[str, Any] = {
-    "far": LinkSpec(bandwidth=4e7),
+    "inter_node": LinkSpec(bandwidth=4e7),
     "rates": tuple(f"0,{node},4e7" for node in range(4)),
     "background": BackgroundSpec(share=0.5, probability=1.0),
 }
