@@ -46,6 +46,8 @@ class SearchOutcome:
         The reason for a failure.
     gap : float or None
         How close the best candidate came to the target, if it missed it.
+    seconds : float or None
+        The best candidate's mean time to target on the search's seeds.
     """
 
     task: SearchTask
@@ -53,6 +55,7 @@ class SearchOutcome:
     record: SearchRecord | None = None
     error: str = ""
     gap: float | None = None
+    seconds: float | None = None
 
     @property
     def warning(self) -> str:
@@ -153,7 +156,8 @@ class Tuner:
             curve=tuple(sorted(_curve(search.tried, best), key=lambda p: p.lr)),
         )
         gap = best.miss.gap if best.miss else None
-        return SearchOutcome(task, trial, record, gap=gap)
+        seconds = None if best.miss else statistics.mean(best.times)
+        return SearchOutcome(task, trial, record, gap=gap, seconds=seconds)
 
     def lowest_losses(self, trial: Trial, settings: Settings) -> list[float | None]:
         """Return the lowest loss of a trial without a target on the search's seeds."""
