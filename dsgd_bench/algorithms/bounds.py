@@ -76,10 +76,8 @@ def after_round(case: BoundInputs) -> Bound:
     answered last then computes and sends its next gradient. (A server that answers all
     workers concurrently, sharing its bandwidth equally, needs 2 n/k M/B.)
     """
-    server_seconds, worker_seconds = (
-        server_link_seconds(case),
-        worker_link_seconds(case),
-    )
+    server_seconds = server_link_seconds(case)
+    worker_seconds = worker_link_seconds(case)
     seconds = max(
         server_seconds + (case.compute + worker_seconds).min(),
         (case.compute + 2 * worker_seconds).max(),
@@ -89,10 +87,8 @@ def after_round(case: BoundInputs) -> Bound:
 
 def overlapped_round(case: BoundInputs) -> Bound:
     """Return the bound for a synchronous server round overlapped with a gradient."""
-    server_seconds, worker_seconds = (
-        server_link_seconds(case),
-        worker_link_seconds(case),
-    )
+    server_seconds = server_link_seconds(case)
+    worker_seconds = worker_link_seconds(case)
     seconds = max(
         case.compute.max(),
         server_seconds + worker_seconds.min(),

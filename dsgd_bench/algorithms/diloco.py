@@ -126,10 +126,8 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     z = worker.state.keep("outer model", x.copy())
     u = worker.state.keep("outer velocity", np.zeros_like(x))
     worker.state.keep("outer gradient", d)
-    rule, scratch = (
-        SgdRule(outer_lr, outer_momentum, 0.0, nesterov),
-        ScratchPair.like(x),
-    )
+    rule = SgdRule(outer_lr, outer_momentum, 0.0, nesterov)
+    scratch = ScratchPair.like(x)
     due, delay = fragment_schedule(x.size, fragments, every), min(tau, every - 1)
     with DeferredAllReduce(worker.fabric, d, late=delay > 0) as all_reduce:
         for k in count(worker.state.step + 1):

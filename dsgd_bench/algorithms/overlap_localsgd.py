@@ -89,20 +89,17 @@ def overlap_localsgd(
     z = worker.state.keep("anchor", x.copy())
     v = worker.state.keep("anchor velocity", np.zeros_like(x))
     worker.state.keep("anchor gradient", d)
-    rule, scratch, whole = (
-        SgdRule(1.0, beta, 0.0, False),
-        ScratchPair.like(x),
-        slice(0, x.size),
-    )
+    rule = SgdRule(1.0, beta, 0.0, False)
+    scratch = ScratchPair.like(x)
+    whole = slice(0, x.size)
     with DeferredAllReduce(worker.fabric, d, late=True) as all_reduce:
         for k in count(worker.state.step + 1):
             yield x
             worker.gradient(x, out=g)
             worker.update(x, g)
             if k % every == 0:
-                all_reduce.finish(
-                    whole
-                )  # nothing is pending the first time, and d is 0
+                # Nothing is pending the first time, and d is 0.
+                all_reduce.finish(whole)
                 with worker.updating:
                     update(z, d, v, rule, scratch)
                     x *= 1.0 - alpha

@@ -41,8 +41,8 @@ FLOAT32_BYTES = 4
 def lower_bound(case: BoundInputs) -> Bound | None:
     """Return the bound for a gradient and two all-reduces of r sqrt(dim) elements.
 
-    With `by_layer` there is none: sizes depend on layer shapes, which a `BoundInputs`
-    lacks.
+    With `by_layer` there is no bound, because message sizes depend on the layer shapes,
+    which `BoundInputs` does not include.
     """
     if case.setup.settings["by_layer"]:
         return None

@@ -92,10 +92,8 @@ def swift(
     """
     g = np.zeros_like(x)
     topology = worker.graph(graph)
-    neighbors, weights = (
-        topology.neighbors[worker.rank],
-        topology.weights_of(worker.rank),
-    )
+    neighbors = topology.neighbors[worker.rank]
+    weights = topology.weights_of(worker.rank)
     with LatestMailbox(
         worker.fabric, x, neighbors, neighbors, state=worker.state
     ) as mailbox:

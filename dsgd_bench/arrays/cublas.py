@@ -35,7 +35,7 @@ class Cublas:
 
     Parameters
     ----------
-    stream : callable
+    current_stream : callable
         Returns the address of the calling thread's stream.
     allocate : callable
         Allocates a GPU array of the given number of bytes.

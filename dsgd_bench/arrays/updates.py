@@ -82,10 +82,8 @@ def update(x: Array, g: Array, u: Array, rule: SgdRule, scratch: ScratchPair) ->
         return
     lr, momentum, decay, nesterov, scale = rule
     for part in blocks(x):
-        step, gradient = (
-            scratch.step[part],
-            _decayed_gradient(x, g, part, decay, scale, scratch),
-        )
+        step = scratch.step[part]
+        gradient = _decayed_gradient(x, g, part, decay, scale, scratch)
         velocity = u[part]  # u <- mu u + gradient
         velocity *= momentum
         velocity += gradient
@@ -133,10 +131,8 @@ def adam(
         return
     rate, root, beta1, beta2, epsilon, decay, keep, scale = rule
     for part in blocks(x):
-        step, gradient = (
-            scratch.step[part],
-            _decayed_gradient(x, g, part, decay, scale, scratch),
-        )
+        step = scratch.step[part]
+        gradient = _decayed_gradient(x, g, part, decay, scale, scratch)
         mean, square = m[part], v[part]
         np.multiply(gradient, 1 - beta1, out=step)
         mean *= beta1

@@ -80,7 +80,7 @@ def _averaging_cases(x: Array, y: Array, z: Array) -> Iterator[KernelCase]:
     def average() -> None:
         y[...] = (x + y) / 2
 
-    def both() -> None:
+    def average_both() -> None:
         y[...] = x[...] = (x + y) / 2
 
     def debias() -> None:
@@ -88,7 +88,9 @@ def _averaging_cases(x: Array, y: Array, z: Array) -> Iterator[KernelCase]:
 
     yield KernelCase("axpy", lambda: arrays.axpy(LR, x, y, scratch), axpy, 3 * size)
     yield KernelCase("average", lambda: arrays.average(x, y), average, 3 * size)
-    yield KernelCase("average both", lambda: updates.average_both(x, y), both, 4 * size)
+    yield KernelCase(
+        "average both", lambda: updates.average_both(x, y), average_both, 4 * size
+    )
     yield KernelCase("de-bias", lambda: updates.debias(x, w, z), debias, 2 * size)
     yield KernelCase(
         "accumulate", lambda: updates.accumulate(LR, x, y, scratch), axpy, 3 * size
@@ -114,7 +116,7 @@ def _optimizer_cases(
     def compensate() -> None:
         g[...] += 0.04 * g * g * (x - before)
 
-    def adaptively() -> None:
+    def compensate_adaptive() -> None:
         u[...] = 0.95 * u + 0.05 * g * g
         g[...] += 0.04 / np.sqrt(u + updates.EPSILON) * g * g * (x - before)
 
@@ -136,7 +138,7 @@ def _optimizer_cases(
     yield KernelCase(
         "compensate adaptively",
         lambda: updates.compensate_adaptively(g, x, before, u, (0.04, 0.95), pair),
-        adaptively,
+        compensate_adaptive,
         6 * size,
     )
 

@@ -156,9 +156,8 @@ def format_results(
             lower_bound = float(
                 link_model.busy(pattern.models(len(hosts)) * nbytes).max()
             )
-            ratio = (
-                median(seconds) / lower_bound if lower_bound else None
-            )  # None on a single host
+            # The ratio is None on a single host.
+            ratio = median(seconds) / lower_bound if lower_bound else None
             rows.append(
                 {
                     "Pattern": name,

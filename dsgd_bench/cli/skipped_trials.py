@@ -88,10 +88,8 @@ def diff_machines(previous: Machine, current: Machine) -> list[str]:
 
     Values of environment variables that may be secrets are redacted.
     """
-    before, after = (
-        provenance.flatten_settings(previous),
-        provenance.flatten_settings(current),
-    )
+    before = provenance.flatten_settings(previous)
+    after = provenance.flatten_settings(current)
     return [
         f"{printable(key)} {provenance.format_setting(key, before)}, now "
         f"{provenance.format_setting(key, after)}"

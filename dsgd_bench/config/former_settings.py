@@ -19,7 +19,8 @@ def convert_table(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
     Raises
     ------
     ConfigError
-        If the table gives a setting under both names, or a switch is not a boolean.
+        If the table gives a setting under both names, or a former boolean setting has
+        a value of another type.
     """
     algorithm = ALGORITHMS[kind]
     for name in equivalent_switches(kind, {}).keys() & table.keys():
@@ -68,9 +69,10 @@ def switch_keys() -> Keys:
 def with_former_switches(
     kind: str, settings: Mapping[str, Any]
 ) -> AlgorithmSpec | None:
-    """Return an algorithm under its former settings, or None if its label is the same.
+    """Return the algorithm spec with its former boolean settings.
 
-    Labels omit settings that have their default value.
+    The result is None if they all have their defaults. Labels omit default values, so
+    the label is then the same under either name.
     """
     defaults = equivalent_switches(kind, {})
     changed = {

@@ -1,6 +1,6 @@
 """Discovery and verification of the input files that trials read at run time.
 
-Tables (speeds, rates, cables), machine profiles and plug-in code are not handled here:
+Input tables, machine profiles and plug-in code are not handled here:
 their content is embedded in the trial when the study is read.
 """
 

@@ -44,9 +44,8 @@ def without_replaced_problem(tables: Table, overrides: Table) -> Table:
     unused = (unused & problem.keys()) - changed.keys()
     if not unused:
         return tables
-    unused &= study_keys.section_keys(
-        "problem", PROBLEMS
-    ).keys()  # misspelled keys are errors
+    # Misspelled keys stay in the table, so that they are reported as errors.
+    unused &= study_keys.section_keys("problem", PROBLEMS).keys()
     kept = {key: value for key, value in problem.items() if key not in unused}
     return tables | {"problem": kept}
 

@@ -52,10 +52,11 @@ def _defaults(*, simulated: bool) -> dict[str, Any]:
         budget=BudgetSpec(),
         network=NetworkSpec() if simulated else None,
     )
+    # Without a [network] table, a simulated study would be measured.
     always_written = (
         "ranks",
         "network.name",
-    )  # without a [network] it would be measured
+    )
     return {k: v for k, v in default_trial.flat().items() if k not in always_written}
 
 

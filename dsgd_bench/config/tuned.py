@@ -53,10 +53,10 @@ class Scope:
         return all(values.get(key) == value for key, value in self.when.items())
 
     def record_of(self, trial: Trial) -> SearchRecord | None:
-        """Return the record, unless the trial is not what the search has tuned.
+        """Return the search record, or None if it does not apply to the trial.
 
-        That is so if a setting or the condition was edited afterwards, or if the trial
-        uses one of the search's seeds.
+        It does not apply if a setting or the condition was edited after the search, or
+        if the trial uses one of the search's seeds.
         """
         record = self.record
         if record is None or 0 <= trial.seed - record.first_seed < record.seeds:

@@ -320,11 +320,9 @@ class TimedCodec:
         name: CodecName,
         report_work: Callable[[str, int, int], None],
     ) -> None:
-        self._codec, self._name, self._report_work = (
-            codec,
-            CODEC_NAMES.get(name, name),
-            report_work,
-        )
+        self._codec = codec
+        self._name = CODEC_NAMES.get(name, name)
+        self._report_work = report_work
         self.nbytes = codec.nbytes
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:

@@ -68,8 +68,8 @@ class CommunicationThread:
         work : callable
             The task that the helper thread runs during the block.
         record_wait : callable
-            ``book(started)`` records the training thread's wait on exit. `started` is
-            the start of that wait, in seconds on the fabric's clock.
+            Called on exit to record the training thread's wait. Its argument is the
+            start of that wait, in seconds on the fabric's clock.
         """
         return _OverlapContext(self, work, record_wait)
 

@@ -45,7 +45,7 @@ class PushSumMass:
         return float(self.packet[-1])
 
     def debias(self, z: Array, weights: bool) -> None:
-        """Compute ``z <- x / w``; without `weights` z is x itself."""
+        """Compute ``z <- x / w``; if `weights` is false, copy x to z."""
         debias_packet(self.packet, z, weights)
 
 
@@ -68,7 +68,7 @@ class PushSumPhase:
     sends : tuple of (float, tuple of int)
         A fraction and the ranks that each receive it; one entry per distinct fraction.
     sources : tuple of int
-        Ranks that it receives from, ascending.
+        Source ranks, in ascending order.
     """
 
     kept: float
@@ -77,7 +77,7 @@ class PushSumPhase:
 
     @property
     def targets(self) -> tuple[int, ...]:
-        """Ranks that it sends to."""
+        """The destination ranks."""
         return tuple(target for _, targets in self.sends for target in targets)
 
 

@@ -43,11 +43,11 @@ Integers = NDArray[np.signedinteger[Any]]
 
 
 class QuantizedBlock(NamedTuple):
-    """A block of a model, with its remainders as last published and as they are now."""
+    """A block of a model, with its last published and its current remainders."""
 
     model: Array
     published: Integers
-    now: Integers
+    current: Integers
 
 
 class QuantizedReplicas(Replicas):
@@ -76,8 +76,8 @@ class QuantizedReplicas(Replicas):
         word: RemainderType,
         theta: float,
     ) -> None:
-        self._word = np.dtype(f"i{x.itemsize}" if word == "whole" else word)
-        bits = 8 * self._word.itemsize
+        self._int_type = np.dtype(f"i{x.itemsize}" if word == "whole" else word)
+        bits = 8 * self._int_type.itemsize
         self._width, self._grid = 2.0 * theta, theta * 2.0 ** (1 - bits)
         # one averaging moves a model by at most a quarter of the integer range
         self._pending_limit = -(2 ** (bits - 2))
@@ -88,7 +88,7 @@ class QuantizedReplicas(Replicas):
 
     def _create_window(self, x: Array) -> VectorWindow:
         """Open the remainder window, and two windows that other ranks rarely access."""
-        values, word = np.empty(0, x.dtype), np.empty(0, self._word)
+        values, word = np.empty(0, x.dtype), np.empty(0, self._int_type)
         current, self._full_models, self._published = (
             self._fabric.vectors(x.size, like) for like in (word, values, word)
         )
@@ -108,13 +108,13 @@ class QuantizedReplicas(Replicas):
             for part in slices
         ]
         self._scaled = np.empty(longest, x.dtype)
-        self._integers = np.empty(longest, np.promote_types(self._word, np.int32))
-        self._half = np.empty(longest, self._word)
+        self._integers = np.empty(longest, np.promote_types(self._int_type, np.int32))
+        self._half = np.empty(longest, self._int_type)
         # full size: each block is the source of a put, and is in use until the flush
-        remote_blocks = np.empty(x.size, self._word)
+        remote_blocks = np.empty(x.size, self._int_type)
         self._remote_blocks = [(part, remote_blocks[part]) for part in slices]
         self._remote_model = np.empty(longest, x.dtype)
-        self._remote_published = np.empty(longest, self._word)
+        self._remote_published = np.empty(longest, self._int_type)
         self._publish()
         return current
 
@@ -158,9 +158,10 @@ class QuantizedReplicas(Replicas):
             self._words.memory[PENDING_BOUND] = 0
 
     def _apply_pending(self, part: QuantizedBlock) -> None:
-        steps = np.subtract(part.published, part.now, out=part.published)  # modulo 2^b
+        # The difference wraps around modulo 2^b.
+        steps = np.subtract(part.published, part.current, out=part.published)
         self._add_grid_steps(steps, -self._grid, part.model)
-        part.published[:] = part.now
+        part.published[:] = part.current
 
     def _average_locked(self, neighbor: int, timers: CategoryTimers) -> int:
         """Average two locked replicas; return the neighbor's history word."""
@@ -179,13 +180,15 @@ class QuantizedReplicas(Replicas):
         timers.update += arithmetic
         timers.transfer += now() - started - arithmetic
         if full:
-            extra_bytes = self._values.nbytes + self._values.size * self._word.itemsize
+            extra_bytes = (
+                self._values.nbytes + self._values.size * self._int_type.itemsize
+            )
             self._ledger.traffic.sent(extra_bytes)
             self._ledger.traffic.received(extra_bytes)
         return history
 
     def _record_exchange(self, neighbor: int, history: int) -> None:
-        nbytes = self._values.size * self._word.itemsize
+        nbytes = self._values.size * self._int_type.itemsize
         self._ledger.exchanged(nbytes, neighbor)
         self._record_age(history)
 
@@ -205,7 +208,7 @@ class QuantizedReplicas(Replicas):
             depth = (
                 self._pipeline_depth(neighbor)
                 * self._values.itemsize
-                // self._word.itemsize
+                // self._int_type.itemsize
             )
             remote_blocks = fetch_blocks(models, neighbor, self._remote_blocks, depth)
         else:
@@ -224,11 +227,11 @@ class QuantizedReplicas(Replicas):
     def _average_part(self, part: QuantizedBlock, remote: Integers) -> int:
         """Move both blocks to their midpoint; return minus the largest grid shift."""
         half = self._half[: remote.size]
-        np.subtract(remote, part.now, out=half)  # modulo 2^b
+        np.subtract(remote, part.current, out=half)  # modulo 2^b
         half >>= 1
         remote -= half
-        part.now[:] += half
-        part.published[:] = part.now
+        part.current[:] += half
+        part.published[:] = part.current
         self._add_grid_steps(half, self._grid, part.model)
         return min(int(half.min(initial=0)), -int(half.max(initial=0)))
 

@@ -79,8 +79,8 @@ class SharedMemorySum(CollectiveResource):
         readers : sequence of int
             The other ranks that read this rank's vector in this step.
         on_block : callable
-            ``use(part, total)`` is called for each block, last block first, while it is
-            still in cache. `part` is the block's slice, and `total` the whole output.
+            Called for each block, last block first, while the block is still in cache.
+            Its arguments are the block's slice and the whole output vector.
         """
         fabric, ledger, sum_count = self._fabric, self._ledger, self._sum_count
         started = fabric.now()

@@ -142,7 +142,7 @@ class SumReplicas(CollectiveResource):
         timers.transfer += self._fabric.now() - started
 
     def close(self) -> None:
-        """Send the last sum, wait for all ranks, copy the model to `x`, and free."""
+        """Send the last sum, wait for all ranks, copy the model to `x`, and close."""
         self._overlapped.join()
         if self.unsent:
             self._send(self._swap_buffers(), self._ledger.training)

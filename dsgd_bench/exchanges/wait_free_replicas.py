@@ -88,8 +88,9 @@ class WaitFreeReplicas(Replicas):
         self._last = g
 
     def take_over(self) -> None:
-        """x_i <- x_i - lr G, G <- 0, and publish a copy of x_i for the next `pull`.
+        """Apply the accumulated gradients, and publish the model for the next `pull`.
 
+        This computes ``x_i <- x_i - lr G`` and ``G <- 0`` for the accumulator G.
         G is taken only after the replica's lock is acquired, which may take long. A
         copy without the gradients handed over meanwhile would undo training progress.
         """

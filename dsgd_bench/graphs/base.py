@@ -314,9 +314,8 @@ class Graph:
 
     def _reach_from(self, start: int) -> int:
         all_ranks = (1 << self.size) - 1
-        reached_by = [
-            1 << rank for rank in range(self.size)
-        ]  # bitsets of ranks heard from
+        # For each rank, a bitset of the ranks whose information has reached it.
+        reached_by = [1 << rank for rank in range(self.size)]
         steps = idle = 0
         while any(bitset != all_ranks for bitset in reached_by):
             sources = self._sources[(start + steps) % self.period]

@@ -35,9 +35,8 @@ def adapt_plugin(name: str, build: Any) -> Callable[..., Graph]:
 
     def graph(size: int, *arguments: str) -> Graph:
         try:
-            with seeded(
-                0
-            ):  # also covers `_graph_from_targets`, where a generator's body runs
+            # The seed also covers `_graph_from_targets`, where a generator's body runs.
+            with seeded(0):
                 result = build(size, *arguments)
                 return (
                     result

@@ -123,10 +123,8 @@ def epidemic(size: int, peers: str = "1", steps: str = "16", seed: str = "0") ->
     ConfigError
         If `peers` is 0, or `steps` phases do not connect all ranks.
     """
-    length, p = (
-        parse_integer(steps, "steps"),
-        min(parse_integer(peers, "peers"), max(1, size - 1)),
-    )
+    length = parse_integer(steps, "steps")
+    p = min(parse_integer(peers, "peers"), max(1, size - 1))
     if not p:
         raise ConfigError("has no peers: use at least 1")
     check_edge_count(length * size * p, size)

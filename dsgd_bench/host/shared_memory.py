@@ -250,9 +250,8 @@ def remove_session_directory(launcher: int, temporary: str) -> None:
 def _read_records(folder: Path) -> Iterator[tuple[Path, SegmentOwner]]:
     """Yield this user's records from the current boot and PID namespace."""
     scope = identity.boot_id(), identity.read_namespace(identity.PID_NAMESPACE)
-    for record_path in list(
-        folder.glob(RECORD_PREFIX + "*")
-    ):  # the caller may stop iterating early
+    # List the files first, because the caller may stop iterating early.
+    for record_path in list(folder.glob(RECORD_PREFIX + "*")):
         with suppress(OSError, ValueError, TypeError):
             status = record_path.lstat()
             if status.st_uid != os.getuid() or status.st_size > MAX_RECORD_BYTES:

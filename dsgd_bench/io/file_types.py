@@ -40,7 +40,7 @@ SIGNATURES = {
     b"\xff\xd8\xff": ("a JPEG image", "use a text file"),
     **{bytes([0x80, n]): ("a binary Python pickle", _EXPORT) for n in range(2, 6)},
 }
-"""Signature -> the file type, and the fix for a user who should have given text."""
+"""File signature -> the file type, and advice for when a text file was expected."""
 
 ZIP_MEMBERS = {
     b".npy": "a binary NumPy archive (.npz)",

@@ -1,6 +1,6 @@
 """Sanitized, fault-tolerant printing to standard output and standard error.
 
-All output goes through this module or through the tables of `display`. It may contain
+All output goes through this module or through `console.PlainConsole`. It may contain
 untrusted text, so every line is sanitized with `escape.printable`; multi-line text must
 be passed line by line.
 
@@ -29,9 +29,8 @@ def prepare_streams() -> None:
         try:
             os.fstat(descriptor)
         except OSError:
-            os.open(
-                os.devnull, os.O_RDWR
-            )  # gets the lowest free descriptor: `descriptor`
+            # This takes the lowest free descriptor, which is the closed one.
+            os.open(os.devnull, os.O_RDWR)
     # A stream is None if it was closed when Python started.
     sys.stdout = sys.stdout or os.fdopen(1, "w", encoding="utf-8", closefd=False)
     sys.stderr = sys.stderr or os.fdopen(2, "w", encoding="utf-8", closefd=False)

@@ -61,10 +61,8 @@ def build_patterns(nodes: int) -> dict[str, Pattern]:
         patterns["exchanges at once"] = pairs + _reverse(pairs)
     for degree in sorted({2, 4, nodes - 1} & {*range(2, nodes)}):
         inward = [(k + 1, 0) for k in range(degree)]
-        patterns[f"fan-in of {degree}"], patterns[f"fan-out of {degree}"] = (
-            inward,
-            _reverse(inward),
-        )
+        patterns[f"fan-in of {degree}"] = inward
+        patterns[f"fan-out of {degree}"] = _reverse(inward)
     return patterns
 
 
@@ -113,10 +111,8 @@ def measure_cpu_rate(group: Fabric, size: int, seconds: float) -> float:
     transfer in progress.
     """
     out, into = np.ones((2, size // ELEMENT_BYTES), np.float32)
-    successor, predecessor = (
-        (group.rank + 1) % group.size,
-        (group.rank - 1) % group.size,
-    )
+    successor = (group.rank + 1) % group.size
+    predecessor = (group.rank - 1) % group.size
     lost_fractions = []
     with NeighborExchange(group) as exchange:
         for _ in range(MIN_SAMPLES):
@@ -167,17 +163,17 @@ def fit_nic_parameters(
     def modeled(parameters: Sequence[float]) -> list[float]:
         return _simulate_patterns(nodes, [*named.values()], *parameters)
 
-    def misfit(parameters: Sequence[float]) -> float:
+    def fit_error(parameters: Sequence[float]) -> float:
         return round(float(np.sum(np.log(modeled(parameters) / measured) ** 2)), 12)
 
     low, high = lower_limits, upper_limits = np.array([1.0, 0.05]), np.array([2.0, 1.0])
     for _ in range(GRID_ROUNDS):
-        best = min(product(*np.linspace(high, low, GRID_POINTS).T.tolist()), key=misfit)
-        step = (high - low) / (GRID_POINTS - 1)
-        low, high = (
-            np.maximum(best - step, lower_limits),
-            np.minimum(best + step, upper_limits),
+        best = min(
+            product(*np.linspace(high, low, GRID_POINTS).T.tolist()), key=fit_error
         )
+        step = (high - low) / (GRID_POINTS - 1)
+        low = np.maximum(best - step, lower_limits)
+        high = np.minimum(best + step, upper_limits)
     times = {
         name: PatternTime(seconds[name], time * seconds[SINGLE_MESSAGE])
         for name, time in zip(named, modeled(best), strict=True)

@@ -165,10 +165,8 @@ def time_overlapped_update(group: "MpiFabric", options: ProbeOptions) -> SampleS
     """
     sample_update = _update_sampler(group, options)
     out, into = np.ones((2, max(options.lengths)), np.float32)
-    successor, predecessor = (
-        (group.rank + 1) % group.size,
-        (group.rank - 1) % group.size,
-    )
+    successor = (group.rank + 1) % group.size
+    predecessor = (group.rank - 1) % group.size
     with NeighborExchange(group) as exchange:
         transfer = partial(
             exchange.overlapped, [(out, successor)], [(into, predecessor)]

@@ -228,10 +228,8 @@ class Probe:
         results = {}
         for name, ranks in self._pairs.items():
             with stage(f"{name}: RMA progress"):
-                without_thread, with_thread = (
-                    self._time_busy_target(ranks),
-                    self._time_busy_target(ranks, thread=True),
-                )
+                without_thread = self._time_busy_target(ranks)
+                with_thread = self._time_busy_target(ranks, thread=True)
             if self._fabric.rank in ranks:
                 results[name] = rma_progress.classify_operations(
                     without_thread, with_thread
@@ -250,7 +248,7 @@ class Probe:
     ) -> Iterator["MpiFabric | None"]:
         """Yield a sub-fabric on `ranks` and None on other ranks, which then sleep.
 
-        The sub-fabric inherits the waiting strategy (`crowded`) of the full fabric.
+        The sub-fabric inherits the waiting strategy (`oversubscribed`) of its parent.
         """
         from dsgd_bench.fabric.mpi.raw_averaging import sleeping_barrier
 

@@ -146,8 +146,7 @@ def collect_samples(
     fastest = min(sample_once()[1] for _ in range(CALIBRATION_CALLS))
     affordable = max(MIN_SAMPLES, round(BUDGET_SECONDS / fastest))
     count = agree(min(options.iterations, affordable))
-    for _ in range(
-        options.warm_up if count > MIN_SAMPLES else 0
-    ):  # else `CALIBRATION_CALLS` suffice
+    # With few samples, the calibration calls are enough warm-up.
+    for _ in range(options.warm_up if count > MIN_SAMPLES else 0):
         sample_once()
     return np.array([sample_once() for _ in range(count)])

@@ -171,9 +171,8 @@ def _read_contents(data_set: DataSet, directory: Path) -> dict[str, bytes]:
             try:
                 extracted = formats.unpack(content, str(path), size_limits)
             except FormatError:
-                _check_md5(
-                    content, file, str(path)
-                )  # a checksum error is more informative
+                # A checksum error is more informative.
+                _check_md5(content, file, str(path))
                 raise
             if _md5(content) != file.md5:  # possibly recompressed: check the contents
                 _check_extracted(data_set, path, extracted)
@@ -229,10 +228,8 @@ def _md5(content: bytes) -> str:
 
 def _idx_parts(contents: Mapping[str, bytes]) -> tuple[LabeledImages, LabeledImages]:
     items = [(name, contents[name]) for name in IDX_NAMES]
-    training, held_out = (
-        formats.parse_idx_images(*items[:2]),
-        formats.parse_idx_images(*items[2:]),
-    )
+    training = formats.parse_idx_images(*items[:2])
+    held_out = formats.parse_idx_images(*items[2:])
     if training[0].shape[1] != held_out[0].shape[1]:
         raise FormatError(
             f"{IDX_NAMES[2]} has images of {held_out[0].shape[1]} pixels, expected "

@@ -34,7 +34,7 @@ MAX_MEASURED_BATCH = 512
 """Largest batch size whose memory use is measured rather than extrapolated."""
 
 EVALUATION_SAMPLES = 512
-"""Samples evaluated at a time, so that they stay in the cache for all models."""
+"""Samples per evaluation chunk; a chunk stays in cache while every model reads it."""
 
 
 class BatchNetwork:
@@ -109,13 +109,10 @@ class Classifier:
         self.optimum: float | None = None
         self._seed = setup.seed
         self._regularization = setup.regularization
-        self._template_network = self._build_batch(
-            1, HOST
-        ).network  # weights are drawn on the host
-        self.dimension, self.shapes = (
-            self._template_network.dimension,
-            self._template_network.shapes,
-        )
+        # Weights are drawn on the host.
+        self._template_network = self._build_batch(1, HOST).network
+        self.dimension = self._template_network.dimension
+        self.shapes = self._template_network.shapes
         self._scratch = Scratch(device.xp.empty(self.dimension, self.dtype))
         self._batches: dict[int, BatchNetwork] = {}
         self._run_captured = CudaGraphCache(device, enabled=setup.recorded)

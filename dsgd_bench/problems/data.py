@@ -200,10 +200,8 @@ def _cached_libsvm(
             f"{error}; problem setting file must name a data set in LIBSVM format"
         ) from error
     order = rng.generator(0, "held out").permutation(len(rows))
-    held_out, training = (
-        order[: len(rows) // HELD_OUT_DIVISOR or 1],
-        order[len(rows) // HELD_OUT_DIVISOR or 1 :],
-    )
+    held_out = order[: len(rows) // HELD_OUT_DIVISOR or 1]
+    training = order[len(rows) // HELD_OUT_DIVISOR or 1 :]
     return LabeledData(
         rows[training], labels[training], rows[held_out], labels[held_out], classes
     )
@@ -245,9 +243,8 @@ def generate_mixture(
     centers *= CLASS_SEPARATION / np.sqrt(2 * features)
     labels = random.integers(size.classes, size=count)
     inputs = random.standard_normal((count, features), dtype=np.float32)
-    for start in range(
-        0, count, CHUNK_SAMPLES
-    ):  # a single pass would double the memory use
+    # A single pass would double the memory use.
+    for start in range(0, count, CHUNK_SAMPLES):
         inputs[start : start + CHUNK_SAMPLES] += centers[
             labels[start : start + CHUNK_SAMPLES]
         ]

@@ -80,19 +80,15 @@ class Batches:
         self._epoch = -1
         self._order: Indices = np.empty(0, np.intp)
         self._shard: Indices | None = None  # all samples
-        samples, self._batches_per_round, self._position_in_round = (
-            problem.samples,
-            ranks,
-            rank,
-        )
+        samples = problem.samples
+        self._batches_per_round = ranks
+        self._position_in_round = rank
         if shards_by == "dirichlet" and problem.labels is not None:
             labels = np.ascontiguousarray(problem.labels, np.int64).tobytes()
             self._shard = _cached_shards(labels, ranks, alpha, seed)[rank]
-            samples, self._batches_per_round, self._position_in_round = (
-                len(self._shard),
-                1,
-                0,
-            )
+            samples = len(self._shard)
+            self._batches_per_round = 1
+            self._position_in_round = 0
         self._samples, self._rank = samples, rank
         self._rounds_per_pass = max(1, samples // (self._batches_per_round * batch))
 

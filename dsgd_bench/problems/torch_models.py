@@ -52,17 +52,17 @@ class Block(nn.Module):
 
     def __init__(self, before: int, channels: int, stride: int) -> None:
         super().__init__()
-        self.one = nn.Conv2d(before, channels, 3, stride, padding=1, bias=False)
-        self.norm_one = nn.BatchNorm2d(channels)
-        self.two = nn.Conv2d(channels, channels, 3, padding=1, bias=False)
-        self.norm_two = nn.BatchNorm2d(channels)
+        self.conv1 = nn.Conv2d(before, channels, 3, stride, padding=1, bias=False)
+        self.bn1 = nn.BatchNorm2d(channels)
+        self.conv2 = nn.Conv2d(channels, channels, 3, padding=1, bias=False)
+        self.bn2 = nn.BatchNorm2d(channels)
         self.stride = stride
         self.added = channels - before
 
     def forward(self, h: torch.Tensor) -> torch.Tensor:
         """Apply the residual block to `h`."""
-        inner = torch.relu(self.norm_one(self.one(h)))
-        inner = self.norm_two(self.two(inner))
+        inner = torch.relu(self.bn1(self.conv1(h)))
+        inner = self.bn2(self.conv2(inner))
         if self.added:
             h = h[:, :, :: self.stride, :: self.stride]
             h = nn.functional.pad(h, (0, 0, 0, 0, 0, self.added))

@@ -125,10 +125,8 @@ class _TransformerBuilder:
         self._stream, self._grad_stream, self._block_output = (
             self._rows(width) for _ in range(3)
         )
-        self._grad_normalized, self._grad_attended = (
-            self._rows(width),
-            self._rows(width),
-        )
+        self._grad_normalized = self._rows(width)
+        self._grad_attended = self._rows(width)
         self._grad_qkv = self._rows(3 * width)
         self._grad_hidden = self._rows(FEED_FORWARD_RATIO * width)
         shape = builder.count, heads, length, length

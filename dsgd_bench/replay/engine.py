@@ -104,10 +104,8 @@ def scale_network(network: NetworkSpec, factor: float) -> NetworkSpec:
         seconds=original.seconds / factor,
         bandwidth=_scale_bandwidth(original.bandwidth, factor),
     )
-    near, far = (
-        _scale_link(network.intra_node, factor),
-        _scale_link(network.inter_node, factor),
-    )
+    near = _scale_link(network.intra_node, factor)
+    far = _scale_link(network.inter_node, factor)
     cables = tuple(_scale_table_line(line, factor) for line in network.topology.cables)
     return structs.replace(
         network,

@@ -255,10 +255,8 @@ class MachineProfile(
                 f"{self.ranks} ranks, and {ranks} ranks need more nodes or more ranks "
                 f"per node: probe again on several nodes, or with {ranks} ranks"
             )
-        intra_node, inter_node = (
-            self.pairs.get(INTRA_NODE, {}),
-            self.pairs.get(INTER_NODE, {}),
-        )
+        intra_node = self.pairs.get(INTRA_NODE, {})
+        inter_node = self.pairs.get(INTER_NODE, {})
         return NetworkSpec(
             name=self.name,
             intra_node=_link_spec(intra_node),
@@ -290,10 +288,8 @@ class MachineProfile(
 
         An exchange between two ranks sends one vector in each direction concurrently.
         """
-        one_way, both_ways = (
-            self.pairs.get(INTER_NODE, {}).get(SEND_RECEIVE),
-            self._ring_bandwidth(2),
-        )
+        one_way = self.pairs.get(INTER_NODE, {}).get(SEND_RECEIVE)
+        both_ways = self._ring_bandwidth(2)
         if not both_ways or one_way is None or not one_way.rate:
             return 2.0
         return min(max(2 * both_ways / one_way.rate, 1.0), 2.0)
@@ -303,10 +299,8 @@ class MachineProfile(
 
         On a ring, every rank sends and receives two messages concurrently.
         """
-        ring, pair = (
-            self._ring_bandwidth(max(self.neighborhood, default=0)),
-            self._ring_bandwidth(2),
-        )
+        ring = self._ring_bandwidth(max(self.neighborhood, default=0))
+        pair = self._ring_bandwidth(2)
         if self.ranks < 3 or not ring or not pair:
             return 1.0
         return min(max(2 * ring / pair, 1e-3), 1.0)
@@ -314,9 +308,8 @@ class MachineProfile(
     def _ring_bandwidth(self, ranks: int) -> float:
         """Return the bit/s of a ring exchange among `ranks` nodes; 0 if unknown."""
         timings = self.neighborhood.get(ranks)
-        one_rank_per_node = (
-            self.ranks_per_node == 1
-        )  # otherwise the saturated NIC is unknown
+        # Otherwise the saturated NIC is unknown.
+        one_rank_per_node = self.ranks_per_node == 1
         return timings.rate if timings is not None and one_rank_per_node else 0.0
 
     def _allreduce_spec(self, ranks: int) -> AllReduceSpec:

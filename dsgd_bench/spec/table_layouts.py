@@ -1,4 +1,4 @@
-"""Columns and valid values of the tables of speeds, rates and cables."""
+"""Columns and valid values of the input tables: slowdowns, bandwidths and links."""
 
 from dsgd_bench.io.user_table import InputColumn, InputLayout
 from dsgd_bench.spec.ranges import MAX_BIT_RATE, MIN_BIT_RATE

@@ -60,10 +60,8 @@ def shared_memory_needed(ranks: int, model_bytes: int = 0) -> int:
 
 def shared_memory_warning(ranks: int, model_bytes: int = 0, folder: Path = SHM) -> str:
     """Return a warning if ``/dev/shm`` is too small for the ranks, else ""."""
-    needed, free = (
-        shared_memory_needed(ranks, model_bytes),
-        shared_memory.free_bytes(folder),
-    )
+    needed = shared_memory_needed(ranks, model_bytes)
+    free = shared_memory.free_bytes(folder)
     if free is None or free >= needed:
         return ""
     shortage = shared_memory.shortage_message(needed, free, folder)

@@ -130,9 +130,8 @@ def _check_shared_memory(ranks: int) -> Diagnostic:
     if free is None:
         return Diagnostic("shared memory", f"{shared_memory.SHM} does not exist", NOTE)
     if warning := capacity.shared_memory_warning(ranks):
-        return Diagnostic(
-            "shared memory", warning, NOTE
-        )  # the test job may still succeed
+        # The test job may still succeed.
+        return Diagnostic("shared memory", warning, NOTE)
     detail = (
         f"{free / MIB:.0f} MiB free in {shared_memory.SHM}; {ranks} ranks need about "
     )

@@ -30,7 +30,7 @@ class SubmissionPlan:
     ----------
     groups : list of TrialGroup
         Trials to submit, grouped by number of ranks.
-    finished, held, unsure, other : int
+    finished, held, unknown, other : int
         Numbers of trials that are not submitted because they have finished, belong to
         a job that is pending, running or may be requeued, belong to a job in an unknown
         state, or have not failed when only failed trials were requested.
@@ -41,7 +41,7 @@ class SubmissionPlan:
     groups: list[TrialGroup]
     finished: int
     held: int
-    unsure: int
+    unknown: int
     other: int
     notes: tuple[str, ...]
 
@@ -51,7 +51,7 @@ class SubmissionPlan:
         counts = {
             "finished": self.finished,
             "in pending or running jobs": self.held,
-            "in jobs that may be queued": self.unsure,
+            "in jobs that may be queued": self.unknown,
             "not failed": self.other,
         }
         return ", ".join(f"{count} {label}" for label, count in counts.items() if count)
@@ -109,7 +109,7 @@ def plan_submission(
     job_states = registry.query_states(job_records)
     reserved = _trials_in_state(job_records, job_states, states.is_active)
     uncertain = _trials_in_state(job_records, job_states, states.is_unknown)
-    counts = dict.fromkeys(("finished", "held", "unsure", "other"), 0)
+    counts = dict.fromkeys(("finished", "held", "unknown", "other"), 0)
     to_submit: list[Trial] = []
     places = trials.TrialLocator(submission.folder)
     for trial in submission.study.trials:
@@ -120,7 +120,7 @@ def plan_submission(
         elif folder.ready.exists():
             counts["finished"] += 1
         elif names & reserved:
-            counts["unsure" if names & uncertain else "held"] += 1
+            counts["unknown" if names & uncertain else "held"] += 1
         elif failed and not folder.error.exists():
             counts["other"] += 1
         else:
@@ -287,10 +287,8 @@ def _write_job_files(
     folder: Path, submission: Submission, group: TrialGroup, text: str
 ) -> None:
     """Write the script and copy the job's files, so that later edits have no effect."""
-    study, machine = (
-        folder / script.study_copy_path(submission),
-        folder / script.MACHINE_FOLDER,
-    )
+    study = folder / script.study_copy_path(submission)
+    machine = folder / script.MACHINE_FOLDER
     for destination in (study.parent, machine):
         destination.mkdir(exist_ok=True)
     copied = (submission.machine_file, *group.batch.templates)

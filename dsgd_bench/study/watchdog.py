@@ -22,7 +22,7 @@ from dsgd_bench.errors import HangError
 from dsgd_bench.io import printing
 
 STACK_DUMP_SECONDS = 2.0
-"""Seconds for the other ranks to write their stacks too."""
+"""Delay before the job is aborted, so that other ranks can dump their stacks too."""
 
 LAST_RESORT_SECONDS = 5.0
 """Extra seconds after which a process exits if even its watchdog thread cannot run."""
@@ -199,10 +199,8 @@ class HeartbeatMonitor:
     ) -> None:
         self._limit = max(watchdog, MIN_RANK_TIMEOUT_SECONDS) + MONITOR_MARGIN_SECONDS
         self._files, self._has_outcome = files, has_outcome
-        self._initial_timeout, self._initial_state = (
-            initial_timeout,
-            _file_state(files[0]),
-        )
+        self._initial_timeout = initial_timeout
+        self._initial_state = _file_state(files[0])
         self._stall_timer = StallTimer()
 
     def __call__(self) -> None:

@@ -89,7 +89,7 @@ class Case:
         return self.ranks.kind == "virtual"
 
     def steps(self, usual: int) -> int:
-        """Return the contract's `usual` number of steps, capped at `longest`."""
+        """Return the contract's default step count `usual`, capped at `longest`."""
         return min(usual, self.longest)
 
     def start(self, rank: int) -> Array:
@@ -116,7 +116,7 @@ class Case:
         return self.ranks.select_cases(supported)
 
     def walk(self, *, apart: bool = False, **options: Any) -> list[RankRecord]:
-        """Run the algorithm on every rank; see `driving.walk`.
+        """Run the algorithm on every rank; see `harness.run_rank`.
 
         The ranks start from distinct models if `apart` is true, else from a common one.
 

@@ -148,10 +148,8 @@ def _without_gradients(case: Case, steps: int, graph: dict[str, str]) -> Array:
     settings = {**case.algorithm.checked_with, **graph}
 
     def work(fabric: Fabric) -> Array:
-        budget, start = (
-            LockstepBudget(steps, fabric, case.algorithm),
-            initial_model(fabric.rank),
-        )
+        budget = LockstepBudget(steps, fabric, case.algorithm)
+        start = initial_model(fabric.rank)
         return case.walk_on(
             fabric, slope=zero_gradient, start=start, budget=budget, settings=settings
         ).final

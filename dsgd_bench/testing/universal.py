@@ -306,9 +306,8 @@ def memory(case: Case) -> None:
         )
         worker, x = TrialWorker(trial, problem, fabric), problem.initial()
         generator = algorithm.steps(x, worker, **algorithm.checked_with)
-        steps_per_round = (
-            worker.workers if worker.serves else 1
-        )  # a server's steps are messages
+        # A server's steps are messages.
+        steps_per_round = worker.workers if worker.serves else 1
         for _ in range(1 + 4 * steps_per_round):
             next(generator)
         tracemalloc.start()

@@ -19,7 +19,7 @@ class ContractError(DsgdError):
     what : str
         The quantity that was checked, or a description of the failure.
     expected, came : str
-        Expected and actual value; empty if `what` is the complete message.
+        The expected and the actual value; empty if `what` is the complete message.
     difference : float
         Largest absolute difference, for numeric comparisons.
     rank, step : int, optional

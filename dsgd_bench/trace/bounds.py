@@ -21,7 +21,7 @@ Bounds = tuple[Bound | None, Bound | None]
 
 
 def run_bounds(trial: Trial, model_bytes: int, provenance: Mapping[str, Any]) -> Bounds:
-    """Return both bounds of a run; this calls the trial's algorithm and graph."""
+    """Return both bounds of a run; this runs code of its algorithm and graph."""
     links = HostLinks.of(provenance)
     if links is None:
         return None, None
@@ -75,7 +75,7 @@ def step_time_bound(trial: Trial, model_bytes: int, links: HostLinks) -> Bound |
 
 
 def _gradient_seconds(trial: Trial, workers: int) -> Floats:
-    """Return each worker's minimum gradient time; random slowdowns count as none."""
+    """Return each worker's minimum gradient time; random slowdowns are ignored."""
     seconds = np.full(workers, trial.compute.seconds)
     slow = list(slowed_workers(trial, workers))
     seconds[slow] *= slowdown_facts(trial).constant or 1.0

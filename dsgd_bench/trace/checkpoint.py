@@ -135,11 +135,9 @@ def publish(folder: Path) -> None:
         If a folder cannot be renamed, for example because other files are in the way.
     """
     trial_folder = TrialFolder(folder)
-    current, staging, previous = (
-        trial_folder.checkpoint,
-        trial_folder.checkpoint_part,
-        trial_folder.checkpoint_old,
-    )
+    current = trial_folder.checkpoint
+    staging = trial_folder.checkpoint_part
+    previous = trial_folder.checkpoint_old
     try:
         if current.exists():
             remove(previous)

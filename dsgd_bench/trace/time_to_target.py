@@ -112,10 +112,8 @@ def _model_holder(arrays: Mapping[str, Floats], trial: Trial, first: int) -> Tar
         return "server"
     points = slice(first + 1)
     rounding = (trial.ranks + 1) * float(np.finfo(trial.problem.dtype).eps)
-    distance, norm = (
-        arrays["consensus_distance"][points],
-        arrays["norm_of_mean"][points],
-    )
+    distance = arrays["consensus_distance"][points]
+    norm = arrays["norm_of_mean"][points]
     steps = arrays["copy_steps"][:, points]
     if (distance <= rounding * norm).all() and (steps == steps[0]).all():
         return "all-workers"
@@ -159,11 +157,9 @@ def _interpolate_crossing(
         changes, counts, gradients = ends[:, 1:], steps[0], int(is_worker.sum())
         following = ends[:, steps[0, before] + 1]
     else:
-        changes, counts, gradients = (
-            ends[is_worker, 1:],
-            steps[is_worker].sum(axis=0),
-            1,
-        )
+        changes = ends[is_worker, 1:]
+        counts = steps[is_worker].sum(axis=0)
+        gradients = 1
         following = ends[holders, steps[holders, before] + 1]
     earliest = float(np.nanmin(following, initial=latest))
     low, high = int(counts[before]), int(counts[after])

@@ -27,7 +27,7 @@ def select_device(fabric: Fabric, compute: ComputeSpec, gpu: GpuSpec) -> Device:
 def with_transport(
     fabric: Fabric, device: Device, transport: str, model_bytes: int
 ) -> Fabric:
-    """Return a fabric that can transfer vectors stored on `select_device`; collective.
+    """Return a fabric that can transfer vectors stored on `device`; collective.
 
     Parameters
     ----------

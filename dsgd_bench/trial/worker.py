@@ -421,9 +421,8 @@ def run_steps(
     zero_time_steps = 0
     if isinstance(budget, Budget):
         worker.on_abandon = budget.announce_stop
-    x = _next_model(
-        steps, worker
-    )  # the algorithm allocates its buffers and windows here
+    # The algorithm allocates its buffers and windows here.
+    x = _next_model(steps, worker)
     if getattr(x, "ndim", None) != 1:
         raise AlgorithmError(
             f"the algorithm yields an object of type {type(x).__name__} that is not a "

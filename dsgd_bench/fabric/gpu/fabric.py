@@ -47,7 +47,7 @@ TEST_ELEMENTS = 1024
 """Number of elements sent to test a transport."""
 
 IPC_TEST_ROUNDS, ADDITIONS_PER_ROUND = 4, 25
-"""Rounds of the IPC atomicity test, and additions by each rank to each vector in one.
+"""Rounds of the IPC atomicity test, and additions per round, rank and vector.
 
 A barrier precedes every round, so that the kernels of different ranks overlap."""
 

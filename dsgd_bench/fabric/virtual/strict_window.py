@@ -20,9 +20,8 @@ class _PendingTransfer:
     kind: str
     local: NDArray[Any]
     part: slice
-    snapshot: (
-        bytes  # copy of the local buffer, to detect modification before completion
-    )
+    # A copy of the local buffer, to detect modification before completion.
+    snapshot: bytes
 
 
 class StrictWindow:
@@ -109,7 +108,7 @@ class StrictWindow:
     def _sleep_for_transfer(
         self, rank: int, nbytes: int, fraction: float = 1.0
     ) -> None:
-        """Sleep for the fraction `fraction` of the time of an operation on `nbytes`."""
+        """Sleep for `fraction` of the duration of an operation on `nbytes`."""
         self._world.transfer(fraction * self._seconds(rank, nbytes))
 
     def _seconds(self, rank: int, nbytes: int) -> float:

@@ -225,11 +225,9 @@ class Attention:
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
         """Compute the gradients of Q, K and V from the output gradient."""
         (q, k, v), (dq, dk, dv) = self._inputs, self._grad_in
-        weights, grad_weights, grad_out = (
-            self._weights,
-            self._grad_weights,
-            self._grad_out,
-        )
+        weights = self._weights
+        grad_weights = self._grad_weights
+        grad_out = self._grad_out
         np.matmul(weights.swapaxes(-1, -2), grad_out, out=dv)
         np.matmul(grad_out, v.swapaxes(-1, -2), out=grad_weights)
         # The row sums of weights * grad_weights equal those of out * grad_out.

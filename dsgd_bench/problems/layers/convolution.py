@@ -77,11 +77,9 @@ class Convolution:
     ) -> None:
         self.part = part
         self._source, self._target, self._scratch = source, target, scratch
-        self._grad_in, self._accumulate, self._precision = (
-            grad_in,
-            accumulate,
-            precision,
-        )
+        self._grad_in = grad_in
+        self._accumulate = accumulate
+        self._precision = precision
         self._size = size
         self._c_in, self._c_out = source.shape.channels, target.shape.channels
         taps, like = size * size, source.flat

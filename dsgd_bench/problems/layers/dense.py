@@ -50,12 +50,10 @@ class Dense:
         precision: str = "float32",
     ) -> None:
         self.part = part
-        self._rows, self._out, self._grad_out, self._grad_in = (
-            rows,
-            out,
-            grad_out,
-            grad_in,
-        )
+        self._rows = rows
+        self._out = out
+        self._grad_out = grad_out
+        self._grad_in = grad_in
         self._relu, self._precision = relu, precision
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:

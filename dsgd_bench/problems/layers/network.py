@@ -106,9 +106,9 @@ class SequentialNetwork:
         The builder that allocated the buffers.
     layers : list of Layer
         The layers, first to last.
-    inputs : array of shape (images, features), or FeatureMaps
+    inputs : array of shape (samples, features), or FeatureMaps
         Input of the first layer. An embedding layer takes integers.
-    scores : array of shape (images, classes)
+    scores : array of shape (samples, classes)
         Logits from the last layer, later overwritten by their gradient. A sample may
         have several consecutive rows.
 

@@ -168,9 +168,8 @@ class PooledConvolution:
         if self._average:
             np.multiply(remaining, 0.25, out=quarters)
             return
-        self._reduce_windows(
-            quarters, out
-        )  # recompute the maxima without bias and ReLU
+        # Recompute the maxima without bias and ReLU.
+        self._reduce_windows(quarters, out)
         for quarter in quarters:
             np.equal(quarter, out, out=mask)
             np.multiply(remaining, mask, out=quarter)

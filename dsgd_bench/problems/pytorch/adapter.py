@@ -56,10 +56,10 @@ EVALUATION_SAMPLES = 256
 MAX_STATISTICS_SAMPLES = 4096
 """Maximum number of training samples used to estimate running statistics."""
 
-SETTLING_PASSES = 100
+REESTIMATION_PASSES = 100
 """Training passes used to re-estimate statistics whose update rule is unknown."""
 
-SETTLING_BATCH = 64
+REESTIMATION_BATCH = 64
 """Samples in each of those passes."""
 
 PROBE_BATCHES = (2, 32, 96)
@@ -311,8 +311,8 @@ class TorchProblem:
     def _estimate_buffers(self) -> None:
         """Adapt running statistics to the bound model, using training samples."""
         if self._buffers.statistics:
-            for number in range(SETTLING_PASSES):
-                size = max(SETTLING_BATCH, self._probe_batch)
+            for number in range(REESTIMATION_PASSES):
+                size = max(REESTIMATION_BATCH, self._probe_batch)
                 self._logits(self._random_batch(size, number)[0])
         if not self._buffers.norms:
             return
@@ -328,10 +328,8 @@ class TorchProblem:
 
     def _workspace(self, batch: int) -> _TorchWorkspace:
         if batch not in self._workspaces:
-            torch_device, index_tensor = (
-                self._context.device,
-                self._context.index_buffer(batch),
-            )
+            torch_device = self._context.device
+            index_tensor = self._context.index_buffer(batch)
             self._workspaces[batch] = _TorchWorkspace(
                 host_indices=index_tensor.numpy(),
                 index_tensor=index_tensor,

@@ -203,9 +203,8 @@ class TorchContext:
             with torch.cuda.stream(self._stream):
                 yield
         except torch.cuda.OutOfMemoryError as error:
-            message = ". ".join(
-                str(error).split(". ")[:2]
-            )  # omit the memory statistics
+            # Omit the memory statistics.
+            message = ". ".join(str(error).split(". ")[:2])
             raise GpuError(f"PyTorch reports: {message}") from None
 
     def seed(self, value: int) -> None:
