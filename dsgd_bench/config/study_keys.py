@@ -98,8 +98,8 @@ NETWORK = "network"
 """Name of the table that is present only in simulated studies."""
 
 GRAPH_TYPES = {
-    needless: one_of_or_plugin(graphs.GRAPHS, arguments=True, empty=needless)
-    for needless in (False, True)
+    allow_empty: one_of_or_plugin(graphs.GRAPHS, arguments=True, empty=allow_empty)
+    for allow_empty in (False, True)
 }
 """Type of a graph setting, keyed by whether the setting may be empty."""
 
