@@ -28,12 +28,12 @@ def forget_working_folder() -> None:
     Otherwise a ``random.py`` or ``numpy.py`` there would shadow the real module. The
     entry is kept if the package itself is there, as in an uninstalled checkout.
     """
-    home = __file__.rpartition(os.sep)[0].rpartition(os.sep)[0]
+    package_parent = __file__.rpartition(os.sep)[0].rpartition(os.sep)[0]
     try:
-        here = os.getcwd()  # noqa: PTH109 (pathlib's imports could be shadowed)
+        working_folder = os.getcwd()  # noqa: PTH109 (pathlib's imports could be shadowed)
     except OSError:
         return  # the directory was deleted; `cli.main` reports this
-    if not sys.flags.safe_path and sys.path[0] == here != home:
+    if not sys.flags.safe_path and sys.path[0] == working_folder != package_parent:
         del sys.path[0]
 
 

@@ -241,5 +241,5 @@ def contended_step_time(rates: Floats, costs: Floats) -> float:
 
 def degree_factor(case: BoundInputs) -> str:
     """Return "deg·" for a formula, or "" if a rank sends one message per step."""
-    once = case.graph is not None and case.graph.messages_per_step() == 1
-    return "" if once else "deg·"
+    single_message = case.graph is not None and case.graph.messages_per_step() == 1
+    return "" if single_message else "deg·"

@@ -114,9 +114,9 @@ def benchmark_averaging(fabric: "MpiFabric", options: AverageOptions) -> None:
 def _format_setup(fabric: "MpiFabric", options: AverageOptions) -> list[str]:
     verdict = preflight.preflight(fabric)
     verdicts = {
-        answer.verdict
+        timing.verdict
         for pair in verdict.pairs.values()
-        for answer in pair.operations.values()
+        for timing in pair.operations.values()
     }
     setup = {
         "MPI library": fabric.describe()["mpi_library"],

@@ -230,7 +230,7 @@ def _run(
 ) -> None:
     """Do one run, traced to `folder` if given, and add to `measurements`."""
     ledger = fabric.ledger
-    fabric.ledger = stamping = TimestampingLedger(
+    fabric.ledger = timestamping_ledger = TimestampingLedger(
         fabric.now, recorded=folder is not None
     )
     problem = MessageProblem(dimension=DIMENSION)
@@ -253,7 +253,7 @@ def _run(
             run_steps(steps, worker, budget, snapshots.record, 1)
         steps.close()
     fabric.ledger = ledger
-    stamps = np.array(stamping.stamps)
+    stamps = np.array(timestamping_ledger.stamps)
     per_step = median(np.diff(stamps[:, 0]).tolist())
     if folder is None:
         measurements.untraced.append(per_step)

@@ -158,9 +158,9 @@ class _TrialTimer:
     def __init__(self, size: int, folder: Path) -> None:
         self._file = folder / "milestones"
         self.machine = Machine(env={milestones.FILE_VARIABLE: str(self._file)})
-        starter = launch.launcher_command(size, self.machine, sys.executable)
+        launcher = launch.launcher_command(size, self.machine, sys.executable)
         self._command = [
-            *starter,
+            *launcher,
             sys.executable,
             "-m",
             "mpi4py",

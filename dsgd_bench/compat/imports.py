@@ -30,8 +30,8 @@ def resolve(module: str, name: str) -> object:
     released = module.removeprefix(PREFIX)
     replacement = MODULES.get(released, released)
     if name in NAMES.get(released, ()):
-        home, _, current = NAMES[released][name].rpartition(".")
-        return getattr(import_module(PREFIX + (home or replacement)), current)
+        module_name, _, current = NAMES[released][name].rpartition(".")
+        return getattr(import_module(PREFIX + (module_name or replacement)), current)
     if f"{released}.{name}" in MODULES:
         return import_module(f"{module}.{name}")
     if replacement != released:

@@ -38,9 +38,9 @@ class _StoreOnce(argparse.Action):
         option_string: str | None = None,
     ) -> None:
         del option_string  # it may be an abbreviation
-        given = vars(namespace).setdefault("renamed_options", set())
-        given.update(self.option_strings)
+        used_options = vars(namespace).setdefault("renamed_options", set())
+        used_options.update(self.option_strings)
         for old, new in FLAGS.items():
-            if {old, new} <= given:
+            if {old, new} <= used_options:
                 parser.error(both_given(old, new))
         setattr(namespace, self.dest, values)

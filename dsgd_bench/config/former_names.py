@@ -102,7 +102,7 @@ def _paths(value: Any, path: sweep.KeyPath = ()) -> Iterator[sweep.KeyPath]:
 
 def _algorithm_tables(tables: Table) -> list[Table]:
     return [
-        each for each in _as_list(tables.get("algorithm")) if isinstance(each, dict)
+        table for table in _as_list(tables.get("algorithm")) if isinstance(table, dict)
     ]
 
 

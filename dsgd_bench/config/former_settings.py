@@ -26,9 +26,9 @@ def convert_table(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
     for name in equivalent_switches(kind, {}).keys() & table.keys():
         read_value(table[name], bool, f"algorithm.{name}")
     for name, convert in algorithm.former_settings.items():
-        if name in table and (both := convert(table[name]).keys() & table.keys()):
+        if name in table and (duplicates := convert(table[name]).keys() & table.keys()):
             raise ConfigError(
-                f"algorithm.{name} is the former name of algorithm.{min(both)}, and "
+                f"algorithm.{name} is the former name of algorithm.{min(duplicates)}, and "
                 "both are given: remove one of them"
             )
     return algorithm.convert_legacy_settings(table)
@@ -52,17 +52,17 @@ def equivalent_switches(kind: str, settings: Mapping[str, Any]) -> dict[str, boo
 def flat_switches(kind: str, settings: Mapping[str, Any]) -> dict[str, bool]:
     """Return `equivalent_switches` under their dotted names, to extend `Trial.flat`."""
     return {
-        f"algorithm.{name}": on
-        for name, on in equivalent_switches(kind, settings).items()
+        f"algorithm.{name}": enabled
+        for name, enabled in equivalent_switches(kind, settings).items()
     }
 
 
 def switch_keys() -> Keys:
     """Return the dotted names of all former boolean settings, for ``[[exclude]]``."""
     return {
-        name: (bool, on)
+        name: (bool, enabled)
         for kind in ALGORITHMS
-        for name, on in flat_switches(kind, {}).items()
+        for name, enabled in flat_switches(kind, {}).items()
     }
 
 

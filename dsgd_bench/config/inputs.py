@@ -143,14 +143,14 @@ def _nested_strings(value: Any, setting: str = "") -> Iterator[tuple[str, str]]:
 
 
 def _is_input(setting: str, text: str, path: Path) -> bool:
-    words = set(re.split(r"[\W_]+", setting.lower()))
-    if words & OUTPUT_WORDS:
+    name_parts = set(re.split(r"[\W_]+", setting.lower()))
+    if name_parts & OUTPUT_WORDS:
         return False
     if not path.is_dir():
         return True
     # A word such as "tests" may match a directory by chance, and the working directory
     # holds results and much else that changes between runs.
-    named_as_directory = "/" in text or bool(words & DIRECTORY_WORDS)
+    named_as_directory = "/" in text or bool(name_parts & DIRECTORY_WORDS)
     return named_as_directory and not Path.cwd().is_relative_to(path.resolve())
 
 

@@ -81,8 +81,8 @@ class Exclusion(Struct, frozen=True, forbid_unknown_fields=True):
     def matches(self, values: dict[str, Any]) -> bool:
         """Return whether a trial with these flattened values is excluded."""
         return all(
-            name in values and values[name] in wanted
-            for name, wanted in self.when.items()
+            name in values and values[name] in accepted
+            for name, accepted in self.when.items()
         )
 
 

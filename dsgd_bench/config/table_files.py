@@ -9,8 +9,8 @@ from dsgd_bench.spec import table_layouts
 
 LAYOUTS = {
     ("slowdown", "speeds"): table_layouts.SPEEDS,
-    ("network", "rates"): table_layouts.RATES,
-    ("topology", "cables"): table_layouts.CABLES,
+    ("network", "rates"): table_layouts.BANDWIDTHS,
+    ("topology", "cables"): table_layouts.LINKS,
 }
 """The last two parts of a key -> the layout of its table."""
 

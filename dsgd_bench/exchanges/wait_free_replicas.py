@@ -47,10 +47,10 @@ class WaitFreeReplicas(Replicas):
         self._sum, self._taken = np.zeros_like(x), np.zeros_like(x)
         self._front, self._middle, self._back = x.copy(), x.copy(), x.copy()
         self._fresh = False
-        self._handed_over = 0  # gradients handed over so far
+        self._submitted = 0  # gradients handed over so far
         self._included = 0  # how many of them the middle buffer includes
         self._last: Array | None = None
-        self._middle_changes = self._handed_changes = 0
+        self._middle_changes = self._submitted_changes = 0
 
     def pull(self) -> Array:
         """Return the newest copy of this rank's replica, valid until the next call.
@@ -68,7 +68,7 @@ class WaitFreeReplicas(Replicas):
                 self._front, self._middle = self._middle, self._front
                 self._fresh = False
                 self._changes_read = self._middle_changes
-                needs_repair = self._included < self._handed_over
+                needs_repair = self._included < self._submitted
         if needs_repair and self._last is not None:
             with self._ledger.updating:
                 self._repair(self._front, self._last)
@@ -83,8 +83,8 @@ class WaitFreeReplicas(Replicas):
             with self._ledger.updating:
                 self._sum += g
                 finish(g)  # the other thread may take it as soon as it has the mutex
-                self._handed_over += 1
-                self._handed_changes = self._changes_read
+                self._submitted += 1
+                self._submitted_changes = self._changes_read
         self._last = g
 
     def take_over(self) -> None:
@@ -99,14 +99,14 @@ class WaitFreeReplicas(Replicas):
             started = self._fabric.now()
             with self._mutex:
                 self._sum, self._taken = self._taken, self._sum
-                included, changes_read = self._handed_over, self._handed_changes
+                included, changes_read = self._submitted, self._submitted_changes
             history = self._words.memory.item(HISTORY)
             changes = history % STEP_UNIT
             if included > self._included:
                 self._update(self._model, self._taken)
                 self._taken.fill(0.0)
-                fresh = included - self._included
-                self._words.memory[HISTORY] = history + fresh * STEP_UNIT + 1
+                new_gradients = included - self._included
+                self._words.memory[HISTORY] = history + new_gradients * STEP_UNIT + 1
                 self._steps = self._resume_step + included
                 self._ledger.changes = changes - changes_read
                 changes += 1

@@ -163,8 +163,8 @@ def _select_pairs(nodes: list[str]) -> dict[str, tuple[int, int]]:
     """Pair rank 0 with the first other rank on its node and the first remote rank."""
     pairs: dict[str, tuple[int, int]] = {}
     for rank in range(1, len(nodes)):
-        same = nodes[rank] == nodes[0]
-        pairs.setdefault("same_node" if same else "other_node", (0, rank))
+        same_node = nodes[rank] == nodes[0]
+        pairs.setdefault("same_node" if same_node else "other_node", (0, rank))
     return pairs
 
 

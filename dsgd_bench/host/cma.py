@@ -31,9 +31,10 @@ def is_forbidden() -> bool:
         (ctypes.c_size_t * 2)(ctypes.addressof(byte), 1)  # struct iovec
         for byte in (target, source)
     )
-    one, flags = ctypes.c_ulong(1), ctypes.c_ulong(0)
+    iovec_count, flags = ctypes.c_ulong(1), ctypes.c_ulong(0)
     return any(
-        getattr(libc, name)(os.getpid(), local, one, remote, one, flags) != 1
+        getattr(libc, name)(os.getpid(), local, iovec_count, remote, iovec_count, flags)
+        != 1
         for name in SYSTEM_CALLS
         if hasattr(libc, name)
     )

@@ -16,7 +16,8 @@ class PlainConsole(Console):
 
     def render_str(self, text: str, **options: Any) -> Text:
         """Convert a string to a `Text` without interpreting markup."""
-        kept = ("style", "justify", "overflow")
+        forwarded = ("style", "justify", "overflow")
         return Text(
-            printable(text), **{name: options[name] for name in kept if name in options}
+            printable(text),
+            **{name: options[name] for name in forwarded if name in options},
         )

@@ -156,9 +156,9 @@ class TrialFolder(Struct, frozen=True):
     @property
     def outcome(self) -> TrialOutcome:
         """The outcome according to the marker files, without reading the trace."""
-        for marker, marked in MARKER_OUTCOMES.items():
+        for marker, outcome in MARKER_OUTCOMES.items():
             if (self.path / marker).exists():
-                return marked
+                return outcome
         return TrialOutcome.MISSING
 
     @property

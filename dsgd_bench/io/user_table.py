@@ -316,7 +316,7 @@ def _check_unused(
     for index, name in enumerate(header.names):
         if index in indices or not name or name.startswith("unnamed:"):
             continue
-        if any(each in name for each in missing.names) or any(
+        if any(alias in name for alias in missing.names) or any(
             is_number(cell)
             for row in table_rows
             for cell in row.cells[index : index + 1]

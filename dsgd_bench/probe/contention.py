@@ -124,10 +124,10 @@ def measure_cpu_rate(group: Fabric, size: int, seconds: float) -> float:
             lost_fractions.append(
                 1 - group.agree(overlapped_speed, sum) / group.agree(idle_speed, sum)
             )
-    lost = seconds * float(np.median(lost_fractions))
+    lost_seconds = seconds * float(np.median(lost_fractions))
     return (
-        min(max(2 * size * BITS_PER_BYTE / lost, MIN_BIT_RATE), MAX_BIT_RATE)
-        if lost > 0
+        min(max(2 * size * BITS_PER_BYTE / lost_seconds, MIN_BIT_RATE), MAX_BIT_RATE)
+        if lost_seconds > 0
         else 0.0
     )
 
@@ -157,11 +157,11 @@ def fit_nic_parameters(
     seconds : mapping
         Measured time of each of the `build_patterns`.
     """
-    named = build_patterns(nodes)
-    measured = np.array([seconds[name] for name in named]) / seconds[SINGLE_MESSAGE]
+    patterns = build_patterns(nodes)
+    measured = np.array([seconds[name] for name in patterns]) / seconds[SINGLE_MESSAGE]
 
     def modeled(parameters: Sequence[float]) -> list[float]:
-        return _simulate_patterns(nodes, [*named.values()], *parameters)
+        return _simulate_patterns(nodes, [*patterns.values()], *parameters)
 
     def fit_error(parameters: Sequence[float]) -> float:
         return round(float(np.sum(np.log(modeled(parameters) / measured) ** 2)), 12)
@@ -176,7 +176,7 @@ def fit_nic_parameters(
         high = np.minimum(best + step, upper_limits)
     times = {
         name: PatternTime(seconds[name], time * seconds[SINGLE_MESSAGE])
-        for name, time in zip(named, modeled(best), strict=True)
+        for name, time in zip(patterns, modeled(best), strict=True)
     }
     return Contention(nodes, size, times, duplex=best[0], crowded=best[1])
 

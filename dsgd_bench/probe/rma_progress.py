@@ -149,9 +149,9 @@ def suggest_remedies(busy: ProgressTable, family: str) -> tuple[str, ...]:
 def _names_with_verdict(
     operations: dict[str, ProgressMeasurement], *verdicts: ProgressClass
 ) -> list[str]:
-    return [name for name, answer in operations.items() if answer.verdict in verdicts]
+    return [name for name, timing in operations.items() if timing.verdict in verdicts]
 
 
 def _format_names(names: list[str]) -> str:
-    everything = len(names) == len(VECTOR_OPERATIONS) + len(WORD_OPERATIONS)
-    return "all operations" if everything else ", ".join(names)
+    is_complete = len(names) == len(VECTOR_OPERATIONS) + len(WORD_OPERATIONS)
+    return "all operations" if is_complete else ", ".join(names)

@@ -177,9 +177,9 @@ class Probe:
         """
         progress_results = self._test_rma_progress(stage)
         waits = any(
-            answer.verdict != PASSIVE
+            timing.verdict != PASSIVE
             for flavors in progress_results.values()
-            for answer in flavors[ALLOCATED].values()
+            for timing in flavors[ALLOCATED].values()
         )
         self._progress_thread = self._fabric.gather(waits)[0]
         series: dict[str, dict[str, SampleSeries]] = {}

@@ -130,7 +130,7 @@ def sweep_lengths(
 def collect_samples(
     sample_once: Callable[[], Sample],
     options: ProbeOptions,
-    agree: Callable[[int], int] = int,
+    common_count: Callable[[int], int] = int,
 ) -> NDArray[np.float64]:
     """Call `sample_once` until there are enough samples; return them, shape (count, 2).
 
@@ -140,12 +140,12 @@ def collect_samples(
         Runs the operation once and returns its `Sample`.
     options : ProbeOptions
         Supplies the iteration and warm-up counts.
-    agree : callable, optional
+    common_count : callable, optional
         Maps this rank's sample count to the count that all participating ranks use.
     """
     fastest = min(sample_once()[1] for _ in range(CALIBRATION_CALLS))
     affordable = max(MIN_SAMPLES, round(BUDGET_SECONDS / fastest))
-    count = agree(min(options.iterations, affordable))
+    count = common_count(min(options.iterations, affordable))
     # With few samples, the calibration calls are enough warm-up.
     for _ in range(options.warm_up if count > MIN_SAMPLES else 0):
         sample_once()

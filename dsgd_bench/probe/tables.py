@@ -138,13 +138,13 @@ def format_rma_progress(profile: MachineProfile) -> list[str]:
             "Pair": pair,
             "Window": f"MPI_Win_{flavor}",
             "Operation": name,
-            "No thread(ms)": f"{MS_PER_SECOND * answer.alone:.3g}",
-            "With thread(ms)": f"{MS_PER_SECOND * answer.with_thread:.3g}",
-            "Verdict": answer.verdict,
+            "No thread(ms)": f"{MS_PER_SECOND * timing.alone:.3g}",
+            "With thread(ms)": f"{MS_PER_SECOND * timing.with_thread:.3g}",
+            "Verdict": timing.verdict,
         }
         for pair, flavors in profile.busy.items()
         for flavor, operations in flavors.items()
-        for name, answer in operations.items()
+        for name, timing in operations.items()
     ]
     return [
         f"# {PROGRESS_TITLE}: operations on a target that computes for "
@@ -163,7 +163,7 @@ def _summarize_progress(profile: MachineProfile) -> list[tuple[str, str]]:
     """Return the overall RMA progress verdict for each pair of ranks."""
     summaries = []
     for pair, flavors in profile.busy.items():
-        verdicts = {answer.verdict for answer in flavors[ALLOCATED].values()}
+        verdicts = {timing.verdict for timing in flavors[ALLOCATED].values()}
         if verdicts == {PASSIVE}:
             summary = "yes: operations complete while the target computes"
         elif NO_PROGRESS in verdicts:

@@ -341,7 +341,7 @@ def _accepted_names(info: inspect.Type) -> tuple[Any, ...]:
     if isinstance(info, inspect.LiteralType):
         values = info.values  # former names are accepted, but not advertised
         return tuple(
-            each for each in values if CODEC_NAMES.get(str(each)) not in values
+            name for name in values if CODEC_NAMES.get(str(name)) not in values
         )
     if isinstance(info, inspect.Metadata):
         return tuple((info.extra or {}).get(NAMES_KEY, ()))

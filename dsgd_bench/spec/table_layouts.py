@@ -44,5 +44,5 @@ FROM = InputColumn(("from", "source"), "label", expected=_LINK_END)
 TO = InputColumn(("to", "target"), "label", expected=_LINK_END)
 
 SPEEDS = InputLayout((SECONDS, RANK, FACTOR), "60,3,4")
-RATES = InputLayout((SECONDS, NODE, BANDWIDTH), "60,3,1e9")
-CABLES = InputLayout((FROM, TO, OPTIONAL_BANDWIDTH), "0-15,leaf0,10e9")
+BANDWIDTHS = InputLayout((SECONDS, NODE, BANDWIDTH), "60,3,1e9")
+LINKS = InputLayout((FROM, TO, OPTIONAL_BANDWIDTH), "0-15,leaf0,10e9")

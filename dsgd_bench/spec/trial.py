@@ -472,8 +472,10 @@ class Trial(
     def flat(self) -> dict[str, Any]:
         """Return all values as a flat dict, keyed by dotted names as in study files."""
         values: dict[str, Any] = {}
-        bare = msgspec.structs.replace(self, sources={}, plugin_facts=None, tuning=None)
-        _flatten(bare, "", values)
+        without_metadata = msgspec.structs.replace(
+            self, sources={}, plugin_facts=None, tuning=None
+        )
+        _flatten(without_metadata, "", values)
         del values["plugin_facts"], values["inputs"], values["tuning"]
         for metric in ("loss", "accuracy"):
             values[f"measure.target.{metric}"] = values.pop(f"measure.target_{metric}")

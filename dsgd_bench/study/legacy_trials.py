@@ -46,7 +46,7 @@ def move_to_superseded(
     """
     study_folder = results / study.name
     study = unhashed_results.match(study, study_folder)
-    wanted = set(map(_id_without_rule, study.trials))
+    study_ids = set(map(_id_without_rule, study.trials))
     moved, unselected = [], 0
     for folder in trials.find(study_folder):
         if (
@@ -54,7 +54,7 @@ def move_to_superseded(
             or (trial := _legacy_trial(folder)) is None
         ):
             continue
-        if wanted.isdisjoint(map(_id_without_rule, (trial, to_runnable(trial)))):
+        if study_ids.isdisjoint(map(_id_without_rule, (trial, to_runnable(trial)))):
             unselected += 1
         elif dry_run or _move(folder):
             moved.append(trial_id(trial))

@@ -287,8 +287,8 @@ def _estimate_seconds(
         m = len(kind.named) or n
         synchronous = algorithm.end_together or bool(algorithm.keeps_step)
         s = kind.slowest(m if synchronous else 1)
-        stretch = s if synchronous else 1 / ((n - m) / n + m / (n * s))
-        estimates += [r * gradient_seconds * stretch for r in limits]
+        step_factor = s if synchronous else 1 / ((n - m) / n + m / (n * s))
+        estimates += [r * gradient_seconds * step_factor for r in limits]
     return min(estimates) + TRIAL_OVERHEAD_SECONDS if estimates else None
 
 

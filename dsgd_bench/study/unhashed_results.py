@@ -105,8 +105,8 @@ def _unhashed_paths(study: Study, folder: Path) -> Iterator[tuple[str, str]]:
     """Yield (path, assumed hash or "") for inputs left out of existing trial ids."""
     for trial in filter(None, map(trials.read_trial, trials.find(folder))):
         hashed = {file.path for file in trial.inputs}
-        named = {text for _, _, text in inputs.candidate_paths(trial)}
-        yield from ((path, "") for path in named - hashed)
+        candidates = {text for _, _, text in inputs.candidate_paths(trial)}
+        yield from ((path, "") for path in candidates - hashed)
         yield from ((file.path, file.sha256) for file in trial.inputs if file.assumed)
     submitted: set[str] = set()
     with suppress(TraceError):  # `submit` and `status` report damaged job records

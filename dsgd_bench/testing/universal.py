@@ -102,9 +102,9 @@ def final_model(case: Case) -> None:
         return
     # messages may be in flight, so accept any distance between one step and three times
     # the expected distance
-    wrong = (moved < 0.09) | (moved > 0.3 * steps)
-    if wrong.any():
-        actual = f"{moved[wrong][0]:.6g}"
+    out_of_range = (moved < 0.09) | (moved > 0.3 * steps)
+    if out_of_range.any():
+        actual = f"{moved[out_of_range][0]:.6g}"
         raise ContractError(quantity, f"about {0.1 * steps:g}", actual, step=steps)
 
 

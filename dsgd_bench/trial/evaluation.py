@@ -184,8 +184,8 @@ def _curve_points(
     curve = list(points)
     if len(points) > intervals + 1:
         times = [point.time for point in points]
-        wanted = np.linspace(0.0, times[-1], intervals + 1).tolist()
-        curve = [points[bisect.bisect(times, time) - 1] for time in wanted]
+        target_times = np.linspace(0.0, times[-1], intervals + 1).tolist()
+        curve = [points[bisect.bisect(times, time) - 1] for time in target_times]
         curve = sorted({points[0], *curve})
     includes, last = settings.limits.includes_workers, len(curve) - 1
     return curve, [point for k, point in enumerate(curve) if includes(k, last)]

@@ -101,10 +101,10 @@ def resume_error(
     error = _distance(uninterrupted, _final_models(trial, [*stops, end], launch))
     if not error:
         return 0.0
-    jittery = World(ranks, AdversarialNetwork(latency=1e-3, jitter=3.0), 1)
+    jittered_world = World(ranks, AdversarialNetwork(latency=1e-3, jitter=3.0), 1)
     return (
         0.0
-        if _distance(uninterrupted, _final_models(trial, [end], jittery.run))
+        if _distance(uninterrupted, _final_models(trial, [end], jittered_world.run))
         else error
     )
 

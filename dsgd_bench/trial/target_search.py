@@ -87,8 +87,8 @@ class _CurveSearch:
 
     def _is_close(self) -> bool:
         finite = [margin for margin in self._history if math.isfinite(margin)]
-        swing = max((abs(b - a) for a, b in pairwise(finite)), default=0.0)
-        return min(self._history[-2:]) <= CLOSENESS_FACTOR * swing
+        largest_change = max((abs(b - a) for a, b in pairwise(finite)), default=0.0)
+        return min(self._history[-2:]) <= CLOSENESS_FACTOR * largest_change
 
     def _scan(self, block: Sequence[EvaluationPoint]) -> None:
         for start in range(0, len(block), self._batch):

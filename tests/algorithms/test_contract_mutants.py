@@ -310,7 +310,7 @@ def test_detects_gradients_left_in_accumulator(
     take_over = WaitFreeReplicas.take_over
 
     def forget(self: WaitFreeReplicas) -> None:
-        if self._handed_over < 7:
+        if self._submitted < 7:
             take_over(self)
 
     monkeypatch.setattr(WaitFreeReplicas, "take_over", forget)

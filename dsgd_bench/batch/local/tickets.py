@@ -95,8 +95,8 @@ def live_jobs() -> list[str]:
 @contextmanager
 def _lock_queue() -> Iterator[Path]:
     """Lock the ticket folder exclusively and yield its path."""
-    home = os.environ.get("XDG_STATE_HOME") or Path("~/.local/state").expanduser()
-    folder = Path(home) / "dsgd-bench" / f"queue-{platform.node()}"
+    state_home = os.environ.get("XDG_STATE_HOME") or Path("~/.local/state").expanduser()
+    folder = Path(state_home) / "dsgd-bench" / f"queue-{platform.node()}"
     try:
         folder.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(

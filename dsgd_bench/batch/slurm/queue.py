@@ -95,9 +95,9 @@ def query_job_states(jobs: Iterable[str], cluster: str = "") -> dict[str, str]:
         if job in queued
     }
     missing = [job for job in job_ids if job not in result]
-    accounted = _sacct(missing, cluster) if missing else {}
+    sacct_states = _sacct(missing, cluster) if missing else {}
     for job in missing:
-        ended = accounted.get(job)
+        ended = sacct_states.get(job)
         result[job] = (
             combine_states(ended, listed=False) if ended else _scontrol(job, cluster)
         )
@@ -127,9 +127,9 @@ def find_by_name(
         ended = _sacct_job_ids(
             unlisted, min(record.submitted for record in job_records), cluster
         )
-        accounted = _sacct(list(ended.values()), cluster) if ended else {}
+        sacct_states = _sacct(list(ended.values()), cluster) if ended else {}
         for name, job in ended.items():
-            jobs[name] = (job, combine_states(accounted.get(job, []), listed=False))
+            jobs[name] = (job, combine_states(sacct_states.get(job, []), listed=False))
     return jobs
 
 

@@ -70,8 +70,8 @@ def classify(process: subprocess.CompletedProcess[str]) -> SubmitResponse:
         return SubmitResponse(rejected=f"{message}; {_remedy(message)}")
     printed = message or "nothing"
     summary = f"sbatch exited with status {process.returncode} and printed {printed}"
-    mention = f", with the job id {' or '.join(job_ids)}" if job_ids else ""
-    return SubmitResponse(inconclusive=summary + mention)
+    id_note = f", with the job id {' or '.join(job_ids)}" if job_ids else ""
+    return SubmitResponse(inconclusive=summary + id_note)
 
 
 def _remedy(message: str) -> str:

@@ -179,13 +179,13 @@ def _recording_warnings(cost: plan.TrialCost) -> list[str]:
 
     seconds = (cost.seconds or 0.0) - plan.TRIAL_OVERHEAD_SECONDS
     factors = labels.config_settings(cost.trial)
-    late = [
+    late_start_warnings = [
         f"{recording.key}: has no effect before {recording.first:g} s, and a trial "
         f"takes about {seconds:.4g} s; write times as seconds since the start of the "
         "run"
         for recording in recorded_series.starting_after(seconds, factors)
     ]
-    return late + [
+    return late_start_warnings + [
         f"{recording.key}: the recording ends at {recording.last:g} s, but a trial "
         f"takes about {seconds:.4g} s; {recording.afterwards}"
         for recording in recorded_series.ending_before(seconds, factors)

@@ -86,19 +86,19 @@ def choose_transport(
     if requested == "mpi":
         return HostTransport("mpi", "requested")
     if max(fabric.gather(node.size)) == 1:
-        why = "no two ranks share a node"
+        reason = "no two ranks share a node"
     else:
-        why = _check_free_memory(fabric, node, model_bytes) or _test_shared_memory(
+        reason = _check_free_memory(fabric, node, model_bytes) or _test_shared_memory(
             fabric, node
         )
-    if not why:
+    if not reason:
         return HostTransport("shared", "the shared-memory test passed")
     if requested == "shared":
         raise ConfigError(
-            f"transport is 'shared', but {why}: use 'mpi', or 'auto' to select a "
+            f"transport is 'shared', but {reason}: use 'mpi', or 'auto' to select a "
             "transport that works"
         )
-    return HostTransport("mpi", why)
+    return HostTransport("mpi", reason)
 
 
 def _check_free_memory(fabric: Fabric, node: MPI.Intracomm, model_bytes: int) -> str:

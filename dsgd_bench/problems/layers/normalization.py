@@ -247,5 +247,5 @@ class BatchNorm:
 
     def _split(self, x: Array) -> tuple[Array, Array]:
         """Return views of gamma and beta in a model or gradient vector."""
-        both = x[self.part].reshape(2, -1)
-        return both[0], both[1]
+        parameters = x[self.part].reshape(2, -1)
+        return parameters[0], parameters[1]

@@ -100,8 +100,8 @@ class ParameterGuard:
     def _compare(self, index: int, part: torch.Tensor) -> None:
         """Bind a parameter to `part` again, unless its values have changed."""
         parameter = self._views.parameters[index]
-        same = parameter.dtype == part.dtype and torch.equal(parameter, part)
-        if not same and part.isfinite().all():  # divergence is reported as such
+        unchanged = parameter.dtype == part.dtype and torch.equal(parameter, part)
+        if not unchanged and part.isfinite().all():  # divergence is reported as such
             raise self._modified_error(index)
         parameter.data = part
 
