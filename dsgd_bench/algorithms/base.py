@@ -233,10 +233,10 @@ class Algorithm(Facts):
         static_only = not self.changing_graphs
         if graph.directed or (static_only and graph.changing):
             kind = "directed" if graph.directed else "time-varying"
-            wanted = "a static undirected" if static_only else "an undirected"
+            required = "a static undirected" if static_only else "an undirected"
             raise ConfigError(
                 f"{self.name} cannot run on graph '{graph.name}', which is {kind} over "
-                f"{graph.size} workers: use {wanted} graph, such as 'ring' or "
+                f"{graph.size} workers: use {required} graph, such as 'ring' or "
                 "'complete'"
             )
         return graph

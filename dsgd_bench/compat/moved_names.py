@@ -765,7 +765,7 @@ NAMES: dict[str, dict[str, str]] = {
         "SET": "RESERVED_OPTIONS",
         "SHORT": "SHORT_OPTIONS",
         "VARIABLE": "OPTION_VARIABLES",
-        "WHOLE": "COMPLETE_OPTIONS",
+        "WHOLE": "UNABBREVIATED_OPTIONS",
         "dropped": "variables_to_hide",
     },
     "batch.slurm.queue": {

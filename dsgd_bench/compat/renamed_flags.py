@@ -3,7 +3,11 @@
 import argparse
 from typing import Any
 
-from dsgd_bench.compat.renamed_settings import FLAGS, both_given, former_name
+from dsgd_bench.compat.renamed_settings import (
+    FLAGS,
+    duplicate_name_message,
+    former_name,
+)
 
 MIN_ABBREVIATION = len("--unt")
 
@@ -42,5 +46,5 @@ class _StoreOnce(argparse.Action):
         used_options.update(self.option_strings)
         for old, new in FLAGS.items():
             if {old, new} <= used_options:
-                parser.error(both_given(old, new))
+                parser.error(duplicate_name_message(old, new))
         setattr(namespace, self.dest, values)

@@ -101,7 +101,7 @@ def with_current_keys(
     """
     for old, new in renamed.items():
         if old in table and new in table:
-            raise ConfigError(both_given(prefix + old, prefix + new))
+            raise ConfigError(duplicate_name_message(prefix + old, prefix + new))
     return {renamed.get(key, key): value for key, value in table.items()}
 
 
@@ -112,7 +112,7 @@ def with_former_keys(
     return {former_name(key, renamed): value for key, value in table.items()}
 
 
-def both_given(old: str, new: str) -> str:
+def duplicate_name_message(old: str, new: str) -> str:
     """Return the error message for a value that is given under both of its names."""
     return f"{old} is the former name of {new}, and both are given: remove one of them"
 

@@ -28,8 +28,8 @@ def convert_table(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
     for name, convert in algorithm.former_settings.items():
         if name in table and (duplicates := convert(table[name]).keys() & table.keys()):
             raise ConfigError(
-                f"algorithm.{name} is the former name of algorithm.{min(duplicates)}, and "
-                "both are given: remove one of them"
+                f"algorithm.{name} is the former name of algorithm.{min(duplicates)}, "
+                "and both are given: remove one of them"
             )
     return algorithm.convert_legacy_settings(table)
 

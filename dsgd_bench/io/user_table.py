@@ -1,6 +1,8 @@
 """Parser for user-supplied tables in CSV and similar text formats.
 
-Error messages are phrased to be appended to the file name or to the quoted cell.
+Cells are normalized to Python's notation: numbers as `float` parses them, with a
+decimal point and no thousands separator. Error messages are phrased to be appended to
+the file name or to the quoted cell.
 """
 
 import csv

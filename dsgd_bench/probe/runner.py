@@ -343,9 +343,9 @@ def choose_pairs(nodes: Sequence[Any]) -> dict[str, tuple[int, int]]:
     """
     same_node = [node == nodes[0] for node in nodes]
     chosen = {}
-    for name, same in ((INTRA_NODE, True), (INTER_NODE, False)):
-        if same in same_node[1:]:
-            chosen[name] = (0, same_node.index(same, 1))
+    for name, is_local in ((INTRA_NODE, True), (INTER_NODE, False)):
+        if is_local in same_node[1:]:
+            chosen[name] = (0, same_node.index(is_local, 1))
     return chosen
 
 

@@ -121,7 +121,8 @@ def _slowdown_schedule(
         rank = ranks[0] if ranks else 0
         steps = range(SLOWDOWN_DRAWS)
         factors = [kind.at(step / SLOWDOWN_DRAWS, rank, step / 100) for step in steps]
-        # an odd number of calls, so that a call counter shows in the next schedule
+        # Make the number of calls odd, so that a plug-in that counts its calls gives a
+        # different schedule the second time.
         return ranks, [float(factor) for factor in (*factors, kind.factor(0.5))]
 
 

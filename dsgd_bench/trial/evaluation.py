@@ -71,14 +71,14 @@ class EvaluationSettings(Struct, frozen=True):
 
     @classmethod
     def for_trial(cls, trial: Trial, all_reduce_seconds: float) -> "EvaluationSettings":
-        """Return the scope of a trial; `all_reduce_seconds` is NaN if not needed."""
+        """Return a trial's settings; `all_reduce_seconds` is NaN if not needed."""
         algorithm = ALGORITHMS[trial.algorithm.kind]
         servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
         identical = "identical" in algorithm.traits or trial.ranks == 1
         return cls(
             trial.measure,
             servers=servers,
-            identical=identical and not servers,  # servers have each model first
+            identical=identical and not servers,  # servers are ahead of the workers
             all_reduce_seconds=float(np.nan_to_num(all_reduce_seconds)),
         )
 
@@ -86,8 +86,9 @@ class EvaluationSettings(Struct, frozen=True):
 class _Candidate(Struct, frozen=True):
     """A time at which some model has changed.
 
-    If workers are identical, `steps` is the step that all have reached, and `holders`
-    the number of workers whose snapshot is of that step. Otherwise `holders` is 0.
+    If all workers have identical models, `steps` is the last step that all of them have
+    reached, and `holders` is the number of workers with a snapshot of that step.
+    Otherwise `holders` is 0.
     """
 
     time: float

@@ -42,8 +42,8 @@ def lr_multiplier(schedule: ScheduleSpec, epochs: float) -> float:
         return 0.5 * (1 + math.cos(math.pi * done))
     if schedule.warmup and epochs < schedule.warmup:
         return epochs / schedule.warmup if epochs > 0 else 1e-3
-    passed = sum(epochs >= boundary for boundary in schedule.at)
-    return float(schedule.factor**passed)
+    milestones_passed = sum(epochs >= boundary for boundary in schedule.at)
+    return float(schedule.factor**milestones_passed)
 
 
 class Optimizer:
@@ -87,7 +87,8 @@ class Optimizer:
             self._square = state.keep("mean square", np.zeros_like(like))
             self._updates = state.keep("updates", np.zeros(1, np.int64))
         self._scratch = updates.ScratchPair.like(like)
-        self._descent = Scratch(like)  # separate: `descend` may run during `update`
+        # A separate buffer, because `descend` may run during `update`.
+        self._descend_scratch = Scratch(like)
         self.lr = settings.lr * lr_scale
         self.schedule(0.0)
 
@@ -140,4 +141,4 @@ class Optimizer:
         while another is in `update`.
         """
         decay = self._settings.weight_decay
-        updates.descend(x, g, scale * self.lr, decay, self._descent)
+        updates.descend(x, g, scale * self.lr, decay, self._descend_scratch)

@@ -51,7 +51,7 @@ FORBIDDEN_OPTIONS = {
 }
 """Option of sbatch that conflicts with ``submit`` -> reason for rejecting it."""
 
-COMPLETE_OPTIONS = ("--gpus",)
+UNABBREVIATED_OPTIONS = ("--gpus",)
 """Valid options that must not be mistaken for abbreviations of the options above."""
 
 SHORT_OPTIONS = {
@@ -114,7 +114,7 @@ def _full_name(argument: str) -> str:
     """Return the full name of an option, since Slurm accepts abbreviations."""
     name = argument.partition("=")[0]
     known = (*RESERVED_OPTIONS, *FORBIDDEN_OPTIONS)
-    if name in known or name in COMPLETE_OPTIONS or not name.startswith("--"):
+    if name in known or name in UNABBREVIATED_OPTIONS or not name.startswith("--"):
         return name
     return next((option for option in known if option.startswith(name)), name)
 
@@ -123,11 +123,8 @@ def _why_forbidden(argument: str) -> str:
     """Return the reason why an option is always forbidden, or "" if it is not."""
     if argument.startswith("--dep"):
         singleton = "singleton" in argument.partition("=")[2]
-        return (
-            ("every job has a unique name, so a singleton dependency has no effect")
-            if singleton
-            else ""
-        )
+        reason = "every job has a unique name, so a singleton dependency has no effect"
+        return reason if singleton else ""
     return FORBIDDEN_OPTIONS.get(_full_name(argument), "")
 
 
@@ -191,11 +188,8 @@ def _why_rejected(argument: str, jobs: int) -> str:
         argument = SHORT_OPTIONS.get(argument[1], argument)
     if _full_name(argument) == "--array":
         generated = jobs > 1 and re.fullmatch(rf"--array=1-{jobs}(%[0-9]+)?", argument)
-        return (
-            ""
-            if generated
-            else ("use slurm.array, and keep the --array line of the base template")
-        )
+        advice = "use slurm.array, and keep the --array line of the base template"
+        return "" if generated else advice
     return _why_forbidden(argument)
 
 

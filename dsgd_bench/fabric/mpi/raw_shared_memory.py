@@ -18,7 +18,7 @@ class RawSharedMemory:
     Parameters
     ----------
     comm : MPI.Intracomm
-        Ranks of one node; collective.
+        Ranks of one node. The constructor is collective over them.
     x : array of shape (dim,)
         Initial value of this rank's first vector.
     """
@@ -84,7 +84,10 @@ class RawSharedMemory:
         self.mix(ranks, self._scratch)
 
     def mix(self, ranks: tuple[int, ...], z: Array | None = None) -> None:
-        """Average the vectors of `ranks` into the spare buffer x_i; z <- x_i / 1."""
+        """Average the vectors of `ranks` into this rank's spare buffer.
+
+        If `z` is given, it receives the result divided by a push-sum weight of 1.
+        """
         self.barrier()
         old = self._buffers[self._mix_count % 2]
         new = self._buffers[(self._mix_count + 1) % 2]

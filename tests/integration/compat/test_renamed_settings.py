@@ -177,7 +177,7 @@ def test_former_flag_is_accepted_but_hidden(old, new, capsys):
         assert getattr(parser.parse_args([*command, flag, "2000"]), name) == 2000
     with pytest.raises(SystemExit):
         parser.parse_args([*command, old, "2000", new, "2000"])
-    assert renamed.both_given(old, new) in capsys.readouterr().err
+    assert renamed.duplicate_name_message(old, new) in capsys.readouterr().err
     with pytest.raises(SystemExit):
         parser.parse_args([command[0], "--help"])
     assert f"{old} " not in capsys.readouterr().out
