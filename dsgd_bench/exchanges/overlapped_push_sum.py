@@ -22,7 +22,7 @@ POLL_SECONDS = (*BACK_OFF_SECONDS, 200e-6, 500e-6)
 """Back-off intervals in seconds; a message may take as long as a straggler's step."""
 
 SLOTS_PER_EDGE = 2
-"""Maximum unread messages per edge. Two suffice, since a sender cannot lead by much."""
+"""Maximum unread messages per edge. Two suffice, since a sender's lead is bounded."""
 
 
 class OverlappedPushSum(PushSumBase):
@@ -48,7 +48,7 @@ class OverlappedPushSum(PushSumBase):
        induction. With tau = 0, a worker takes only messages of its current step. A ring
        buffer is then full only if the receiver is in an earlier step than the sender,
        so no worker in the earliest step waits for a free slot.
-    3. A worker announces that it leaves, after which no worker waits for it. It keeps
+    3. A worker announces its departure, after which no worker waits for it. It keeps
        adding messages until all its sources have left.
 
     A step calls either the three methods `send`, `wait_for` and `collect`, or
@@ -96,11 +96,11 @@ class OverlappedPushSum(PushSumBase):
             sorted(targets),
             slots=SLOTS_PER_EDGE,
         )
-        # all pre-checkpoint messages were received
+        # On resuming, all messages sent before the checkpoint have been received.
         resume_steps = fabric.gather(state.step)
         self._newest_stamp = {source: resume_steps[source] - 1 for source in sources}
         self._overlapped = CommunicationThread(fabric)
-        self._unsent: list[tuple[Array, int]] = []  # to be sent
+        self._unsent: list[tuple[Array, int]] = []  # split off, not yet sent
         self._polled_at = 0.0
         self._step = 0
         self._next_stamp: dict[int, int] = {}  # by source; only for `add_then_split`
