@@ -126,7 +126,7 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     "hosts-sample": (
         replace(HOSTS, keywords="traced_bytes or all_reduce_traffic_crosses"),
     ),
-    "page-sample": (replace(PAGE, keywords="without_an_error"),),
+    "page-sample": (replace(PAGE, keywords="loads_without_errors"),),
     "wheel-sample": (replace(WHEEL, keywords="runs_by_its_name"),),
     # subsets of the above, for working on one area
     "serial": (Launch(WITHOUT_MPI, "not slow"),),

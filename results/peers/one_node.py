@@ -27,13 +27,13 @@ from typing import Any
 import numpy as np
 import torch
 import torch.distributed as dist
-from dsgd_bench.fabric.mpi.node import on_nodes
 from mpi4py import MPI
 from torch.nn.parallel import DistributedDataParallel
 
 from dsgd_bench import graphs
-from dsgd_bench.exchanges.push_sum import pushing
-from dsgd_bench.fabric.mpi.fabric import world
+from dsgd_bench.exchanges.push_sum import push_sum
+from dsgd_bench.fabric.mpi.fabric import create_world_fabric
+from dsgd_bench.fabric.mpi.shared_memory_fabric import create_host_fabric
 
 SAMPLES = 15
 MIB = 2**20
@@ -86,7 +86,7 @@ def peers(size: int) -> Forms:
         dist.recv(received, (rank - 1) % n)
         sending.wait()
 
-    def push_sum() -> None:
+    def peer_push_sum() -> None:
         exchange(x * 0.5)
         x.mul_(0.5).add_(received)
         x.div(1.0)
@@ -100,7 +100,7 @@ def peers(size: int) -> Forms:
         "all_reduce": all_reduce,
         "plain": lambda: plain(inputs).backward(),
         "ddp": lambda: parallel(inputs).backward(),
-        "push-sum": push_sum,
+        "push-sum": peer_push_sum,
         "residual": residual,
     }
 
@@ -129,7 +129,7 @@ def main(sizes: list[int]) -> None:
     """Print a table for models of so many MiB."""
     torch.set_num_threads(1)
     connect()
-    fabric = on_nodes(world(), "shared", max(sizes) * MIB)
+    fabric = create_host_fabric(create_world_fabric(), "shared", max(sizes) * MIB)
     ring = graphs.make("one-peer-exponential", fabric.size)
     if fabric.rank == 0:
         library = " ".join(MPI.Get_library_version().split()[:3])
@@ -139,7 +139,7 @@ def main(sizes: list[int]) -> None:
         size = mib * MIB // 4
         x = np.random.default_rng(fabric.rank).random(size, np.float32)
         vector = fabric.zeros_like(x)
-        with pushing(fabric, x, ring) as push:
+        with push_sum(fabric, x, ring) as push:
             ours = {
                 "our mean": partial(fabric.average, vector),
                 "our sgp": partial(step, push, ring),

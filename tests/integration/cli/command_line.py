@@ -121,4 +121,4 @@ def launched_by(pid: int) -> Iterator[tuple[int, str]]:
     mark = f"{processes.MARKER_VARIABLE}={pid}-"
     for entry in process_table.entries():
         if any(variable.startswith(mark) for variable in entry.variables):
-            yield entry.pid, " ".join(entry.argv)
+            yield entry.pid, " ".join(entry.words)

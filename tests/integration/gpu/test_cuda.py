@@ -1,4 +1,4 @@
-"""GPU memory, streams and launches. Kernel results are tested in tests/kernels."""
+"""GPU memory, streams and launches. Kernel results are tested in ../kernels."""
 
 import os
 import threading

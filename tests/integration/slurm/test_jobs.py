@@ -9,7 +9,7 @@ from tests.integration.slurm.virtual_cluster import LAUNCHERS, ROOT, wait_until
 from tests.support.small_study import on_two_nodes
 
 LAUNCHER = next(iter(LAUNCHERS.values()), [])
-SABOTAGE = ROOT / "tests" / "cli" / "sabotage"
+SABOTAGE = ROOT / "tests" / "integration" / "cli" / "sabotage"
 
 RUN = "$PYTHON -m dsgd_bench run {study} --machine {machine}"
 

@@ -85,7 +85,7 @@ def test_gradient_benchmark_prints_documented_lines(dsgd_bench):
     lines = process.stdout.splitlines()
     assert lines[0].startswith("# dsgd-bench problems")
     assert "# Device: cpu, 2 threads, float32" in lines
-    assert "# No PyTorch: not asked for" in lines
+    assert "# No PyTorch: disabled by --no-torch" in lines
     figures = [line.split() for line in lines if line.startswith("FOM ")]
     assert [name for _, name, _, _ in figures] == [
         "gradient_mlp_32",

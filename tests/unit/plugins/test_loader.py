@@ -70,11 +70,11 @@ def test_rank_runs_the_source_stored_in_the_trial(study, tmp_path):
     (tmp_path / "mine.py").unlink()
     code = f"""if True:
         from dsgd_bench.algorithms import ALGORITHMS
-        from dsgd_bench.spec import own_code
+        from dsgd_bench.plugins import loader
         from dsgd_bench.spec.trial import SlowdownSpec, Trial
         trial = Trial.from_json({written!r})
         assert trial.algorithm.kind not in ALGORITHMS
-        own_code.trust(trial.sources)
+        loader.trust(trial.sources)
         print(ALGORITHMS[trial.algorithm.kind].summary)"""
     done = subprocess.run(
         [sys.executable, "-c", code], check=True, capture_output=True, text=True

@@ -1,4 +1,4 @@
-"""Fault injection into one rank of a running MPI job, for tests/cli.
+"""Fault injection into one rank of a running MPI job, for the CLI tests.
 
 Python imports this module at start-up if its folder is on PYTHONPATH.
 DSGD_TEST_SABOTAGE is ``HOW:RANK:FILE``. As soon as the run has written to FILE, rank
