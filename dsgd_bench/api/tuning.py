@@ -111,18 +111,14 @@ def tune_to_file(
     TraceError
         If a file cannot be written.
     """
-    from dsgd_bench.tuning import study_file, study_tuning
+    from dsgd_bench.tuning import study_tuning
 
     study_tuning.log_folder(setup.results, study.name)
-    path = path or setup.results / f"{study.name}-tuned.toml"
+    path = path or setup.results / f"{study.name}{study_tuning.SUFFIX}.toml"
     try:
-        files.check_writable(path)
-        if path.exists() and not study_file.is_unedited(files.read_text(path)):
-            raise ConfigError(
-                f"{path} was edited or was not written by dsgd-bench tune, and would "
-                "be overwritten: rename it, or choose another output file"
-            )
+        _check_output(path)
         tuned = study_tuning.tune_study(study, setup)
+        _check_output(path)  # it may have been edited during the search
         files.write_text(path, tuned.text)
     except OSError as error:
         raise TraceError(
@@ -130,3 +126,14 @@ def tune_to_file(
             "output file or results folder"
         ) from None
     return tuned, path
+
+
+def _check_output(path: Path) -> None:
+    from dsgd_bench.tuning import study_file
+
+    files.check_writable(path)
+    if path.exists() and not study_file.is_unedited(files.read_text(path)):
+        raise ConfigError(
+            f"{path} was edited or was not written by dsgd-bench tune, and would be "
+            "overwritten: rename it, or choose another output file"
+        )

@@ -11,6 +11,11 @@ if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.tuning.study_tuning import TunedStudy
 
+DRY_RUN_NOTE = (
+    "--dry-run does not tune, so this is the untuned study: for the tuned one, run "
+    "dsgd-bench tune and give the file that it writes"
+)
+
 
 def add_tune_option(command: argparse.ArgumentParser) -> None:
     """Add the ``--tune`` option."""
@@ -27,17 +32,23 @@ def replace_with_tuned(
     changes: Sequence[str] = (),
     profile: str | None = None,
     jobs: int | None = None,
-) -> None:
+) -> bool:
     """With ``--tune``, tune the study and point `arguments` at the tuned study file.
 
-    `changes` are overrides besides those of ``--set``.
+    `changes` are overrides besides those of ``--set``. Return whether the study was
+    replaced, which a dry run never does.
     """
-    if arguments.tune:
-        from dsgd_bench.study import loader
+    if not arguments.tune:
+        return False
+    if getattr(arguments, "dry_run", False):
+        printing.print_line(DRY_RUN_NOTE)
+        return False
+    from dsgd_bench.study import loader
 
-        study = loader.read_study(arguments.study, [*arguments.set, *changes])
-        _, arguments.study = tune_and_print(study, arguments, profile, jobs)
-        arguments.set = []
+    study = loader.read_study(arguments.study, [*arguments.set, *changes])
+    _, arguments.study = tune_and_print(study, arguments, profile, jobs)
+    arguments.set = []
+    return True
 
 
 def tune_and_print(
@@ -85,4 +96,6 @@ def _print_choices(tuned: "TunedStudy") -> None:
         printing.print_lines(text.splitlines())
     for warning in tuned.warnings:
         printing.print_line(f"warning: {warning}")
-    printing.print_line(f"{len(tuned.outcomes)} searches took {tuned.seconds:.0f} s")
+    count = len(tuned.outcomes)
+    noun = "search" if count == 1 else "searches"
+    printing.print_line(f"{count} {noun} took {tuned.seconds:.0f} s")

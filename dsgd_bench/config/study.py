@@ -260,6 +260,7 @@ def _expand_trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], 
                 excluded[trial_id(trial)] = (trial, reason)
             else:
                 kept[trial_id(trial)] = trial
+        sweep.check_count(len(kept), f"algorithm.when, study.repeats = {repeats}")
     if not kept:
         raise ConfigError(
             "exclude matches every trial: narrow its conditions"
@@ -343,7 +344,8 @@ def _combinations(
     ]
     sweep.check_zips(groups, paths)
     columns = [sweep.dimensions(axes, groups) for axes in swept]
-    count = sum(math.prod(map(len, dimensions)) for dimensions in columns)
+    counts = [math.prod(map(len, dimensions)) for dimensions in columns]
+    count = sum(map(tuned.fewest_selected, choices, counts))
     names = sorted({".".join(path) for axes in swept for path in axes})
     sources = [*names[:8], *["..."][: len(names) > 8], f"study.repeats = {repeats}"]
     sweep.check_count(count * repeats, ", ".join(sources))

@@ -64,7 +64,9 @@ def _format_value(value: Any) -> str:
     """Format a value as TOML, which matches JSON for all trial values except floats."""
     if isinstance(value, dict):
         pairs = [
-            f"{_key(k)} = {_format_value(v)}" for k, v in value.items() if v is not None
+            f"{format_key(k)} = {_format_value(v)}"
+            for k, v in value.items()
+            if v is not None
         ]
         return f"{{ {', '.join(pairs)} }}" if pairs else "{}"
     if isinstance(value, tuple | list):
@@ -84,11 +86,13 @@ def format_tables(tables: Mapping[str, Any]) -> str:
         header = f"[[{name}]]" if isinstance(value, list) else f"[{name}]"
         for table in value if isinstance(value, list) else [value]:
             lines = [
-                f"{_key(key)} = {_format_value(item)}" for key, item in table.items()
+                f"{format_key(key)} = {_format_value(item)}"
+                for key, item in table.items()
             ]
             sections.append("\n".join([header, *lines]) + "\n")
     return "\n".join(sections)
 
 
-def _key(key: str) -> str:
+def format_key(key: str) -> str:
+    """Return a key for TOML, in quotes if it needs them."""
     return key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else _format_value(key)

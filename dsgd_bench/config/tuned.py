@@ -5,6 +5,7 @@ per algorithm and condition: its key ``when`` selects the condition, and its key
 ``search`` names the ``[search.NAME]`` table that records how the settings were found.
 """
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import study_keys, sweep
 from dsgd_bench.config.identity import trial_id
@@ -22,6 +24,9 @@ from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, MeasureSpec, Trial
 from dsgd_bench.spec.tuning import SearchRecord, TuneSpec
 
 TUNE, SEARCH, WHEN = "tune", "search", "when"
+
+MAX_CONDITIONS = 100
+"""Number of conditions among which a `when` may select one and count as one."""
 
 _SCOPE = "(scope)"
 """Key under which an algorithm table carries its `Scope` while a sweep is expanded."""
@@ -118,6 +123,26 @@ def with_scopes(tables: Table) -> Table:
     return tables
 
 
+def condition_keys(tables: Table) -> list[str]:
+    """Return the keys that the `when` of any algorithm table uses."""
+    algorithms = with_scopes(tables)["algorithm"]
+    listed = algorithms if isinstance(algorithms, list) else [algorithms]
+    scopes = [table[_SCOPE] for table in listed if _SCOPE in table]
+    return sorted({key for scope in scopes for key in scope.when})
+
+
+def fewest_selected(tables: Table, configurations: int) -> int:
+    """Return how many configurations of a sweep count against the limit on trials.
+
+    A `when` usually selects a single one, which is known only after expansion.
+    """
+    algorithm = tables["algorithm"]
+    scope = algorithm.get(_SCOPE) if isinstance(algorithm, dict) else None
+    if scope is None or not scope.when:
+        return configurations
+    return math.ceil(configurations / MAX_CONDITIONS)
+
+
 def pop_scope(tables: Table) -> Scope:
     """Remove the scope from the tables of one configuration, and return it."""
     algorithm = tables["algorithm"]
@@ -132,8 +157,8 @@ def _with_scope(table: Any, records: Table | None) -> Any:
     # A plug-in may have a setting with one of these names.
     when = table.pop(WHEN) if isinstance(table.get(WHEN), dict) else {}
     record = None
-    if records is not None and SEARCH in table:
-        record = _record(str(table.pop(SEARCH)), records)
+    if SEARCH in table and (records is not None or table.get("kind") in [*ALGORITHMS]):
+        record = _record(str(table.pop(SEARCH)), records or {})
     values = {
         renamed_settings.current_key(".".join(path).removeprefix("study.")): (
             tuple(value) if isinstance(value, list) else value
@@ -144,11 +169,15 @@ def _with_scope(table: Any, records: Table | None) -> Any:
 
 
 def _record(name: str, records: Table) -> SearchRecord:
-    schema.check_choice(name, records, f"algorithm.search: the record {name}")
+    if name not in records:
+        raise ConfigError(
+            f"algorithm.search names the table search.{name:.60}, which is missing: "
+            "tune the original study again, or remove the key search"
+        )
     try:
         return msgspec.convert(records[name], SearchRecord)
     except msgspec.ValidationError as error:
         raise ConfigError(
             f"search.{name} is not as dsgd-bench tune wrote it ({error}): tune the "
-            "study again, or remove the key search from its algorithm"
+            "original study again, or remove the key search from its algorithm"
         ) from None

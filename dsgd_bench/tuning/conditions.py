@@ -3,11 +3,15 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from dsgd_bench.config import naming
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.trial import Trial
 
 PREFERRED_KEYS = ("ranks", "network.name", "problem.kind", "slowdown.factor")
 """The keys by which `when` tells conditions apart, if they suffice."""
+
+MAX_LABEL_CHARACTERS = 60
+"""Length at which a key and its value are cut in a label, as tables may be long."""
 
 
 def condition_of(trial: Trial) -> dict[str, Any]:
@@ -17,6 +21,40 @@ def condition_of(trial: Trial) -> dict[str, Any]:
         for key, value in trial.flat().items()
         if not key.startswith(("algorithm.", "optimizer.", "seed", "repeat"))
     }
+
+
+def condition_labels(trials: Sequence[Trial]) -> list[str]:
+    """Return a label for each trial's condition; it is empty if there is only one.
+
+    Raises
+    ------
+    ConfigError
+        See `distinguishing_keys`.
+    """
+    conditions = [condition_of(trial) for trial in trials]
+    keys = distinguishing_keys(conditions)
+    labels = [
+        ", ".join(dict.fromkeys(_label(trial, key) for key in keys)) for trial in trials
+    ]
+    if len(set(labels)) == len(set(map(repr, conditions))):
+        return labels
+    return [", ".join(_assignment(trial, key) for key in keys) for trial in trials]
+
+
+def _label(trial: Trial, key: str) -> str:
+    """Describe one key of a condition in the words of progress lines and reports."""
+    if key == "ranks":
+        return f"{trial.ranks} ranks"
+    if key == "network.name" and trial.network is not None:
+        return trial.network.name
+    if key.startswith("slowdown."):
+        label = naming.slowdown_label(trial)
+        return "no slowdown" if label == "none" else label
+    return _assignment(trial, key)
+
+
+def _assignment(trial: Trial, key: str) -> str:
+    return f"{key} = {trial.flat().get(key)}"[:MAX_LABEL_CHARACTERS]
 
 
 def distinguishing_keys(conditions: Sequence[Mapping[str, Any]]) -> list[str]:

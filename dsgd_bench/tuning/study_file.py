@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from dsgd_bench.config import identity, to_toml, tuned
+from dsgd_bench.config import identity, sweep, to_toml, tuned
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study
@@ -36,18 +36,12 @@ def tuned_tables(
     ConfigError
         See `distinguishing_keys`.
     """
-    replaced = ("algorithm", "optimizer", "exclude", tuned.TUNE, tuned.SEARCH)
-    tables = {key: table for key, table in study.tables.items() if key not in replaced}
-    head = {key: value for key, value in tables["study"].items() if key != "zip"}
-    zipped = [
-        [key for key in keys if not key.startswith(("algorithm.", "optimizer."))]
-        for keys in tables["study"].get("zip", [])
-    ]
-    zipped = [keys for keys in zipped if len(keys) > 1]
-    tables["study"] = head | {"repeats": repeats} | ({"zip": zipped} if zipped else {})
+    tables = _kept_tables(study.tables, repeats)
     conditions = [condition_of(outcome.trial) for outcome in outcomes]
     excluded = [condition_of(trial) for trial, _ in study.excluded]
     keys = distinguishing_keys(conditions + excluded)
+    # Conditions for which the study has no algorithm must not come back.
+    keys += tuned.condition_keys(study.tables)
     algorithms, records = [], {}
     for outcome, condition, name in zip(
         outcomes, conditions, _record_names(outcomes), strict=True
@@ -65,11 +59,37 @@ def tuned_tables(
     return {name: _as_written(table) for name, table in tables.items()}
 
 
+def _kept_tables(original: Table, repeats: int) -> Table:
+    """Return the parts of a study that do not depend on the chosen settings."""
+    replaced = ("algorithm", "optimizer", "exclude", tuned.TUNE, tuned.SEARCH)
+    tables = {key: table for key, table in original.items() if key not in replaced}
+    head = {key: value for key, value in tables["study"].items() if key != "zip"}
+    zipped = [
+        [key for key in keys if not key.startswith(("algorithm.", "optimizer."))]
+        for keys in tables["study"].get("zip", [])
+    ]
+    zipped = [keys for keys in zipped if len(keys) > 1]
+    tables["study"] = head | {"repeats": repeats} | ({"zip": zipped} if zipped else {})
+    tables["exclude"] = list(filter(_excludes_repeats, original.get("exclude", [])))
+    options = original.get(tuned.TUNE, {})
+    # The target is now a number, which a second search must keep.
+    if options := {key: value for key, value in options.items() if key != "target_at"}:
+        tables[tuned.TUNE] = options
+    return tables
+
+
+def _excludes_repeats(exclusion: Table) -> bool:
+    """Return whether an exclusion selects single repeats, which `when` cannot do."""
+    keys = [".".join(path) for path, _ in sweep.leaves(exclusion["when"])]
+    return any(key.removeprefix("study.") in ("seed", "repeat") for key in keys)
+
+
 def text(name: str, tables: Table) -> str:
     """Return the content of the tuned study file."""
     records = tables[tuned.SEARCH]
     sections = {key: table for key, table in tables.items() if key != tuned.SEARCH}
-    sections |= {f"{tuned.SEARCH}.{key}": record for key, record in records.items()}
+    for key, record in records.items():
+        sections[f"{tuned.SEARCH}.{to_toml.format_key(key)}"] = record
     header = HEADER.format(name=" ".join(name.split()))
     body = f"{header}\n{to_toml.format_tables(sections)}\n"
     return f"{body}{CHECKSUM}{_checksum(body)}\n"
@@ -113,4 +133,7 @@ def _as_written(value: Any) -> Any:
         return {key: _as_written(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [_as_written(item) for item in value]
-    return loader.reference_to(value) if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    name, colon, arguments = value.partition(":")  # a graph may have arguments
+    return f"{loader.reference_to(name)}{colon}{arguments}"

@@ -1,8 +1,9 @@
 """Tuning of a whole study: choice of backend, relative target, and all searches."""
 
+import decimal
 import math
-import statistics
 import time
+import tomllib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -16,6 +17,7 @@ from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import DEFAULT_PRESET
+from dsgd_bench.spec.search_space import DIGITS
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -28,11 +30,14 @@ from dsgd_bench.study import plan, process_pool
 from dsgd_bench.study.progress import show_task_progress
 from dsgd_bench.tuning import backends, study_file
 from dsgd_bench.tuning.backends import MpiBackend, SimulatorBackend
-from dsgd_bench.tuning.tasks import SearchTask, search_tasks
+from dsgd_bench.tuning.tasks import SearchTask, search_task, search_tasks
 from dsgd_bench.tuning.tuner import SearchOutcome, Tuner
 
 LOGS = "search-logs"
 """Folder below the results folder that holds one folder of logs per study."""
+
+SUFFIX = "-tuned"
+"""Appended to the name of a study to form the default name of the tuned study."""
 
 REPEATS = 6
 """Repeats if the study does not set them: the fewest that can be significant."""
@@ -128,13 +133,24 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
     if options.target_at or not all(t.measure.has_target for t in study.trials):
         study = _with_relative_target(study, tuner, setup)
     tasks = search_tasks(study, options)
-    unsearched = [SearchOutcome(task, task.trial) for task in tasks]
-    study_file.tuned_tables(study, unsearched, repeats)  # fails before the searches
+    _check_tuned_file(study, tasks, repeats)
     outcomes = run_searches(tasks, tuner, setup)
     text = study_file.text(
         study.name, study_file.tuned_tables(study, outcomes, repeats)
     )
     return TunedStudy(tuple(outcomes), text, time.monotonic() - started)
+
+
+def _check_tuned_file(study: Study, tasks: Sequence[SearchTask], repeats: int) -> None:
+    """Fail before the searches if their results would not form a valid study."""
+    unsearched = [SearchOutcome(task, task.trial) for task in tasks]
+    tables = study_file.tuned_tables(study, unsearched, repeats)
+    try:
+        read_study(tomllib.loads(study_file.text(study.name, tables)))
+    except ConfigError as error:
+        raise ConfigError(
+            f"{study.path} cannot be written as a tuned {error}"
+        ) from None
 
 
 def run_searches(
@@ -152,8 +168,8 @@ def run_searches(
 
 
 def log_folder(results: Path, name: str) -> Path:
-    """Create and return the folder for the search logs of a study."""
-    folder = results / LOGS / name
+    """Create and return the folder of search logs for a study and its tuned form."""
+    folder = results / LOGS / (name.removesuffix(SUFFIX) or name)
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
@@ -204,6 +220,8 @@ class _NotSimulatedError(Exception):
 def _check_simulation(study: Study, tuner: Tuner, setup: TuningSetup) -> None:
     if any(trial.compute.device != "cpu" for trial in study.trials):
         raise _NotSimulatedError("the study needs a GPU, and the simulator uses none")
+    if any(trial.compute.mode == "measured" for trial in study.trials):
+        plan.estimate_costs(study)  # rejects a faulty problem before it is timed
     trials = [_stand_in(t, tuner, setup) for t in study.trials if t.repeat == 0]
     costs = plan.estimate_costs(structs.replace(study, trials=tuple(trials)))
     try:
@@ -248,10 +266,12 @@ def _with_relative_target(study: Study, tuner: Tuner, setup: TuningSetup) -> Stu
     """Return the study with the loss that tuned AllReduce-SGD reaches as its target.
 
     AllReduce-SGD is tuned for the lowest loss under the first condition, without
-    slowdowns. The target is the median of its losses on the search's seeds.
+    slowdowns. The target is the highest of its losses over the seeds, because a seed
+    can also determine the data, and with it the lowest loss that is possible.
     """
     first = search_tasks(study, tuner.options)[0].trial
-    if any(trial.problem != first.problem for trial in study.trials):
+    objectives = {(t.problem.kind, repr(t.problem.settings)) for t in study.trials}
+    if len(objectives) > 1:
         raise ConfigError(
             f"{study.path} sweeps its problem, so no single target fits: set "
             "measure.target, or tune each problem as a separate study"
@@ -265,21 +285,13 @@ def _with_relative_target(study: Study, tuner: Tuner, setup: TuningSetup) -> Stu
         measure=structs.replace(first.measure, target_loss=None, target_accuracy=None),
         plugin_facts=None,
     )
-    options = structs.replace(tuner.options, ranges={}, fixed=(), algorithms={})
-    (task,) = search_tasks(structs.replace(study, trials=(trial,)), options)
-    (outcome,) = run_searches([task], replace(tuner, study_seeds=()), setup)
-    losses: list[float | None] = [None]
-    if outcome.record is not None:
-        stand_in = _stand_in(trial, tuner, setup)
-        losses = tuner.lowest_losses(stand_in, outcome.record.chosen)
-    loss = statistics.median(math.inf if loss is None else loss for loss in losses)
-    if math.isinf(loss):
+    try:
+        loss = _reference_loss(trial, tuner, setup)
+    except ConfigError as error:
         raise ConfigError(
-            f"{study.path}: no target can be derived from AllReduce-SGD "
-            f"({outcome.error or 'it diverges at every learning rate tried'}): set "
+            f"{study.path}: no target can be derived from AllReduce-SGD ({error}): set "
             "measure.target"
-        )
-    loss = float(f"{loss:.3g}")
+        ) from None
     setup.announce(
         f"target: loss {loss}, which tuned AllReduce-SGD reaches in {fraction:.0%} of "
         "the budget"
@@ -288,6 +300,20 @@ def _with_relative_target(study: Study, tuner: Tuner, setup: TuningSetup) -> Stu
     return read_study(
         structs.replace(study, tables=tables), {"measure.target.loss": loss}
     )
+
+
+def _reference_loss(trial: Trial, tuner: Tuner, setup: TuningSetup) -> float:
+    """Tune a trial for the lowest loss; return the loss that all seeds reach."""
+    task = replace(search_task(trial, tuner.options), condition="relative target")
+    (outcome,) = run_searches([task], replace(tuner, study_seeds=()), setup)
+    if outcome.record is None:
+        raise ConfigError(outcome.error)
+    losses = tuner.lowest_losses(_stand_in(trial, tuner, setup), outcome.record.chosen)
+    finite = [loss for loss in losses if loss is not None]
+    if 2 * len(finite) <= len(losses):
+        raise ConfigError("it diverges at every learning rate tried")
+    rounded_up = decimal.Context(DIGITS, decimal.ROUND_CEILING)
+    return float(rounded_up.create_decimal(repr(max(finite))))
 
 
 def _scaled(budget: BudgetSpec, fraction: float) -> BudgetSpec:

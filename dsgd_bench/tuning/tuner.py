@@ -48,6 +48,8 @@ class SearchOutcome:
         How close the best candidate came to the target, if it missed it.
     seconds : float or None
         The best candidate's mean time to target on the search's seeds.
+    has_reached : bool
+        Whether the best candidate reached the target on any seed of the search.
     """
 
     task: SearchTask
@@ -56,6 +58,7 @@ class SearchOutcome:
     error: str = ""
     gap: float | None = None
     seconds: float | None = None
+    has_reached: bool = False
 
     @property
     def warning(self) -> str:
@@ -67,6 +70,12 @@ class SearchOutcome:
             return (
                 f"{label} diverged in all {record.trials} trials: check the problem's "
                 "data and gradient, or lower the range of optimizer.lr in tune.ranges"
+            )
+        if record.tuned_seconds is None and self.has_reached and not self._is_control:
+            return (
+                f"{label} reached the target in the search, but misses it on half of "
+                "the study's seeds or more: raise study.budget, or choose an easier "
+                "target"
             )
         if record.tuned_seconds is None and not self._is_control:
             closest = "" if self.gap is None else f" (the best by {self.gap:.3g})"
@@ -157,13 +166,21 @@ class Tuner:
         )
         gap = best.miss.gap if best.miss else None
         seconds = None if best.miss else statistics.mean(best.times)
-        return SearchOutcome(task, trial, record, gap=gap, seconds=seconds)
+        return SearchOutcome(
+            task, trial, record, gap=gap, seconds=seconds, has_reached=bool(best.times)
+        )
 
     def lowest_losses(self, trial: Trial, settings: Settings) -> list[float | None]:
-        """Return the lowest loss of a trial without a target on the search's seeds."""
+        """Return the lowest loss of a trial without a target, on every seed.
+
+        These are the seeds of the search, followed by those of the study.
+        """
         runs = _Runs(self, trial, settings)
-        seeds = range(2 * self.options.seeds)
-        return [runs.train(settings, seed, math.inf).gap for seed in seeds]
+        seeds = range(self.first_seed, self.first_seed + 2 * self.options.seeds)
+        return [
+            runs.run(settings, seed, math.inf).gap
+            for seed in (*seeds, *self.study_seeds)
+        ]
 
 
 class _Runs:
@@ -182,7 +199,7 @@ class _Runs:
 
     def train(self, settings: Settings, index: int, limit: float) -> RunResult:
         """Run a candidate on one of the search's seeds; see `search.Train`."""
-        result = self._run(settings, self._tuner.first_seed + index, limit)
+        result = self.run(settings, self._tuner.first_seed + index, limit)
         if result.seconds == 0.0:
             raise ConfigError(
                 "the initial model already meets the target: choose a harder target"
@@ -194,12 +211,12 @@ class _Runs:
         """Return the median time to target on the study's seeds, if it is finite."""
         seeds, times = self._tuner.study_seeds, []
         for seed in seeds:
-            times.append(self._run(settings, seed, math.inf).seconds or math.inf)
+            times.append(self.run(settings, seed, math.inf).seconds or math.inf)
             if 2 * times.count(math.inf) >= len(seeds):
                 return None
         return _rounded(statistics.median(times)) if times else None
 
-    def _run(self, settings: Settings, seed: int, limit: float) -> RunResult:
+    def run(self, settings: Settings, seed: int, limit: float) -> RunResult:
         """Run a candidate; an invalid one other than the default counts as diverged."""
         trial = structs.replace(with_settings(self._trial, settings), seed=seed)
         try:

@@ -83,7 +83,10 @@ def execute(arguments: argparse.Namespace) -> int:
     from dsgd_bench.study import runner, unhashed_results
     from dsgd_bench.study.progress import show_study_progress
 
-    replace_with_tuned(arguments)
+    if arguments.tune:
+        # A study that cannot run should fail before the search, not after it.
+        read_study_for_mpi(argparse.Namespace(**vars(arguments) | {"trials": None}))
+        replace_with_tuned(arguments)
     study, machine = _read_inputs(arguments)
     study = unhashed_results.adopt(study, arguments.results)
 

@@ -149,12 +149,13 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
     if arguments.compute_from:
         overrides.append(_resampling_override(arguments.compute_from))
     study = loader.read_study(arguments.study, [*arguments.set, *overrides])
-    if arguments.tune and not arguments.dry_run:
-        profile = arguments.profile or (
-            None if networks.has_network(study) else DEFAULT_PRESET
-        )
-        replace_with_tuned(arguments, overrides, profile, arguments.j)
-        study = loader.read_study(arguments.study)
+    if arguments.tune:
+        # A study that cannot be simulated should fail before the search, not after it.
+        networks.with_simulated_network(study, arguments.profile, seed)
+        default = None if networks.has_network(study) else DEFAULT_PRESET
+        profile = arguments.profile or default
+        if replace_with_tuned(arguments, overrides, profile, arguments.j):
+            study = loader.read_study(arguments.study)
     if arguments.profile is None and not networks.has_network(study):
         printing.print_line(
             f"no network specified: simulating all trials on {DEFAULT_PRESET}"

@@ -65,8 +65,7 @@ def execute(arguments: argparse.Namespace) -> int:
     from dsgd_bench.study import unhashed_results
 
     study, machine = read_study_for_mpi(arguments)
-    if arguments.tune and not arguments.dry_run:
-        replace_with_tuned(arguments)
+    if replace_with_tuned(arguments):
         study, machine = read_study_for_mpi(arguments)
     overrides, results = tuple(arguments.set), arguments.results.resolve()
     study = unhashed_results.adopt(study, results, record=not arguments.dry_run)
