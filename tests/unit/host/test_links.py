@@ -24,7 +24,7 @@ def test_machine_file_defines_links_and_rejects_invalid_bandwidths(tmp_path):
     path = tmp_path / "m.toml"
     path.write_text("[links]\nrate = 200e6\nhosts = { host3 = 20e6 }\n")
     links = read_machine(path).links
-    assert (links.rate, links.hosts) == (200e6, {"host3": 20e6})
+    assert (links.bandwidth, links.hosts) == (200e6, {"host3": 20e6})
     for text in ("rate = 'fast'", "speed = 1.0", "hosts = { host3 = 0 }"):
         path.write_text(f"[links]\n{text}\n")
         with pytest.raises(ConfigError, match=r"links|speed"):

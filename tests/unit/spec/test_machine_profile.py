@@ -174,7 +174,7 @@ def test_message_cost_matches_the_measurement():
 
 def test_latency_is_zero_if_overhead_exceeds_the_message_time():
     slow = operations() | {"send_receive": make_timings(1e-6, 1e9, overhead=5e-6)}
-    link = structs.replace(make_profile(), pairs={"near": slow}).network(4).near
+    link = structs.replace(make_profile(), pairs={"near": slow}).network(4).intra_node
     assert (link.overhead, link.latency) == (1e-6, 0.0)
 
 

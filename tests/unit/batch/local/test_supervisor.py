@@ -68,8 +68,8 @@ def test_kills_a_script_that_ignores_signals(
 ) -> None:
     monkeypatch.setattr(supervisor, "KILL_GRACE_SECONDS", 1)
     folder = queue.write("a", "trap '' TERM; sleep 600; sleep 600", limit="00:00:01")
-    keep = supervisor.JobSupervisor(folder, tickets.enqueue("study-1-a")).keep
-    process = multiprocessing.get_context("fork").Process(target=keep)
+    job = supervisor.JobSupervisor(folder, tickets.enqueue("study-1-a"))
+    process = multiprocessing.get_context("fork").Process(target=job.supervise)
     process.start()
     process.join(60)
     assert process.exitcode == 0
