@@ -216,7 +216,7 @@ class Search:
         yield from starts
         lr = [key for key in self._axes if key == LR]
         others = [key for key in self._axes if key != LR]
-        passes = [(lr, 2.0), (lr, 1.0), (others, 2.0), (lr, 1.0), (others, 1.0)]
+        passes = [(lr, 2.0), (others, 2.0), (lr, 1.0), (others, 1.0)]
         for keys, distance in [*passes, *[(lr + others, 0.5), (lr + others, 1.0)] * 2]:
             for key in keys:
                 yield from self._descend(key, distance)
