@@ -17,6 +17,7 @@ from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.metrics.step_time import nic_traffic_ratio
 from dsgd_bench.analysis.verification.invariants import verify_trace
+from dsgd_bench.compat.renamed_settings import ALGORITHM_NAMES
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.host.links import HostLinks
@@ -40,8 +41,22 @@ COPY = "under-another-name"
 RANKS, FACTORS = 4, (1.0, 5.0)
 NETWORK = AdversarialNetwork(latency=20e-6, bandwidth=1e8)
 LINKS = HostLinks(("a", "b", "c", "d"), 1e6, {})
-EXCEPTIONS = {("probe", "allreduce")}
-"""Allowed (package, name) pairs: `probe` measures the MPI operation of that name."""
+EXCEPTIONS = {
+    ("probe", "allreduce"),
+    ("compat", "allreduce"),
+    *(("compat", former) for former in ALGORITHM_NAMES),
+    ("compat", "adpsgd-quantized"),
+    ("compat", "allreduce-compressed"),
+    ("compat", "choco"),
+    ("compat", "ef21"),
+    ("compat", "sgp-compressed"),
+    ("compat", "sparta"),
+}
+"""Allowed (package, name) pairs.
+
+`probe` measures the MPI operation of that name. `compat` lists the former names of that
+function, of three algorithms, and of the settings of the compressing algorithms.
+"""
 
 
 @pytest.fixture
