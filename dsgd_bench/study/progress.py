@@ -16,6 +16,7 @@ from rich.progress import (
     TimeElapsedColumn,
     TimeRemainingColumn,
 )
+from rich.table import Column
 
 from dsgd_bench.config import naming
 from dsgd_bench.io import printing
@@ -24,6 +25,9 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.simulation import SimulationProgress
+
+BAR_WIDTH = 10
+"""Width of the progress bar in characters."""
 
 REFRESH_SECONDS = 0.25
 """Seconds between updates of a simulation's progress bar."""
@@ -162,14 +166,19 @@ def _open_display(
         yield LogProgress()
         return
     columns = (
-        BarColumn(),
+        BarColumn(BAR_WIDTH),
         MofNCompleteColumn(),
         TimeElapsedColumn(),
         TextColumn("remaining"),
         TimeRemainingColumn(),
-        TextColumn("{task.description}", markup=False),
+        # Only the label shrinks on a narrow terminal, so the numbers stay readable.
+        TextColumn(
+            "{task.description}",
+            markup=False,
+            table_column=Column(no_wrap=True, ratio=1),
+        ),
     )
-    with Progress(*columns, console=terminal) as bar:
+    with Progress(*columns, console=terminal, expand=True) as bar:
         yield BarProgress(bar, count)
 
 

@@ -53,3 +53,13 @@ def test_log_shows_the_progress_of_a_long_simulation(monkeypatch):
     assert first.startswith("[1/2] allreduce")
     assert first.endswith(": 25% done, 2 virtual s, 5,000 steps, 80 steps/s")
     assert not watching.is_alive()
+
+
+def test_long_label_does_not_truncate_the_counters(monkeypatch, capsys):
+    for name, value in {"FORCE_COLOR": "1", "TERM": "xterm", "COLUMNS": "60"}.items():
+        monkeypatch.setenv(name, value)
+    with display.show_task_progress(12, silent=False) as finished:
+        finished("a long label " * 10)
+    last_frame = capsys.readouterr().err.rpartition("\r")[2]
+    assert "1/12" in last_frame
+    assert "a long label" in last_frame
