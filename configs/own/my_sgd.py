@@ -4,7 +4,8 @@ Unmodified, this is D-PSGD (arXiv:1705.09056) with a graph's mixing weights w_ij
 
     x_i  <-  sum_j w_ij (x_j - lr g_j)
 
-Edit it, check its declared properties, and compare it with other algorithms:
+Edit it, check its declared properties, and compare it with other algorithms. Replace
+my_sgd.py with the name of this file:
 
     dsgd-bench check my_sgd.py:my_sgd
     dsgd-bench run smoke --set 'algorithm.kind=["allreduce", "my_sgd.py:my_sgd"]'
@@ -19,7 +20,7 @@ from dsgd_bench.algorithms.kit import (
 )
 
 # Declared properties of the algorithm. All are optional, and omitted ones are neither
-# checked nor assumed. docs/developers/adding-an-algorithm.md lists them.
+# checked nor assumed. help(Facts) lists them.
 FACTS = Facts(
     # guarantees that `check` tests; it also lists those that are not declared
     traits={"synchronous", "mean-preserving", "consensus", "undirected"},

@@ -318,9 +318,8 @@ def check_incomplete_facts(context: WarningContext) -> Iterator[str]:
             )
         elif declared.unsaid:
             yield (
-                f"{kind} does not declare its {', '.join(declared.unsaid)}, so the"
-                " checks that depend on this are skipped. Add it to the algorithm's"
-                " Facts."
+                f"{kind} does not declare {', '.join(declared.unsaid)} in its Facts."
+                " Declarations are optional, but the checks that need them are skipped."
             )
 
 

@@ -2,5 +2,5 @@
 
 Algorithms, problems, graphs and slowdowns each have a registry (see `offers`). A study
 selects an entry by its registered name, or names a plug-in by its location:
-``mine.py:my_sgd`` or ``package.module:my_sgd`` (see `own_code`).
+``mine.py:my_sgd`` or ``package.module:my_sgd`` (see `dsgd_bench.plugins`).
 """

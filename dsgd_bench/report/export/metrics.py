@@ -275,7 +275,7 @@ COLUMN_DESCRIPTIONS = {
     "counted_bytes": "Payload counted by the NICs divided by the bytes that the suite "
     "recorded.",
     "links": "Label of the link bandwidths in the machine file.",
-    "bound": "Lower bound on the time per step at those bandwidths.",
+    "bound": "Lower bound on the time per step at the bandwidths in `links`.",
     "bound_formula": "Formula of `bound`.",
     "over_bound": "Time per step divided by its lower bound.",
     "over_bare": "Time per step divided by its lower bound at the bandwidth that the "
