@@ -144,6 +144,17 @@ def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
     return sorted(summaries, key=sort_key)
 
 
+def split_by_condition(
+    summaries: Sequence[ConfigSummary],
+) -> dict[tuple[str, str], list[ConfigSummary]]:
+    """Return the configurations by case and slowdown label, in order of appearance."""
+    conditions: dict[tuple[str, str], list[ConfigSummary]] = {}
+    for summary in summaries:
+        key = (summary.case, summary.group.first.trial.slowdown)
+        conditions.setdefault(key, []).append(summary)
+    return conditions
+
+
 def is_synchronous(kind: str) -> bool | None:
     """Return whether a step of the algorithm waits for all ranks; None if unknown."""
     algorithm = ALGORITHMS.get(kind)

@@ -9,12 +9,13 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from math import inf, isclose
 
-from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
 from dsgd_bench.analysis.leader import find_leader
 from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.tables.numbers import TIMES, format_number
 from dsgd_bench.report.verdict_reason import explain_difference
+from dsgd_bench.spec.tuning import TOLERANCE
 
 NO_COMMUNICATION = "no-communication"
 """Kind of the warning that the control does about as well as the winner."""
@@ -26,6 +27,8 @@ MAX_NAMES = 3
 """Number of names that a sentence lists before it counts the rest."""
 
 TO_TARGET, PER_EPOCH = "time to target", "time per epoch"
+
+SEARCH_PRECISION = f"within the {100 * TOLERANCE:g} % precision of the search"
 
 
 class Certainty(StrEnum):
@@ -58,7 +61,8 @@ class Verdict:
     certainty : Certainty
         Whether the lead over all other algorithms is statistically significant.
     tied : tuple of ConfigSummary
-        Configurations that differ from the winner by less than the resolution.
+        Configurations that differ from the winner by less than the resolution or, if
+        both are tuned, by less than the precision of the search.
     """
 
     condition: str
@@ -77,6 +81,12 @@ class Verdict:
     def seconds(self) -> float | None:
         """The winner's median `measure`."""
         return None if self.winner is None else median_seconds(self.winner)
+
+    @property
+    def tuned(self) -> bool:
+        """Whether a search chose the settings of every ranked algorithm."""
+        contenders = _contenders(self.configs) or self.configs
+        return all(config.group.tuning for config in contenders)
 
     @property
     def text(self) -> str:
@@ -108,6 +118,7 @@ class Verdict:
             "seconds": self.seconds,
             "certainty": self.certainty.value,
             "tied": [config.algorithm for config in self.tied],
+            "tuned": self.tuned,
             "control_is_competitive": self.competitive_control is not None,
             "sentence": self.sentence,
         }
@@ -128,10 +139,7 @@ def decide(
     invalid : collection of str
         Ids of the trials that fail verification.
     """
-    conditions: dict[tuple[str, str], list[ConfigSummary]] = {}
-    for config in configs:
-        key = (config.case, config.group.first.trial.slowdown)
-        conditions.setdefault(key, []).append(config)
+    conditions = split_by_condition(configs)
     any_slowdown = any(slowdown != "none" for _, slowdown in conditions)
     verdicts = []
     for (case, slowdown), members in conditions.items():
@@ -179,17 +187,33 @@ def shared_caveats(verdicts: Sequence[Verdict]) -> str:
         v for v in decided if v.measure == TO_TARGET and len(_contenders(v.configs)) > 1
     ]
     if ranked:
-        shared = all(len(_learning_rates(v.configs)) == 1 for v in ranked)
-        parts.append(
-            "The ranking is untuned: all algorithms share one learning rate."
-            if shared
-            else "The ranking is untuned: only the study's learning rates were tried."
-        )
+        parts.append(_describe_tuning(ranked))
     if any(run.fabric == "virtual" for run in all_runs):
         parts.append("Times are simulated, not measured.")
     if any(run.target.rule == "free-average" for run in all_runs):
         parts.append("As in the papers, the times exclude forming the average model.")
     return " ".join(parts)
+
+
+def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
+    """Return a sentence on whether the rankings are tuned, and with which effort."""
+    searches = [c.group.tuning for v in verdicts for c in _contenders(v.configs)]
+    trials = sorted({search.trials for search in searches if search})
+    if not trials:
+        shared = all(len(_learning_rates(v.configs)) == 1 for v in verdicts)
+        tried = (
+            "all algorithms share one learning rate"
+            if shared
+            else "only the study's learning rates were tried"
+        )
+        return f"The ranking is untuned: {tried} (see dsgd-bench tune)."
+    if not all(searches):
+        return "The ranking is only partly tuned (see dsgd-bench tune)."
+    count = f"{trials[0]} to {trials[-1]}" if len(trials) > 1 else trials[0]
+    return (
+        f"The ranking is tuned: each algorithm has the best of {count} settings, chosen"
+        " on separate seeds."
+    )
 
 
 def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Verdict:
@@ -218,6 +242,8 @@ def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Ver
     if failed and certainty is Certainty.SIGNIFICANT:
         certainty = Certainty.INCONCLUSIVE
     sentence = _describe_lead(winner, tied)
+    if any(_is_within_search_precision(winner, config) for config in tied):
+        sentence += f", {SEARCH_PRECISION}"
     reason = ""
     if behind:
         baseline = next((config for config in behind if config.is_reference), behind[0])
@@ -306,13 +332,19 @@ def _describe_margins(winner: ConfigSummary, others: Sequence[ConfigSummary]) ->
     return ", ".join(filter(None, clauses))
 
 
-def _describe_speedup(winner: ConfigSummary, other: ConfigSummary) -> str:
-    """Return "1.50 x faster", by the paired estimate of the table where it has one."""
+def _speedup(winner: ConfigSummary, other: ConfigSummary) -> float:
+    """Return the winner's speedup, by the paired estimate of the table, if any."""
     ratio = median_seconds(other) / median_seconds(winner)
     for config, reference, power in ((winner, other, -1), (other, winner, 1)):
         paired = config.relative_to_reference
         if paired and config.reference is reference.group and 0.0 < paired.value < inf:
             ratio = paired.value**power
+    return ratio
+
+
+def _describe_speedup(winner: ConfigSummary, other: ConfigSummary) -> str:
+    """Return "1.50 x faster"."""
+    ratio = _speedup(winner, other)
     if ratio <= 1.0:  # the lower median need not be the faster one seed by seed
         return "no faster in paired runs"
     if format_number(ratio) == "1.00":
@@ -364,8 +396,19 @@ def _assess_certainty(
     )
 
 
+def _is_within_search_precision(winner: ConfigSummary, other: ConfigSummary) -> bool:
+    """Return whether another search could reverse the order of two tuned algorithms."""
+    both_tuned = winner.group.tuning is not None and other.group.tuning is not None
+    if not both_tuned or median_seconds(other) == inf:
+        return False
+    of_medians = median_seconds(other) / median_seconds(winner)
+    return min(of_medians, _speedup(winner, other)) < 1 + TOLERANCE
+
+
 def _is_tied(winner: ConfigSummary, other: ConfigSummary) -> bool:
-    """Return whether two times differ by less than their resolution."""
+    """Return whether two times differ by less than their resolution or precision."""
+    if _is_within_search_precision(winner, other):
+        return True
     leader = find_leader([winner, other])
     lead = leader.runner_up if leader else None
     if lead and lead.significant:

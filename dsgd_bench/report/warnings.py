@@ -25,7 +25,7 @@ from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import JOB, LOG
-from dsgd_bench.report import verdict
+from dsgd_bench.report import tuning_warnings, verdict
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.provenance import flatten_provenance, machine_settings
 from dsgd_bench.report.tables.numbers import format_number
@@ -49,6 +49,7 @@ LEGACY_REMEDY = (
 )
 NO_TRAFFIC = "no-traffic"
 LOWER_LR = "optimizer.lr for all algorithms."
+RETUNE = "The tuned settings are unstable: raise tune.seeds, and tune again."
 SPARSE_OR_SIGN_CODECS = ("sign", "topk", "stride")
 
 
@@ -151,7 +152,8 @@ def check_legacy_definition(context: WarningContext) -> Iterator[str]:
 def check_diverged(context: WarningContext) -> Iterator[str]:
     """Warn about runs whose loss became infinite or NaN."""
     for config, runs in _runs_with_status(context, "diverged"):
-        advice = divergence_advice(runs[0].trial.settings)
+        trial = runs[0].trial
+        advice = RETUNE if trial.tuning else divergence_advice(trial.settings)
         yield (
             f"{_config_label(config)}: {_count_runs(runs, config)} diverged, so the"
             f" time per epoch is not meaningful. {advice}"
@@ -474,6 +476,10 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     NO_TRAFFIC: check_no_traffic,
     "unreached": check_target_never_reached,
     "flatters": check_target_partly_missed,
+    "partly-tuned": lambda c: tuning_warnings.check_partly_tuned(c.configs),
+    "unequal-tuning": lambda c: tuning_warnings.check_unequal_effort(c.configs),
+    "range-edge": lambda c: tuning_warnings.check_range_edges(c.configs),
+    "shared-seeds": lambda c: tuning_warnings.check_shared_seeds(c.configs),
     "mixed-provenance": check_mixed_provenance,
     "mixed-machines": check_mixed_machines,
     "known-bugs": check_known_mpi_bugs,
@@ -536,7 +542,7 @@ def _is_within_sampling_error(run: RunMetrics) -> bool:
     target = run.trial.factors.get("measure.target.loss")
     losses = [loss for _, loss in run.quality.curve]
     error = run.quality.loss_error
-    if target is None or not error or not losses:
+    if target is None or not error or not losses or run.stopped_at_target:
         return False
     return bool(abs(min(losses) - target) < UNCERTAIN_STANDARD_ERRORS * error)
 

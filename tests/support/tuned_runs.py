@@ -80,3 +80,15 @@ def straggler_study():
         runs("allreduce", 4.0, lr=0.8, factor=4.0),
         runs("localsgd", 1.0, lr=0.1, factor=4.0, settings={"every": 32}),
     )
+
+
+def swept_study():
+    """Return a sweep whose ranking at the first learning rate is misleading."""
+    times = {"allreduce": (4.0, 1.0), "adpsgd": (2.0, 3.0)}
+    return study_of(
+        *(
+            runs(kind, seconds, lr=lr, tuned=False)
+            for kind, pair in times.items()
+            for lr, seconds in zip((0.1, 0.4), pair, strict=True)
+        )
+    )

@@ -377,6 +377,11 @@ class RunMetrics:
         return self.target.seconds is not None
 
     @property
+    def stopped_at_target(self) -> bool:
+        """Whether the run ended at its target instead of using up its budget."""
+        return self.reached and bool(self.trial.factors.get("measure.stop_at_target"))
+
+    @property
     def energy(self) -> float | None:
         """Energy of all hosts in joules, to the target or, without one, per epoch."""
         seconds = self.target.seconds if self.trial.target else self.times.per_epoch

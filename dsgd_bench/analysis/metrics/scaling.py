@@ -105,6 +105,7 @@ def scaling_curves(rows: Sequence[RunMetrics]) -> list[ScalingCurve]:
         if (row.quality.excess or 0.0) > 0.0
         and (row.quality.local_excess or 0.0) > 0.0
         and row.quality.curve
+        and not row.stopped_at_target
     ]
     varying = [
         name

@@ -12,6 +12,7 @@ from dsgd_bench.report.figures import (
     lower_bounds,
     performance_profile,
     scaling,
+    sensitivity,
     servers,
     simulator_validation,
     straggler,
@@ -38,6 +39,7 @@ REPORT_FIGURES: tuple[FigureKind[Sequence[StudyReport]], ...] = (
 """Figures that cover all studies of a report."""
 
 STUDY_FIGURES: tuple[FigureKind[StudyReport], ...] = (
+    sensitivity.FIGURE,
     winners.FIGURE,
     performance_profile.FIGURE,
     servers.FIGURE,

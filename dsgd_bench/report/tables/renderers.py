@@ -165,6 +165,7 @@ def _sanitize(table: ReportTable) -> ReportTable:
 def _split_columns(table: ReportTable, max_width: int) -> list[list[int]]:
     """Return the column indices of each block; all begin with the label columns."""
     labels = [i for i, column in enumerate(table.columns) if column.left]
+    labels = [i for i in labels if not table.columns[i].wide]
     available = max_width - sum(_column_width(table, i) + len(GAP) for i in labels)
     blocks: list[list[int]] = []
     remaining = 0

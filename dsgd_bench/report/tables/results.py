@@ -27,6 +27,10 @@ TIME_CATEGORIES = ("compute", "injected", "waiting", "transfer", "update", "othe
 """Time categories shown in the table; snapshot time is included in "other"."""
 BAR_ONLY_CATEGORIES = tuple(span for span in TIME_CATEGORIES if span != "waiting")
 """Time categories that the HTML page shows only in a stacked bar, not as columns."""
+STOPPED_NOTE = (
+    "Runs ended at the target (measure.stop_at_target): final loss, accuracy and"
+    " consensus distance describe that moment, and do not compare the algorithms."
+)
 
 
 def results_table(configs: Sequence[ConfigSummary]) -> ReportTable:
@@ -120,6 +124,8 @@ def notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[str]:
         )
     if any(column.name == "staleness" for column in table.columns):
         sentences += _staleness_notes(configs)
+    if any(run.stopped_at_target for config in configs for run in config.group.rows):
+        sentences.append(STOPPED_NOTE)
     return sentences
 
 

@@ -1,10 +1,16 @@
-"""Additional report tables: lower bounds, simulator validation, scaling, winners."""
+"""Additional report tables: tuning, lower bounds, validation, scaling, winners."""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from dsgd_bench.report.study import StudyReport
-from dsgd_bench.report.tables import lower_bounds, scaling, simulator_validation
+from dsgd_bench.report.tables import (
+    lower_bounds,
+    scaling,
+    simulator_validation,
+    sweeps,
+    tuning,
+)
 from dsgd_bench.report.tables import winners as winners_table
 from dsgd_bench.report.tables.table import ReportTable
 
@@ -19,6 +25,13 @@ class TableSection(NamedTuple):
 
 def sections(studies: Sequence[StudyReport]) -> Iterator[TableSection]:
     """Yield the additional tables for which the studies have data."""
+    for study in studies:
+        if searches := tuning.search_rows(study):
+            table = tuning.tuning_table(searches, tuning.REPORT_COLUMNS)
+            title = f"{study.name}: {tuning.TITLE}"
+            yield TableSection(title, table, tuning.notes(study))
+        if best := sweeps.build_table(study):
+            yield TableSection(f"{study.name}: {sweeps.TITLE}", best, sweeps.NOTES)
     bounds = lower_bounds.build_table(studies)
     if bounds:
         yield TableSection(lower_bounds.TITLE, bounds, lower_bounds.NOTES)

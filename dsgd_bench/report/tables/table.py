@@ -19,7 +19,8 @@ class ReportColumn:
     left : bool
         Whether the cells are text and therefore left-aligned.
     wide : bool
-        Whether the cells are sentences, which the HTML page may wrap.
+        Whether the cells are sentences, which the HTML page may wrap, and which the
+        blocks of a split text table do not repeat.
     sort_key : callable, optional
         Numeric sort key for the HTML page, for cells that do not begin with that value.
     """
@@ -64,3 +65,19 @@ def drop_columns(table: ReportTable, names: Sequence[str]) -> ReportTable:
     columns = tuple(table.columns[i] for i in kept)
     cells = tuple(tuple(row[i] for i in kept) for row in table.cells)
     return ReportTable(columns, cells, table.block_starts, table.sort_keys)
+
+
+def table_by_condition(
+    columns: Sequence[ReportColumn], rows: Sequence[Any]
+) -> ReportTable:
+    """Return a table with one block per ``row.condition``.
+
+    The conditions are the first column, unless there is only one.
+    """
+    conditions = [row.condition for row in rows]
+    if len(set(conditions)) > 1:
+        label = ReportColumn("condition", "", lambda row: row.condition, left=True)
+        columns = (label, *columns)
+    starts = (i for i in range(1, len(rows)) if conditions[i] != conditions[i - 1])
+    cells = (tuple(column.cell(row) for column in columns) for row in rows)
+    return ReportTable(tuple(columns), tuple(cells), tuple(starts))

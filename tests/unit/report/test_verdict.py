@@ -7,6 +7,7 @@ import pytest
 from dsgd_bench.analysis.legacy_runs import separate_legacy_runs
 from dsgd_bench.report import verdict
 from dsgd_bench.report.verdict import Certainty
+from tests.support import tuned_runs
 from tests.support.report_verdicts import decide, make_runs, single_verdict
 
 MISS = None
@@ -196,10 +197,42 @@ def test_control_warning_names_the_affected_conditions():
 
 def test_caveats_mention_simulation_and_missing_tuning():
     rows = [*make_runs("allreduce", 2.0), *make_runs("adpsgd", 1.0)]
-    untuned = "The ranking is untuned: all algorithms share one learning rate."
+    untuned = (
+        "The ranking is untuned: all algorithms share one learning rate (see dsgd-bench"
+        " tune)."
+    )
     assert verdict.shared_caveats(decide(rows)) == untuned
     simulated = decide([replace(row, fabric="virtual") for row in rows])
     assert (
         verdict.shared_caveats(simulated)
         == f"{untuned} Times are simulated, not measured."
     )
+
+
+@pytest.mark.parametrize(
+    ("seconds", "tuned", "certainty"),
+    [
+        (0.95, True, Certainty.TIE),
+        (0.95, False, Certainty.SIGNIFICANT),
+        (0.85, True, Certainty.SIGNIFICANT),
+    ],
+)
+def test_tuned_algorithms_within_ten_percent_tie(seconds, tuned, certainty):
+    (result,) = tuned_runs.study_of(
+        tuned_runs.runs("allreduce", 1.0, lr=0.4, tuned=tuned),
+        tuned_runs.runs("adpsgd", seconds, lr=0.4, tuned=tuned),
+    ).verdicts
+    assert (result.certainty, result.record()["tuned"]) == (certainty, tuned)
+    assert ("precision of the search" in result.text) == (certainty is Certainty.TIE)
+
+
+def test_note_states_whether_the_ranking_is_tuned():
+    assert tuned_runs.straggler_study().verdict_note == (
+        "The ranking is tuned: each algorithm has the best of 12 settings, chosen on"
+        " separate seeds."
+    )
+    mixed = tuned_runs.study_of(
+        tuned_runs.runs("allreduce", 1.0, lr=0.4),
+        tuned_runs.runs("adpsgd", 2.0, lr=0.4, tuned=False),
+    )
+    assert "only partly tuned" in mixed.verdict_note

@@ -1,0 +1,198 @@
+"""Figure of each tuned algorithm's time to target against its learning rate."""
+
+from collections.abc import Iterator, Sequence
+from math import ceil, log10, sqrt
+from typing import Any
+
+from matplotlib.axes import Axes
+from matplotlib.axis import Axis
+from matplotlib.figure import Figure
+from matplotlib.lines import Line2D
+from matplotlib.patches import Patch
+from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
+
+from dsgd_bench.report.export.records import FieldHeading, Record
+from dsgd_bench.report.figures import style
+from dsgd_bench.report.figures.drawing import FigureKind, add_legend
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables.renderers import wrap_paragraph
+from dsgd_bench.report.tables.tuning import NEAR_BEST, SearchRow, search_rows
+from dsgd_bench.spec.tuning import SearchRecord
+
+CAPTION = (
+    "time to target against learning rate on the search's seeds, with the other"
+    " settings as chosen; the default settings ran on the study's seeds."
+)
+
+LR = "optimizer.lr"
+
+MAX_COLUMNS = 5
+PANEL_INCHES = (2.3, 1.9)
+MIN_INCHES = (7.0, 3.2)
+TITLE_CHARACTERS = 24
+
+MISS_BAND = 0.16
+"""Fraction of a panel's height, at its top, for the trials without a time."""
+
+MARGIN = 1.3
+"""Factor by which the axes extend beyond the data."""
+
+SHADE_MARGIN = 1.05
+"""Factor by which the shading extends beyond its rates, so that one rate is visible."""
+
+MARKERS: dict[str, dict[str, Any]] = {
+    "chosen": {"marker": "*", "markersize": 11, "zorder": 4},
+    "default": {"marker": "s", "markersize": 6, "fillstyle": "none"},
+    "reached": {"marker": "o", "markersize": 3.5},
+    "stopped": {"marker": "^", "markersize": 5, "fillstyle": "none"},
+    "missed": {"marker": "o", "markersize": 4.5, "fillstyle": "none"},
+    "diverged": {"marker": "x", "markersize": 5},
+}
+MARKER_LABELS = {
+    "chosen": "chosen",
+    "default": "default settings",
+    "stopped": "stopped early (lower bound)",
+    "missed": "missed the target",
+    "diverged": "diverged",
+}
+
+
+def curves(study: StudyReport) -> list[SearchRow]:
+    """Return the searches that varied the learning rate, in the order of the table."""
+    order = dict.fromkeys(config.algorithm for config in study.configs)
+    position = {algorithm: index for index, algorithm in enumerate(order)}
+    rows = [row for row in search_rows(study) if row.record.curve]
+    return sorted(rows, key=lambda row: position[row.algorithm])
+
+
+def plot_sensitivity(rows: Sequence[SearchRow]) -> Figure:
+    """Draw one panel per algorithm, with one line per condition and one time axis."""
+    algorithms = list(dict.fromkeys(row.algorithm for row in rows))
+    styles = style.assign_styles([row.condition for row in rows])
+    columns = min(MAX_COLUMNS, len(algorithms), max(3, ceil(sqrt(len(algorithms)))))
+    columns = ceil(len(algorithms) / (lines := ceil(len(algorithms) / columns)))
+    width = max(MIN_INCHES[0], columns * PANEL_INCHES[0] + 0.5)
+    height = max(MIN_INCHES[1], lines * PANEL_INCHES[1] + 0.9)
+    figure = Figure(figsize=(width, height), layout="constrained")
+    times = [
+        seconds for row in rows for _, _, seconds in _points(row.record) if seconds
+    ]
+    limits = min(times, default=1.0) / MARGIN, max(times, default=1.0) * MARGIN
+    for index, algorithm in enumerate(algorithms):
+        axes = figure.add_subplot(lines, columns, index + 1)
+        own = [row for row in rows if row.algorithm == algorithm]
+        _set_up_panel(axes, own, limits)
+        axes.tick_params(labelsize=8.5, labelleft=index % columns == 0)
+        for row in own:
+            level = (list(styles).index(row.condition) + 1) / (len(styles) + 1)
+            _plot_search(axes, row.record, styles[row.condition], limits, level)
+    figure.supxlabel("learning rate (log scale)", fontsize="medium")
+    figure.supylabel("time to target [s] (log scale)", fontsize="medium")
+    add_legend(figure, _legend_handles(styles))
+    return figure
+
+
+def _points(record: SearchRecord) -> Iterator[tuple[str, float, float | None]]:
+    """Yield the key in `MARKERS`, the learning rate and the time of each point."""
+    for point in record.curve:
+        chosen = point.lr == record.chosen.get(LR) and point.outcome == "reached"
+        yield "chosen" if chosen else point.outcome, point.lr, point.seconds or None
+    if lr := record.default.get(LR):
+        yield "default", lr, record.default_seconds
+
+
+def _top(limits: tuple[float, float], level: float = 1.0) -> float:
+    """Return the position at a fraction of the height of the band above `limits`."""
+    low, high = limits
+    return float(high * (high / low) ** (level * MISS_BAND / (1 - MISS_BAND)))
+
+
+def _set_up_panel(
+    axes: Axes, rows: Sequence[SearchRow], limits: tuple[float, float]
+) -> None:
+    rates = [lr for row in rows for _, lr, _ in _points(row.record)]
+    rate_limits = min(rates) / MARGIN, max(rates) * MARGIN
+    axes.set(
+        xscale="log", yscale="log", xlim=rate_limits, ylim=(limits[0], _top(limits))
+    )
+    # A fixed position saves matplotlib from measuring all tick labels repeatedly.
+    title = wrap_paragraph(rows[0].algorithm, TITLE_CHARACTERS)
+    axes.set_title(title, fontsize=9.5, y=1.0)
+    axes.axhspan(
+        limits[1], _top(limits), color=style.GRID_COLOR, alpha=0.2, linewidth=0
+    )
+    _set_ticks(axes.xaxis, *rate_limits, most=5)
+    _set_ticks(axes.yaxis, *limits, most=6)
+
+
+def _set_ticks(axis: Axis, low: float, high: float, *, most: int) -> None:
+    """Label a log axis with up to `most` round numbers between `low` and `high`."""
+    exponents = range(ceil(log10(low)) - 1, ceil(log10(high)))
+    for steps in ((1, 1.5, 2, 3, 5, 7), (1, 2, 5), (1, 3), (1,)):
+        ticks = [step * 10.0**exponent for exponent in exponents for step in steps]
+        ticks = [tick for tick in ticks if low <= tick <= high]
+        if len(ticks) <= most:
+            break
+    axis.set_major_locator(FixedLocator(ticks[:: ceil(len(ticks) / most) or 1]))
+    axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
+    axis.set_minor_locator(NullLocator())
+
+
+def _plot_search(
+    axes: Axes,
+    record: SearchRecord,
+    series: style.SeriesStyle,
+    limits: tuple[float, float],
+    level: float,
+) -> None:
+    """Draw one curve; points without a time go to `level` in the band at the top."""
+    color = series.color
+    timed = [point for point in record.curve if point.seconds]
+    reached = [point for point in timed if point.outcome == "reached"]
+    for points, dash, width in ((timed, ":", 0.9), (reached, series.dash, 1.4)):
+        rates, times = [p.lr for p in points], [p.seconds for p in points]
+        axes.plot(rates, times, color=color, linestyle=dash, linewidth=width)
+    if near_best := record.near_best:
+        span = near_best[0] / SHADE_MARGIN, near_best[1] * SHADE_MARGIN
+        best = min(point.seconds for point in reached)
+        axes.fill_between(span, limits[0], best, color=color, alpha=0.2, linewidth=0)
+    for name, marker in MARKERS.items():
+        marked = [(lr, time) for key, lr, time in _points(record) if key == name]
+        if marked:
+            rates = [lr for lr, _ in marked]
+            times = [time or _top(limits, level) for _, time in marked]
+            axes.plot(rates, times, color=color, linestyle="", **marker)
+
+
+def _legend_handles(styles: style.SeriesStyles) -> list[Any]:
+    lines = [
+        Line2D([], [], color=series.color, linestyle=series.dash, label=condition)
+        for condition, series in styles.items()
+        if condition
+    ]
+    color = style.TEXT_COLOR
+    markers = [
+        Line2D([], [], color=color, linestyle="", label=label, **MARKERS[name])
+        for name, label in MARKER_LABELS.items()
+    ]
+    shade = Patch(color=color, alpha=0.2, linewidth=0, label=f"{NEAR_BEST} of the best")
+    return [*lines, shade, *markers]
+
+
+def records(rows: Sequence[SearchRow]) -> Iterator[Record]:
+    """Yield every point of the figure; ``point`` is a key of `MARKERS`."""
+    for row in rows:
+        low, high = row.record.near_best or (None, None)
+        for name, lr, seconds in _points(row.record):
+            yield {
+                FieldHeading("algorithm"): row.algorithm,
+                FieldHeading("condition"): row.condition,
+                FieldHeading("point"): name,
+                FieldHeading("lr", "1"): lr,
+                FieldHeading("time_to_target", "s"): seconds,
+                FieldHeading("near_best_low", "1"): low,
+                FieldHeading("near_best_high", "1"): high,
+            }
+
+
+FIGURE = FigureKind("sensitivity", CAPTION, plot_sensitivity, records, curves)

@@ -1,0 +1,51 @@
+"""Table of each algorithm's best configuration in a hand-written sweep."""
+
+from typing import NamedTuple
+
+from dsgd_bench.analysis.comparison import REFERENCE
+from dsgd_bench.analysis.sweeps import SweepBest, compare_best
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables import results
+from dsgd_bench.report.tables.numbers import format_speedup
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, table_by_condition
+
+TITLE = "Best against best"
+
+NOTES = (
+    "Each algorithm is shown with its fastest configuration, and compared with the"
+    f" fastest one of {REFERENCE}.",
+    "?: not statistically significant after a correction for all configurations that"
+    " could have been selected. The intervals are not corrected.",
+)
+
+
+class _Row(NamedTuple):
+    condition: str
+    best: SweepBest
+
+
+def _speedup(row: _Row) -> str:
+    best = row.best
+    if best.config.is_reference and best.relative_to_reference is None:
+        return "reference"
+    return format_speedup(best.relative_to_reference, significant=best.significant)
+
+
+COLUMNS = (
+    ReportColumn("algorithm", "", lambda row: row.best.config.algorithm, left=True),
+    ReportColumn("best of", "configurations", lambda row: str(row.best.candidates)),
+    ReportColumn(
+        "time to target", "s", lambda row: results.time_to_target_cell(row.best.config)
+    ),
+    ReportColumn(f"vs. best {REFERENCE}", "time to target", _speedup),
+)
+
+
+def build_table(study: StudyReport) -> ReportTable | None:
+    """Return one line per algorithm and condition; None if the study has no sweep."""
+    rows = [
+        _Row(verdict.condition, best)
+        for verdict in study.verdicts
+        for best in compare_best(verdict.configs)
+    ]
+    return table_by_condition(COLUMNS, rows) if rows else None

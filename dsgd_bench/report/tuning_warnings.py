@@ -1,0 +1,77 @@
+"""Warnings about unfair tuning: range limits, unequal effort and shared seeds."""
+
+from collections.abc import Iterator, Sequence
+
+from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
+from dsgd_bench.analysis.expectations.findings import config_label
+from dsgd_bench.analysis.sweeps import compare_best
+
+MAX_LISTED = 6
+"""Number of configurations that a warning lists before it counts the rest."""
+
+
+def check_partly_tuned(configs: Sequence[ConfigSummary]) -> Iterator[str]:
+    """Warn if tuned and untuned algorithms are ranked together."""
+    untuned = [
+        config_label(config)
+        for ranking in _rankings(configs)
+        if any(config.group.tuning for config in ranking)
+        for config in ranking
+        if config.group.tuning is None
+    ]
+    if untuned:
+        yield (
+            "Untuned algorithms are ranked against tuned ones, and may look slower than"
+            f" they are: {_list(untuned)}. Their search failed, or they were added or"
+            " edited after it. Run dsgd-bench tune on the whole study."
+        )
+
+
+def check_unequal_effort(configs: Sequence[ConfigSummary]) -> Iterator[str]:
+    """Warn if the searches behind one ranking had different numbers of trials."""
+    for ranking in _rankings(configs):
+        tuned = [(c.group.tuning.trials, c) for c in ranking if c.group.tuning]
+        tuned.sort(key=lambda pair: pair[0])
+        if tuned and tuned[0][0] != tuned[-1][0]:
+            extremes = (f"{n} for {config_label(c)}" for n, c in (tuned[0], tuned[-1]))
+            yield (
+                f"The searches had unequal numbers of trials ({'; '.join(extremes)}),"
+                " which favors the algorithms with more. Tune all algorithms together,"
+                " with one value of tune.trials."
+            )
+
+
+def check_range_edges(configs: Sequence[ConfigSummary]) -> Iterator[str]:
+    """Warn about chosen values at the edge of their search range."""
+    at_edge = [
+        f"{' and '.join(record.at_edge)} of {config_label(config)}"
+        for config in configs
+        if (record := config.group.tuning) and record.at_edge and not config.is_control
+    ]
+    if at_edge:
+        yield (
+            "The best value is at the edge of the searched range, so a better one may"
+            f" lie beyond it: {_list(at_edge)}. Give a wider range in tune.ranges, and"
+            " tune again."
+        )
+
+
+def check_shared_seeds(configs: Sequence[ConfigSummary]) -> Iterator[str]:
+    """Warn that the best configuration of a sweep is selected on the reported runs."""
+    if any(map(compare_best, _rankings(configs))):
+        yield (
+            "The best settings of this sweep are selected on the same seeds that"
+            " measure them, so their times are optimistic, most of all for algorithms"
+            " with many configurations. dsgd-bench tune selects on separate seeds."
+        )
+
+
+def _rankings(configs: Sequence[ConfigSummary]) -> list[list[ConfigSummary]]:
+    """Return the configurations of each condition, without the control."""
+    contenders = [config for config in configs if not config.is_control]
+    return list(split_by_condition(contenders).values())
+
+
+def _list(names: Sequence[str]) -> str:
+    rest = len(names) - MAX_LISTED
+    return "; ".join(names[:MAX_LISTED]) + (f"; and {rest} more" if rest > 0 else "")
