@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations import staleness, timing, traffic
 from dsgd_bench.analysis.expectations.findings import (
+    FAILS,
     TIMES,
     TOLERANCE,
     Expectation,
@@ -29,6 +30,7 @@ UPDATE_RULE_SOURCE = "the algorithm's update rule"
 ADPSGD_SOURCE = "arXiv:1710.06952, slow-worker table"
 DASGD_SOURCE = "arXiv:2309.03754, set-staleness"
 RETUNED_REASON = "tuning chose other algorithm settings than without slowdown"
+STOPPED_REASON = "runs that stop at the target can be too short for this check"
 
 EXPECTATIONS = (
     Expectation(
@@ -39,6 +41,7 @@ EXPECTATIONS = (
         f"{TIMES} slowdown",
         timing.check_synchronous_slowdown,
         uses_baseline=True,
+        needs_steady_state=True,
     ),
     Expectation(
         "rates-add-up",
@@ -48,6 +51,7 @@ EXPECTATIONS = (
         f"{TIMES} slowdown",
         timing.check_asynchronous_slowdown,
         uses_baseline=True,
+        needs_steady_state=True,
     ),
     Expectation(
         "share-of-work",
@@ -57,6 +61,7 @@ EXPECTATIONS = (
         f"{TIMES} steps",
         timing.check_step_ratio,
         uses_baseline=True,
+        needs_steady_state=True,
     ),
     Expectation(
         "first-to-target",
@@ -75,6 +80,7 @@ EXPECTATIONS = (
         "arXiv:1705.09056, 1811.10792, 2005.06728",
         f"{TIMES} time per epoch",
         timing.check_overlap,
+        needs_steady_state=True,
     ),
     Expectation(
         "traffic",
@@ -99,6 +105,7 @@ EXPECTATIONS = (
         UPDATE_RULE_SOURCE,
         "% of the time",
         timing.check_no_waiting,
+        needs_steady_state=True,
     ),
     Expectation(
         "only-the-server",
@@ -109,6 +116,7 @@ EXPECTATIONS = (
         "% of the time",
         timing.check_server_waiting,
         uses_baseline=True,
+        needs_steady_state=True,
     ),
     Expectation(
         "for-the-slow-one",
@@ -117,6 +125,7 @@ EXPECTATIONS = (
         UPDATE_RULE_SOURCE,
         "% of the time",
         timing.check_straggler_waiting,
+        needs_steady_state=True,
     ),
     Expectation(
         "bounded",
@@ -134,6 +143,7 @@ EXPECTATIONS = (
         f"equal worker speeds; {DASGD_SOURCE}",
         "staleness",
         staleness.check_mean_staleness,
+        needs_steady_state=True,
     ),
     Expectation(
         "slow-is-stale",
@@ -143,6 +153,7 @@ EXPECTATIONS = (
         "staleness",
         staleness.check_straggler_staleness,
         uses_baseline=True,
+        needs_steady_state=True,
     ),
     Expectation(
         "others-are-not",
@@ -151,6 +162,7 @@ EXPECTATIONS = (
         f"{UPDATE_RULE_SOURCE}; {DASGD_SOURCE}",
         "staleness",
         staleness.check_other_workers_staleness,
+        needs_steady_state=True,
     ),
     Expectation(
         "older-models",
@@ -160,6 +172,7 @@ EXPECTATIONS = (
         "staleness",
         staleness.check_mixed_model_staleness,
         uses_baseline=True,
+        needs_steady_state=True,
     ),
     Expectation(
         "same-model",
@@ -185,6 +198,7 @@ EXPECTATIONS = (
         f"{TIMES} AllReduce-SGD's slowdown",
         timing.check_random_delays,
         uses_baseline=True,
+        needs_steady_state=True,
     ),
     Expectation(
         "slow-network",
@@ -214,14 +228,30 @@ def check_expectations(summaries: Sequence[ConfigSummary]) -> list[ExpectationRe
 def _findings(
     expectation: Expectation, summaries: Sequence[ConfigSummary]
 ) -> Iterator[ExpectationFinding]:
-    """Yield the findings, leaving those with an incomparable baseline unchecked."""
-    incomparable = {
-        config_label(summary): summary
-        for summary in summaries
-        if expectation.uses_baseline
-        and summary.baseline
-        and summary.baseline.first.trial.settings != summary.group.first.trial.settings
-    }
+    """Yield the findings; those whose assumptions do not apply are left unchecked."""
+    by_label = {config_label(summary): summary for summary in summaries}
     for finding in expectation.check(summaries):
-        summary = incomparable.get(finding.subject)
-        yield not_checked(summary, RETUNED_REASON) if summary else finding
+        summary = by_label.get(finding.subject)
+        if summary and expectation.uses_baseline and _is_retuned(summary):
+            yield not_checked(summary, RETUNED_REASON)
+        elif (
+            summary
+            and expectation.needs_steady_state
+            and finding.verdict == FAILS
+            and _stops_early(summary)
+        ):
+            yield not_checked(summary, STOPPED_REASON)
+        else:
+            yield finding
+
+
+def _is_retuned(summary: ConfigSummary) -> bool:
+    """Return whether the baseline has other algorithm settings."""
+    baseline = summary.baseline or summary.group
+    return baseline.first.trial.settings != summary.group.first.trial.settings
+
+
+def _stops_early(summary: ConfigSummary) -> bool:
+    """Return whether a run of the configuration or its baseline ended at the target."""
+    baseline = summary.baseline or summary.group
+    return any(row.stopped_at_target for row in (*summary.group.rows, *baseline.rows))

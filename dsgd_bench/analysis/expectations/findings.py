@@ -63,6 +63,8 @@ class Expectation:
         applies to no algorithm of the study.
     uses_baseline : bool
         Whether the check assumes that the run without slowdown has the same settings.
+    needs_steady_state : bool
+        Whether the statement holds only for averages over many steps.
     """
 
     name: str
@@ -71,6 +73,7 @@ class Expectation:
     unit: str
     check: Callable[[Sequence[ConfigSummary]], Iterable[ExpectationFinding]]
     uses_baseline: bool = False
+    needs_steady_state: bool = False
 
 
 @dataclass(frozen=True)

@@ -1,5 +1,7 @@
 """Every expectation holds on a conforming study and fails when it is violated."""
 
+from dataclasses import replace
+
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
@@ -179,3 +181,18 @@ def test_baseline_with_other_tuned_settings_is_not_compared():
     (findings,) = [a.findings for a in answers if a.expectation.name == "all-wait"]
     assert [finding.verdict for finding in findings] == ["holds", "not checked"]
     assert "tuning chose" in findings[1].why
+
+
+@pytest.mark.parametrize(
+    ("stops", "verdict"), [(False, "does not hold"), (True, "not checked")]
+)
+def test_runs_that_stop_at_the_target_fail_no_steady_state_check(stops, verdict):
+    key = {"measure.stop_at_target": stops}
+    study = tuned_runs.study_of(
+        replace(row, trial=replace(row.trial, factors=row.trial.factors | key))
+        for factor in (1.0, 4.0)
+        for row in tuned_runs.runs("allreduce", 1.0, lr=0.1, factor=factor, tuned=False)
+    )
+    (answer,) = [a for a in study.answers if a.expectation.name == "all-wait"]
+    assert answer.verdict == verdict
+    assert any("measure.stop_at_target" in note for note in study.notes) == stops
