@@ -149,11 +149,8 @@ def check_equal_replicas(
     for summary in summaries:
         algorithm, group = facts_of(summary), summary.group
         if algorithm and "identical" in algorithm.traits:
-            yield check_range(
-                summary,
-                group.maximum(lambda row: row.quality.max_distance),
-                high=DISTANCE_TOLERANCE,
-            )
+            distance = group.maximum(_distance_after_steps)
+            yield check_range(summary, distance, high=DISTANCE_TOLERANCE)
         elif algorithm and "eventually-identical" in algorithm.traits:
             max_distance = group.maximum(lambda row: row.quality.max_distance) or 0.0
             final_distance = group.maximum(lambda row: row.quality.distance)
@@ -188,6 +185,15 @@ def check_push_sum_weights(
                 finding, f"the sum of the weights is off by {sum_error:.2g} n"
             )
         yield finding
+
+
+def _distance_after_steps(row: RunMetrics) -> float | None:
+    """Return the largest consensus distance at which all replicas had the same step.
+
+    With servers, an evaluation point can fall between the workers' receipts of a model,
+    so only the final distance counts.
+    """
+    return row.quality.distance if row.trial.servers else row.quality.max_distance
 
 
 def _has_global_staleness(summary: ConfigSummary) -> bool:

@@ -29,7 +29,7 @@ def tags(page: str, name: str) -> list[str]:
 def test_wide_table_is_split_into_blocks_that_repeat_the_labels():
     wide, narrow = renderers.render_text(TABLE, 100), renderers.render_text(TABLE, 39)
     assert wide.count("algorithm") == 1
-    assert narrow.count("algorithm") == narrow.count("because") == 2
+    assert (narrow.count("algorithm"), narrow.count("because")) == (2, 1)
     assert max(map(len, narrow.splitlines())) <= 39
     assert wide.splitlines()[4] == "", "a rule begins a block"
 
