@@ -47,9 +47,9 @@ def _declared_ranges(trial: Trial, space: SearchSpace) -> dict[str, Range]:
     types = tunable_keys(trial)
     low, high = (trial.optimizer.lr * factor for factor in space.lr)
     declared: dict[str, Range] = {LR: Log(low, high)}
-    declared |= {f"algorithm.{name}": range_ for name, range_ in space.settings.items()}
     if space.momentum is not None and MOMENTUM in types:
         declared[MOMENTUM] = replace(space.momentum, scales="lr")
+    declared |= {f"algorithm.{name}": range_ for name, range_ in space.settings.items()}
     return {key: _checked(key, range_, types) for key, range_ in declared.items()}
 
 
