@@ -29,6 +29,7 @@ from dsgd_bench.analysis.stats.paired import (
     holm_significance,
     pairs_needed,
 )
+from dsgd_bench.spec.tuning import TOLERANCE
 
 REFERENCE = next(name for name, each in ALGORITHMS.items() if each.reference)
 """Name of the reference algorithm, for use where no `ConfigSummary` is available."""
@@ -71,7 +72,8 @@ class ConfigSummary:
         configurations that share the reference.
     more_repeats : int or None
         Estimated number of additional repeats needed for significance. None if the
-        result is already significant, if no number would suffice, and for the control.
+        result is already significant, if no number would suffice, for the control,
+        and if the difference is known to be within the precision of the search.
     below_resolution : bool
         Whether the difference from the reference is smaller than the resolution of the
         times, so that more repeats would not help.
@@ -325,7 +327,9 @@ def _add_significance(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]
         results = holm_significance(list(family.values()))
         for (index, comparison), result in zip(family.items(), results, strict=True):
             needs_repeats = (
-                result is Significance.INCONCLUSIVE and not summaries[index].is_control
+                result is Significance.INCONCLUSIVE
+                and not summaries[index].is_control
+                and not _is_tuned_tie(summaries[index], comparison.ratio)
             )
             pairs = pairs_needed(comparison, len(family)) if needs_repeats else None
             tested[index] = replace(
@@ -338,6 +342,13 @@ def _add_significance(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]
                 and needs_repeats,
             )
     return tested
+
+
+def _is_tuned_tie(summary: ConfigSummary, ratio: Estimate) -> bool:
+    """Return whether the whole interval of a ratio is within a search's precision."""
+    tuned = summary.group.tuning and summary.reference and summary.reference.tuning
+    within = ratio.low > 1 / (1 + TOLERANCE) and ratio.high < 1 + TOLERANCE
+    return bool(tuned and ratio.confidence and within)
 
 
 def _predicted_slowdown(group: RunGroup) -> float | None:

@@ -9,7 +9,7 @@ from matplotlib.axis import Axis
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
-from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
+from matplotlib.ticker import NullLocator
 
 from dsgd_bench.report.export.records import FieldHeading, Record
 from dsgd_bench.report.figures import style
@@ -121,20 +121,24 @@ def _set_up_panel(
     axes.axhspan(
         limits[1], _top(limits), color=style.GRID_COLOR, alpha=0.2, linewidth=0
     )
-    _set_ticks(axes.xaxis, *rate_limits, most=5)
-    _set_ticks(axes.yaxis, *limits, most=6)
+    _set_ticks(axes.xaxis, _round_numbers(*rate_limits, most=5))
+    time_ticks = _round_numbers(limits[0], limits[1] / MARGIN, most=6)
+    _set_ticks(axes.yaxis, time_ticks | {_top(limits, 0.5): "none"})
 
 
-def _set_ticks(axis: Axis, low: float, high: float, *, most: int) -> None:
-    """Label a log axis with up to `most` round numbers between `low` and `high`."""
+def _round_numbers(low: float, high: float, *, most: int) -> dict[float, str]:
+    """Return up to `most` ticks of a log axis from `low` to `high`, with labels."""
     exponents = range(ceil(log10(low)) - 1, ceil(log10(high)))
     for steps in ((1, 1.5, 2, 3, 5, 7), (1, 2, 5), (1, 3), (1,)):
         ticks = [step * 10.0**exponent for exponent in exponents for step in steps]
         ticks = [tick for tick in ticks if low <= tick <= high]
         if len(ticks) <= most:
             break
-    axis.set_major_locator(FixedLocator(ticks[:: ceil(len(ticks) / most) or 1]))
-    axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
+    return {tick: f"{tick:g}" for tick in ticks[:: ceil(len(ticks) / most) or 1]}
+
+
+def _set_ticks(axis: Axis, labels: dict[float, str]) -> None:
+    axis.set_ticks(list(labels), list(labels.values()))
     axis.set_minor_locator(NullLocator())
 
 

@@ -232,3 +232,18 @@ def test_two_searches_for_one_algorithm_show_their_settings():
     labels = [config.algorithm for config in configs]
     assert labels == ["allreduce, lr 0.2", "allreduce, lr 0.4", "adpsgd"]
     assert configs[2].reference is configs[1].group
+
+
+@pytest.mark.parametrize("tuned", [False, True])
+def test_no_repeats_are_requested_within_the_precision_of_the_search(tuned):
+    noise = [1.04, 0.98, 1.03, 0.99, 1.02, 1.05, 0.97, 1.01]
+    rows = [
+        replace(row, target=replace(row.target, seconds=row.target.seconds * factor))
+        for row, factor in zip(
+            tuned_runs.runs("adpsgd", 1.0, lr=0.4, tuned=tuned), noise, strict=True
+        )
+    ]
+    reference = tuned_runs.runs("allreduce", 1.0, lr=0.4, tuned=tuned)
+    _, config = summarize_runs(reference, rows)
+    assert config.significance is Significance.INCONCLUSIVE
+    assert (config.more_repeats is None) == tuned
