@@ -1090,9 +1090,9 @@ NAMES: dict[str, dict[str, str]] = {
         "recommend": "execute",
     },
     "cli.recommendation": {
-        "MARGIN": "TIME_LIMIT_FACTOR",
-        "Simulate": "Simulator",
-        "failures": "failure_messages",
+        "MARGIN": "recommender.sensitivity.TIME_LIMIT_FACTOR",
+        "Simulate": "recommender.simulations.Simulator",
+        "failures": "recommender.simulations.failure_messages",
         "question": "describe_conditions",
         "recommend": "rank_algorithms",
         "results_of": "api.execution.results_of",

@@ -296,16 +296,21 @@ def _with_control(study: Study) -> Study:
         return study
     references = (t for t in others if ALGORITHMS[t.algorithm.kind].reference)
     template = next(references, others[0])
-    controls = (_as_control(t) for t in others if t.algorithm == template.algorithm)
+    control = next(name for name in ALGORITHMS if ALGORITHMS[name].control)
+    controls = (
+        with_algorithm(trial, control, {})
+        for trial in others
+        if trial.algorithm == template.algorithm
+    )
     return structs.replace(study, trials=(*others, *controls))
 
 
-def _as_control(trial: Trial) -> Trial:
-    """Return the trial with the control in place of its algorithm."""
-    control = next(name for name in ALGORITHMS if ALGORITHMS[name].control)
+def with_algorithm(trial: Trial, kind: str, settings: dict[str, Any]) -> Trial:
+    """Return the trial with a built-in algorithm in place of its own."""
     return structs.replace(
         trial,
-        algorithm=AlgorithmSpec(control),
+        algorithm=AlgorithmSpec(kind, settings, rule=ALGORITHMS[kind].rule),
+        tuning=None,
         plugin_facts=None,  # the slowdowns of `Conditions` are built in
         inputs=tuple(file for file in trial.inputs if file.section != "algorithm"),
     )
@@ -408,13 +413,25 @@ def max_time_ratio(conditions: Conditions, other: Conditions) -> float:
 
 def with_time_limit(study: Study, seconds: float) -> Study:
     """Return the study with every trial's time budget capped at `seconds`."""
+    trials = tuple(limited(trial, seconds) for trial in study.trials)
+    return structs.replace(study, trials=trials)
 
-    def ended(trial: Trial) -> Trial:
-        limit = min(seconds, trial.budget.seconds or seconds)
-        budget = structs.replace(trial.budget, seconds=limit)
-        return structs.replace(trial, budget=budget)
 
-    return structs.replace(study, trials=tuple(map(ended, study.trials)))
+def limited(trial: Trial, seconds: float) -> Trial:
+    """Return the trial with its time budget capped at `seconds`, which may be inf."""
+    if seconds >= (trial.budget.seconds or math.inf):
+        return trial
+    return structs.replace(trial, budget=structs.replace(trial.budget, seconds=seconds))
+
+
+def under_variation(study: Study, variation: Conditions) -> Study:
+    """Return the study with the gradient time and the slowdown of other conditions."""
+    other = build_study(variation, 1).trials[0]
+    trials = tuple(
+        structs.replace(trial, compute=other.compute, slowdown=other.slowdown)
+        for trial in study.trials
+    )
+    return structs.replace(study, trials=trials)
 
 
 def build_map_study(

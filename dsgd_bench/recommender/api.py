@@ -9,16 +9,19 @@ from dsgd_bench.api.execution import positive_int, simulate_with_progress
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
-from dsgd_bench.recommender.engine import Recommendation, rank_algorithms
+from dsgd_bench.io import printing
+from dsgd_bench.recommender import engine
+from dsgd_bench.recommender.engine import Recommendation
 from dsgd_bench.spec.schema import format_value
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import legacy_trials
 from dsgd_bench.study.outcomes import StudyOutcome
+from dsgd_bench.tuning.study_tuning import TuningSetup
 
 __all__ = ["Recommendation", "recommend"]
 
 
-def recommend(
+def recommend(  # noqa: PLR0913 (the arguments are independent options)
     asked: Conditions,
     *,
     repeats: int = 3,
@@ -26,8 +29,13 @@ def recommend(
     results: str | PathLike[str] = "results",
     progress: bool = True,
     rerun_legacy: bool = False,
+    tune: bool = True,
+    trials: int | None = None,
 ) -> Recommendation:
     """Rank algorithms by simulated time to target for a machine and a workload.
+
+    All algorithms are screened by a short timing run, and those that can still win are
+    tuned with equal effort.
 
     Parameters
     ----------
@@ -40,10 +48,17 @@ def recommend(
     results : path-like
         Results folder. The trials are written to its subfolder ``recommend``.
     progress : bool
-        Whether to show progress on standard error.
+        Whether to show the estimated run time, the timing table and the progress on
+        standard error.
     rerun_legacy : bool
         Whether to run finished trials again if their time to target has the legacy
         definition. The old results are moved aside.
+    tune : bool
+        If False, a selection of algorithms is ranked at one learning rate, which is
+        quicker but less reliable.
+    trials : int, optional
+        Number of settings to try per algorithm. The default is 16, or 12 above 16
+        ranks, or 8 above 32 ranks.
 
     Raises
     ------
@@ -56,7 +71,7 @@ def recommend(
     --------
     >>> import dsgd_bench as db
     >>> asked = db.Conditions(ranks=4, slow=10.0)
-    >>> recommendation = db.recommend(asked, repeats=1, progress=False)
+    >>> recommendation = db.recommend(asked, repeats=1, tune=False, progress=False)
     >>> order = recommendation.order
     >>> order.index("adpsgd") < order.index("allreduce")
     True
@@ -72,9 +87,16 @@ def recommend(
     def simulate(study: Study) -> StudyOutcome:
         if rerun_legacy:
             legacy_trials.move_to_superseded(study, Path(results))
-        with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
-            return simulate_with_progress(
-                study, Path(results), jobs, silent=not progress
-            )
+        return simulate_with_progress(study, Path(results), jobs, silent=not progress)
 
-    return rank_algorithms(asked, repeats, simulate)
+    show = printing.print_stderr if progress else lambda _: None
+    setup = TuningSetup(Path(results), jobs=jobs, silent=not progress, announce=show)
+    with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
+        if tune:
+            return engine.rank_tuned(
+                asked, repeats, simulate, setup, trials=trials, show_timing=show
+            )
+        if trials is not None:
+            raise ConfigError("trials has no effect with tune=False: remove one")
+        engine.announce_untuned(asked, repeats, setup)
+        return engine.rank_algorithms(asked, repeats, simulate)

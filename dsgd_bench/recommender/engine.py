@@ -1,33 +1,40 @@
 """Algorithm recommendation, shared by the ``recommend`` command and the Python API."""
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from math import inf
-from typing import TypeAlias
+import shlex
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
 
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.winners import median_seconds, run_seconds, sort_by_time
+from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.winners import run_seconds, sort_by_time
 from dsgd_bench.api.execution import results_of
 from dsgd_bench.api.results import Results
-from dsgd_bench.config import conditions, naming
+from dsgd_bench.config import conditions
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.recommender import ranking
+from dsgd_bench.recommender import (
+    confirmation,
+    notes,
+    ranking,
+    run_time,
+    selection,
+    sensitivity,
+)
+from dsgd_bench.recommender.selection import Selection
+from dsgd_bench.recommender.simulations import Simulator, failure_messages, summaries_of
 from dsgd_bench.report import verdict, warnings
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.outcomes import StudyOutcome
+from dsgd_bench.tuning.study_tuning import TuningSetup
+from dsgd_bench.tuning.tuner import SearchOutcome
 
-TIME_LIMIT_FACTOR = 1.2
-"""Time limit in the sensitivity analysis, as a multiple of the winner's expected time
-to target."""
-
-Simulator: TypeAlias = Callable[[Study], StudyOutcome]
-"""Function that simulates the unfinished trials of a study."""
+SENSITIVITY_ALGORITHMS = 5
+"""Number of tuned algorithms in the sensitivity analysis, besides AllReduce-SGD."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -45,11 +52,20 @@ class Recommendation:
     changes : str
         The changes of the conditions that would produce a different winner.
     left_out : tuple of str
-        Algorithms that were not simulated.
+        Algorithms that are not in `order`: those that cannot win, cannot run, or are
+        not part of the study.
     results : Results
         The simulations behind the ranking, as returned by `dsgd_bench.simulate`.
     failed : tuple of str
         One message per failed simulation, with the reason.
+    timing : str
+        The timing table of all algorithms; empty if they were not tuned.
+    settings : mapping
+        The tuned settings of each ranked algorithm, by study key.
+    notes : tuple of str
+        The tuning effort, the algorithms left out, and the limits of the prediction.
+    confirmation : tuple of Path
+        Study files that confirm the three fastest algorithms on the real machine.
     """
 
     asked: Conditions
@@ -59,28 +75,57 @@ class Recommendation:
     left_out: tuple[str, ...]
     results: Results
     failed: tuple[str, ...]
+    timing: str = ""
+    settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    notes: tuple[str, ...] = ()
+    confirmation: tuple[Path, ...] = ()
+
+    @property
+    def tuned(self) -> bool:
+        """Whether the algorithms were tuned."""
+        return bool(self.settings)
+
+    def ranking_text(self) -> str:
+        """Return the part of the report that follows the timing table."""
+        summaries = summaries_of(self.results)
+        table = ranking.ranking_table(summaries, self.settings)
+        parts = (
+            "Time to target with tuned settings, on seeds that the search did not use:"
+            if self.tuned
+            else "",
+            renderers.render_text(table, renderers.terminal_width()),
+            ranking.describe_misses(summaries),
+            *input_warnings(self.results),
+            *self.notes,
+            self.verdict,
+            self.changes,
+            *map(_confirmation_command, CONFIRMED, self.confirmation),
+        )
+        return "\n".join(filter(None, parts))
 
     def __repr__(self) -> str:
-        summaries = _summaries(self.results)
         parts = (
             control_warning(self.results),
             describe_conditions(self.asked),
-            renderers.render_text(
-                ranking.ranking_table(summaries), renderers.terminal_width()
-            ),
-            ranking.describe_misses(summaries),
-            *input_warnings(self.results),
-            f"Not simulated: {', '.join(self.left_out)}." if self.left_out else "",
-            self.verdict,
-            self.changes,
+            self.timing,
+            self.ranking_text(),
         )
         return "\n".join(filter(None, parts))
+
+
+CONFIRMED = ("times to target", "step times at your model size")
+"""The quantity that each study of `Recommendation.confirmation` measures."""
+
+
+def _confirmation_command(quantity: str, path: Path) -> str:
+    command = f"dsgd-bench run {shlex.quote(str(path))}"
+    return f"To confirm the {quantity} on the real machine: {command}"
 
 
 def rank_algorithms(
     requested: Conditions, repeats: int, simulate: Simulator
 ) -> Recommendation:
-    """Rank the algorithms by simulation, and test the winner under nearby conditions.
+    """Rank the study's algorithms untuned, and test the winner under nearby conditions.
 
     Parameters
     ----------
@@ -100,30 +145,102 @@ def rank_algorithms(
     TraceError
         If the results cannot be written, or no trial completed.
     """
+    ranked = _rank(requested, conditions.build_study(requested, repeats), simulate)
+    varied = conditions.without_control(conditions.build_study(requested, 1))
+    ranked = _with_sensitivity(ranked, varied, simulate)
+    return replace(ranked, notes=notes.untuned(requested, ranked.left_out))
+
+
+def rank_tuned(
+    requested: Conditions,
+    repeats: int,
+    simulate: Simulator,
+    setup: TuningSetup,
+    *,
+    trials: int | None,
+    show_timing: Callable[[str], None],
+) -> Recommendation:
+    """Screen all algorithms, tune those that can still win, and rank them.
+
+    `trials` is the number of settings to try per algorithm, and `show_timing` receives
+    the timing table as soon as it is ready. See `rank_algorithms` for the other
+    parameters and the errors.
+    """
+    base = conditions.build_study(requested, 1)
+    selected = selection.select(
+        base,
+        selection.search_options(base, trials),
+        setup,
+        all_algorithms=not requested.study,
+        show_timing=show_timing,
+    )
+    study = selected.study(base, repeats)
+    limited = conditions.with_time_limit(study, selected.time_limit)
+    ranked = _rank(requested, limited, simulate)
+    varied = replace(
+        selected, outcomes=_fastest(ranked, selected, SENSITIVITY_ALGORITHMS)
+    )
+    ranked = _with_sensitivity(ranked, varied.study(base, 1), simulate)
+    top = _fastest(ranked, selected, confirmation.TOP)
+    return replace(
+        ranked,
+        changes=ranked.changes and f"{ranked.changes} {notes.varied(varied)}",
+        failed=selected.failed + ranked.failed,
+        timing=selected.timing,
+        settings={
+            _label(outcome): outcome.record.chosen
+            for outcome in selected.outcomes
+            if outcome.record is not None
+        },
+        notes=notes.tuned(requested, selected),
+        confirmation=confirmation.write_studies(base, top, repeats, setup.results),
+    )
+
+
+def announce_untuned(requested: Conditions, repeats: int, setup: TuningSetup) -> None:
+    """Announce the estimated run time of `rank_algorithms`."""
     study = conditions.build_study(requested, repeats)
+    setup.announce(run_time.describe_untuned(study, setup.jobs))
+
+
+def _rank(requested: Conditions, study: Study, simulate: Simulator) -> Recommendation:
+    """Simulate a study and rank its algorithms."""
     outcome = simulate(study)
     results = results_of(outcome, study)
     check_target(results)
-    summaries = ranking.candidates(_summaries(results))
-    changes, failed_variations = _analyze_sensitivity(requested, summaries, simulate)
+    summaries = ranking.candidates(summaries_of(results))
     kinds = {trial.algorithm.kind for trial in study.trials}
     return Recommendation(
         requested,
         tuple(summary.algorithm for summary in sort_by_time(summaries)),
         ranking.describe_winner(summaries),
-        changes,
+        "",
         tuple(name for name in ALGORITHMS if name not in kinds),
         results,
-        failure_messages(outcome) + failed_variations,
+        failure_messages(outcome),
     )
 
 
-def failure_messages(outcome: StudyOutcome) -> tuple[str, ...]:
-    """Return one message per failed trial, with the reason."""
-    return tuple(
-        f"{naming.label(trial.algorithm)} failed: {reason}"
-        for trial, reason in outcome.failed
-    )
+def _with_sensitivity(
+    ranked: Recommendation, study: Study, simulate: Simulator
+) -> Recommendation:
+    summaries = ranking.candidates(summaries_of(ranked.results))
+    changes, failed = sensitivity.analyze(ranked.asked, study, summaries, simulate)
+    return replace(ranked, changes=changes, failed=ranked.failed + failed)
+
+
+def _fastest(
+    ranked: Recommendation, selected: Selection, count: int
+) -> tuple[SearchOutcome, ...]:
+    """Return the searches of AllReduce-SGD and of the `count` fastest algorithms."""
+    reference, *others = selected.outcomes
+    names = ranked.order[:count]
+    return reference, *(outcome for outcome in others if _label(outcome) in names)
+
+
+def _label(outcome: SearchOutcome) -> str:
+    """Return the name under which a tuned algorithm is ranked."""
+    return labels.algorithm_label(structs.replace(outcome.trial, tuning=outcome.record))
 
 
 def check_target(results: Results) -> None:
@@ -145,7 +262,7 @@ def check_target(results: Results) -> None:
 
 def control_warning(results: Results) -> str:
     """Return the warning that the workload does not need communication, or ``""``."""
-    return verdict.control_warning(verdict.decide(_summaries(results)))
+    return verdict.control_warning(verdict.decide(summaries_of(results)))
 
 
 def input_warnings(results: Results) -> list[str]:
@@ -183,75 +300,3 @@ def _describe_stragglers(requested: Conditions) -> str:
         return f"speeds recorded in {requested.speeds}"
     stragglers = f"{requested.slow_ranks} of them {requested.slow:g} times slower"
     return stragglers if requested.slow > 1 else "all equally fast"
-
-
-def _summaries(results: Results) -> tuple[ConfigSummary, ...]:
-    return results.report.studies[0].configs
-
-
-def _analyze_sensitivity(
-    requested: Conditions, summaries: Sequence[ConfigSummary], simulate: Simulator
-) -> tuple[str, tuple[str, ...]]:
-    """Run the sensitivity analysis; return its summary and the failed trials.
-
-    Under each variation of the conditions, every algorithm is simulated once, up to
-    `TIME_LIMIT_FACTOR` times the winner's expected time to target. That estimate can be
-    too low if speeds vary over time, so a variation in which no algorithm reaches the
-    target within the limit is simulated again with the full budget.
-    """
-    if not ranking.leaders(summaries):
-        return "", ()
-    winner = sort_by_time(summaries)[0]
-    # the variations use the same seed as the first repeat
-    winner_seconds = run_seconds(
-        min(winner.group.rows, key=lambda row: row.trial.repeat)
-    )
-    if winner_seconds == inf:
-        winner_seconds = median_seconds(winner)
-    full_studies, limits = {}, {}
-    for variation in conditions.sensitivity_variants(requested):
-        label = _describe_variation(requested, variation)
-        full_studies[label] = conditions.without_control(
-            conditions.build_study(variation, 1)
-        )
-        limits[label] = (
-            TIME_LIMIT_FACTOR
-            * winner_seconds
-            * conditions.max_time_ratio(requested, variation)
-        )
-    limited = {
-        label: conditions.with_time_limit(full_studies[label], limits[label])
-        for label in full_studies
-    }
-    results, failed = _simulate_together(limited, simulate)
-    # synchronous algorithms run some steps past the limit and may reach the target then
-    late = [
-        name
-        for name in full_studies
-        if min(map(median_seconds, results[name]), default=0.0) > limits[name]
-    ]
-    if late:
-        extended, more_failed = _simulate_together(
-            {label: full_studies[label] for label in late}, simulate
-        )
-        results, failed = results | extended, failed + more_failed
-    return ranking.describe_sensitivity(summaries, results), failed
-
-
-def _simulate_together(
-    studies: Mapping[str, Study], simulate: Simulator
-) -> tuple[dict[str, tuple[ConfigSummary, ...]], tuple[str, ...]]:
-    """Simulate several studies as one; return their summaries and the failures."""
-    trials = tuple(trial for study in studies.values() for trial in study.trials)
-    outcome = simulate(structs.replace(next(iter(studies.values())), trials=trials))
-    summaries = {
-        name: _summaries(results_of(outcome, part)) for name, part in studies.items()
-    }
-    return summaries, failure_messages(outcome)
-
-
-def _describe_variation(requested: Conditions, other: Conditions) -> str:
-    """Describe how the variation `other` differs from the requested conditions."""
-    if other.gradient_time != requested.gradient_time:
-        return f"a gradient time of {format_si(other.gradient_time, 's')}"
-    return f"one worker {other.slow:g} times slower" if other.slows else "no straggler"

@@ -1,7 +1,9 @@
 """Ranking of algorithms for ``recommend``: winner, margin and main time cost."""
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from math import inf
+from typing import Any
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import leads_every_repeat, median_seconds, sort_by_time
@@ -30,18 +32,22 @@ def candidates(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
     return [summary for summary in summaries if not summary.is_control]
 
 
-def ranking_table(summaries: Sequence[ConfigSummary]) -> ReportTable:
+def ranking_table(
+    summaries: Sequence[ConfigSummary],
+    settings: Mapping[str, Mapping[str, Any]] | None = None,
+) -> ReportTable:
     """Return the ranking table, with each algorithm's times, traffic and main cost.
 
-    The control comes last and is not numbered.
+    The control comes last and is not numbered. Given the tuned `settings` of each
+    algorithm, the table shows them.
     """
     order = sort_by_time(candidates(summaries))
     places = {id(summary): str(place) for place, summary in enumerate(order, 1)}
     order += [summary for summary in summaries if summary.is_control]
-    columns = (
+    columns = [
         ReportColumn("", "", lambda summary: places.get(id(summary), ""), left=True),
         ReportColumn("algorithm", "", _name, left=True),
-        ReportColumn("main cost", "", describe_main_cost, left=True, wide=True),
+        ReportColumn("main cost", "", _main_cost_cell, left=True, wide=True),
         ReportColumn("time to target", "s", results.time_to_target_cell),
         ReportColumn(results.SPEEDUP_HEADER, "time to target", results.speedup_cell),
         ReportColumn(
@@ -49,15 +55,25 @@ def ranking_table(summaries: Sequence[ConfigSummary]) -> ReportTable:
         ),
         ReportColumn("staleness", "mean/max", results.staleness_cell),
         ReportColumn("sent", "MB/grad.", _format_megabytes),
-    )
+    ]
+    if settings:
+        cell = partial(_format_settings, settings)
+        columns.append(ReportColumn("tuned settings", "", cell, left=True, wide=True))
     cells = tuple(
         tuple(column.cell(summary) for column in columns) for summary in order
     )
-    return ReportTable(columns, cells)
+    return ReportTable(tuple(columns), cells)
 
 
 def _name(summary: ConfigSummary) -> str:
     return f"{summary.algorithm} (control)" if summary.is_control else summary.algorithm
+
+
+def _format_settings(
+    settings: Mapping[str, Mapping[str, Any]], summary: ConfigSummary
+) -> str:
+    chosen = settings.get(summary.algorithm, {}).items()
+    return ", ".join(f"{key.partition('.')[2]} {value:g}" for key, value in chosen)
 
 
 def _format_median(summary: ConfigSummary, name: str) -> str:
@@ -70,9 +86,13 @@ def _format_megabytes(summary: ConfigSummary) -> str:
     return format_number(None if sent_bytes is None else sent_bytes / 1e6)
 
 
-def describe_main_cost(summary: ConfigSummary) -> str:
+def _main_cost_cell(summary: ConfigSummary) -> str:
+    return describe_main_cost(summary.group.shares)
+
+
+def describe_main_cost(time_shares: Mapping[str, float]) -> str:
     """Describe the workers' largest overhead, or their compute share if it is high."""
-    shares = {span: summary.group.shares.get(span, 0.0) for span in COST_DESCRIPTIONS}
+    shares = {span: time_shares.get(span, 0.0) for span in COST_DESCRIPTIONS}
     if not any(shares.values()):
         return ""
     largest = "compute"
@@ -92,8 +112,11 @@ def describe_misses(summaries: Sequence[ConfigSummary]) -> str:
     ]
     if not missing:
         return ""
-    steps = missing[0].group.first.trial.factors.get("budget.steps")
+    factors = missing[0].group.first.trial.factors
+    steps, seconds = factors.get("budget.steps"), factors.get("budget.seconds")
     budget = f"within {steps} steps per worker" if steps else "within the budget"
+    if steps and seconds:
+        budget += f" or {format_number(seconds)} s"
     names = ", ".join(summary.algorithm for summary in missing)
     return f"Missed the target {budget} in at least one repeat: {names}."
 

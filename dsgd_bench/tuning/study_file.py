@@ -84,13 +84,13 @@ def _excludes_repeats(exclusion: Table) -> bool:
     return any(key.removeprefix("study.") in ("seed", "repeat") for key in keys)
 
 
-def text(name: str, tables: Table) -> str:
+def text(name: str, tables: Table, header: str = HEADER) -> str:
     """Return the content of the tuned study file."""
     records = tables[tuned.SEARCH]
     sections = {key: table for key, table in tables.items() if key != tuned.SEARCH}
     for key, record in records.items():
         sections[f"{tuned.SEARCH}.{to_toml.format_key(key)}"] = record
-    header = HEADER.format(name=" ".join(name.split()))
+    header = header.format(name=" ".join(name.split()))
     body = f"{header}\n{to_toml.format_tables(sections)}\n"
     return f"{body}{CHECKSUM}{_checksum(body)}\n"
 

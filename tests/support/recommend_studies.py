@@ -1,5 +1,12 @@
 """Study files for the tests of ``recommend``."""
 
+from msgspec import structs
+
+from dsgd_bench.config.conditions import build_study
+from dsgd_bench.recommender.entrants import complete_study
+from dsgd_bench.spec.tuning import TuneSpec
+from dsgd_bench.tuning.tasks import search_tasks
+
 TWO_ALGORITHMS_STUDY = """
 [study]
 ranks = 2
@@ -57,3 +64,12 @@ kind = ["sgp", "asgd"]
 [measure]
 target = { loss = 0.9 }
 """
+
+
+def proxy_tasks(requested, *kinds):
+    """Return the searches of some algorithms on the proxy workload, in that order."""
+    base = build_study(requested, 1)
+    study, _ = complete_study(base, all_algorithms=True, jobs=1)
+    trials = tuple(trial for trial in study.trials if trial.algorithm.kind in kinds)
+    tasks = search_tasks(structs.replace(study, trials=trials), TuneSpec())
+    return sorted(tasks, key=lambda task: kinds.index(task.trial.algorithm.kind))

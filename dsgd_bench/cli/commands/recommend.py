@@ -12,6 +12,7 @@ from dsgd_bench.cli.exit_codes import FAILED
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.compat.renamed_flags import add_renamed_option
 from dsgd_bench.compat.renamed_settings import CONDITIONS
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing, user_text
 from dsgd_bench.spec import argument_types
@@ -25,7 +26,7 @@ from dsgd_bench.spec.schema import did_you_mean
 
 if TYPE_CHECKING:
     from dsgd_bench.config.conditions import Conditions
-    from dsgd_bench.recommender.engine import Simulator
+    from dsgd_bench.recommender.simulations import Simulator
     from dsgd_bench.report import Report
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.outcomes import StudyOutcome
@@ -35,8 +36,8 @@ Axes: TypeAlias = dict[str, tuple[float, ...]]
 
 DESCRIPTION = """\
 Predict which algorithm reaches the target loss first on a given machine and
-workload, and explain why. The candidate algorithms are simulated on a proxy
-problem, or on the problem of --study."""
+workload, and explain why. All algorithms are timed in the simulator, and those
+that can still win are tuned on a proxy problem, or on the problem of --study."""
 
 
 def _parse_slowdown_factor(text: str) -> float:
@@ -121,6 +122,7 @@ def add_parser(subparsers: Subparsers) -> None:
     _add_cluster_options(command)
     _add_slowdown_options(command)
     _add_workload_options(command)
+    _add_tuning_options(command)
     add(
         "--repeats",
         type=argument_types.parse_count,
@@ -140,8 +142,8 @@ def add_parser(subparsers: Subparsers) -> None:
         "--map",
         type=_parse_axes,
         metavar="AXIS,AXIS",
-        help="vary two conditions and plot the fastest algorithm for each pair of "
-        "values, such as latency,bandwidth or slow,ranks=8:64; the axes are "
+        help="vary two conditions and plot the fastest untuned algorithm for each "
+        "pair of values, such as latency,bandwidth or slow,ranks=8:64; the axes are "
         f"{', '.join(AXIS_PARSERS)} (default: no map)",
     )
     add_results_option(command)
@@ -239,11 +241,29 @@ def _add_workload_options(command: argparse.ArgumentParser) -> None:
     )
 
 
+def _add_tuning_options(command: argparse.ArgumentParser) -> None:
+    """Add the options that set the tuning effort."""
+    add = command.add_mutually_exclusive_group().add_argument
+    add(
+        "--trials",
+        type=argument_types.parse_count,
+        metavar="N",
+        help="number of settings to try per algorithm, at least 4 (default: 16, or 12 "
+        "above 16 ranks, or 8 above 32 ranks)",
+    )
+    add(
+        "--no-tune",
+        action="store_true",
+        help="give a quick, untuned ranking of 16 algorithms at one learning rate",
+    )
+
+
 def execute(arguments: argparse.Namespace) -> int:
     """Simulate the algorithms, and print which reaches the target first and why."""
     environment.limit_threads()
     from dsgd_bench.api import execution
     from dsgd_bench.recommender import engine
+    from dsgd_bench.tuning.study_tuning import TuningSetup
 
     scenario = _build_conditions(arguments)
 
@@ -253,8 +273,30 @@ def execute(arguments: argparse.Namespace) -> int:
 
     if arguments.map:
         return _draw_map(scenario, arguments, simulate)
-    recommendation = engine.rank_algorithms(scenario, arguments.repeats or 3, simulate)
-    return _print_result(recommendation.failed, repr(recommendation).split("\n"))
+    repeats = arguments.repeats or 3
+    setup = TuningSetup(
+        arguments.results, jobs=arguments.j, announce=printing.print_stderr
+    )
+    if arguments.no_tune:
+        engine.announce_untuned(scenario, repeats, setup)
+        result = engine.rank_algorithms(scenario, repeats, simulate)
+        return _print_result(result.failed, repr(result).split("\n"))
+
+    def show_timing(table: str) -> None:
+        printing.print_lines([engine.describe_conditions(scenario), *table.split("\n")])
+
+    result = engine.rank_tuned(
+        scenario,
+        repeats,
+        simulate,
+        setup,
+        trials=arguments.trials,
+        show_timing=show_timing,
+    )
+    parts = filter(
+        None, (engine.control_warning(result.results), result.ranking_text())
+    )
+    return _print_result(result.failed, ["", *"\n".join(parts).split("\n")])
 
 
 def _draw_map(
@@ -263,10 +305,13 @@ def _draw_map(
     """Simulate the algorithms on a grid of two conditions and plot the winners."""
     from dsgd_bench.api import execution
     from dsgd_bench.config import conditions
-    from dsgd_bench.recommender import engine
+    from dsgd_bench.recommender import engine, notes, run_time, simulations
 
+    if arguments.trials is not None:
+        raise ConfigError("a map is not tuned: remove --trials or --map")
     scenario = conditions.with_model_size(scenario, arguments.map)
     study = conditions.build_map_study(scenario, arguments.map, arguments.repeats or 1)
+    printing.print_stderr(run_time.describe_untuned(study, arguments.j, runs=1))
     outcome = simulate(study)
     results = execution.results_of(outcome, study)
     engine.check_target(results)
@@ -276,9 +321,9 @@ def _draw_map(
         engine.describe_conditions(scenario),
         *_format_map(results.report, requested),
     ]
-    lines += engine.input_warnings(results)
+    lines += [*engine.input_warnings(results), notes.UNTUNED_MAP]
     lines += results.report.draw(outcome.folder, "winners")
-    return _print_result(engine.failure_messages(outcome), lines)
+    return _print_result(simulations.failure_messages(outcome), lines)
 
 
 def _print_result(failed: Sequence[str], lines: Iterable[str]) -> int:

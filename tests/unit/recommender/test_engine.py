@@ -43,7 +43,10 @@ def test_winner_map_changes_with_the_straggler(two_algorithms, tmp_path, capsys)
     assert rows[0].count("adpsgd") == 2
     assert (tmp_path / said[-1].removeprefix("figure: ")).is_file()
     assert dispatch.main(arguments.split()) == 0
-    assert capsys.readouterr() == ("\n".join([*said, ""]), "")  # nothing is run again
+    again = capsys.readouterr()
+    assert again.out.splitlines() == said
+    assert "This map is untuned" in again.out
+    assert "finished" not in again.err  # nothing is run again
 
 
 @pytest.mark.parametrize(
@@ -63,7 +66,9 @@ def test_rejects_invalid_map_axes(axes, said, capsys):
     assert said in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("more", [[], ["--map", "rate=1G:10G,latency=1e-5:1e-3"]])
+@pytest.mark.parametrize(
+    "more", [["--no-tune"], ["--map", "rate=1G:10G,latency=1e-5:1e-3"]]
+)
 @pytest.mark.slow
 def test_warns_about_speeds_that_end_early(more, two_algorithms, tmp_path, capsys):
     (tmp_path / "speeds.csv").write_text("seconds,rank,factor\n0,0,1\n0.5,0,4\n")
@@ -137,6 +142,7 @@ def test_simulated_model_need_not_fit_in_memory(monkeypatch):
         ("[8, 16]", "--target 1", 2, "mine.toml sweeps its problem"),
         ("16", "--target 99", 2, "the initial model already meets the target"),
         ("16", "--target 99 --map slow=1:2,rate=1G:2G", 2, "the initial model"),
+        ("16", "--target 1 --trials 4 --map slow,rate", 2, "a map is not tuned"),
         ("16", "--target nan", 2, "target is NaN"),
         ("16", "--target 1 --links 100M", 2, "write 1:100M"),
         ("16", "--target 1 --links 5:100M", 2, "5 slow links were requested"),
@@ -146,7 +152,9 @@ def test_simulated_model_need_not_fit_in_memory(monkeypatch):
 @pytest.mark.usefixtures("two_algorithms")
 @pytest.mark.slow
 def test_custom_study_is_ranked_or_rejected(batch, arguments, status, said, capsys):
-    Path("mine.toml").write_text(CUSTOM_STUDY.replace("16", batch))
+    Path("mine.toml").write_text(
+        CUSTOM_STUDY.replace("16", batch) + "[tune]\ntrials = 4"
+    )
     command = f"recommend --ranks 2 -j 1 --repeats 1 --study mine.toml {arguments}"
     with pytest.raises(SystemExit, match=str(status)):
         sys.exit(dispatch.main(command.split()))

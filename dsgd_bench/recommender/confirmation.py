@@ -1,0 +1,103 @@
+"""Study files that confirm a recommendation on the real machine."""
+
+import math
+import zlib
+from collections.abc import Sequence
+from pathlib import Path
+
+from dsgd_bench.config import to_toml, tuned
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.errors import TraceError
+from dsgd_bench.io import files
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.study import plan
+from dsgd_bench.tuning import study_file
+from dsgd_bench.tuning.tuner import SearchOutcome
+
+TOP = 3
+"""Number of algorithms that are confirmed, besides AllReduce-SGD."""
+
+REPEATS = 8
+"""The fewest repeats with which three comparisons can be significant."""
+
+TIMING_REPEATS, TIMING_STEPS = 3, 30
+"""Repeats, and least steps per worker, of the study that measures only step times."""
+
+FLOAT32_BYTES = 4
+
+MACHINE_NOTE = """\
+# Gradient times and slowdowns are emulated as in the simulation; the network is real.
+# Remove [slowdown] if the machine has these stragglers or slow links by itself.
+"""
+
+HEADER = f"""\
+# Written by dsgd-bench recommend: the time to target of the fastest algorithms and of
+# AllReduce-SGD, with their tuned settings, on new seeds.
+{MACHINE_NOTE}"""
+
+TIMING_HEADER = f"""\
+# Written by dsgd-bench recommend: the step times of the fastest algorithms and of
+# AllReduce-SGD, with a dummy model of the size that was simulated.
+{MACHINE_NOTE}"""
+
+
+def write_studies(
+    study: Study, outcomes: Sequence[SearchOutcome], used_seeds: int, results: Path
+) -> tuple[Path, ...]:
+    """Write the studies that confirm the given searches; return their paths.
+
+    The first study trains the simulated workload. If the simulation gave its model
+    another size, a second one measures the step times at that size. File names depend
+    on the content, so that different recommendations keep their own files and results.
+
+    Raises
+    ------
+    TraceError
+        If a file cannot be written.
+    """
+    trial = outcomes[0].trial
+    tables = study_file.tuned_tables(study, outcomes, REPEATS)
+    tables["study"]["seed"] = trial.seed + used_seeds
+    tables["measure"].pop("stop_at_target", None)
+    texts = {"confirm": study_file.text(study.name, tables, HEADER)}
+    size = trial.network.wire_bytes if trial.network else 0
+    if size and size != plan.model_bytes(trial):
+        timing = to_toml.format_tables(_timing_tables(tables, size))
+        texts["confirm-timing"] = f"{TIMING_HEADER}\n{timing}"
+    return tuple(_write(results, name, text) for name, text in texts.items())
+
+
+def _timing_tables(tables: Table, model_bytes: int) -> Table:
+    """Return the tables of a study without a target, on a dummy model."""
+    algorithms = [
+        {key: value for key, value in table.items() if key != tuned.SEARCH}
+        for table in tables["algorithm"]
+    ]
+    period = max(table.get("every", 1) for table in algorithms)
+    head = {
+        "ranks": tables["study"]["ranks"],
+        "repeats": TIMING_REPEATS,
+        "budget": {"steps": max(TIMING_STEPS, 2 * period)},
+    }
+    dimension = math.ceil(model_bytes / FLOAT32_BYTES)
+    return {
+        "study": head,
+        "problem": {"kind": "message", "dimension": min(dimension, 10**9)},
+        "algorithm": algorithms,
+        "compute": tables["compute"],
+        "slowdown": tables["slowdown"],
+        "measure": {"snapshots": 3},
+    }
+
+
+def _write(results: Path, name: str, text: str) -> Path:
+    """Write a study file, unless it exists: the user may have edited it."""
+    path = results / f"{name}-{zlib.crc32(text.encode()):08x}.toml"
+    try:
+        if not path.exists():
+            files.write_text(path, text)
+    except OSError as error:
+        raise TraceError(
+            f"cannot write {path} ({error.strerror}): choose another results folder"
+        ) from None
+    return path
