@@ -198,23 +198,25 @@ def _check_budget(context: _CheckContext) -> Iterator[CheckResult]:
             "budget used up", gradients, min(limits), "gradients", reason
         )
     if budget.seconds:
-        yield from _check_time_limit(context, ends_run=not limits and not ends_early)
+        ends_run = not limits and not ends_early
+        yield from _check_time_limit(context, budget.seconds, ends_run=ends_run)
 
 
-def _check_time_limit(context: _CheckContext, ends_run: bool) -> Iterator[CheckResult]:
+def _check_time_limit(
+    context: _CheckContext, seconds: float, *, ends_run: bool
+) -> Iterator[CheckResult]:
     """Check the budget's time limit; `ends_run` if nothing else can end the run."""
-    budget = context.trial.budget
     last_start, elapsed = _clock_readings(context)
     if ends_run:
         deciding = elapsed[:1] if context.algorithm.end_together else elapsed
         reason = "only the budget ends a run"
-        min_seconds = budget.seconds - CLOCK_TOLERANCE
+        min_seconds = seconds - CLOCK_TOLERANCE
         yield check_at_least("budget used up", deciding.min(), min_seconds, "s", reason)
     if not context.algorithm.end_together:
         yield check_at_most(
             "no step after the time limit",
             last_start.max(),
-            budget.seconds + CLOCK_TOLERANCE,
+            seconds + CLOCK_TOLERANCE,
             "s at the start of the last step",
             "a worker checks its clock before it starts a step",
         )
