@@ -18,6 +18,7 @@ nav:
       - Changelog: CHANGES.md
   - How-to:
       - Study files and sweeps: configs/README.md
+      - Hyperparameter tuning: docs/how-to/tuning.md
       - Machine files: jobs/README.md
       - Clusters and Slurm: docs/how-to/cluster.md
       - Emulated clusters: jobs/emulate/README.md

@@ -19,7 +19,7 @@ import dsgd_bench
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.metrics.servers import LOAD_METRICS, ServerLoad
 from dsgd_bench.cli import dispatch
-from dsgd_bench.config import study_keys
+from dsgd_bench.config import study_keys, tuned
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.report.export.metrics import COLUMN_DESCRIPTIONS
 from dsgd_bench.report.tables import servers
@@ -27,6 +27,7 @@ from dsgd_bench.spec import schema
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import MeasureSpec, ProblemSpec
+from dsgd_bench.spec.tuning import TuneSpec
 from dsgd_bench.trace.variables import VARIABLES
 
 REFERENCE = Path(__file__).resolve().parents[1] / "reference"
@@ -240,7 +241,12 @@ def study_key_page() -> Iterator[str]:
                 descriptions[name.partition(".")[2]] = text
         yield f"## `[{section}]`"
         yield SECTION_NOTES[section]
-        yield table(KEY_HEADER, key_rows(keys, descriptions, section))
+        rows = list(key_rows(keys, descriptions, section))
+        yield table(KEY_HEADER, rows + SCOPE_ROWS if section == "algorithm" else rows)
+    yield "## `[tune]`"
+    yield SECTION_NOTES["tune"]
+    options = schema.keys_of(TuneSpec)
+    yield table(KEY_HEADER, key_rows(options, documented_fields(TuneSpec), "tune"))
     yield "## Problem settings"
     yield "These keys belong in `[problem]`. [Data sets](data.md) describes the data."
     for kind, problem in PROBLEMS.items():
@@ -270,8 +276,29 @@ SECTION_NOTES = {
     "measure": "See [evaluation](../explanation/measuring.md#evaluation).",
     "network": "A study with this table is simulated. The defaults below apply "
     "without a preset. See the [network model](../how-to/simulation.md#network-model).",
+    "tune": "Options of the [hyperparameter search](../how-to/tuning.md). The keys "
+    "cannot be swept.",
 }
 """Introduction to each table of a study file."""
+
+SCOPE_ROWS: list[Row] = [
+    (
+        f"`{tuned.WHEN}`",
+        "table",
+        "`{}`",
+        "Restricts this table to the trials that have all these values, by study key, "
+        "such as `{ ranks = 8, slowdown.factor = 10 }`.",
+    ),
+    (
+        f"`{tuned.SEARCH}`",
+        "string",
+        "unset",
+        "NAME of the table `[search.NAME]` that records how the settings were found. "
+        "`dsgd-bench tune` writes both; see "
+        "[the tuned study](../how-to/tuning.md#the-tuned-study).",
+    ),
+]
+"""Keys of an algorithm table that select or annotate its trials."""
 
 
 def kind_settings(

@@ -21,7 +21,10 @@ from dsgd_bench import testing
 from dsgd_bench.algorithms import ALGORITHMS, bounds, kit
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import STALENESS, TRAITS, WAITS_FOR, BoundInputs
+from dsgd_bench.config import read_study
 from dsgd_bench.host.links import HostLinks
+from dsgd_bench.tuning.ranges import declared_space
+from dsgd_bench.tuning.search import LR
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -66,6 +69,7 @@ API_PAGES = {
 """Page -> module, its public names, and the introduction."""
 
 BOUNDS_LINK = "../../explanation/measuring.md#lower-bounds-on-the-step-time"
+TUNING_LINK = "../../how-to/tuning.md#searched-settings"
 
 RANKS = 8
 """Number of ranks for which the algorithm pages state the traffic."""
@@ -175,7 +179,24 @@ def _declared_properties(entry: Algorithm) -> dict[str, str]:
         "Lower bound on the step time": f"`{bound.formula}`" if bound else "unknown",
         "Staleness": STALENESS[entry.staleness],
         "Traits": "; ".join(TRAITS[trait] for trait in sorted(entry.traits)),
+        f"[Search space]({TUNING_LINK})": _search_space(entry),
     }
+
+
+def _search_space(entry: Algorithm) -> str:
+    """Return the initial ranges of the settings that are tuned by default."""
+    tables = {
+        "study": {"ranks": RANKS, "budget": {"steps": 1}},
+        "problem": {"kind": "quadratic"},
+        "algorithm": {"kind": entry.name},
+        "optimizer": {"lr": 1.0},
+    }
+    ranges, _ = declared_space(read_study(tables).trials[0])
+    return "; ".join(
+        f"`{key}` from {range_.low:g} to {range_.high:g}"
+        + " times the study's value" * (key == LR)
+        for key, range_ in ranges.items()
+    )
 
 
 def _add_links(text: str) -> str:

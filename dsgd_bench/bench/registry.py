@@ -15,6 +15,7 @@ from dsgd_bench.bench.simulator import SimulatorOptions, benchmark_simulator
 from dsgd_bench.bench.startup import StartupOptions, benchmark_startup
 from dsgd_bench.bench.steps import StepOptions, benchmark_steps
 from dsgd_bench.bench.transports import TransportOptions, benchmark_transports
+from dsgd_bench.bench.tuning import TuningOptions, benchmark_tuning
 
 
 @dataclass(frozen=True)
@@ -48,5 +49,6 @@ BENCHMARKS = {
     "startup": Benchmark(StartupOptions, benchmark_startup),
     "steps": Benchmark(StepOptions, benchmark_steps),
     "transports": Benchmark(TransportOptions, benchmark_transports),
+    "tuning": Benchmark(TuningOptions, benchmark_tuning),
 }
 """Benchmarks by name."""

@@ -54,7 +54,7 @@ class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Initial range ``[low, high]`` of a setting, by its study key. It applies to all
         algorithms that have the setting.
     fixed : tuple of str
-        Study keys that keep the study's value.
+        Study keys that are not searched, and keep the study's value.
     algorithms : dict of str to AlgorithmTuneSpec
         `ranges` and `fixed` for single algorithms, by name.
     """

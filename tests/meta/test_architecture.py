@@ -22,8 +22,8 @@ graphs problems slowdowns fabric < exchanges < algorithms
 algorithms < config < trace < trial < study
 trace < analysis < report
 report < history
-study < tuning < api
-study report < bench < probe replay testing < cli
+study < tuning
+tuning report < bench < probe replay testing < cli
 bench < api < recommender < cli
 history < cli
 """

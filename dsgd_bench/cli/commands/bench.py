@@ -27,6 +27,7 @@ SUMMARIES = {
     "startup": "launch and shutdown time of a trial",
     "steps": "overhead per step over a raw-MPI training loop",
     "transports": "GPU-to-GPU transfer times",
+    "tuning": "CPU time of a search run compared with a full trial",
 }
 """One-line summary of each benchmark, listed here so that help need not import them."""
 

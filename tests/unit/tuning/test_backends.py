@@ -72,6 +72,6 @@ def test_stopping_early_does_not_change_the_time_to_target(tmp_path, kind, budge
     seconds = full.time_to_target.seconds
     assert stopped.time_to_target.seconds == pytest.approx(seconds, rel=1e-9)
     assert stopped["copy_steps"][:, -1].sum() < full["copy_steps"][:, -1].sum() / 2
-    assert verify_trace(stopped).passed
+    assert verify_trace(stopped).failed == ()
     search_run = SimulatorBackend().run(full.trial, math.inf)
     assert search_run.seconds == pytest.approx(seconds, rel=1e-9)

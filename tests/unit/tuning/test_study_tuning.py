@@ -163,6 +163,5 @@ def test_finds_the_best_learning_rate_of_a_quadratic(tmp_path, shift):
         tune=ONLY_LR | {"trials": 24},
     )
     (outcome,) = tune(study, tmp_path).outcomes
-    print("FOUND", shift, outcome.record.chosen[LR], best)
     assert 1 / 1.5 < outcome.record.chosen[LR] / best < 1.5
     assert outcome.warning == ""
