@@ -15,6 +15,10 @@ from dsgd_bench.spec.trial import OptimizerSpec, Trial
 from dsgd_bench.tuning.search import LR, Settings
 
 MOMENTUM = "optimizer.momentum"
+PERIOD = "algorithm.every"
+
+MIN_EXCHANGES = 10
+"""Number of exchanges for which the longest searched period leaves room."""
 
 
 def declared_space(trial: Trial) -> tuple[dict[str, Range], list[Settings]]:
@@ -50,7 +54,33 @@ def _declared_ranges(trial: Trial, space: SearchSpace) -> dict[str, Range]:
     if space.momentum is not None and MOMENTUM in types:
         declared[MOMENTUM] = replace(space.momentum, scales="lr")
     declared |= {f"algorithm.{name}": range_ for name, range_ in space.settings.items()}
-    return {key: _checked(key, range_, types) for key, range_ in declared.items()}
+    ranges = {key: _checked(key, range_, types) for key, range_ in declared.items()}
+    if PERIOD in ranges:
+        ranges[PERIOD] = _at_most(ranges[PERIOD], _longest_period(trial))
+    return ranges
+
+
+def _longest_period(trial: Trial) -> float:
+    """Return the most local steps that leave `MIN_EXCHANGES` exchanges in the budget.
+
+    Without this bound, an algorithm can escape a straggler by never communicating.
+    """
+    budget, step_seconds = trial.budget, trial.compute.seconds
+    steps = min(
+        budget.steps or math.inf,
+        (budget.samples or math.inf) / (trial.ranks * trial.problem.batch),
+        budget.seconds / step_seconds if budget.seconds and step_seconds else math.inf,
+    )
+    return math.inf if math.isinf(steps) else max(1, int(steps) // MIN_EXCHANGES)
+
+
+def _at_most(range_: Range, bound: float) -> Range:
+    return replace(
+        range_,
+        low=min(range_.low, bound),
+        high=min(range_.high, bound),
+        maximum=min(range_.maximum, bound),
+    )
 
 
 def _checked(key: str, range_: Range, types: dict[str, Any]) -> Range:
