@@ -114,6 +114,8 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
         Settings whose chosen value is at the edge of the extended range.
     curve : tuple of LrPoint
         Sensitivity to the learning rate, in ascending order.
+    compared : bool
+        Whether `tuned_seconds` and `default_seconds` were measured.
     """
 
     fingerprint: str
@@ -130,6 +132,7 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
     default_seconds: PositiveSeconds | None = None
     at_edge: tuple[str, ...] = ()
     curve: tuple[LrPoint, ...] = ()
+    compared: bool = True
 
     @property
     def near_best(self) -> tuple[float, float] | None:

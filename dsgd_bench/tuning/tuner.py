@@ -163,6 +163,7 @@ class Tuner:
             default_seconds=default_seconds,
             at_edge=tuple(search.at_edge),
             curve=tuple(sorted(_curve(search.tried, best), key=lambda p: p.lr)),
+            compared=bool(self.study_seeds),
         )
         gap = best.miss.gap if best.miss else None
         seconds = None if best.miss else statistics.mean(best.times)

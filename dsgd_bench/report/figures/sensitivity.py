@@ -97,7 +97,7 @@ def _points(record: SearchRecord) -> Iterator[tuple[str, float, float | None]]:
     for point in record.curve:
         chosen = point.lr == record.chosen.get(LR) and point.outcome == "reached"
         yield "chosen" if chosen else point.outcome, point.lr, point.seconds or None
-    if lr := record.default.get(LR):
+    if record.compared and (lr := record.default.get(LR)):
         yield "default", lr, record.default_seconds
 
 

@@ -25,7 +25,9 @@ class SearchRow(NamedTuple):
     record: SearchRecord
 
 
-def _seconds(seconds: float | None) -> str:
+def _seconds(row: SearchRow, seconds: float | None) -> str:
+    if not row.record.compared:
+        return MISSING
     return MISSED if seconds is None else format_number(seconds)
 
 
@@ -46,8 +48,8 @@ def _settings(row: SearchRow) -> str:
 
 _TIMES = (
     ReportColumn("algorithm", "", lambda row: row.algorithm, left=True),
-    ReportColumn("default", "s", lambda row: _seconds(row.record.default_seconds)),
-    ReportColumn("tuned", "s", lambda row: _seconds(row.record.tuned_seconds)),
+    ReportColumn("default", "s", lambda row: _seconds(row, row.record.default_seconds)),
+    ReportColumn("tuned", "s", lambda row: _seconds(row, row.record.tuned_seconds)),
     ReportColumn("gain", TIMES, _gain),
 )
 _TRIALS = ReportColumn("trials", "", lambda row: str(row.record.trials))
