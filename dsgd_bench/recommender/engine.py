@@ -182,6 +182,7 @@ def rank_tuned(
     )
     ranked = _with_sensitivity(ranked, varied.study(base, 1), simulate)
     top = _fastest(ranked, selected, confirmation.TOP)
+    has_winner = ranking.leaders(summaries_of(ranked.results))
     return replace(
         ranked,
         changes=ranked.changes and f"{ranked.changes} {notes.varied(varied)}",
@@ -193,7 +194,9 @@ def rank_tuned(
             if outcome.record is not None
         },
         notes=notes.tuned(requested, selected),
-        confirmation=confirmation.write_studies(base, top, repeats, setup.results),
+        confirmation=confirmation.write_studies(base, top, repeats, setup.results)
+        if has_winner
+        else (),
     )
 
 

@@ -47,7 +47,7 @@ def tuned(requested: Conditions, selected: Selection) -> tuple[str, ...]:
         )
     if selected.too_slow:
         notes.append(
-            "Not tuned, because a clear win takes at least "
+            "Not tuned, because a clear win would take "
             f"{format_number(selected.required_throughput)} gradients/s, which they "
             f"miss even with their fastest settings: {', '.join(selected.too_slow)}."
         )
@@ -56,8 +56,5 @@ def tuned(requested: Conditions, selected: Selection) -> tuple[str, ...]:
 
 def varied(selected: Selection) -> str:
     """Return the scope of a sensitivity analysis of the selected algorithms."""
-    others = len(selected.outcomes) - 1
-    return (
-        f"This check covers only AllReduce-SGD and the {others} fastest of the others, "
-        "without retuning."
-    )
+    names = ", ".join(outcome.task.algorithm for outcome in selected.outcomes)
+    return f"Only these were tried, without retuning: {names}."

@@ -24,7 +24,7 @@ COMPUTE_BOUND_FRACTION = 0.9
 """Fraction of compute time from which computing is named as the main cost."""
 
 MIN_CLEAR_SPEEDUP = 1.1
-"""Speedup needed to report a different winner under conditions simulated only once."""
+"""Speedup from which a lead counts after tuning, or in a single simulation."""
 
 
 def candidates(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
@@ -124,17 +124,19 @@ def describe_misses(summaries: Sequence[ConfigSummary]) -> str:
 def leaders(summaries: Sequence[ConfigSummary]) -> list[str]:
     """Return the fastest algorithm, followed by those that it does not always beat.
 
-    The list is empty if no algorithm reached the target in most repeats. The control is
-    never included.
+    A tuned algorithm must also lead by `MIN_CLEAR_SPEEDUP`, since searches have their
+    own error. The list is empty if no algorithm reached the target in most repeats.
+    The control is never included.
     """
     summaries = candidates(summaries)
     if min(map(median_seconds, summaries), default=inf) == inf:
         return []
     first, *others = sort_by_time(summaries)
+    tie = MIN_CLEAR_SPEEDUP * median_seconds(first) if first.group.tuning else 0.0
     close = [
         summary.algorithm
         for summary in others
-        if not leads_every_repeat(first, summary)
+        if not leads_every_repeat(first, summary) or median_seconds(summary) < tie
     ]
     return [first.algorithm, *close]
 

@@ -37,10 +37,10 @@ def describe_tuned(tasks: Sequence[SearchTask], options: TuneSpec, jobs: int) ->
         screening + search + _parallel(search, count - 2, jobs)
         for count in (FEWEST_SEARCHES, len(tasks))
     )
+    total = " to ".join(dict.fromkeys(map(format_seconds, (low, high))))
     return (
         f"estimated run time with -j {jobs}: {format_seconds(screening)} for the "
-        f"timing table, and {format_seconds(low)} to "
-        f"{format_seconds(high)} in all, depending on how many can still win"
+        f"timing table, and {total} in all, depending on how many can still win"
     )
 
 
