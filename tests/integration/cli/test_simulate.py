@@ -159,7 +159,10 @@ def test_gradient_times_are_resampled_from_a_measured_run(dsgd_bench):
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
-        (("--set", "compute.mode=measured", "--set", "compute.seconds=0.0"), "needs a gradient time"),
+        (
+            ("--set", "compute.mode=measured", "--set", "compute.seconds=0.0"),
+            "needs a gradient time",
+        ),
         (("--profile", "ethernet-11"), "did you mean 'ethernet-10'?"),
         (("--profile", "nowhere.json"), "nowhere.json"),
         (("--compute-from", "nowhere.h5"), "nowhere.h5 does not exist"),
