@@ -34,6 +34,9 @@ FINALISTS = 3
 REFINING_SHARE = 0.25
 """Fraction of the candidates that is kept for stage 3."""
 
+REFINING_UNITS = 4
+"""Stage 3 stays within this distance of the best learning rate: a factor of 16."""
+
 MARGIN, REFINING_MARGIN = 1.25, 1.6
 """A candidate stops at this multiple of the best one's total time on the same seeds."""
 
@@ -42,6 +45,9 @@ MAX_EXTENSIONS = 2
 
 MIN_EXTENSION = 4.0
 """Smallest extension of a range in units of position: a factor of 16 on a log scale."""
+
+ROUNDING = 0.02
+"""Positions this close count as equal, because values are rounded to three digits."""
 
 Settings = dict[str, Any]
 """Values of the searched settings, by dotted study key."""
@@ -132,7 +138,8 @@ class Axis:
     def _is_at_edge(self, value: float, side: int) -> bool:
         edge = self.range.value(self._edges[side])
         beyond = self.range.value(self._edges[side] + side * MIN_EXTENSION)
-        return side * (value - edge) >= 0 and side * (beyond - value) > 0
+        distance = side * (self.range.position(edge) - self.range.position(value))
+        return distance <= ROUNDING and side * (beyond - value) > 0
 
 
 class Search:
@@ -178,14 +185,23 @@ class Search:
         """Search from the given starts, the defaults first; return the best."""
         refining = int(self._candidates * REFINING_SHARE) if LR in self._axes else 0
         self._try(self._explore(starts), self._candidates - refining)
-        self._seeds *= 2
+        self._run_finalists()
         self._margin = REFINING_MARGIN
-        finalists = sorted(self.tried, key=Candidate.rank)[:FINALISTS]
-        for finalist in finalists:
-            self._race(finalist, None if finalist is finalists[0] else self.best)
         if LR in self._axes:
             self._try(self._refine(), self._candidates)
         return self.best
+
+    def _run_finalists(self) -> None:
+        """Run the best candidates on twice as many seeds (stage 2)."""
+        leader, *others = sorted(self.tried, key=Candidate.rank)[:FINALISTS]
+        expected = (1 + MARGIN) * sum(leader.times)
+        self._seeds *= 2
+        self._race(leader, None)
+        was_lucky = leader.miss is not None or sum(leader.times) > expected
+        for finalist in others:
+            if was_lucky and math.isfinite(finalist.limit):  # it was stopped unfairly
+                finalist.miss, finalist.limit = None, math.inf
+            self._race(finalist, self.best, by_total=True)
 
     def _try(self, proposals: Iterator[Settings], total: int) -> None:
         """Run the proposals that are new, until `total` candidates have been tried."""
@@ -198,12 +214,19 @@ class Search:
                 self._race(candidate, self.best if self.tried else None)
                 self.tried.append(candidate)
 
-    def _race(self, candidate: Candidate, rival: Candidate | None) -> None:
-        """Run a candidate on its remaining seeds, until it misses or falls behind."""
+    def _race(
+        self, candidate: Candidate, rival: Candidate | None, *, by_total: bool = False
+    ) -> None:
+        """Run a candidate on its remaining seeds, until it misses or falls behind.
+
+        It is compared with the rival after each seed, or else `by_total` of all seeds.
+        """
         while candidate.miss is None and (seed := len(candidate.times)) < self._seeds:
             limit = math.inf
             if rival is not None and len(rival.times) >= self._seeds:
-                allowed = self._margin * sum(rival.times[: seed + 1])
+                allowed = self._margin * sum(
+                    rival.times[: None if by_total else seed + 1]
+                )
                 limit = max(0.0, allowed - sum(candidate.times))
             result = self._train(candidate.settings, seed, limit)
             if result.seconds is None or result.seconds > limit:
@@ -225,8 +248,12 @@ class Search:
         """Propose the candidates of stage 3: first downhill, then around the best."""
         yield from self._descend(LR, 0.5 if self.best.times else 2.0)
         yield from self._descend(LR, 0.25)
-        for quarters in (4, *range(1, 4 * self._candidates)):
-            yield from (self._moved(LR, side * quarters / 4) for side in (1, -1))
+        yield from (self._moved(LR, distance) for distance in (1.0, -1.0))
+        for per_unit in (4, 8, 16, 32):
+            for steps in range(1, REFINING_UNITS * per_unit + 1):
+                yield from (
+                    self._moved(LR, side * steps / per_unit) for side in (1, -1)
+                )
 
     def _descend(self, key: str, distance: float) -> Iterator[Settings]:
         """Propose steps along one setting for as long as they improve on the best."""

@@ -153,3 +153,20 @@ def test_given_range_keeps_the_declared_scale():
 def test_undeclared_range_is_bounded_by_the_type_of_its_setting():
     assert read_range([0.1, 0.5], None, Fraction, "") == Log(0.1, 0.5, 0, 1)
     assert read_range([0, 4], None, NonNegativeInt, "") == Linear(0, 4, 0, 10**9)
+
+
+@pytest.mark.parametrize(
+    ("budget", "longest"),
+    [({"steps": 100}, 10), ({"seconds": 2.5}, 25), ({"steps": 4}, 1)],
+)
+def test_local_steps_leave_room_for_ten_exchanges(budget, longest):
+    study = read_study(
+        {
+            "study": {"ranks": 2, "budget": budget},
+            "problem": {"kind": "quadratic"},
+            "algorithm": {"kind": "localsgd"},
+            "compute": {"mode": "emulated", "seconds": 0.01},
+        }
+    )
+    ranges, _ = declared_space(study.trials[0])
+    assert ranges["algorithm.every"].value(100.0) == longest

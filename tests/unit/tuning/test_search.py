@@ -39,7 +39,7 @@ def test_finds_the_best_learning_rate_inside_and_outside_the_range(best):
         5,
         9,
         24,
-        pytest.param(60, marks=pytest.mark.xfail(reason="proposals run out")),
+        60,
     ],
 )
 @pytest.mark.parametrize("size", [1, 2, 3])
@@ -61,7 +61,6 @@ def test_small_space_ends_the_search_early():
     assert search.at_edge == []  # a natural bound is not worth a warning
 
 
-@pytest.mark.xfail(reason="rounding hides the edge")
 def test_best_value_beyond_all_extensions_is_at_the_edge():
     search = Search({LR: Log(1.0, 16.0)}, trainer(lambda s: 1 / s[LR]), 40, 1)
     best = search.run([{LR: 4.0}]).settings[LR]
@@ -104,7 +103,6 @@ def test_slow_candidate_is_stopped_on_its_first_seed():
     assert all(seed == 0 and limit < 2 for _, seed, limit in far)
 
 
-@pytest.mark.xfail(reason="stopped candidates are final")
 def test_candidate_that_is_lucky_on_the_first_seeds_does_not_win():
     def train(settings, seed, _limit):
         if settings[LR] == 0.4:
