@@ -48,7 +48,7 @@ def stop_in(method: str) -> None:
 
 def act(how: str, file: Path) -> None:
     if how.startswith("stop-"):
-        stop_in({"stop-leaving": "leave", "stop-between": "part"}[how])
+        stop_in({"stop-leaving": "finalize", "stop-between": "split"}[how])
         return
     while not file.exists():
         time.sleep(0.02)
