@@ -33,7 +33,7 @@ from dsgd_bench.spec.trial import Study
 from dsgd_bench.tuning.study_tuning import TuningSetup
 from dsgd_bench.tuning.tuner import SearchOutcome
 
-SENSITIVITY_ALGORITHMS = 5
+SENSITIVITY_ALGORITHMS = 3
 """Number of tuned algorithms in the sensitivity analysis, besides AllReduce-SGD."""
 
 

@@ -23,7 +23,7 @@ from dsgd_bench.tuning.tuner import SearchOutcome, Tuner
 TRIALS_BY_RANKS = ((16, 16), (32, 12), (math.inf, 8))
 """Default number of trials per algorithm, for up to the given number of ranks."""
 
-SEARCH_LIMIT_FACTOR = 1.5
+SEARCH_LIMIT_FACTOR = 1.25
 """Runs of a search end at this multiple of the faster pacesetter's time to target."""
 
 REPORTED_LIMIT_FACTOR = 2.0

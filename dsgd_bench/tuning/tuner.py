@@ -167,9 +167,7 @@ class Tuner:
         )
         gap = best.miss.gap if best.miss else None
         seconds = None if best.miss else statistics.mean(best.times)
-        return SearchOutcome(
-            task, trial, record, gap=gap, seconds=seconds, has_reached=bool(best.times)
-        )
+        return SearchOutcome(task, trial, record, "", gap, seconds, bool(best.times))
 
     def lowest_losses(self, trial: Trial, settings: Settings) -> list[float | None]:
         """Return the lowest loss of a trial without a target, on every seed.
