@@ -42,6 +42,9 @@ RANKS, FACTORS = 4, (1.0, 5.0)
 NETWORK = AdversarialNetwork(latency=20e-6, bandwidth=1e8)
 LINKS = HostLinks(("a", "b", "c", "d"), 1e6, {})
 EXCEPTIONS = {
+    ("bench", "adpsgd"),
+    ("bench", "allreduce"),
+    ("bench", "dpsgd-atc"),
     ("probe", "allreduce"),
     ("compat", "allreduce"),
     *(("compat", former) for former in ALGORITHM_NAMES),
@@ -54,8 +57,9 @@ EXCEPTIONS = {
 }
 """Allowed (package, name) pairs.
 
-`probe` measures the MPI operation of that name. `compat` lists the former names of that
-function, of three algorithms, and of the settings of the compressing algorithms.
+``bench tuning`` takes three algorithms as its workload. `probe` measures the MPI
+operation of that name. `compat` lists the former names of that function, of three
+algorithms, and of the settings of the compressing algorithms.
 """
 
 

@@ -133,10 +133,10 @@ def test_doctor_plan_and_report_show_a_cpu_quota(dsgd_bench, half_a_core):
 
     measured = small_study().partition("[compute]")[0]
     study = dsgd_bench.study(text=measured)
-    crowded = "2 ranks on 0.5 cores: the cores are oversubscribed"
-    assert crowded in message("doctor")
+    assert "2 ranks on 0.5 cores: the cores are oversubscribed" in message("doctor")
     assert "2 ranks on 0.5 cores (cgroup CPU quota: 0.5)" in message("plan", study)
-    assert crowded in message("run", study, "--results", "r")
+    report = message("run", study, "--results", "r")
+    assert "2 ranks on 0.5 cores: ranks compete for cores" in report
     (path,) = (dsgd_bench.folder / "r").glob("tiny/*/trace.h5")
     result = reader.open_trace(path)
     assert result.provenance["host"]["cpu_quota"] == 0.5
