@@ -56,7 +56,7 @@ def test_the_tuned_control_takes_three_times_as_long_as_allreduce(name, tmp_path
     assert 3 * reference <= min(controls) < inf
 
 
-@pytest.mark.parametrize("name", ["rivals", "slow-links", "recommend"])
+@pytest.mark.parametrize("name", ["rivals", "slow-links", "recommend", "leaderboard"])
 def test_studies_share_the_workload_whose_control_is_tested(name):
     tested, tables = tables_of("papers"), tables_of(name)
     for table in ("problem", "optimizer"):
