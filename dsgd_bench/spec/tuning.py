@@ -5,6 +5,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from dsgd_bench.spec.ranges import (
+    FiniteFloat,
     NonNegativeInt,
     PositiveFloat,
     PositiveSeconds,
@@ -13,6 +14,8 @@ from dsgd_bench.spec.ranges import (
 )
 
 Backend = Literal["simulator", "mpi"]
+
+SettingValue = FiniteFloat | Annotated[int, Meta(ge=-(10**18), le=10**18)] | bool
 
 TOLERANCE = 0.1
 """Learning rates count as near the best if they are at most this much slower."""
@@ -120,12 +123,12 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
     fingerprint: str
     backend: Backend
-    chosen: dict[str, float | int | bool]
-    default: dict[str, float | int | bool]
+    chosen: dict[str, SettingValue]
+    default: dict[str, SettingValue]
     trials: NonNegativeInt
     diverged: NonNegativeInt
     runs: NonNegativeInt
-    steps: Annotated[int, Meta(ge=0)]
+    steps: Annotated[int, Meta(ge=0, le=10**18)]
     first_seed: Seed
     seeds: NonNegativeInt
     tuned_seconds: PositiveSeconds | None = None

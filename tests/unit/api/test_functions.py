@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.api import functions
+from dsgd_bench.api import functions, tuning
 from dsgd_bench.recommender import api as recommender
 from dsgd_bench.study import loader
 from tests.support.api_study import STUDY
@@ -41,7 +41,9 @@ def test_import_loads_only_the_import_hook():
 
 
 def test_all_public_names_are_available():
-    assert {*dir(db)} == {*functions.__all__, *recommender.__all__, "__version__"}
+    names = {*functions.__all__, *recommender.__all__, "tune", "__version__"}
+    assert {*dir(db)} == names
+    assert db.tune is tuning.tune
     for module in (functions, recommender):
         assert all(
             getattr(db, name) is getattr(module, name) for name in module.__all__

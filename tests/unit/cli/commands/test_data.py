@@ -4,6 +4,9 @@ from dsgd_bench import cli
 from dsgd_bench.problems import catalog
 
 
-def test_empty_folder_lists_every_data_set_as_not_downloaded(tmp_path, capsys):
+def test_empty_folder_lists_every_data_set_as_not_downloaded(
+    tmp_path, capsys, monkeypatch
+):
+    monkeypatch.setattr(catalog, "SYSTEM_FOLDER", tmp_path / "system")
     assert cli.main(["data", "list", "--folder", str(tmp_path)]) == 0
     assert capsys.readouterr().out.count("not downloaded") == len(catalog.DATA_SETS)
