@@ -25,7 +25,7 @@ SUITE_SUFFIX := $(if $(SAMPLE),-sample)
 
 .PHONY: help install smoke test test-all test-slow test-ranks test-torch test-kernels
 .PHONY: test-gpu show-gpu test-slurm test-hosts test-simgrid test-page test-wheel
-.PHONY: fuzz chaos check docs reference release coverage format clean
+.PHONY: fuzz chaos check docs reference leaderboard release coverage format clean
 .DEFAULT_GOAL := help
 
 help: ## print this list
@@ -141,6 +141,9 @@ check: $(VENV)/checked ## check lint, formatting and types without changing file
 docs: $(VENV)/docs ## build the documentation site; fails on a broken link
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --quiet
 	@echo "docs: build/site/index.html; $(BIN)/mkdocs serve also enables search"
+
+leaderboard: install ## tune all algorithms and regenerate the leaderboard; needs Fashion-MNIST
+	$(BIN)/python docs/site/leaderboard.py
 
 reference: install ## regenerate the reference pages in docs/reference from the code
 	$(BIN)/python docs/site/generate.py

@@ -53,6 +53,7 @@ nav:
       - Measurement method: docs/explanation/measuring.md
       - Statistics: docs/explanation/statistics.md
   - Results:
+      - Tuned leaderboard: docs/results/leaderboard.md
       - Measured and simulated results: docs/results/results.md
       - Result files: results/README.md
       - Comparison with other software: results/peers/README.md

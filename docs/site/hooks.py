@@ -40,6 +40,7 @@ SITE_FILE_PATTERNS = (
     "jobs/**/*",
     "results/README.md",
     "results/gpu/*",
+    "results/leaderboard/*",
     "results/peers/*",
     "results/reference/*",
     "tests/algorithms/test_speedup.py",
