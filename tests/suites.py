@@ -55,6 +55,7 @@ IPC = (*ON_DEVICE, "algorithms/test_dasgd.py", "algorithms/test_swift.py")
 GOSSIP = (CONTRACTS, "algorithms/test_dpsgd.py", "algorithms/test_sgp.py")
 
 WHOLE_TRIALS = (
+    "algorithms/test_compiled_kernels.py",
     "algorithms/test_end_to_end.py",
     "algorithms/test_resuming.py",
     "algorithms/test_time_to_target.py",

@@ -54,6 +54,11 @@ def clip_factor(g: Array, clip: float) -> float:
     return clip / norm if clip < norm < math.inf else 1.0
 
 
+def _state_for(x: Array, state: Array) -> Array:
+    """Return as much of a state vector as `x` needs, which may be a server's shard."""
+    return state if state.size == x.size else state[: x.size]
+
+
 class Optimizer:
     """Applies gradients to a model in place, in one pass over memory.
 
@@ -113,13 +118,14 @@ class Optimizer:
         c = clip_factor(g, s.clip) if s.clip else 1.0
         if self._adam:
             rule = self._next_adam_rule(lr)._replace(scale=c)
-            updates.adam(x, g, self._mean, self._square, rule, self._scratch)
+            m, v = _state_for(x, self._mean), _state_for(x, self._square)
+            updates.adam(x, g, m, v, rule, self._scratch)
             return
         if u is None:  # c g + wd x = c (g + wd / c x)
             updates.descend(x, g, c * lr, s.weight_decay / c, self._scratch.step)
             return
         momentum_rule = SgdRule(lr, s.momentum, s.weight_decay, s.nesterov, c)
-        updates.update(x, g, u, momentum_rule, self._scratch)
+        updates.update(x, g, _state_for(x, u), momentum_rule, self._scratch)
 
     def _next_adam_rule(self, lr: float) -> AdamRule:
         """Advance Adam's step counter and return the coefficients of that step."""
