@@ -18,7 +18,8 @@ from dsgd_bench.algorithms.facts import Bound, BoundInputs, Floats
 FORMULA_LEGEND = (
     "t: emulated gradient time; M: model size in bytes; B: link bandwidth in each"
     " direction (if links differ, of the slowest link that a step waits for); n:"
-    " workers; k: servers; deg: messages per rank and step; H: steps between exchanges"
+    " workers (in an all-reduce, hosts); k: servers; deg: messages per rank and step;"
+    " H: steps between exchanges"
 )
 """Legend of the symbols in the formulas, for reports."""
 
@@ -29,8 +30,8 @@ FORMULA_LEGEND = (
 def after_all_reduce(case: BoundInputs) -> Bound:
     """Return the bound for a gradient followed by a ring all-reduce.
 
-    Each rank sends 2(n - 1)/n models to the next, which is optimal for equal links. If
-    only one link is slow, another schedule could send just one model over it.
+    Each of n hosts sends 2(n - 1)/n models to the next, which is optimal for equal
+    links. If only one is slow, another schedule could send just one model over it.
     """
     seconds = case.compute.max() + ring_seconds(case).max()
     return Bound(seconds, "t + 2(n-1)/n·M/B")
@@ -164,9 +165,14 @@ def compute_only(case: BoundInputs) -> Bound:
 
 
 def ring_seconds(case: BoundInputs) -> Floats:
-    """Return the busy time of each rank's link in a ring all-reduce, in seconds."""
-    n = case.ranks
-    traffic = np.roll(np.eye(n), 1, axis=1) * 2 * (n - 1) / n
+    """Return the busy time of each rank's link in a ring all-reduce, in seconds.
+
+    The ranks of a host can sum their vectors first, so the ring has one rank per host.
+    """
+    same_host = case.links.apart(1.0) == 0.0
+    ring = np.unique(same_host.argmax(axis=1))
+    traffic = np.zeros((case.ranks, case.ranks))
+    traffic[ring, np.roll(ring, -1)] = 2 * (ring.size - 1) / ring.size
     return case.links.busy(traffic * case.model)
 
 

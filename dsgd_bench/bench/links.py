@@ -153,9 +153,7 @@ def format_results(
         link_model = _resolve_links(hosts, spec, nbytes, median(times["message"]))
         for name, pattern in TRAFFIC_PATTERNS.items():
             seconds = times[name]
-            lower_bound = float(
-                link_model.busy(pattern.models(len(hosts)) * nbytes).max()
-            )
+            lower_bound = pattern.lower_bound(link_model, nbytes)
             # The ratio is None on a single host.
             ratio = median(seconds) / lower_bound if lower_bound else None
             rows.append(

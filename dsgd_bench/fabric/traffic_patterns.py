@@ -5,10 +5,14 @@ separates the cost of the library and the network from the overhead of an algori
 """
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import numpy as np
 from msgspec import Struct
 from numpy.typing import NDArray
+
+if TYPE_CHECKING:
+    from dsgd_bench.host.links import HostLinks
 
 TrafficMatrix = NDArray[np.float64]
 
@@ -23,10 +27,19 @@ class TrafficPattern(Struct, frozen=True):
     models : callable
         Maps the number of ranks to a traffic matrix of shape (ranks, ranks). Entry
         (i, j) is the volume that rank i sends to rank j, in units of the model size.
+    reduces : bool
+        Whether the ranks of a host can combine their vectors and send as one rank.
     """
 
     summary: str
     models: Callable[[int], TrafficMatrix]
+    reduces: bool = False
+
+    def lower_bound(self, links: "HostLinks", nbytes: int) -> float:
+        """Return the seconds that the busiest link needs for models of `nbytes`."""
+        if self.reduces:
+            links = links.one_rank_per_host()
+        return float(links.busy(self.models(len(links.hosts)) * nbytes).max())
 
 
 def _ring_matrix(ranks: int, *distances: int) -> TrafficMatrix:
@@ -73,6 +86,7 @@ TRAFFIC_PATTERNS = {
     "all-reduce": TrafficPattern(
         "ring all-reduce: 2(n-1)/n models per rank",
         lambda n: _ring_matrix(n, 1) * 2 * (n - 1) / n,
+        reduces=True,
     ),
     "server": TrafficPattern("all ranks send to the last rank", _server_matrix),
 }

@@ -72,6 +72,10 @@ class HostLinks:
         others = {host: rate / factor for host, rate in self.others.items()}
         return replace(self, rate=self.rate / factor, others=others)
 
+    def one_rank_per_host(self) -> "HostLinks":
+        """Return the links of a run on the same hosts, with one rank on each."""
+        return replace(self, hosts=tuple(dict.fromkeys(self.hosts)))
+
     @property
     def unknown(self) -> list[str]:
         """The user-supplied names that match no host of the run."""

@@ -41,11 +41,9 @@ def _measured_links(
         return None
     if not baseline["seconds"] or ranks < 2:
         return None
-    nominal = links.busy(
-        TRAFFIC_PATTERNS[baseline["form"]].models(ranks) * model_bytes
-    ).max()
+    nominal = TRAFFIC_PATTERNS[baseline["form"]].lower_bound(links, model_bytes)
     measured = float(np.median(baseline["seconds"]))
-    return links.slower(measured / float(nominal)) if nominal > 0 else None
+    return links.slower(measured / nominal) if nominal > 0 else None
 
 
 def step_time_bound(trial: Trial, model_bytes: int, links: HostLinks) -> Bound | None:

@@ -3,6 +3,7 @@
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -137,12 +138,22 @@ def test_locked_slow_replica_limits_other_workers():
 
 def test_ranks_on_one_host_share_its_link():
     two = HostLinks(("a", "a", "b", "b"), 8.0 * MODEL_BYTES, {})
-    # edges 1-2 and 3-0 of the ring 0-1-2-3 cross hosts, also in a ring all-reduce
+    # edges 1-2 and 3-0 of the ring 0-1-2-3 cross hosts
     assert bound_seconds("dpsgd", two) == pytest.approx(2)
-    assert bound_seconds("allreduce", two) == pytest.approx(1 + 1.5)
     assert bound_seconds("dpsgd", two, graph="complete") == pytest.approx(4)  # 2 to 2
     alone = HostLinks(("a",) * 4, 8.0 * MODEL_BYTES, {})
     assert bound_seconds("dpsgd-atc", alone) == pytest.approx(1)
+
+
+@pytest.mark.parametrize("hosts", ["aabb", "abab", "aaab", "abbc", "aaaa"])
+def test_all_reduce_sums_within_a_host_first(hosts):
+    links = HostLinks(tuple(hosts), 8.0 * MODEL_BYTES, {})
+    n = len(set(hosts))
+    ring = 2 * (n - 1) / n
+    assert bound_seconds("allreduce", links) == pytest.approx(1 + ring)
+    assert bound_seconds("diloco", links, every=4) == pytest.approx(1 + ring / 4)
+    pattern = TRAFFIC_PATTERNS["all-reduce"]
+    assert pattern.lower_bound(links, MODEL_BYTES) == pytest.approx(ring)
 
 
 def test_straggler_bounds_the_workers_that_wait_for_it():
