@@ -76,6 +76,9 @@ CONDITIONS = {
 """Renamed fields of `Conditions`, which are also the axes of ``recommend --map``."""
 
 ALGORITHM_METHODS = {"today": "convert_legacy_settings"}
+REPORT_ATTRIBUTES = {"whole": "complete", "standing": "status"}
+REPORT_STATUS_KEYWORDS = {"home": "study_folder"}
+STUDY_STATUS_METHODS = {"lines": "fom_lines"}
 FROM_PLUGIN_KEYWORDS = {"found": "plugin"}
 COMPENSATE_KEYWORDS = {"before": "x_old"}
 ADAPTIVE_COMPENSATE_KEYWORDS = COMPENSATE_KEYWORDS | {"rates": "coefficients"}

@@ -16,6 +16,7 @@ from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.codecs import CODECS
+from dsgd_bench.report import Report
 from dsgd_bench.spec.trial import Trial
 from tests.integration.compat.released_names import csv_rows, figures_of_merit
 
@@ -219,6 +220,14 @@ def test_functions_accept_former_keywords_and_methods():
         g, x, before=x, mean_square=np.ones(2), rates=(1.0, 0.5), scratch=scratch
     )
     assert g.tolist() == [2.0, 2.0]
+
+
+def test_reports_accept_former_attributes(tmp_path):
+    report = Report(studies=(), command="dsgd-bench report", whole=False)
+    assert report.whole is report.complete is False
+    status = report.standing(ids=["0123456789ab"], home=tmp_path)
+    assert status == report.status(ids=["0123456789ab"], study_folder=tmp_path)
+    assert "FOM trials_missing 1 count" in status.lines()
 
 
 @pytest.mark.usefixtures("few_figures", "command")
