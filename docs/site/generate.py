@@ -11,7 +11,7 @@ import re
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, get_args, get_origin
+from typing import Any, Literal, Union, get_args, get_origin
 
 import msgspec
 
@@ -26,6 +26,7 @@ from dsgd_bench.report.tables import servers
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import NetworkSpec
+from dsgd_bench.spec.ranges import RankCount
 from dsgd_bench.spec.trial import MeasureSpec, ProblemSpec
 from dsgd_bench.spec.tuning import TuneSpec
 from dsgd_bench.trace.variables import VARIABLES
@@ -178,6 +179,8 @@ def key_rows(
 
 def format_type(type_: Any) -> str:
     """Return the valid values of a type, in a shorter form than error messages use."""
+    if get_origin(type_) is Union and Literal in map(get_origin, get_args(type_)):
+        return ", or ".join(map(format_type, get_args(type_)))
     text = schema.describe(msgspec.inspect.type_info(type_))
     if names := [name for name in schema.accepted_names(type_) if name != ""]:
         plugin = ", or a plug-in" if "plug-in" in text else ""
@@ -237,6 +240,7 @@ def study_key_page() -> Iterator[str]:
         keys = study_keys.section_keys(section, ())
         if section == "study":
             keys = study_keys.STUDY_TABLE_KEYS | keys
+            keys |= {"ranks_per_worker": (RankCount | Literal["node"], 1)}
         descriptions = documented_fields(structs[section]) if section in structs else {}
         for name, text in study_keys.KEY_DESCRIPTIONS.items():
             if name.startswith(f"{section}."):

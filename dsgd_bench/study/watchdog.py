@@ -161,7 +161,10 @@ class Watchdog:
         printing.print_stderr(f"watchdog: {message}; stack traces of its threads:")
         faulthandler.dump_traceback(file=sys.stderr, all_threads=True)
         time.sleep(STACK_DUMP_SECONDS)
-        self._abort(f"{message}: the stack traces of all ranks are in the output")
+        self._abort(
+            f"{message}: the stack traces of all ranks are in the output; if a trial "
+            "is only slow, raise `watchdog` in the machine file"
+        )
 
 
 def kill_after(seconds: float) -> None:
