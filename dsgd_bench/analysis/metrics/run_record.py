@@ -29,6 +29,9 @@ SPANS = (
 )
 """Time categories (spans) of a step; they sum to the step's duration."""
 
+Curve = tuple[tuple[float, float], ...]
+"""Pairs of a time in seconds and a finite value."""
+
 
 @dataclass(frozen=True)
 class TrialInfo:
@@ -328,6 +331,10 @@ class QualityMetrics:
         Final validation loss and metric of the average model.
     metric_name : str
         Name of that metric.
+    metric_curve : tuple of (float, float)
+        Like `curve`, for the accuracy or the metric if the target is on it; else empty.
+    higher_is_better : bool
+        Whether a higher metric is better.
     """
 
     loss: float | None = None
@@ -337,10 +344,12 @@ class QualityMetrics:
     max_distance: float | None = None
     excess: float | None = None
     local_excess: float | None = None
-    curve: tuple[tuple[float, float], ...] = ()
+    curve: Curve = ()
     validation_loss: float | None = None
     metric: float | None = None
     metric_name: str = ""
+    metric_curve: Curve = ()
+    higher_is_better: bool = True
 
 
 @dataclass(frozen=True)

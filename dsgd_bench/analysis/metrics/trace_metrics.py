@@ -16,6 +16,7 @@ from dsgd_bench.analysis.metrics import node_traffic, step_time
 from dsgd_bench.analysis.metrics.blocked_time import BLOCKED_SPANS, BlockedMap
 from dsgd_bench.analysis.metrics.run_record import (
     SPANS,
+    Curve,
     QualityMetrics,
     StalenessMetrics,
     TargetMetrics,
@@ -248,11 +249,9 @@ def weight_metrics(trace: "Trace") -> WeightMetrics:
 
 def quality_metrics(trace: "Trace") -> QualityMetrics:
     """Return the final evaluation results and the loss curve."""
-    times, losses = trace["moment_time"], trace["loss_of_mean"]
+    losses = trace["loss_of_mean"]
     validation, diverged = trace["validation_loss_of_mean"], trace.status == "diverged"
     on_validation = trace.trial.measure.target_validation_loss is not None
-    plotted = validation if on_validation else losses
-    curve = zip(times.tolist(), plotted.tolist(), strict=True)
     average, local = _excess_losses(trace)
     return QualityMetrics(
         # A diverged run has no final loss, even if earlier losses were finite.
@@ -263,11 +262,30 @@ def quality_metrics(trace: "Trace") -> QualityMetrics:
         max_distance=_mean_and_max(trace["consensus_distance"])[1],
         excess=average,
         local_excess=local,
-        curve=tuple(point for point in curve if np.isfinite(point).all()),
+        curve=_curve(trace, validation if on_validation else losses),
         validation_loss=None if diverged else _last_finite(validation),
         metric=None if diverged else _last_finite(trace["metric_of_mean"]),
         metric_name=metric_name(trace),
+        metric_curve=_metric_curve(trace),
+        higher_is_better=_last_finite(trace["metric_sign"]) != -1,
     )
+
+
+def _curve(trace: "Trace", values: np.ndarray) -> Curve:
+    points = zip(trace["moment_time"].tolist(), values.tolist(), strict=True)
+    return tuple(point for point in points if np.isfinite(point).all())
+
+
+def _metric_curve(trace: "Trace") -> Curve:
+    """Return the curve of the accuracy or the metric, if the target is on it.
+
+    A diverged model may have any metric, so points without a finite loss are omitted.
+    """
+    for key in ("accuracy", "metric"):
+        if key in trace.trial.measure.targets:
+            valid = np.isfinite(trace["loss_of_mean"])
+            return _curve(trace, np.where(valid, trace[f"{key}_of_mean"], np.nan))
+    return ()
 
 
 def _histogram(values: np.ndarray) -> tuple[tuple[int, int], ...]:

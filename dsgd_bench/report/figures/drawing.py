@@ -50,8 +50,8 @@ class FigureKind(Generic[Subject]):
     ----------
     name : str
         Last part of the file name, following the study's name.
-    caption : str
-        One-sentence description of the figure.
+    caption : str or callable
+        One-sentence description of the figure, or a function of its data that gives it.
     draw : callable
         Takes the figure's data and returns a matplotlib figure.
     records : callable
@@ -66,7 +66,7 @@ class FigureKind(Generic[Subject]):
     """
 
     name: str
-    caption: str
+    caption: str | Callable[[Any], str]
     draw: Callable[[Any], Figure]
     records: Callable[[Any], Iterable[Record]]
     data: Callable[[Subject], Any]
@@ -91,7 +91,8 @@ class FigureKind(Generic[Subject]):
         data = self.data(subject)
         if self.has_data(data):
             path = folder / ("-".join(filter(None, (stem, self.name))) + ".png")
-            caption = ": ".join(filter(None, (caption_prefix, self.caption)))
+            text = self.caption if isinstance(self.caption, str) else self.caption(data)
+            caption = ": ".join(filter(None, (caption_prefix, text)))
             draw_figure, make_records = (
                 partial(self.draw, data),
                 partial(self.records, data),

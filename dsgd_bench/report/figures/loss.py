@@ -1,4 +1,4 @@
-"""The figure of every run's loss against time, with its time to target."""
+"""The figure of every run's loss or metric against time, with its time to target."""
 
 import textwrap
 from functools import partial
@@ -24,6 +24,7 @@ from dsgd_bench.report.figures.drawing import (
     identity,
     label_log_axis,
 )
+from dsgd_bench.report.figures.target_quantity import LOSS, Quantity, plotted_quantity
 from dsgd_bench.report.tables.numbers import format_number
 
 CAPTION = (
@@ -33,14 +34,15 @@ CAPTION = (
     " met the target, where that differs."
 )
 
-VALIDATION_TARGET = "measure.target.validation_loss"
-
 PANELS_PER_ROW = 2
 
 PANEL_WIDTH, SINGLE_PANEL_WIDTH, PHONE_PANEL_WIDTH = 4.8, 7.0, 3.5
 """Width of a panel in inches."""
 
 TITLE_CHARACTERS_PER_INCH = 8
+
+LABEL_CHARACTERS = 30
+"""Longest line of the vertical axis label that fits beside a panel."""
 
 MIN_RUNS_FOR_MEDIAN = 4
 """Minimum number of runs for drawing the median and range instead of each run."""
@@ -74,7 +76,7 @@ class TargetMarker(NamedTuple):
         Time to target.
     average : float or None
         Time at which the average model met the target, if that differs from `seconds`.
-    loss : float
+    value : float
         Vertical position of both markers.
     legacy : bool
         Whether `seconds` uses the legacy definition of time to target.
@@ -82,18 +84,18 @@ class TargetMarker(NamedTuple):
 
     seconds: float
     average: float | None
-    loss: float
+    value: float
     legacy: bool
 
 
 def has_data(configs: Configs) -> bool:
     """Return whether any loss changes; the ``message`` problem's loss is constant."""
-    curves = [run.quality.curve for config in configs for run in config.group.rows]
+    curves = [run.quality.curve for run in _runs(configs)]
     return any(len({loss for _, loss in curve}) > 1 for curve in curves)
 
 
 def plot_loss(configs: Configs, *, phone: bool = False) -> Figure:
-    """Draw the loss of the average model, with one panel per slowdown.
+    """Draw the quantity of the target against time, with one panel per slowdown.
 
     With `phone`, the panels are narrower and form a single column.
     """
@@ -111,44 +113,41 @@ def plot_loss(configs: Configs, *, phone: bool = False) -> Figure:
     styles = dict(style.assign_styles([config.algorithm for config in configs]))
     controls = {config.algorithm for config in configs if config.is_control}
     styles |= dict.fromkeys(controls, CONTROL_STYLE)
-    scale = _set_loss_axis(grid[0, 0], configs)
+    quantity = plotted_quantity(_runs(configs))
+    scale = _set_loss_axis(grid[0, 0], configs, quantity)
     for axes, slowdown in zip(grid.flat, slowdowns, strict=False):
         panel_configs = [
             config
             for config in configs
             if config.group.first.trial.slowdown == slowdown
         ]
-        window = _set_time_axis(axes, panel_configs)
+        window = _set_time_axis(axes, panel_configs, quantity)
         for config in panel_configs:
-            _plot_curves(axes, config, styles[config.algorithm], scale, window)
-            _plot_markers(axes, config, styles[config.algorithm])
+            _plot_curves(
+                axes, config, styles[config.algorithm], quantity, scale, window
+            )
+            _plot_markers(axes, config, styles[config.algorithm], quantity)
         axes.set_title(_panel_title(panel_configs[0], width))
-        _plot_target(axes, panel_configs)
+        _plot_target(axes, panel_configs, quantity)
     for axes in list(grid.flat)[len(slowdowns) :]:
         axes.set_visible(False)
     for axes in grid[:, 0]:
-        name = _loss_name(configs[0].group.first)
-        axes.set_ylabel(f"{name} of the average model" + "\n(log scale)" * scale.log)
+        axes.set_ylabel(_axis_label(quantity, scale))
     _add_legend(figure, styles, controls)
     return figure
 
 
-def _on_validation(run: RunMetrics) -> bool:
-    """Return whether a run's target and curve are its validation loss."""
-    return run.trial.factors.get(VALIDATION_TARGET) is not None
+def _runs(configs: Configs) -> list[RunMetrics]:
+    return [run for config in configs for run in config.group.rows]
 
 
-def _loss_name(run: RunMetrics) -> str:
-    """Return the name of the loss in a run's curve."""
-    if _on_validation(run):
-        return "validation loss"
-    return "loss" if run.quality.validation_loss is None else "training loss"
+def _caption(configs: Configs) -> str:
+    return plotted_quantity(_runs(configs)).name + CAPTION.removeprefix(LOSS.name)
 
 
-def _target_loss(run: RunMetrics) -> Any:
-    """Return the target on the loss in a run's curve, or None."""
-    target = run.trial.factors.get(VALIDATION_TARGET)
-    return run.trial.factors.get("measure.target.loss") if target is None else target
+def _axis_label(quantity: Quantity, scale: loss_axis.LossAxis) -> str:
+    label = textwrap.fill(f"{quantity.name} of the average model", LABEL_CHARACTERS)
+    return label + "\n(log scale)" * scale.log
 
 
 def _panel_title(config: ConfigSummary, inches: float) -> str:
@@ -194,18 +193,19 @@ def _plot_curves(
     axes: Axes,
     config: ConfigSummary,
     series_style: style.SeriesStyle,
+    quantity: Quantity,
     scale: loss_axis.LossAxis,
     window: time_axis.TimeAxis,
 ) -> None:
-    """Draw each run's loss curve, or the median and range if there are many runs."""
+    """Draw each run's curve, or the median and range if there are many runs."""
     color, _, dash = series_style
-    rows = [row for row in config.group.rows if row.quality.curve]
-    curves = [np.array(row.quality.curve).T for row in rows]
+    rows = [row for row in config.group.rows if quantity.curve(row)]
+    curves = [np.array(quantity.curve(row)).T for row in rows]
     for curve in curves:
         np.clip(curve[1], *scale.clip_range, out=curve[1])
     if len(curves) >= MIN_RUNS_FOR_MEDIAN:
-        # The curve of a diverged run ends early; afterwards it is above all others.
-        ends = [row.quality.curve[-1][0] for row in rows if row.status != "diverged"]
+        # The curve of a diverged run ends early; afterwards it is the worst of all.
+        ends = [quantity.curve(row)[-1][0] for row in rows if row.status != "diverged"]
         end = min(
             window.right, min(ends, default=max(curve[0][-1] for curve in curves))
         )
@@ -214,10 +214,10 @@ def _plot_curves(
         steps = np.linspace(
             0.0, to_screen.transform(np.array([end]))[0], MEDIAN_CURVE_POINTS
         )
-        times, above = to_screen.inverted().transform(steps), scale.clip_range[1]
-        times = np.minimum(times, end)
+        times = np.minimum(to_screen.inverted().transform(steps), end)
+        worst = scale.clip_range[0 if quantity.higher_is_better else 1]
         losses = np.array(
-            [np.interp(times, knots, values, right=above) for knots, values in curves]
+            [np.interp(times, knots, values, right=worst) for knots, values in curves]
         )
         low, high = losses.min(axis=0), losses.max(axis=0)
         alpha = 0.1 if config.is_control else 0.25
@@ -230,30 +230,29 @@ def _plot_curves(
         )
 
 
-def _crossing(run: RunMetrics) -> TargetMarker | None:
+def _crossing(run: RunMetrics, quantity: Quantity) -> TargetMarker | None:
     """Return the position of a run's time to target; None if it missed the target."""
     seconds, average = run.target.seconds, run.target.free_average
-    if seconds is None or not run.quality.curve:
+    if seconds is None or not quantity.curve(run):
         return None
     if run.target.legacy or isclose(
         average or 0.0, seconds, rel_tol=MARKER_OVERLAP_TOLERANCE
     ):
         average = None
-    loss = _target_loss(run)
-    if loss is None or run.target.legacy or seconds == 0.0:
+    value = quantity.target(run)
+    if value is None or run.target.legacy or seconds == 0.0:
         time = seconds if average is None else average
-        loss = np.interp(time, *np.transpose(run.quality.curve))
-    return TargetMarker(seconds, average, float(loss), run.target.legacy)
+        value = float(np.interp(time, *np.transpose(quantity.curve(run))))
+    return TargetMarker(seconds, average, value, run.target.legacy)
 
 
-def _crossings(configs: Configs) -> list[TargetMarker]:
-    runs = (run for config in configs for run in config.group.rows)
-    return [crossing for run in runs if (crossing := _crossing(run))]
+def _crossings(configs: Configs, quantity: Quantity) -> list[TargetMarker]:
+    return [marker for run in _runs(configs) if (marker := _crossing(run, quantity))]
 
 
-def _median_crossing(config: ConfigSummary) -> TargetMarker | None:
+def _median_crossing(config: ConfigSummary, quantity: Quantity) -> TargetMarker | None:
     """Return the median over all runs, in which a miss counts as an infinite time."""
-    crossings, runs = _crossings([config]), config.group.rows
+    crossings, runs = _crossings([config], quantity), config.group.rows
     misses = [inf] * (len(runs) - len(crossings))
     seconds = float(np.median([each.seconds for each in crossings] + misses))
     if seconds == inf:
@@ -264,67 +263,71 @@ def _median_crossing(config: ConfigSummary) -> TargetMarker | None:
     return TargetMarker(
         seconds,
         None if average in (seconds, inf) or legacy else average,
-        float(np.median([each.loss for each in crossings])),
+        float(np.median([each.value for each in crossings])),
         legacy,
     )
 
 
 def _plot_markers(
-    axes: Axes, config: ConfigSummary, series_style: style.SeriesStyle
+    axes: Axes,
+    config: ConfigSummary,
+    series_style: style.SeriesStyle,
+    quantity: Quantity,
 ) -> None:
     """Mark each time to target, and the average model's crossing where it differs."""
-    crossings = _crossings([config])
+    crossings = _crossings([config], quantity)
     plot = partial(axes.plot, color=series_style.color, linestyle="")
     if len(config.group.rows) >= MIN_RUNS_FOR_MEDIAN and crossings:
         times = [each.seconds for each in crossings]
-        plot(times, [each.loss for each in crossings], marker="|", markersize=7)
-        crossings = [median] if (median := _median_crossing(config)) else []
-    for seconds, average, loss, legacy in crossings:
+        plot(times, [each.value for each in crossings], marker="|", markersize=7)
+        crossings = [median] if (median := _median_crossing(config, quantity)) else []
+    for seconds, average, value, legacy in crossings:
         marks = [(seconds, LEGACY_LABEL if legacy else TIME_LABEL)]
         if average is not None:
             marks.append((average, AVERAGE_LABEL))
             width = 1.5 if config.is_control else 3.5
-            times, losses = [average, seconds], [loss, loss]
-            plot(times, losses, linestyle="-", linewidth=width, alpha=0.45)
+            times, values = [average, seconds], [value, value]
+            plot(times, values, linestyle="-", linewidth=width, alpha=0.45)
         for time, label in marks:
             kind = {"marker": series_style.marker, **_MARKER_STYLES[label]}
             if config.is_control:
                 kind |= {"markersize": 4.5, "zorder": 2.0 + kind["zorder"] / 10}
-            plot(time, loss, label=label, **kind)
+            plot(time, value, label=label, **kind)
 
 
-def _plot_target(axes: Axes, configs: Configs) -> None:
-    """Draw the target loss as a labeled dashed line."""
-    target = _target_loss(configs[0].group.first)
+def _plot_target(axes: Axes, configs: Configs, quantity: Quantity) -> None:
+    """Draw the target as a labeled dashed line."""
+    target = quantity.target(configs[0].group.first)
     if target is None:
         return
     text_color = mpl.rcParams["text.color"]
     axes.axhline(
         target, color=text_color, linewidth=0.9, linestyle=(0, (4, 3)), zorder=1.7
     )
-    # Falling curves leave the lower left free, unless the target is at the bottom.
+    # On the left, the curves have not yet reached the far side of the line.
     _, height = (axes.transData + axes.transAxes.inverted()).transform((0.0, target))
+    is_above = height < 0.88 if quantity.higher_is_better else height <= 0.12
     axes.annotate(
         f"target {format_value(target)}",
         (0.0, target),
         xycoords=("axes fraction", "data"),
-        xytext=(3, -12 if height > 0.12 else 4),
+        xytext=(3, 4 if is_above else -12),
         textcoords="offset points",
         fontsize=8.5,
     )
 
 
-def _set_time_axis(axes: Axes, configs: Configs) -> time_axis.TimeAxis:
+def _set_time_axis(
+    axes: Axes, configs: Configs, quantity: Quantity
+) -> time_axis.TimeAxis:
     """Set the limit, scale and label of one panel's time axis.
 
     The axis is fitted to the control only if no other algorithm reaches the target.
     """
-    crossings = _crossings(configs)
-    ranked = (
-        _crossings([config for config in configs if not config.is_control]) or crossings
-    )
-    curves = (run.quality.curve for config in configs for run in config.group.rows)
-    ends = [curve[-1][0] for curve in curves if curve]
+    crossings = _crossings(configs, quantity)
+    contenders = [config for config in configs if not config.is_control]
+    ranked = _crossings(contenders, quantity) or crossings
+    ends = [curve[-1][0] for curve in map(quantity.curve, _runs(configs)) if curve]
     end = max([0.0, *ends, *(each.seconds for each in crossings)])
     times = [time for each in ranked for time in (each.seconds, each.average) if time]
     window = time_axis.fit_axis(times, end)
@@ -343,14 +346,17 @@ def _set_time_axis(axes: Axes, configs: Configs) -> time_axis.TimeAxis:
     return window
 
 
-def _set_loss_axis(axes: Axes, configs: Configs) -> loss_axis.LossAxis:
-    """Set the scale and the limits of the loss axis, which all panels share."""
-    runs = [run for config in configs for run in config.group.rows]
-    targets = {_target_loss(run) for run in runs}
+def _set_loss_axis(
+    axes: Axes, configs: Configs, quantity: Quantity
+) -> loss_axis.LossAxis:
+    """Set the scale and the limits of the vertical axis, which all panels share."""
+    runs = _runs(configs)
+    targets = {quantity.target(run) for run in runs}
     scale = loss_axis.fit_axis(
         runs,
-        [loss for loss in targets if loss is not None],
-        [crossing.loss for crossing in _crossings(configs)],
+        [target for target in targets if target is not None],
+        [crossing.value for crossing in _crossings(configs, quantity)],
+        quantity,
     )
     axes.set(yscale="log" if scale.log else "linear")
     axes.set_ylim(scale.bottom, scale.top)
@@ -360,25 +366,28 @@ def _set_loss_axis(axes: Axes, configs: Configs) -> loss_axis.LossAxis:
 
 
 def records(configs: Configs) -> list[Record]:
-    """Return the loss of every run at every evaluation point."""
-    return [
-        {
-            **identity_fields(config),
-            FieldHeading("repeat"): run.trial.repeat,
-            FieldHeading("time", "s"): time,
-            FieldHeading(
-                "validation_loss" if _on_validation(run) else "loss", "1"
-            ): loss,
-        }
-        for config in configs
-        for run in config.group.rows
-        for time, loss in run.quality.curve
-    ]
+    """Return every run's loss, and any metric of its target, at every point."""
+    quantity = plotted_quantity(_runs(configs))
+    loss_column = quantity.key if quantity.is_loss else LOSS.key
+    rows = []
+    for config in configs:
+        for run in config.group.rows:
+            metrics = dict(run.quality.metric_curve)
+            for time, loss in run.quality.curve:
+                row = identity_fields(config) | {
+                    FieldHeading("repeat"): run.trial.repeat,
+                    FieldHeading("time", "s"): time,
+                    FieldHeading(loss_column, "1"): loss,
+                }
+                if not quantity.is_loss:
+                    row[FieldHeading(quantity.key, "1")] = metrics.get(time)
+                rows.append(row)
+    return rows
 
 
 FIGURE = FigureKind(
     "loss",
-    CAPTION,
+    _caption,
     plot_loss,
     records,
     identity,

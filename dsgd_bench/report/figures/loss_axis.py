@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.report.figures.target_quantity import LOSS, Quantity
 
 LOG_RANGE = 5.0
 """Losses that span more than this factor are shown on a log scale."""
@@ -48,27 +49,50 @@ def fit_axis(
     runs: Sequence[RunMetrics],
     targets: Sequence[float],
     crossings: Sequence[float] = (),
+    quantity: Quantity = LOSS,
 ) -> LossAxis:
     """Return an axis that shows the targets, and the runs that do not diverge.
 
     Parameters
     ----------
     runs : sequence of RunMetrics
-        The runs; at least one must have a loss curve.
+        The runs; at least one must have a curve of the quantity.
     targets : sequence of float
-        Target losses that are drawn.
+        Targets that are drawn.
     crossings : sequence of float, optional
-        Losses at which times to target are marked. The axis ends a little below them,
-        however far the losses fall afterwards.
+        Values at which times to target are marked. The axis ends a little beyond them,
+        however far the runs improve afterwards.
+    quantity : Quantity, optional
+        The plotted quantity. If higher values are better, the axis is the mirror image
+        of a linear loss axis.
     """
-    runs = [run for run in runs if run.quality.curve]
-    initial = [run.quality.curve[0][1] for run in runs]
-    highest = divergence_threshold(max(initial))
-    stable = [run for run in runs if not is_diverging(run)] or runs
-    losses = [loss for run in stable for _, loss in run.quality.curve]
-    low = min(*losses, *initial)
-    high = min(max(loss for run in runs for _, loss in run.quality.curve), highest)
-    log = low > 0.0 and high >= LOG_RANGE * low
+    sign = -1.0 if quantity.higher_is_better else 1.0
+    runs = [run for run in runs if quantity.curve(run)]
+    curves = [[sign * value for _, value in quantity.curve(run)] for run in runs]
+    stable = [c for c, run in zip(curves, runs, strict=True) if not is_diverging(run)]
+    axis = _fit_falling_curves(
+        curves,
+        min(map(min, stable or curves)),
+        [sign * target for target in targets],
+        [sign * crossing for crossing in crossings],
+        allow_log=sign > 0,
+    )
+    return axis if sign > 0 else LossAxis(-axis.top, -axis.bottom, log=False)
+
+
+def _fit_falling_curves(
+    curves: Sequence[Sequence[float]],
+    best: float,
+    targets: Sequence[float],
+    crossings: Sequence[float],
+    *,
+    allow_log: bool,
+) -> LossAxis:
+    """Return the axis of curves of which the stable ones fall as far as `best`."""
+    initial = [curve[0] for curve in curves]
+    low = min(best, *initial)
+    high = min(max(map(max, curves)), divergence_threshold(max(initial)))
+    log = allow_log and low > 0.0 and high >= LOG_RANGE * low
     if crossings and low < (lowest := min(crossings)) < min(initial):
         if log:
             low = max(low, lowest * (lowest / high) ** BELOW_TARGET)
