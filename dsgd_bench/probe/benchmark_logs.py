@@ -15,6 +15,7 @@ from typing import TypeAlias
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
+from dsgd_bench.probe.log_lines import clean_lines
 from dsgd_bench.spec.machine_profile import bus_factor
 
 NCCL_ALLREDUCE, OSU_ALLREDUCE = "all_reduce_perf", "osu_allreduce"
@@ -31,27 +32,28 @@ SUPPORTED = f"{NCCL_ALLREDUCE}, {OSU_LATENCY}, {OSU_BANDWIDTH} or {OSU_ALLREDUCE
 
 MICROSECOND, MEGABYTE = 1e-6, 1e6
 
+MAX_LOG_BYTES = 2**28
+"""Maximum size of a log; with NCCL_DEBUG=INFO, every rank adds hundreds of lines."""
+
 MIN_VALUE, MAX_VALUE = 1e-3, 1e12
 """Range of the times (us) and bandwidths (MB/s) that are taken as measurements."""
 
 RATIO_TOLERANCE = 0.02
 """Rounding error of busbw / algbw, which have two decimals, from 1 GB/s upwards."""
 
-_PREFIX = re.compile(
-    r"(?:\s|\ufeff|\d{4}-\d\d-\d\dT[\d:.]+Z"  # time stamps of container logs
-    r"|\d+:(?=\s)"  # srun --label
-    r"|\[[^\]\s]+\](?:<std\w+>:)?)*"  # mpirun --tag-output, mpiexec -prepend-rank
-)
-_COLOR = re.compile(r"\x1b\[[\d;]*m")
 _COUNT = re.compile(r"[0-9]{1,15}")
-_OSU_TITLE = re.compile(r"# OSU \S+ (.+?) Test\b")
+_OSU_TITLE = re.compile(r"# OSU (\S+) (.+?) Test\b")
 _OSU_VALUE = re.compile(r"[0-9]+\.[0-9]{2,}")
 _NCCL_PROGRAM = re.compile(r"# Collective test starting: (\w+)")
 _NCCL_OPTIONS = re.compile(r"# nThread\b")
+_NCCL_DEVICES = re.compile(r"# Using devices")
+_NCCL_LEGACY_COLUMNS = re.compile(r"# bytes N type\b")
 _NCCL_COLUMNS = re.compile(r"# size count type .*busbw(?: #wrong| error)?")
 _NCCL_RANK = re.compile(r"# Rank (\d+) (?:Group (\d+) )?Pid \d+ on (\S+)")
 _NCCL_FOOTER = re.compile(r"# Out of bounds values ?: (\d+)")
-_NCCL_STAGES = (_NCCL_PROGRAM, _NCCL_OPTIONS, _NCCL_COLUMNS)
+_NCCL_NUMBER = re.compile(r"-?[0-9][0-9.e+-]*")
+_NCCL_NUMERIC = ("root", "time", "algbw", "busbw")
+_NCCL_STAGES = (_NCCL_PROGRAM, _NCCL_OPTIONS, _NCCL_DEVICES, _NCCL_COLUMNS)
 """Header lines of nccl-tests in order; older versions and excerpts start later."""
 
 Row: TypeAlias = dict[str, str]
@@ -74,6 +76,8 @@ class BenchmarkRun:
         Numbers of ranks and hosts in the header; 0 if it does not list them.
     bus_ratio : float
         Ratio of bus bandwidth to algorithm bandwidth; 0 if it is unknown.
+    variant : str
+        Library and kind of buffers in an OSU title, such as ``MPI-CUDA``.
     """
 
     place: str
@@ -82,6 +86,7 @@ class BenchmarkRun:
     ranks: int = 0
     nodes: int = 0
     bus_ratio: float = 0.0
+    variant: str = ""
 
 
 @dataclass
@@ -92,8 +97,8 @@ class BenchmarkLog:
     notes: list[str] = field(default_factory=list)
 
 
-class _OtherBenchmarkError(ConfigError):
-    """A run of an unsupported benchmark, which is skipped if the file has others."""
+class _UnusedRunError(ConfigError):
+    """An unsupported or empty run, which is skipped if the file has others."""
 
 
 def read_log(path: Path) -> BenchmarkLog:
@@ -105,7 +110,7 @@ def read_log(path: Path) -> BenchmarkLog:
         If the file has no supported run, or one is truncated or has wrong results.
     """
     try:
-        text = user_text.read_export(path)
+        text = user_text.read_export(path, limit=MAX_LOG_BYTES)
     except ConfigError as error:
         raise ConfigError(f"{path}: the benchmark output {error}") from None
     log, others = BenchmarkLog(), []
@@ -113,10 +118,10 @@ def read_log(path: Path) -> BenchmarkLog:
         place = f"{path}, line {number}"
         try:
             if title := _OSU_TITLE.match(lines[0]):
-                log.runs.append(_parse_osu(place, title[1], lines))
+                log.runs.append(_parse_osu(place, title[1], title[2], lines))
             else:
                 log.runs.append(_parse_nccl(place, lines, log.notes))
-        except _OtherBenchmarkError as error:
+        except _UnusedRunError as error:
             others.append(f"{place}: {error}")
         except ConfigError as error:
             raise ConfigError(f"{place}: {error}") from None
@@ -131,8 +136,7 @@ def _split_runs(text: str) -> Iterator[tuple[int, list[str]]]:
     """Yield the first line number and the normalized lines of each run."""
     lines: list[str] = []
     first, last_stage = 0, math.inf
-    for number, raw in enumerate(text.splitlines(), 1):
-        line = " ".join(_PREFIX.sub("", _COLOR.sub("", raw), count=1).split())
+    for number, line in clean_lines(text):
         stages = [i for i, pattern in enumerate(_NCCL_STAGES) if pattern.match(line)]
         if _OSU_TITLE.match(line) or (stages and stages[0] <= last_stage):
             if lines:
@@ -145,11 +149,13 @@ def _split_runs(text: str) -> Iterator[tuple[int, list[str]]]:
         yield first, lines
 
 
-def _parse_osu(place: str, title: str, lines: Sequence[str]) -> BenchmarkRun:
+def _parse_osu(
+    place: str, variant: str, title: str, lines: Sequence[str]
+) -> BenchmarkRun:
     if title not in OSU_TITLES:
-        raise _OtherBenchmarkError(f"this is the OSU {title[:60]} Test")
+        raise _UnusedRunError(f"this is the OSU {title[:60]} Test")
     program, points = OSU_TITLES[title], []
-    for previous, line in itertools.pairwise(filter(None, lines)):
+    for previous, line in itertools.pairwise(lines):
         size, *values = line.split()
         if not _COUNT.fullmatch(size) or (values and not values[0][0].isdigit()):
             continue
@@ -168,20 +174,18 @@ def _parse_osu(place: str, title: str, lines: Sequence[str]) -> BenchmarkRun:
             points.append((int(size), seconds))
     if not points:
         raise _truncated(program, "it has no results")
-    return BenchmarkRun(place, program, points)
+    return BenchmarkRun(place, program, points, variant=variant[:60])
 
 
 def _parse_nccl(place: str, lines: Sequence[str], notes: list[str]) -> BenchmarkRun:
-    for match in _find(_NCCL_PROGRAM, lines):
-        if not match[1].startswith(NCCL_ALLREDUCE):
-            raise _OtherBenchmarkError(f"this is {match[1][:60]}, not an all-reduce")
+    _check_nccl_header(lines)
     ranks, nodes = _nccl_layout(lines)
     rows, damaged = _nccl_rows(lines)
     if any(
         row.get("redop", "none") == "none" or row.get("root", "-1") != "-1"
         for row in rows
     ):
-        raise _OtherBenchmarkError("this collective is not an all-reduce")
+        raise _UnusedRunError("this collective is not an all-reduce")
     footers = _find(_NCCL_FOOTER, lines)
     wrong = [row["size"] for row in rows if _measurement(row.get("#wrong", ""))]
     if wrong or any(match[1] != "0" for match in footers):
@@ -197,24 +201,44 @@ def _parse_nccl(place: str, lines: Sequence[str], notes: list[str]) -> Benchmark
         for row in rows
         if int(row["size"])
     ]
+    if not points and damaged:
+        raise ConfigError(
+            f"all rows of {NCCL_ALLREDUCE} are broken by other output: run it again "
+            "without that output, for example with NCCL_DEBUG_FILE set"
+        )
     if not points:
         raise _truncated(NCCL_ALLREDUCE, "it has no results")
     if damaged:
         notes.append(f"{place}: rows broken by other output are not used: {damaged}")
     run = BenchmarkRun(place, NCCL_ALLREDUCE, points, ranks, nodes, _bus_ratio(rows))
     if ranks and not has_allreduce_ratio(run, ranks):
-        raise _OtherBenchmarkError(
+        raise _UnusedRunError(
             f"busbw / algbw is {run.bus_ratio:.2f}, so this is not an all-reduce of "
             f"the {ranks} listed ranks"
         )
     return run
 
 
+def _check_nccl_header(lines: Sequence[str]) -> None:
+    """Reject other collectives, the legacy format, and runs that printed no more."""
+    for match in _find(_NCCL_PROGRAM, lines):
+        if not match[1].startswith(NCCL_ALLREDUCE):
+            raise _UnusedRunError(f"this is {match[1][:60]}, not an all-reduce")
+    if _find(_NCCL_LEGACY_COLUMNS, lines):
+        raise ConfigError(
+            "this early format of nccl-tests, with the columns bytes and N, is not "
+            "supported: run a current version"
+        )
+    # Without MPI, every process prints a header; `_nccl_layout` reports that later.
+    if not _find(_NCCL_RANK, lines) and not _find(_NCCL_COLUMNS, lines):
+        raise _UnusedRunError("this run of nccl-tests is truncated in its header")
+
+
 def _nccl_layout(lines: Sequence[str]) -> tuple[int, int]:
     """Return the numbers of ranks and hosts that the header lists."""
     devices = _find(_NCCL_RANK, lines)
     if any(match[2] not in (None, "0") for match in devices):
-        raise _OtherBenchmarkError("this run is split into groups (NCCL_TESTS_SPLIT)")
+        raise _UnusedRunError("this run is split into groups (NCCL_TESTS_SPLIT)")
     if len(devices) == 1 or len({match[1] for match in devices}) < len(devices):
         raise ConfigError(
             "the processes ran alone, without communication: use several GPUs, and "
@@ -243,7 +267,9 @@ def _nccl_rows(lines: Sequence[str]) -> tuple[list[Row], int]:
             continue
         pairs = list(zip(names, cells, strict=False))
         row = dict(pairs)
-        if len(cells) < len(names) or not _measurement(row.get("time", "")):
+        intact = all(_NCCL_NUMBER.fullmatch(x) for k, x in pairs if k in _NCCL_NUMERIC)
+        seconds = _measurement(row.get("time", ""))
+        if len(cells) < len(names) or not intact or not seconds:
             damaged += 1
             continue
         # Wrong results in the out-of-place columns count too.

@@ -4,7 +4,13 @@ import textwrap
 
 from dsgd_bench.bench.output import OutputRow, format_table
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
-from dsgd_bench.probe.imported_profile import PAIR_NAMES, ProfileImport, relative_errors
+from dsgd_bench.probe.imported_profile import (
+    MIN_BANDWIDTH_BYTES,
+    PAIR_NAMES,
+    ProfileImport,
+    interpolate_seconds,
+    relative_errors,
+)
 from dsgd_bench.probe.tables import MS_PER_SECOND, US_PER_SECOND, WIDTH
 from dsgd_bench.spec.argument_types import format_exact_size
 from dsgd_bench.spec.machine_profile import (
@@ -12,6 +18,9 @@ from dsgd_bench.spec.machine_profile import (
     MachineProfile,
     OperationTimings,
 )
+
+SIZE_STEP = 8
+"""Smallest ratio between the sizes at which the simulated all-reduce is shown."""
 
 
 def format_import(source: ProfileImport, profile: MachineProfile) -> list[str]:
@@ -32,12 +41,17 @@ def format_import(source: ProfileImport, profile: MachineProfile) -> list[str]:
         *format_table(links),
     ]
     if profile.allreduce:
-        rows = [_allreduce_row(profile, ranks) for ranks in profile.allreduce]
-        lines += ["", "# All-reduce of the largest size", *format_table(rows)]
+        rows = [
+            _allreduce_row(profile, ranks, size)
+            for ranks, timings in profile.allreduce.items()
+            for size in _shown_sizes(timings, source.model_bytes)
+        ]
+        lines += ["", "# Measured and simulated all-reduce", *format_table(rows)]
     return [
         *lines,
         *_format_list("Assumed", source.assumptions),
         *_format_list("Skipped", source.skipped),
+        *_format_list("Warnings", source.warnings),
     ]
 
 
@@ -57,10 +71,20 @@ def _error_cells(timings: OperationTimings) -> OutputRow:
     }
 
 
-def _allreduce_row(profile: MachineProfile, ranks: int) -> OutputRow:
+def _shown_sizes(timings: OperationTimings, model_bytes: int) -> list[int]:
+    """Return a few of the large sizes, and the model's if it is among the measured."""
+    sizes = [timings.sizes[-1]]
+    for size in reversed(timings.sizes):
+        if MIN_BANDWIDTH_BYTES <= size <= sizes[-1] / SIZE_STEP:
+            sizes.append(size)
+    if timings.sizes[0] <= model_bytes <= timings.sizes[-1]:
+        sizes.append(model_bytes)
+    return sorted(set(sizes))
+
+
+def _allreduce_row(profile: MachineProfile, ranks: int, size: int) -> OutputRow:
     """Compare a measured all-reduce with its simulation, which links may limit."""
-    timings = profile.allreduce[ranks]
-    size, measured = timings.sizes[-1], timings.medians[-1]
+    measured = interpolate_seconds(profile.allreduce[ranks], size)
     network = create_interconnect(profile.network(ranks), ranks)
     simulated = sum(network.collective("all-reduce", size, 0, 0.0))
     return {

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import msgspec
+import numpy as np
 from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
@@ -24,6 +25,7 @@ from dsgd_bench.probe.benchmark_logs import (
     read_log,
 )
 from dsgd_bench.probe.fit import BITS, LARGE_SIZE_FRACTION, fit_cost_model
+from dsgd_bench.spec.argument_types import format_exact_size
 from dsgd_bench.spec.machine_profile import (
     INTER_NODE,
     INTRA_NODE,
@@ -36,6 +38,12 @@ from dsgd_bench.spec.machine_profile import (
 
 MIN_BANDWIDTH_BYTES = 2**20
 """Smallest message from which a bandwidth is derived; osu_allreduce ends there."""
+
+MAX_LATENCY_BYTES = 2**16
+"""Largest message whose time is mostly latency."""
+
+TOLERANCE = 0.25
+"""Relative error of a fit, or spread of repeated runs, that causes a warning."""
 
 PAIR_NAMES = {INTRA_NODE: "intra-node", INTER_NODE: "inter-node"}
 
@@ -52,15 +60,21 @@ class ProfileImport:
 
     Attributes
     ----------
+    model_bytes : int
+        Size at which the all-reduce is calibrated; 0 for a fit to all sizes.
     fits : dict
         Description of a benchmark -> its timings and the line fitted to them.
     assumptions, skipped : list of str
         Properties that were not measured, and parts of the input that were not used.
+    warnings : list of str
+        Reasons to distrust the profile.
     """
 
+    model_bytes: int = 0
     fits: dict[str, OperationTimings] = field(default_factory=dict)
     assumptions: list[str] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
     def build(
         self,
@@ -93,11 +107,14 @@ class ProfileImport:
             layout = largest.ranks, largest.nodes
         ranks, nodes = layout or self._assume_layout(runs)
         per_node = ranks // nodes
-        allreduce = self._fit_allreduces(collectives, per_node)
+        fits = self._fit_allreduces(collectives, per_node)
+        allreduce = {n: self._calibrate(n, timings) for n, timings in fits.items()}
+        # Links must carry the highest bandwidth that the all-reduce reaches.
+        peaks = {n: max(fits[n], allreduce[n], key=lambda x: x.rate) for n in fits}
         links = {}
         for pair in (INTRA_NODE, INTER_NODE):
             counts = [n for n in allreduce if (n > per_node) == (pair == INTER_NODE)]
-            ring = (max(counts), allreduce[max(counts)]) if counts else None
+            ring = (max(counts), peaks[max(counts)]) if counts else None
             if link := self._link(pair, runs[pair], ring):
                 links[pair] = link
         if INTRA_NODE not in links and per_node > 1:
@@ -122,15 +139,65 @@ class ProfileImport:
 
     def _fit(self, description: str, runs: Sequence[BenchmarkRun]) -> OperationTimings:
         """Fit and record the timings of the runs of one program."""
-        count = f", median of {len(runs)} runs" * (len(runs) > 1)
+        _check_variants(runs)
+        name = f"{runs[0].program}, {description}"
         timings = _fit_timings([point for run in runs for point in run.points])
-        self.fits[f"{runs[0].program}, {description}{count}"] = timings
+        spread = timings.p90[-1] / timings.p10[-1]
+        if spread > 1 + TOLERANCE:
+            self.warnings.append(
+                f"{name}: the times at {format_exact_size(timings.sizes[-1])} differ "
+                f"by a factor of {spread:.2g}: give only runs with the same ranks and "
+                "settings"
+            )
+        if runs[0].program != OSU_BANDWIDTH and timings.sizes[0] > MAX_LATENCY_BYTES:
+            self.warnings.append(
+                f"{name}: the sizes start at {format_exact_size(timings.sizes[0])}, so "
+                "the latency is not measured: start the benchmark at 8 bytes"
+            )
+        self.fits[name + f", median of {len(runs)} runs" * (len(runs) > 1)] = timings
         return timings
+
+    def _calibrate(self, ranks: int, timings: OperationTimings) -> OperationTimings:
+        """Return an all-reduce's line through its time at the model's size, if given.
+
+        Libraries reach their full bandwidth gradually, so no line fits all sizes.
+        """
+        name = f"all-reduce of {ranks} ranks"
+        size, sizes = self.model_bytes, timings.sizes
+        if not size:
+            errors = zip(relative_errors(timings), sizes, strict=True)
+            large = [pair for pair in errors if pair[1] >= MIN_BANDWIDTH_BYTES]
+            error, worst = max(large, key=lambda pair: abs(pair[0]))
+            if abs(error) > TOLERANCE:
+                self.warnings.append(
+                    f"{name}: the fitted time at {format_exact_size(worst)} is off by "
+                    f"{100 * error:+.0f} %: give --model-size to calibrate it for your "
+                    "model"
+                )
+            return timings
+        if not sizes[0] <= size <= sizes[-1]:
+            self.warnings.append(
+                f"{name}: --model-size is outside the measured sizes, so its time is "
+                f"extrapolated: run the benchmark at {format_exact_size(size)}"
+            )
+            return timings
+        seconds = interpolate_seconds(timings, size)
+        latency = min(timings.seconds, seconds / 2)
+        rate = BITS * size / (seconds - latency)
+        self.assumptions.append(
+            f"{name}: its bandwidth at {format_exact_size(size)} holds for all sizes"
+        )
+        return _with_residuals(structs.replace(timings, seconds=latency, rate=rate))
 
     def _fit_allreduces(
         self, runs: Sequence[BenchmarkRun], per_node: int
     ) -> dict[int, OperationTimings]:
         """Return the fits by number of ranks, for nodes of `per_node` ranks."""
+        if self.model_bytes and not runs:
+            raise ConfigError(
+                "--model-size calibrates the all-reduce, but the files have none: add "
+                f"the output of {NCCL_ALLREDUCE} or {OSU_ALLREDUCE}, or omit the option"
+            )
         if len({run.program for run in runs}) > 1:
             raise ConfigError(
                 f"the files have both {NCCL_ALLREDUCE} and {OSU_ALLREDUCE}, but a "
@@ -184,7 +251,10 @@ class ProfileImport:
             )
         if ring and not ping:
             latency = ring[1].seconds / (2 * (ring[0] - 1))
-            self.assumptions.append(f"the {name} latency is that of one ring round")
+            self.assumptions.append(
+                f"the {name} latency is one round of a ring all-reduce, which is too "
+                f"low for many ranks: add {OSU_LATENCY}"
+            )
         elif not ping:
             self.assumptions.append(
                 f"the {name} latency is the time per message in {OSU_BANDWIDTH}, which "
@@ -241,6 +311,18 @@ def _with_layout(run: BenchmarkRun, layout: tuple[int, int] | None) -> Benchmark
     return replace(run, ranks=layout[0], nodes=layout[1])
 
 
+def _check_variants(runs: Sequence[BenchmarkRun]) -> None:
+    """Reject a mix of libraries, or of host and GPU buffers, in one fit."""
+    first = runs[0]
+    for run in runs:
+        if run.variant != first.variant:
+            raise ConfigError(
+                f"{run.place}: this run of {run.program} uses {run.variant}, but the "
+                f"one in {first.place} uses {first.variant}: give only the runs with "
+                "the library and buffers that you train with"
+            )
+
+
 def _check_largest_size(runs: Sequence[BenchmarkRun]) -> None:
     """Reject runs whose messages are too small to show a bandwidth."""
     largest = max(size for run in runs for size, _ in run.points)
@@ -274,10 +356,19 @@ def _fit_timings(points: Sequence[tuple[int, float]]) -> OperationTimings:
     low, high = (tuple(map(f, samples.values())) for f in (min, max))
     counts = tuple(map(len, samples.values()))
     line = OperationTimings(sizes, medians, low, high, counts, latency, rate, 0, 0, 0)
+    return _with_residuals(line)
+
+
+def _with_residuals(line: OperationTimings) -> OperationTimings:
     errors = [abs(error) for error in relative_errors(line)]
     return structs.replace(
         line, residual_median=statistics.median(errors), residual_max=max(errors)
     )
+
+
+def interpolate_seconds(timings: OperationTimings, size: int) -> float:
+    """Return the measured time at a size, interpolated between its neighbors."""
+    return float(np.interp(size, timings.sizes, timings.medians))
 
 
 def relative_errors(timings: OperationTimings) -> list[float]:

@@ -1,16 +1,22 @@
-"""Logs in the formats of nccl-tests and the OSU benchmarks, with linear times."""
+"""Logs in the formats of nccl-tests and the OSU benchmarks."""
 
 NCCL_SIZES = [8 * 4**k for k in range(14)]
 OSU_SIZES = [4**k for k in range(12)]
 
 
-def nccl_log(nodes=2, per_node=4, *, latency=30.0, algbw=100.0, old=False, ratio=None):
-    """Return the output of all_reduce_perf; `latency` is in us, `algbw` in GB/s."""
+def nccl_log(
+    nodes=2, per_node=4, *, latency=30.0, algbw=100.0, old=False, ratio=None, ramp=0.0
+):
+    """Return the output of all_reduce_perf; `latency` is in us, `algbw` in GB/s.
+
+    Sizes from 8 MiB take `ramp` us longer, as when a pipeline has to fill.
+    """
     ranks = nodes * per_node
     ratio = ratio or 2 * (ranks - 1) / ranks
     group, root, check = ("", "", "error") if old else ("Group  0 ", "root", "#wrong")
     lines = [] if old else ["# Collective test starting: all_reduce_perf"]
     lines += [f"# nThread 1 nGpus 1 minBytes 8 maxBytes {NCCL_SIZES[-1]}", "#"]
+    lines += ["# Using devices"]
     lines += [
         f"#  Rank {rank:2} {group}Pid {700 + rank:6} on gpu{rank // per_node:02} "
         f"device {rank % per_node:2} [0x07] NVIDIA A100-SXM4-80GB"
@@ -20,7 +26,7 @@ def nccl_log(nodes=2, per_node=4, *, latency=30.0, algbw=100.0, old=False, ratio
     lines += [f"#       size         count      type   redop    {root}{columns * 2}"]
     lines += ["#        (B)    (elements)  " + "     (us)  (GB/s)  (GB/s)" * 2]
     for size in NCCL_SIZES:
-        time = latency + size / algbw / 1e3
+        time = latency + size / algbw / 1e3 + ramp * (size >= 2**23)
         rate = size / time / 1e3
         cells = (
             f" {time:8.2f} {rate:7.2f} {rate * ratio:7.2f} {'2e-07' if old else 0:>6}"

@@ -1,5 +1,7 @@
 """Parsing of nccl-tests and OSU logs."""
 
+import re
+
 import pytest
 
 from dsgd_bench.errors import ConfigError
@@ -31,7 +33,7 @@ def test_reads_nccl_layouts_among_other_output(read, text, prefix):
 
 
 def test_reads_several_runs_and_notes_the_skipped_parts(read):
-    broken = OLD.replace("     sum    ", "     sumgpu00:7:7 [0] NCCL INFO Launch\n", 1)
+    broken = OLD.replace("     sum    ", "     sum[warn] epoll failed\n", 1)
     other = NCCL.replace("all_reduce", "alltoall")
     log = read(broken + other + osu_log("Bandwidth") + nccl_log(1) + OSU + NOISE)
     programs = [(run.program, run.ranks, len(run.points)) for run in log.runs]
@@ -44,6 +46,41 @@ def test_reads_several_runs_and_notes_the_skipped_parts(read):
     assert log.runs[1].points[-1] == pytest.approx(log.runs[3].points[-1], rel=1e-3)
     assert "broken" in log.notes[0]
     assert "alltoall_perf" in log.notes[1]
+
+
+@pytest.mark.parametrize("prefix", ["", "[1,0]<stdout>:", "[0] "])
+@pytest.mark.parametrize("host", ["gpu00", "10e4f2"])
+@pytest.mark.parametrize("text", [NCCL, OLD], ids=["new", "old"])
+def test_joins_rows_that_debug_messages_split(read, text, host, prefix):
+    message = f"{host}:700:700 [0] NCCL INFO 8 Bytes -> Algo 1 proto 2 time 9.5\n"
+    result = r"(?= +\d+\.\d\d +\d+\.\d\d +\d+\.\d\d )"
+    split, count = re.subn(rf"(?<=\S){result}", prefix + message * 2, text)
+    assert count == 2 * len(NCCL_SIZES)
+    lines = (message + split).splitlines()
+    log = read("".join(f"{prefix}{line}\n" for line in lines))
+    assert (log.runs[0].points, log.notes) == (read(text).runs[0].points, [])
+
+
+@pytest.mark.parametrize(
+    ("names", "cells"),
+    [("timestamp", "2025-01-02 03:04:05"), ("algo proto nchannels", "RING LL 32")],
+)
+def test_ignores_additional_columns(read, names, cells):
+    text = NCCL.replace("#wrong\n", f"#wrong {names}\n")
+    text = text.replace("      0\n", f"      0 {cells}\n")
+    assert read(text).runs[0].points == read(NCCL).runs[0].points
+
+
+def test_reads_a_log_with_megabytes_of_debug_output(read):
+    message = f"gpu00:700:700 [0] NCCL INFO Trees {'1/-1/-1->0->-1' * 70}\n"
+    (run,) = read(NCCL.replace("#\n", "#\n" + message * 1200, 1)).runs
+    assert len(run.points) == len(NCCL_SIZES)
+
+
+def test_a_run_may_start_at_its_list_of_devices(read):
+    other = nccl_log(4, 4)
+    log = read(NCCL + other[other.index("# Using devices") :])
+    assert [(run.ranks, run.nodes) for run in log.runs] == [(8, 2), (16, 4)]
 
 
 ERRORS = {
@@ -60,6 +97,9 @@ ERRORS = {
     "reduce-scatter": (nccl_log(old=True, ratio=7 / 8), "not an all-reduce"),
     "other OSU": (osu_log("Allgather Latency"), "OSU Allgather Latency Test"),
     "one rank": (nccl_log(1, 1, ratio=1), "ran alone"),
+    "no MPI": ("# nThread 1\n# Using devices\n" + nccl_log(1, 1, ratio=1), "ran alone"),
+    "legacy": ("# nThread 1\n# bytes N type op time algbw busbw res\n", "early format"),
+    "all rows broken": (NCCL.replace(" -1 ", " -1[warn] "), "broken by other output"),
     "uneven": (NCCL.replace("gpu00", "gpu01", 1), "between 3 and 5 ranks"),
     "unknown": ("size,time\n8,1.5\n", "no known benchmark header"),
 }

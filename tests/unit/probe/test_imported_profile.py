@@ -7,6 +7,7 @@ from dsgd_bench.config.networks import resolve_network
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from tests.support.benchmark_logs import nccl_log, osu_log
 
+LATENCY = osu_log("Latency")
 ALLREDUCE = osu_log("Allreduce Latency", latency=20.0, rate=2_000.0)
 
 
@@ -59,7 +60,41 @@ def test_a_single_size_gives_the_bandwidth(probe):
     assert link.bandwidth == pytest.approx(10e9)
 
 
+@pytest.mark.parametrize("mib", [8, 20, 512])
+def test_model_size_calibrates_the_allreduce(probe, capsys, mib):
+    assert probe(nccl_log(ramp=500.0), "--model-size", f"{mib}M") == 0
+    size = mib * 2**20
+    assert simulated_seconds(8, size) == pytest.approx(530e-6 + size / 100e9, rel=0.01)
+    bandwidth = resolve_network("profile.json", 8).inter_node.bandwidth
+    assert bandwidth == pytest.approx(8 * 175e9, rel=0.01)
+    output = capsys.readouterr().out
+    assert f" {mib}MiB " in output
+    assert "# Warnings" not in output
+
+
+def test_a_good_fit_has_no_warnings(probe, capsys):
+    assert probe(nccl_log() + nccl_log(algbw=110.0) + osu_log("Latency")) == 0
+    assert "# Warnings" not in capsys.readouterr().out
+
+
+WARNINGS = {
+    "time at 8MiB is off by -81 %": (nccl_log(ramp=500.0),),
+    "differ by a factor of 2": (nccl_log() + nccl_log(algbw=50.0),),
+    "latency is not measured": ("# OSU MPI Latency Test\n4194304 400.00\n",),
+    "extrapolated": (nccl_log(), "--model-size", "4G"),
+}
+
+
+@pytest.mark.parametrize("message", WARNINGS)
+def test_warns_of_an_unreliable_profile(probe, capsys, message):
+    assert probe(*WARNINGS[message]) == 0
+    warnings = capsys.readouterr().out.partition("# Warnings")[2]
+    assert message in " ".join(warnings.split())
+
+
 ERRORS = {
+    "uses MPI-CUDA": (LATENCY + LATENCY.replace("OSU MPI", "OSU MPI-CUDA"),),
+    "the files have none": (LATENCY, "--model-size", "1M"),
     "does not list its ranks": (ALLREDUCE,),
     "multiple of --nodes": (ALLREDUCE, "--ranks", "9", "--nodes", "2"),
     "truncated or ends at 65536": (osu_log("Bandwidth").partition("262144")[0],),
