@@ -4,6 +4,7 @@ Each rule yields (violated, error message) pairs.
 """
 
 from collections.abc import Iterator
+from itertools import pairwise
 
 from dsgd_bench.fabric.virtual.varying_bandwidth import RecordedBandwidths
 from dsgd_bench.spec.network import PRESETS, AllReduceSpec, NetworkSpec, TopologySpec
@@ -92,6 +93,20 @@ def _allreduce_rules(trial: Trial) -> Iterator[tuple[object, str]]:
             f"is {allreduce.algorithm}: set the algorithm to hierarchical, or remove "
             "the key",
         )
+    yield (
+        len(allreduce.sizes) != len(allreduce.fractions),
+        f"network.allreduce has {len(allreduce.sizes)} sizes but "
+        f"{len(allreduce.fractions)} fractions: give one fraction for each size",
+    )
+    yield (
+        allreduce.sizes and not allreduce.bandwidth,
+        "network.allreduce.fractions has no effect when network.allreduce.bandwidth "
+        "is 0: set the bandwidth, or set the sizes and fractions to []",
+    )
+    yield (
+        any(a >= b for a, b in pairwise(allreduce.sizes)),
+        "network.allreduce.sizes must increase: sort them, and their fractions",
+    )
 
 
 def _nic_rules(trial: Trial) -> Iterator[tuple[object, str]]:

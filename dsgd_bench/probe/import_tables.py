@@ -8,7 +8,6 @@ from dsgd_bench.probe.imported_profile import (
     MIN_BANDWIDTH_BYTES,
     PAIR_NAMES,
     ProfileImport,
-    interpolate_seconds,
     relative_errors,
 )
 from dsgd_bench.probe.tables import MS_PER_SECOND, US_PER_SECOND, WIDTH
@@ -44,7 +43,7 @@ def format_import(source: ProfileImport, profile: MachineProfile) -> list[str]:
         rows = [
             _allreduce_row(profile, ranks, size)
             for ranks, timings in profile.allreduce.items()
-            for size in _shown_sizes(timings, source.model_bytes)
+            for size in _shown_sizes(timings)
         ]
         lines += ["", "# Measured and simulated all-reduce", *format_table(rows)]
     return [
@@ -71,20 +70,19 @@ def _error_cells(timings: OperationTimings) -> OutputRow:
     }
 
 
-def _shown_sizes(timings: OperationTimings, model_bytes: int) -> list[int]:
-    """Return a few of the large sizes, and the model's if it is among the measured."""
+def _shown_sizes(timings: OperationTimings) -> list[int]:
+    """Return a few of the large measured sizes."""
     sizes = [timings.sizes[-1]]
     for size in reversed(timings.sizes):
         if MIN_BANDWIDTH_BYTES <= size <= sizes[-1] / SIZE_STEP:
             sizes.append(size)
-    if timings.sizes[0] <= model_bytes <= timings.sizes[-1]:
-        sizes.append(model_bytes)
-    return sorted(set(sizes))
+    return sizes[::-1]
 
 
 def _allreduce_row(profile: MachineProfile, ranks: int, size: int) -> OutputRow:
     """Compare a measured all-reduce with its simulation, which links may limit."""
-    measured = interpolate_seconds(profile.allreduce[ranks], size)
+    timings = profile.allreduce[ranks]
+    measured = timings.medians[timings.sizes.index(size)]
     network = create_interconnect(profile.network(ranks), ranks)
     simulated = sum(network.collective("all-reduce", size, 0, 0.0))
     return {

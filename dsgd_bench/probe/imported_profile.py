@@ -11,7 +11,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import msgspec
-import numpy as np
 from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
@@ -43,7 +42,7 @@ MAX_LATENCY_BYTES = 2**16
 """Largest message whose time is mostly latency."""
 
 TOLERANCE = 0.25
-"""Relative error of a fit, or spread of repeated runs, that causes a warning."""
+"""Relative spread of repeated runs that causes a warning."""
 
 PAIR_NAMES = {INTRA_NODE: "intra-node", INTER_NODE: "inter-node"}
 
@@ -60,8 +59,6 @@ class ProfileImport:
 
     Attributes
     ----------
-    model_bytes : int
-        Size at which the all-reduce is calibrated; 0 for a fit to all sizes.
     fits : dict
         Description of a benchmark -> its timings and the line fitted to them.
     assumptions, skipped : list of str
@@ -70,7 +67,6 @@ class ProfileImport:
         Reasons to distrust the profile.
     """
 
-    model_bytes: int = 0
     fits: dict[str, OperationTimings] = field(default_factory=dict)
     assumptions: list[str] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
@@ -107,14 +103,11 @@ class ProfileImport:
             layout = largest.ranks, largest.nodes
         ranks, nodes = layout or self._assume_layout(runs)
         per_node = ranks // nodes
-        fits = self._fit_allreduces(collectives, per_node)
-        allreduce = {n: self._calibrate(n, timings) for n, timings in fits.items()}
-        # Links must carry the highest bandwidth that the all-reduce reaches.
-        peaks = {n: max(fits[n], allreduce[n], key=lambda x: x.rate) for n in fits}
+        allreduce = self._fit_allreduces(collectives, per_node)
         links = {}
         for pair in (INTRA_NODE, INTER_NODE):
             counts = [n for n in allreduce if (n > per_node) == (pair == INTER_NODE)]
-            ring = (max(counts), peaks[max(counts)]) if counts else None
+            ring = (max(counts), allreduce[max(counts)]) if counts else None
             if link := self._link(pair, runs[pair], ring):
                 links[pair] = link
         if INTRA_NODE not in links and per_node > 1:
@@ -157,47 +150,10 @@ class ProfileImport:
         self.fits[name + f", median of {len(runs)} runs" * (len(runs) > 1)] = timings
         return timings
 
-    def _calibrate(self, ranks: int, timings: OperationTimings) -> OperationTimings:
-        """Return an all-reduce's line through its time at the model's size, if given.
-
-        Libraries reach their full bandwidth gradually, so no line fits all sizes.
-        """
-        name = f"all-reduce of {ranks} ranks"
-        size, sizes = self.model_bytes, timings.sizes
-        if not size:
-            errors = zip(relative_errors(timings), sizes, strict=True)
-            large = [pair for pair in errors if pair[1] >= MIN_BANDWIDTH_BYTES]
-            error, worst = max(large, key=lambda pair: abs(pair[0]))
-            if abs(error) > TOLERANCE:
-                self.warnings.append(
-                    f"{name}: the fitted time at {format_exact_size(worst)} is off by "
-                    f"{100 * error:+.0f} %: give --model-size to calibrate it for your "
-                    "model"
-                )
-            return timings
-        if not sizes[0] <= size <= sizes[-1]:
-            self.warnings.append(
-                f"{name}: --model-size is outside the measured sizes, so its time is "
-                f"extrapolated: run the benchmark at {format_exact_size(size)}"
-            )
-            return timings
-        seconds = interpolate_seconds(timings, size)
-        latency = min(timings.seconds, seconds / 2)
-        rate = BITS * size / (seconds - latency)
-        self.assumptions.append(
-            f"{name}: its bandwidth at {format_exact_size(size)} holds for all sizes"
-        )
-        return _with_residuals(structs.replace(timings, seconds=latency, rate=rate))
-
     def _fit_allreduces(
         self, runs: Sequence[BenchmarkRun], per_node: int
     ) -> dict[int, OperationTimings]:
         """Return the fits by number of ranks, for nodes of `per_node` ranks."""
-        if self.model_bytes and not runs:
-            raise ConfigError(
-                "--model-size calibrates the all-reduce, but the files have none: add "
-                f"the output of {NCCL_ALLREDUCE} or {OSU_ALLREDUCE}, or omit the option"
-            )
         if len({run.program for run in runs}) > 1:
             raise ConfigError(
                 f"the files have both {NCCL_ALLREDUCE} and {OSU_ALLREDUCE}, but a "
@@ -216,7 +172,7 @@ class ProfileImport:
         for ranks, same in sorted(by_ranks.items()):
             _check_largest_size(same)
             nodes = f"{same[0].nodes} node{'s' * (same[0].nodes > 1)}"
-            fits[ranks] = self._fit(f"{ranks} ranks on {nodes}", same)
+            fits[ranks] = _lower_envelope(self._fit(f"{ranks} ranks on {nodes}", same))
         return fits
 
     def _link(
@@ -359,16 +315,21 @@ def _fit_timings(points: Sequence[tuple[int, float]]) -> OperationTimings:
     return _with_residuals(line)
 
 
+def _lower_envelope(line: OperationTimings) -> OperationTimings:
+    """Return a line below the measured times; `MachineProfile` adds the difference."""
+    points = list(zip(line.sizes, line.medians, strict=True))
+    rate = max(line.rate, *(BITS * size / seconds for size, seconds in points))
+    latency = min(line.seconds, *line.medians)
+    if line.sizes[0] > MAX_LATENCY_BYTES:  # the latency is only extrapolated
+        latency = min(latency, *(t - BITS * size / rate for size, t in points))
+    return _with_residuals(structs.replace(line, seconds=max(latency, 0.0), rate=rate))
+
+
 def _with_residuals(line: OperationTimings) -> OperationTimings:
     errors = [abs(error) for error in relative_errors(line)]
     return structs.replace(
         line, residual_median=statistics.median(errors), residual_max=max(errors)
     )
-
-
-def interpolate_seconds(timings: OperationTimings, size: int) -> float:
-    """Return the measured time at a size, interpolated between its neighbors."""
-    return float(np.interp(size, timings.sizes, timings.medians))
 
 
 def relative_errors(timings: OperationTimings) -> list[float]:

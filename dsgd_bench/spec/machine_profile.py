@@ -19,6 +19,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, user_text
 from dsgd_bench.io.escape import valid_utf8
 from dsgd_bench.spec.network import (
+    MAX_SIZES,
     AllReduceSpec,
     CodecSpec,
     LinkSpec,
@@ -28,6 +29,7 @@ from dsgd_bench.spec.network import (
     UpdateSpec,
 )
 from dsgd_bench.spec.ranges import (
+    MIN_FRACTION,
     BitRate,
     ByteCount,
     DuplexRatio,
@@ -323,10 +325,17 @@ class MachineProfile(
         counts = sorted(self.allreduce)
         nearest = max((n for n in counts if n <= ranks), default=counts[0])
         timings = self.allreduce[nearest]
-        rate = timings.rate
-        if self.assumptions and min(ranks, nearest) > 1:  # logs have few rank counts
-            rate *= bus_factor(nearest) / bus_factor(ranks)
-        return AllReduceSpec(seconds=timings.seconds, bandwidth=rate)
+        spec = AllReduceSpec(seconds=timings.seconds, bandwidth=timings.rate)
+        if not self.assumptions or min(ranks, nearest) == 1:
+            return spec
+        # An imported profile has few rank counts, and NCCL's times are not on a line.
+        fractions = _bandwidth_fractions(timings)
+        return structs.replace(
+            spec,
+            bandwidth=timings.rate * bus_factor(nearest) / bus_factor(ranks),
+            sizes=tuple(fractions),
+            fractions=tuple(fractions.values()),
+        )
 
     def _progress_source(self) -> Literal["hardware", "thread", "none"]:
         """Return the source of inter-node RMA progress, if a thread may be started."""
@@ -360,6 +369,19 @@ class MachineProfile(
 def bus_factor(ranks: int) -> float:
     """Return the bytes that a rank sends in a ring all-reduce, per byte of vector."""
     return 2 * (ranks - 1) / ranks
+
+
+def _bandwidth_fractions(timings: OperationTimings) -> dict[int, float]:
+    """Return the fraction of the line's bandwidth that each measured size reached."""
+    if not timings.rate:
+        return {}
+    fractions = {}
+    for size, seconds in zip(timings.sizes, timings.medians, strict=False):
+        if ideal := 8 * size / timings.rate:
+            fraction = ideal / max(seconds - timings.seconds, ideal)
+            fractions[size] = max(float(f"{fraction:.3g}"), MIN_FRACTION)
+    stride = 1 + len(fractions) // MAX_SIZES
+    return {size: fractions[size] for size in sorted(fractions)[::-stride][::-1]}
 
 
 def _link_spec(operations: dict[str, OperationTimings]) -> LinkSpec:

@@ -8,9 +8,9 @@ given.
 A field with a different `name` is stored in JSON under that name.
 """
 
-from typing import Literal
+from typing import Annotated, Literal
 
-from msgspec import Struct, field, structs
+from msgspec import Meta, Struct, field, structs
 
 from dsgd_bench.compat.renamed_settings import (
     CODEC_NAMES,
@@ -79,6 +79,10 @@ class LinkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     operations: dict[Operation, OperationSpec] = {}
 
 
+MAX_SIZES = 100
+"""Largest number of sizes at which the all-reduce's bandwidth can be given."""
+
+
 @former_attributes(LINK_FIELDS)
 class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """Algorithm and performance limits of the all-reduce.
@@ -94,6 +98,12 @@ class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
     bandwidth : float
         Limit on the algorithm bandwidth (model size divided by all-reduce time) in
         bit/s; with 0, only the links limit it.
+    sizes : tuple of int
+        Increasing vector sizes in bytes, for a library whose bandwidth depends on the
+        size. Times between these sizes are interpolated linearly.
+    fractions : tuple of float
+        Fraction of `bandwidth` that is reached at each of the `sizes`. The first and
+        the last one also apply to smaller and larger vectors.
     setup_seconds : float
         One-time delay of a trial's first all-reduce, such as NCCL's connection setup.
     efficiency : float
@@ -118,6 +128,8 @@ class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
     fill_seconds: Seconds = 0.0
     fill_bytes: ByteCount = 0
     ungrouped: bool = False
+    sizes: Annotated[tuple[ByteCount, ...], Meta(max_length=MAX_SIZES)] = ()
+    fractions: Annotated[tuple[PositiveFraction, ...], Meta(max_length=MAX_SIZES)] = ()
 
 
 class BackgroundSpec(Struct, frozen=True, forbid_unknown_fields=True):

@@ -96,7 +96,9 @@ Fraction = Annotated[float, Meta(ge=0, le=1)]
 FractionBelowOne = Annotated[float, Meta(ge=0, lt=1)]
 """A fraction in [0, 1)."""
 
-PositiveFraction = Annotated[float, Meta(ge=1e-3, le=1)]
+MIN_FRACTION = 1e-3
+
+PositiveFraction = Annotated[float, Meta(ge=MIN_FRACTION, le=1)]
 """A fraction in [0.001, 1]."""
 
 DuplexRatio = Annotated[float, Meta(ge=1, le=2)]

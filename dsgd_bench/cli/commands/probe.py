@@ -63,13 +63,6 @@ def _add_import_options(command: argparse.ArgumentParser) -> None:
             help=f"with --from, number of {name} of runs that do not list their ranks "
             "(default: as listed)",
         )
-    command.add_argument(
-        "--model-size",
-        type=argument_types.parse_model_size,
-        metavar="BYTES",
-        help="with --from, calibrate the all-reduce at this size in bytes, such as "
-        "100M (default: fit the bandwidth to the largest sizes)",
-    )
 
 
 def execute(arguments: argparse.Namespace) -> int:
@@ -77,9 +70,9 @@ def execute(arguments: argparse.Namespace) -> int:
     environment.limit_threads()
     if arguments.logs or arguments.intra_node:
         return _import_profile(arguments)
-    if arguments.ranks or arguments.nodes or arguments.model_size:
+    if arguments.ranks or arguments.nodes:
         raise ConfigError(
-            "--ranks, --nodes and --model-size need --from: to measure, omit them and "
+            "--ranks and --nodes describe the files given with --from: to measure, "
             "start the ranks with mpiexec or srun"
         )
     from dsgd_bench.probe.runner import Probe
@@ -126,7 +119,7 @@ def _import_profile(arguments: argparse.Namespace) -> int:
     logs = [*arguments.logs, *arguments.intra_node]
     if os.path.realpath(output) in map(os.path.realpath, logs):
         raise ConfigError(f"--output {output} is also an input: choose another file")
-    source = ProfileImport(model_bytes=arguments.model_size or 0)
+    source = ProfileImport()
     layout = (ranks, nodes) if ranks else None
     profile = source.build(arguments.logs, arguments.intra_node, layout)
     printing.print_lines(format_import(source, profile))

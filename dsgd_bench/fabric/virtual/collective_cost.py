@@ -33,6 +33,7 @@ The all-to-all algorithm is:
     at-once             each rank sends m / n bytes to every other rank concurrently
 """
 
+from bisect import bisect
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
@@ -315,3 +316,16 @@ ROUND_GENERATORS = {
     "half-ring": _half_ring,
     "bruck": _bruck,
 }
+
+
+def effective_bytes(spec: AllReduceSpec, nbytes: float) -> float:
+    """Return the size that takes as long at the full `bandwidth` as `nbytes` do."""
+    sizes, fractions = spec.sizes, spec.fractions
+    if not sizes:
+        return nbytes
+    if not sizes[0] < nbytes < sizes[-1]:
+        return nbytes / fractions[0 if nbytes <= sizes[0] else -1]
+    above = bisect(sizes, nbytes)
+    low, high = (sizes[index] / fractions[index] for index in (above - 1, above))
+    weight = (nbytes - sizes[above - 1]) / (sizes[above] - sizes[above - 1])
+    return low + weight * (high - low)

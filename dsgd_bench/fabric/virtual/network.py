@@ -357,8 +357,11 @@ class Interconnect:
 
     def _library_limit_seconds(self, kind: Collective, nbytes: float) -> float:
         """Return the lower bound on the payload's time set by `allreduce.bandwidth`."""
-        rate = self.spec.allreduce.bandwidth
-        return nbytes * BITS_PER_BYTE / rate if rate and kind == "all-reduce" else 0.0
+        spec = self.spec.allreduce
+        if kind != "all-reduce" or not spec.bandwidth:
+            return 0.0
+        bits = BITS_PER_BYTE * collective_cost.effective_bytes(spec, nbytes)
+        return bits / spec.bandwidth
 
     def _fastest_algorithm(
         self, kind: Collective, nbytes: float, now: float

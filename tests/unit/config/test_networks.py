@@ -118,3 +118,16 @@ def test_keys_of_the_hierarchical_all_reduce_need_that_algorithm(tmp_path):
     assert len(read(tmp_path, table).trials) == 2
     with pytest.raises(ConfigError, match=r"allreduce\.efficiency has no effect"):
         read(tmp_path, table + "allreduce.efficiency = 0.5\n")
+
+
+@pytest.mark.parametrize(
+    ("keys", "message"),
+    [
+        ("bandwidth = 1e9, sizes = [8, 16], fractions = [1.0]", "2 sizes but 1"),
+        ("bandwidth = 1e9, sizes = [8, 8], fractions = [0.5, 1.0]", "must increase"),
+        ("sizes = [8], fractions = [0.5]", "fractions has no effect"),
+    ],
+)
+def test_rejects_invalid_bandwidth_fractions(tmp_path, keys, message):
+    with pytest.raises(ConfigError, match=message):
+        read(tmp_path, f"[network]\nallreduce = {{ {keys} }}\n")

@@ -60,16 +60,14 @@ def test_a_single_size_gives_the_bandwidth(probe):
     assert link.bandwidth == pytest.approx(10e9)
 
 
-@pytest.mark.parametrize("mib", [8, 20, 512])
-def test_model_size_calibrates_the_allreduce(probe, capsys, mib):
-    assert probe(nccl_log(ramp=500.0), "--model-size", f"{mib}M") == 0
-    size = mib * 2**20
-    assert simulated_seconds(8, size) == pytest.approx(530e-6 + size / 100e9, rel=0.01)
-    bandwidth = resolve_network("profile.json", 8).inter_node.bandwidth
-    assert bandwidth == pytest.approx(8 * 175e9, rel=0.01)
-    output = capsys.readouterr().out
-    assert f" {mib}MiB " in output
-    assert "# Warnings" not in output
+def test_allreduce_follows_a_gradual_rise_in_bandwidth(probe):
+    assert probe(nccl_log(ramp=500.0)) == 0
+    for size in (8 * 2**20, 20 * 2**20, 2**29):  # the second one is not measured
+        expected = pytest.approx(530e-6 + size / 100e9, rel=0.01)
+        assert simulated_seconds(8, size) == expected
+    doubled = pytest.approx(2 * simulated_seconds(8, 2**29), rel=0.01)
+    assert simulated_seconds(8, 2**30) == doubled  # beyond the largest size
+    assert simulated_seconds(8, 8) == pytest.approx(30e-6, rel=0.1)
 
 
 def test_a_good_fit_has_no_warnings(probe, capsys):
@@ -78,10 +76,8 @@ def test_a_good_fit_has_no_warnings(probe, capsys):
 
 
 WARNINGS = {
-    "time at 8MiB is off by -81 %": (nccl_log(ramp=500.0),),
     "differ by a factor of 2": (nccl_log() + nccl_log(algbw=50.0),),
     "latency is not measured": ("# OSU MPI Latency Test\n4194304 400.00\n",),
-    "extrapolated": (nccl_log(), "--model-size", "4G"),
 }
 
 
@@ -94,7 +90,6 @@ def test_warns_of_an_unreliable_profile(probe, capsys, message):
 
 ERRORS = {
     "uses MPI-CUDA": (LATENCY + LATENCY.replace("OSU MPI", "OSU MPI-CUDA"),),
-    "the files have none": (LATENCY, "--model-size", "1M"),
     "does not list its ranks": (ALLREDUCE,),
     "multiple of --nodes": (ALLREDUCE, "--ranks", "9", "--nodes", "2"),
     "truncated or ends at 65536": (osu_log("Bandwidth").partition("262144")[0],),
