@@ -27,7 +27,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.bucketed_allreduce import BucketedAllReduce
-from dsgd_bench.spec.ranges import LargePositiveInt
+from dsgd_bench.spec.ranges import LargePositiveInt, NonNegativeInt
 
 
 @algorithm(
@@ -47,7 +47,11 @@ from dsgd_bench.spec.ranges import LargePositiveInt
     ),
 )
 def allreduce_bucketed(
-    x: Array, worker: Worker, *, bucket_bytes: LargePositiveInt = 256 * 1024
+    x: Array,
+    worker: Worker,
+    *,
+    bucket_bytes: LargePositiveInt = 256 * 1024,
+    buckets: NonNegativeInt = 0,
 ) -> Steps:
     """Yield the model before the first step and after every step.
 
@@ -60,8 +64,13 @@ def allreduce_bucketed(
     bucket_bytes : int
         Size in bytes at which a bucket is full. PyTorch uses 25 MiB, for models of
         100 MiB and more. The default here gives ResNet-20 four buckets.
+    buckets : int
+        If positive, `bucket_bytes` is ignored, and a bucket is full at the model's size
+        divided by this number. Layers are not split, so there may be fewer buckets.
     """
     g = np.zeros_like(x)
+    if buckets:
+        bucket_bytes = max(1, g.size // buckets) * g.itemsize
     averaging = BucketedAllReduce(worker.fabric, g, bucket_bytes)
     while True:
         yield x

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import naming
-from dsgd_bench.config.identity import with_problem_defaults
+from dsgd_bench.config.identity import with_algorithm_defaults, with_problem_defaults
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.slowdowns.facts import slowed_workers
@@ -87,9 +87,10 @@ def config_settings(trial: "Trial") -> dict[str, Any]:
     mappings are equal. For a user's own loop, the keys that do not apply are omitted.
     """
     kept = ("ranks", "algorithm.", *(f"problem.{k}" for k in trial.problem.settings))
+    complete = with_algorithm_defaults(with_problem_defaults(trial))
     return {
         name: _hashable(value)
-        for name, value in with_problem_defaults(trial).flat().items()
+        for name, value in complete.flat().items()
         if name not in ("seed", "repeat")
         and (not trial.is_user_loop or name.startswith(kept))
     } | short_hashes(trial.inputs)

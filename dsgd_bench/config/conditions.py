@@ -72,8 +72,8 @@ LARGE_SET_TARGET = 0.6
 MIN_GLOBAL_BATCH = 8
 """Smallest global batch size at which the proxy workload trains stably."""
 
-PROXY_BUCKETS, PROXY_BUCKET_BYTES = 8, 980
-"""Buckets in which the proxy's gradient is overlapped, and the size of one."""
+PROXY_BUCKETS = 8
+"""Number of buckets in which the proxy's gradient is overlapped."""
 
 CODEC_SETTINGS = {"codec", "word"}
 """Settings by which an algorithm selects the number format of its messages."""
@@ -458,7 +458,7 @@ def with_overlap(study: Study, conditions: Conditions) -> Study:
         problem = structs.replace(problem, settings=settings)
     trials = [structs.replace(trial, problem=problem) for trial in study.trials]
     trials += [
-        with_algorithm(trial, OVERLAPPED_BASELINE, {"bucket_bytes": PROXY_BUCKET_BYTES})
+        with_algorithm(trial, OVERLAPPED_BASELINE, {"buckets": PROXY_BUCKETS})
         for trial in trials
         if ALGORITHMS[trial.algorithm.kind].reference
     ]

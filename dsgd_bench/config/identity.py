@@ -71,6 +71,22 @@ def with_problem_defaults(trial: Trial) -> Trial:
     return structs.replace(trial, problem=spec)
 
 
+def with_algorithm_defaults(trial: Trial) -> Trial:
+    """Return a stored trial with the defaults of algorithm settings added since.
+
+    Today's defaults do not describe an earlier `rule`, whose trial is left as it is.
+    """
+    spec = trial.algorithm
+    defaults = {name: key[1] for name, key in _builtin_settings(spec).items()}
+    if (
+        defaults.keys() <= spec.settings.keys()
+        or spec.rule != ALGORITHMS[spec.kind].rule
+    ):
+        return trial
+    spec = structs.replace(spec, settings=defaults | dict(spec.settings))
+    return structs.replace(trial, algorithm=spec)
+
+
 def to_runnable(trial: Trial) -> Trial:
     """Return a stored trial in a form that runs the same method in this version.
 

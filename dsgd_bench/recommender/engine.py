@@ -92,19 +92,21 @@ class Recommendation:
         """Return the part of the report that follows the timing table."""
         summaries = summaries_of(self.results)
         table = ranking.ranking_table(summaries, self.settings)
-        parts = (
+        remarks = ranking.describe_misses(summaries), *input_warnings(self.results)
+        ranked = (
             "Time to target with tuned settings, on seeds that the search did not use:"
             if self.tuned
             else "",
             renderers.render_text(table, renderers.terminal_width()),
-            ranking.describe_misses(summaries),
-            *input_warnings(self.results),
-            *self.notes,
-            self.verdict,
-            self.changes,
-            *map(_confirmation_command, CONFIRMED, self.confirmation),
         )
-        return "\n".join(filter(None, parts))
+        paragraphs = (
+            ranked,
+            [f"- {note}" for note in (*remarks, *self.notes) if note],
+            (self.verdict, self.changes),
+            map(_confirmation_command, CONFIRMED, self.confirmation),
+        )
+        texts = ("\n".join(filter(None, lines)) for lines in paragraphs)
+        return "\n\n".join(filter(None, texts))
 
     def __repr__(self) -> str:
         parts = (

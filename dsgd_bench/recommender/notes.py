@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
 from dsgd_bench.config.conditions import (
     CODEC_SETTINGS,
-    PROXY_BUCKETS,
     Conditions,
 )
 from dsgd_bench.recommender.selection import Selection
@@ -21,12 +20,15 @@ UNTUNED_RANKING = f"This ranking {_UNTUNED}, and tuning can reverse it."
 UNTUNED_MAP = f"This map {_UNTUNED}. For a tuned ranking of one cell, omit --map."
 
 PROXY_LIMITS = (
-    "The proxy workload is a small MLP on IID data that trains for under 70 steps. It "
-    "cannot tell how your model tolerates staleness, local steps or compression, how "
-    "well it generalizes, or which settings suit it."
+    "The workload is a proxy (small MLP, IID data, under 70 steps). It cannot tell "
+    "which settings suit your model, how it generalizes, or how it tolerates "
+    "staleness, local steps and compression."
 )
 
 OWN_PROBLEM_HINT = "For that, give --workload or --study."
+
+MAX_NAMES = 6
+"""Most untuned algorithms that a note names; the timing table has them all."""
 
 FEW_STEPS = 25
 """Steps to the target below which a ranking is biased against local steps."""
@@ -58,23 +60,29 @@ def tuned(scenario: Scenario, selected: Selection, steps: float) -> tuple[str, .
             f"{format_number(selected.search_limit)} s: {', '.join(selected.outpaced)}."
         )
     if selected.too_slow:
-        notes.append(
-            "Not tuned, because a clear win would take "
-            f"{format_number(selected.required_throughput)} gradients/s, which they "
-            f"miss even with their fastest settings: {', '.join(selected.too_slow)}."
-        )
+        notes.append(_too_slow(selected))
     if not scenario.conditions.has_own_problem:
         notes.append(
-            f"{OVERLAPPED_BASELINE} is AllReduce-SGD with overlap, in {PROXY_BUCKETS} "
-            "buckets. Its updates are the same, so it shares AllReduce-SGD's search."
+            f"{OVERLAPPED_BASELINE} is AllReduce-SGD with overlap; they share a search."
         )
     if steps < FEW_STEPS:
         notes.append(
-            f"AllReduce-SGD reaches the target in only {math.ceil(steps - 0.5)} steps. "
-            "That counts against algorithms with local steps, such as Local SGD and "
-            "DiLoCo: for a long training, also compare the throughputs above."
+            f"AllReduce-SGD needs only {math.ceil(steps - 0.5)} steps, which penalizes "
+            "Local SGD, DiLoCo and the like: for a long run, also compare throughputs."
         )
     return (*notes, *_workload(scenario))
+
+
+def _too_slow(selected: Selection) -> str:
+    names = selected.too_slow
+    excluded = (
+        f"all {len(names)} others" if len(names) > MAX_NAMES else ", ".join(names)
+    )
+    return (
+        "Not tuned, because a clear win needs "
+        f"{format_number(selected.required_throughput)} gradients/s, which they miss "
+        f"even with their fastest settings: {excluded}."
+    )
 
 
 def assumptions(requested: Conditions) -> Iterator[str]:
@@ -123,5 +131,7 @@ def _workload(scenario: Scenario) -> tuple[str, ...]:
 
 def varied(selected: Selection) -> str:
     """Return the scope of a sensitivity analysis of the selected algorithms."""
-    names = ", ".join(outcome.task.algorithm for outcome in selected.outcomes)
-    return f"Only these were tried, without retuning: {names}."
+    return (
+        f"Only {len(selected.outcomes)} algorithms were tried, without retuning: the "
+        "fastest ones and AllReduce-SGD."
+    )

@@ -213,7 +213,9 @@ def describe_sensitivity(
     ]:
         sentences.append(f"The winner would be {', and '.join(others)}.")
     elif winners:
-        sentences.append(f"The winner is unchanged with {', and with '.join(winners)}.")
+        *rest, last = winners
+        listed = f"{', '.join(rest)} or {last}" if rest else last
+        sentences.append(f"The winner is unchanged with {listed}.")
     if unknown:
         conditions = ", or with ".join(unknown)
         sentences.append(f"No algorithm reaches the target with {conditions}.")

@@ -186,3 +186,11 @@ def test_rounded_format_hides_floating_point_error():
     assert 0.0041 * 1e3 != 4.1, "so a computer rounds"
     assert format_rounded(0.0041 * 1e3) == "4.1"
     assert format_rounded(12345678 / 1e6) == "12.345678"
+
+
+def test_stored_trial_without_a_newer_setting_has_the_same_configuration():
+    settings = {"bucket_bytes": 64, "buckets": 0}
+    current = synthetic.make_trial("allreduce-bucketed", settings=settings)
+    older = msgspec.structs.replace(current.algorithm, settings={"bucket_bytes": 64})
+    stored = msgspec.structs.replace(current, algorithm=older)
+    assert labels.config_settings(stored) == labels.config_settings(current)

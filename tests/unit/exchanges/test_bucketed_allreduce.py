@@ -55,19 +55,25 @@ def test_models_match_unbucketed_all_reduce(
         )
 
 
-def count_buckets(nbytes: int) -> float:
+def count_buckets(nbytes: int, buckets: int = 0) -> float:
     """Return the messages of a step with one hidden layer: 9 x 8 + 8, 8 x 10 + 10."""
 
     def work(fabric: Fabric) -> RankRecord:
         problem: Problem = MLP(
             data="generated", samples=1024, features=9, hidden=(8,), dtype="float64"
         )
-        settings = {"bucket_bytes": nbytes}
+        settings = {"bucket_bytes": nbytes, "buckets": buckets}
         return run_rank(
             fabric, "allreduce-bucketed", problem=problem, settings=settings
         )
 
     return float(World(2, AdversarialNetwork()).run(work)[0].column("messages_out")[0])
+
+
+def test_number_of_buckets_replaces_their_size() -> None:
+    assert count_buckets(1, buckets=1) == 1
+    assert count_buckets(10**9, buckets=2) == 2
+    assert count_buckets(10**9, buckets=1000) == 2
 
 
 def test_layers_share_a_bucket_until_it_is_full() -> None:

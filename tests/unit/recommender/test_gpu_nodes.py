@@ -4,7 +4,7 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
-from dsgd_bench.config import conditions
+from dsgd_bench.config import conditions, naming
 from dsgd_bench.config.conditions import Conditions, build_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.recommender import notes, timing
@@ -62,6 +62,13 @@ def test_baseline_is_timed_like_an_all_reduce_over_all_gpus(profile):
     )
     assert flat > 0.05
     assert grouped == pytest.approx(flat, rel=0.02)
+
+
+def test_no_setting_is_a_size_in_bytes_of_the_proxy():
+    trials = trials_by_kind(nodes=2, profile="nvlink-efa", parameters="7B")
+    labels = {kind: naming.label(trial.algorithm) for kind, trial in trials.items()}
+    assert labels["allreduce-bucketed"] == "allreduce-bucketed, buckets 8"
+    assert not any("bytes" in label for label in labels.values())
 
 
 def test_overlap_hides_most_of_the_all_reduce():

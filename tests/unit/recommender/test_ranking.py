@@ -18,6 +18,9 @@ def test_different_winner_must_be_clearly_faster():
     assert message == "The winner would be adpsgd with a slow worker."
     message = ranking.describe_sensitivity(uneven, {"more of it": uneven})
     assert message == "The winner is unchanged with more of it."
+    same = grid_summaries("allreduce", ranks=(4,), factors=(1.0,))
+    message = ranking.describe_sensitivity(same, dict.fromkeys("abc", same))
+    assert message == "The winner is unchanged with a, b or c."
 
 
 def test_sensitivity_names_conditions_where_all_miss_the_target():
