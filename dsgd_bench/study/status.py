@@ -3,6 +3,7 @@
 import time
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -11,10 +12,10 @@ from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.errors import TraceError
-from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
+from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome, list_shards
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, submit, unhashed_results
-from dsgd_bench.trace import trials
+from dsgd_bench.trace import trials, user_loop
 from dsgd_bench.trace.reader import read_fabric
 
 STATE_EXPLANATIONS = {
@@ -29,6 +30,15 @@ STATE_EXPLANATIONS = {
     "missing": "never run, or interrupted; run or submit starts them",
 }
 """Trial state -> explanation for the user; empty if the name is self-explanatory."""
+
+LOOP_EXPLANATIONS = {
+    "failed": "report reads the recorded steps; start your script again for a new run",
+    "unreadable": "the trace is damaged: remove the run's folder",
+}
+"""Explanations for runs of a user's own training loop, which no command can restart."""
+
+LOOP_IDLE_SECONDS = 5.0
+"""Age of its shards from which a loop counts as killed. It writes twice a second."""
 
 
 @dataclass
@@ -47,6 +57,8 @@ class StatusSummary:
         Every job that was submitted, and its state.
     notes : tuple of str
         For each job in an unknown state, a message that explains how to check it.
+    loops : set of str
+        Ids of the runs of a user's own training loop that are not `finished`.
     """
 
     folder: Path
@@ -54,6 +66,17 @@ class StatusSummary:
     reasons: dict[str, str] = field(default_factory=dict)
     jobs: list[tuple[records.JobRecord, str]] = field(default_factory=list)
     notes: tuple[str, ...] = ()
+    loops: set[str] = field(default_factory=set)
+
+    def explanation(self, state: str) -> str:
+        """Return the meaning of a state, with the advice that suits its trials."""
+        general = STATE_EXPLANATIONS[state]
+        texts = {
+            LOOP_EXPLANATIONS.get(state, general) if name in self.loops else general
+            for name, (_, each) in self.trials.items()
+            if each == state
+        }
+        return "\n".join(sorted(texts))
 
     @property
     def counts(self) -> dict[str, int]:
@@ -112,11 +135,25 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
         jobs = states_by_trial.get(name, set()) | states_by_trial.get(
             trial_folder.name, set()
         )
-        state = _trial_state(trial_folder, jobs)
-        status.trials[name] = (description, state)
-        if state == "failed":
-            status.reasons[name] = trial_folder.reason.splitlines()[0]
+        _add_trial(status, name, description, trial_folder, jobs)
     return status
+
+
+def _add_trial(
+    status: StatusSummary,
+    name: str,
+    description: str,
+    folder: TrialFolder,
+    jobs: set[str],
+) -> None:
+    state = _trial_state(folder, jobs)
+    if state != TrialOutcome.FINISHED and user_loop.is_user_loop(folder):
+        status.loops.add(name)
+        if state == TrialOutcome.MISSING:  # no process outlives a loop to record a kill
+            state = "running" if _has_fresh_shard(folder) else "failed"
+    status.trials[name] = (description, state)
+    if state == "failed":
+        status.reasons[name] = (folder.reason or user_loop.NOT_ENDED).splitlines()[0]
 
 
 TrialIndex = dict[str, tuple[str, TrialFolder]]
@@ -184,6 +221,16 @@ def _trial_state(folder: TrialFolder, jobs: set[str]) -> str:
     if alive:
         return "queued"
     return state
+
+
+def _has_fresh_shard(folder: TrialFolder) -> bool:
+    """Return whether a rank has just written to its shard."""
+    with suppress(OSError):
+        return any(
+            abs(time.time() - shard.stat().st_mtime) < LOOP_IDLE_SECONDS
+            for shard in list_shards(folder.path)
+        )
+    return False
 
 
 def _has_fresh_lease(folder: TrialFolder) -> bool:

@@ -58,13 +58,11 @@ def print_status(status: StatusSummary) -> None:
     """Print the trial counts by state, the jobs, and the reasons for failures."""
     from rich.text import Text
 
-    from dsgd_bench.study.status import STATE_EXPLANATIONS
-
     console = create_console()
     table = create_table("trials", "", "")
     table.columns[0].justify = "right"
     for state, count in status.counts.items():
-        table.add_row(str(count), state, STATE_EXPLANATIONS[state])
+        table.add_row(str(count), state, status.explanation(state))
     console.print(table)
     for setting, counts in status.counts_by_env.items():
         summary = ", ".join(f"{count} {state}" for state, count in counts.items())

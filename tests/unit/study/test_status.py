@@ -1,6 +1,8 @@
 """Status of the trials and jobs of a study."""
 
+import os
 import re
+import time
 
 import pytest
 
@@ -8,6 +10,11 @@ from dsgd_bench import cli
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import trial_folder
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import AlgorithmSpec
+from dsgd_bench.study import status
+from dsgd_bench.study.loop_trace import LoopSetup
 from tests.support.slurm_jobs import (
     build_submission,
     run_submit,
@@ -57,3 +64,49 @@ def test_all_trials_are_missing_before_the_first_run(
 ):
     assert dispatch.main(["status", "study.toml"]) == 0
     assert re.search(r"^ +6 +missing", capsys.readouterr().out, re.MULTILINE)
+
+
+def write_loop(results):
+    """Write the folder of a training loop whose shard is an hour old."""
+    setup = LoopSetup(
+        algorithm=AlgorithmSpec("allreduce"),
+        model_bytes=8,
+        dtype="float32",
+        optimizer="SGD",
+        lr=0.1,
+    )
+    trial = setup.trial(2)
+    folder = trial_folder.TrialFolder(results / trial_id(trial))
+    folder.path.mkdir()
+    Job(results.name, trial, Machine()).write(folder.job)
+    shard = trial_folder.shard_path(folder.path, 0)
+    shard.touch()
+    os.utime(shard, (time.time() - 3600,) * 2)
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("marker", "state", "message"),
+    [
+        (None, "failed", "failed: it was killed"),
+        ("ERROR", "failed", "failed: rank 1 raised KeyError"),
+        ("READY", "unreadable", "remove the run's folder"),
+    ],
+)
+def test_ended_training_loop_is_not_missing_and_gets_its_own_advice(
+    marker, state, message, tmp_path, capsys
+):
+    folder = write_loop(tmp_path)
+    if marker:
+        (folder.path / marker).write_text("rank 1 raised KeyError")
+    assert dispatch.main(["status", str(tmp_path)]) == 0
+    out = capsys.readouterr().out
+    assert re.findall(r"^ +1 +(\w+)", out, re.MULTILINE) == [state]
+    assert message in out
+    assert "submit" not in out
+
+
+def test_training_loop_with_a_recent_shard_is_running(tmp_path, monkeypatch):
+    write_loop(tmp_path)
+    monkeypatch.setattr(status, "LOOP_IDLE_SECONDS", 7200.0)
+    assert status.read_status(tmp_path).counts == {"running": 1}
