@@ -68,22 +68,24 @@ def _step_value(unit: str, doc: str, **metadata: Any) -> Any:
 class CategoryTimers:
     """Cumulative seconds spent in each time category."""
 
-    compute: float = _column("s", "computing the gradient, emulated time included")
-    injected: float = _column("s", "slowdown injected into the gradient, as realized")
+    compute: float = _column("s", "gradient computation time, including emulated time")
+    injected: float = _column("s", "injected straggler delay, as measured")
     transfer: float = _column(
-        "s", "transferring data on the training thread", former="moving"
+        "s", "data transfer time on the training thread", former="moving"
     )
-    waiting: float = _column("s", "waiting for other ranks on the training thread")
+    waiting: float = _column(
+        "s", "time spent waiting for other ranks on the training thread"
+    )
     update: float = _column(
         "s",
-        "arithmetic on models: the optimizer's update, averaging, de-biasing, copying",
+        "model update time: optimizer step, averaging, de-biasing and copying",
         former="mixing",
     )
     snapshot: float = _column(
-        "s", "copying the model for later evaluation", former="copying"
+        "s", "time to copy the model for later evaluation", former="copying"
     )
     group: float = _column(
-        "s", "sharing the model and averaging gradients among a worker's ranks"
+        "s", "time for the broadcast and reduction among a worker's ranks"
     )
 
 
@@ -101,12 +103,12 @@ class TrafficCounters:
     as the model size to the power of `growth`.
     """
 
-    bytes_out: float = _column("byte", "bytes handed over to be sent", start=0)
+    bytes_out: float = _column("byte", "bytes submitted for sending", start=0)
     bytes_in: float = _column("byte", "bytes received or fetched", start=0)
-    messages_out: int = _column("count", "messages handed over to be sent", start=0)
+    messages_out: int = _column("count", "messages submitted for sending", start=0)
     messages_in: int = _column("count", "messages received or fetched", start=0)
     group_bytes: float = _column(
-        "byte", "bytes passed among a worker's ranks, within their node", start=0
+        "byte", "intra-node bytes transferred among a worker's ranks", start=0
     )
     scale: float = 1.0
     growth: float = 1.0
@@ -140,29 +142,33 @@ class TrafficCounters:
 class StepValues:
     """Per-step values, which are reset after each step; NaN if unknown."""
 
-    injected_asked: float = _column("s", "slowdown as asked for")
-    dropped: float = _column("count", "messages that a server did not apply")
-    loss: float = _step_value("1", "loss of the mini-batch")
-    samples: float = _step_value("count", "samples of the mini-batch")
+    injected_asked: float = _column("s", "injected straggler delay, as requested")
+    dropped: float = _column("count", "messages discarded by a parameter server")
+    loss: float = _step_value("1", "mini-batch training loss")
+    samples: float = _step_value("count", "mini-batch size")
     staleness: float = _step_value(
-        "count", "staleness of the step's gradient, by its family"
+        "count", "gradient staleness, as defined by the attribute dsgd_staleness"
     )
     age: float = _step_value(
-        "count", "own step minus that of the oldest model averaged in"
+        "count", "staleness in steps of the oldest model averaged in this step"
     )
     changes: float = _step_value(
-        "count", "changes of the own replica from read to update"
+        "count", "writes to the local replica between the model read and the update"
     )
-    included: float = _step_value("count", "gradients of all workers in the model read")
+    included: float = _step_value(
+        "count", "gradients of all workers contained in the model at the read"
+    )
     delivered: float = _step_value(
-        "count", "own gradients that have reached every worker"
+        "count", "gradients of this rank that have reached every worker"
     )
     weight: float = _step_value("1", "push-sum weight after the step")
-    waited_for: float = _step_value("1", "rank that was waited for longest")
+    waited_for: float = _step_value("1", "rank for which this rank waited longest")
     meeting_start: float = _step_value(
-        "s", "entry into the first collective", stored=False
+        "s", "start time of the first collective", stored=False
     )
-    meeting_end: float = _step_value("s", "exit from the last collective", stored=False)
+    meeting_end: float = _step_value(
+        "s", "end time of the last collective", stored=False
+    )
 
 
 def _columns_of(record_type: type[Any]) -> tuple[StepColumn, ...]:
@@ -184,20 +190,26 @@ TIME_COLUMNS, TRAFFIC_COLUMNS, STEP_VALUE_COLUMNS = map(
     _columns_of, (CategoryTimers, TrafficCounters, StepValues)
 )
 
-OTHER_COLUMN = StepColumn("other", "s", "the rest of the step")
+OTHER_COLUMN = StepColumn("other", "s", "step time not attributed to any time category")
 """Unattributed step time. It is computed when shards are merged, so rows omit it."""
 
 ROW_COLUMNS = (
-    StepColumn("start", "s", "start of the step since the common start"),
-    StepColumn("duration", "s", "duration of the step: the sum of compute to other"),
+    StepColumn(
+        "start", "s", "start time of the step, relative to the start of the run"
+    ),
+    StepColumn("duration", "s", "step duration, the sum of all time categories"),
     *TIME_COLUMNS,
     StepColumn(
         "overlapped",
         "s",
-        "communication overlapped with the gradient, not in duration",
+        "communication time overlapped with computation; not part of duration",
         ("hidden",),
     ),
-    StepColumn("flushing", "s", "flushing the trace while training goes on"),
+    StepColumn(
+        "flushing",
+        "s",
+        "time to write the trace on a background thread; not part of duration",
+    ),
     *TRAFFIC_COLUMNS,
     *STEP_VALUE_COLUMNS,
 )

@@ -39,7 +39,11 @@ def _step_variables() -> dict[str, Variable]:
 VARIABLES: dict[str, Variable] = {
     **_step_variables(),
     "moment_time": (PER_POINT, "s", "time of the evaluation point"),
-    "moment_samples": (PER_POINT, "count", "samples in the snapshots of all ranks"),
+    "moment_samples": (
+        PER_POINT,
+        "count",
+        "samples processed by all ranks up to their snapshots",
+    ),
     "loss_of_mean": (PER_POINT, "1", "training loss of the average model"),
     "loss_error": (
         PER_POINT,
@@ -47,10 +51,18 @@ VARIABLES: dict[str, Variable] = {
         "standard error of loss_of_mean, 0 where all training samples were evaluated",
     ),
     "accuracy_of_mean": (PER_POINT, "1", "held-out accuracy of the average model"),
-    "norm_of_mean": (PER_POINT, "1", "norm ||mean|| of the average model"),
-    "consensus_distance": (PER_POINT, "1", "root mean square of ||x_i - mean||"),
+    "norm_of_mean": (PER_POINT, "1", "Euclidean norm of the average model"),
+    "consensus_distance": (
+        PER_POINT,
+        "1",
+        "root-mean-square distance of the workers' models from the average model",
+    ),
     "copy_time": (PER_RANK_AND_POINT, "s", "time of this rank's snapshot"),
-    "copy_steps": (PER_RANK_AND_POINT, "count", "steps in this rank's snapshot"),
+    "copy_steps": (
+        PER_RANK_AND_POINT,
+        "count",
+        "steps completed by this rank at its snapshot",
+    ),
     "local_loss": (PER_RANK_AND_POINT, "1", "training loss of this rank's model"),
     "local_accuracy": (
         PER_RANK_AND_POINT,
@@ -77,7 +89,7 @@ VARIABLES: dict[str, Variable] = {
     "shares_core": (PER_RANK, "1", "1 if this rank shares its cores with other ranks"),
     "steps_done": (PER_RANK, "count", "steps completed by this rank"),
     "samples_done": (PER_RANK, "count", "samples processed by this rank"),
-    "elapsed": (PER_RANK, "s", "end of the last step on this rank's clock"),
+    "elapsed": (PER_RANK, "s", "end time of the last step, on this rank's clock"),
     "clock_offset_start": (PER_RANK, "s", "clock offset from rank 0 before the run"),
     "clock_offset_end": (PER_RANK, "s", "clock offset from rank 0 after the run"),
     "clock_error": (PER_RANK, "s", "uncertainty of the clock offsets"),
@@ -86,8 +98,8 @@ VARIABLES: dict[str, Variable] = {
     "link_bytes_out": (
         PER_RANK,
         "byte",
-        "bytes sent by the network devices of this rank's host, from the common start"
-        " until all messages had arrived; equal for all ranks of a host",
+        "bytes sent by the network devices of this rank's host, from the start of the"
+        " run until all messages had arrived; equal for all ranks of a host",
     ),
     "link_bytes_in": (
         PER_RANK,
