@@ -43,9 +43,11 @@ NETWORK = AdversarialNetwork(latency=20e-6, bandwidth=1e8)
 LINKS = HostLinks(("a", "b", "c", "d"), 1e6, {})
 EXCEPTIONS = {
     ("bench", "adpsgd"),
+    ("bench", "adpsgd-waitfree"),
     ("bench", "allreduce"),
     ("bench", "dpsgd-atc"),
     ("probe", "allreduce"),
+    ("pytorch", "allreduce"),
     ("compat", "allreduce"),
     *(("compat", former) for former in ALGORITHM_NAMES),
     ("compat", "adpsgd-quantized"),
@@ -57,9 +59,10 @@ EXCEPTIONS = {
 }
 """Allowed (package, name) pairs.
 
-``bench tuning`` takes three algorithms as its workload. `probe` measures the MPI
-operation of that name. `compat` lists the former names of that function, of three
-algorithms, and of the settings of the compressing algorithms.
+``bench tuning`` and ``bench loop`` take algorithms as their workloads. `probe` measures
+the MPI operation of that name, and `pytorch` has a default algorithm. `compat` lists
+the former names of that function, of three algorithms, and of the settings of the
+compressing algorithms.
 """
 
 

@@ -70,7 +70,7 @@ SETTINGS: dict[str, dict[str, Any]] = {
     "localsgd": {"every": 4},  # a stop between two averagings
     "postlocal": {"every": 4, "after": 0.8},  # 400 samples: after 10 steps of 4 x 8
     "sgp": {"graph": "one-peer-exponential"},
-    "adpsgd-quantized": {"word": "none", "theta": 16.0},  # models differ by more than 1
+    "adpsgd-quantized": {"word": "whole", "theta": 16.0},  # models differ by over 1
     "sgp-compressed": {"codec": "topk", "density": 0.3},
 }
 STATEFUL = OptimizerSpec(

@@ -175,7 +175,9 @@ def _last_logged(pattern: str) -> str:
         host = socket.gethostname().partition(".")[0]
         path = Path(name.replace("%h", host).replace("%p", str(os.getpid())))
     try:  # the user's log may be a terminal or a pipe, where reading would block
-        log = path.read_text("utf-8", "replace") if path.is_file() else ""
+        if not path.is_file():
+            return ""
+        log = path.read_text(encoding="utf-8", errors="replace")
     except OSError:
         return ""
     matches: list[str] = re.findall(pattern, log)

@@ -11,7 +11,7 @@ from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.value_ranges import RULES
 from dsgd_bench.errors import TraceError
-from dsgd_bench.trace import reader
+from dsgd_bench.trace import legacy, reader
 from dsgd_bench.trace.variables import PER_STEP, VARIABLES
 from tests.support.verified_trials import finished_trial, simulate_trial
 
@@ -94,7 +94,7 @@ def test_wrong_shape_is_rejected_on_opening(tmp_path, path, name):
 
 @for_each_variable
 @pytest.mark.slow
-def test_reports_missing_variable(tmp_path, path, name):
+def test_reports_missing_variable_unless_it_is_optional(tmp_path, path, name):
     other = tmp_path / "trace.h5"
     other.write_bytes(path.read_bytes())
     with h5py.File(other, "r+") as file:
@@ -102,7 +102,10 @@ def test_reports_missing_variable(tmp_path, path, name):
     result = [
         each[0] for each in value_ranges.find_invalid_values(reader.open_trace(other))
     ]
-    assert name in " ".join(result)
+    if name in (*legacy.GROUP_COLUMNS, *legacy.VALIDATION_VARIABLES):
+        assert result == []
+    else:
+        assert name in " ".join(result)
 
 
 @pytest.mark.parametrize("name", [n for n, v in VARIABLES.items() if v[0] == PER_STEP])
