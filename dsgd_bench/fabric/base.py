@@ -273,14 +273,14 @@ class Fabric(Protocol):
         """Average `x` during a ``with`` block, which must not touch `x`."""
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Create a window with a zero vector of `length` on each rank; collective.
+        """Create a window with a zero vector of `length` on this rank; collective.
 
         The window has the dtype of `like`, and is used with vectors on the same device
         as `like`.
         """
 
     def words(self, count: int) -> WordWindow:
-        """Create a window with `count` zeroed control words per rank; collective."""
+        """Create a window with `count` zero control words on this rank; collective."""
 
     def messages(self) -> Messages:
         """Open a channel for two-sided messages; collective."""

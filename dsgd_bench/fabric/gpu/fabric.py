@@ -350,7 +350,7 @@ class GpuFabric(WrappedFabric):
         self._fabric.ledger.training.transfer += self._fabric.now() - started
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Create a window with a zero vector of `length` on each rank; collective."""
+        """Create a window with a zero vector of `length` on this rank; collective."""
         if not on_gpu(like):
             return self._fabric.vectors(length, like)
         if self.transport.windows == "ipc":

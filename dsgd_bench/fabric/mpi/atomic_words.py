@@ -36,7 +36,7 @@ class AtomicWordWindow(MpiWindow):
     fabric : Communicator
         This rank's communicator, whose ranks are all on one node.
     count : int
-        Number of words per rank, initialized to zero.
+        Number of words on this rank, initialized to zero.
     """
 
     def __init__(self, fabric: Communicator, count: int) -> None:

@@ -218,11 +218,11 @@ class MpiFabric(Communicator):
         """Do nothing, since `zeros_like` returns ordinary arrays."""
 
     def vectors(self, length: int, like: NDArray[Any]) -> MpiVectorWindow:
-        """Create a window with a zero vector of `length` on each rank; collective."""
+        """Create a window with a zero vector of `length` on this rank; collective."""
         return MpiVectorWindow(self, length, like.dtype)
 
     def words(self, count: int) -> MpiWordWindow:
-        """Create a window with `count` control words per rank; collective."""
+        """Create a window with `count` control words on this rank; collective."""
         return MpiWordWindow(self, count)
 
     def messages(self) -> "MpiMessages":

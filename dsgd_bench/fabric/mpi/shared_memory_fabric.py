@@ -230,13 +230,13 @@ class SharedMemoryFabric(WrappedFabric):
         self._mpi.met(x.nbytes, entered)
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Create a window with a zero vector of `length` on each rank; collective."""
+        """Create a window with a zero vector of `length` on this rank; collective."""
         return MpiVectorWindow(
             self._mpi, length, like.dtype, self._create_window, self.reach
         )
 
     def words(self, count: int) -> WordWindow:
-        """Create a window with `count` zeroed control words per rank; collective."""
+        """Create a window with `count` zero control words on this rank; collective."""
         if self._cpu_atomics:
             return AtomicWordWindow(self._mpi, count)
         return MpiWordWindow(self._mpi, count, self._create_window, self.reach)

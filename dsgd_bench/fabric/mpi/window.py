@@ -62,7 +62,7 @@ class MpiWindow:
     fabric : Communicator
         This rank's communicator. The constructor is collective over it.
     length : int
-        Number of elements per rank, initialized to zero.
+        Number of elements on this rank, initialized to zero. Ranks may differ.
     dtype : dtype
         Element type.
     create_window : callable
@@ -96,8 +96,11 @@ class MpiWindow:
             )
         self.memory: NDArray[Any] = np.asarray(self._win.tomemory()).view(dtype)
         self.memory[:] = 0
+        lengths = np.zeros(fabric.size, np.int64)
+        fabric.wait(fabric.comm.Iallgather(np.array([length], np.int64), lengths))
         self._mapped = {
-            rank: query_shared_view(self._win, rank, length, dtype) for rank in reach
+            rank: query_shared_view(self._win, rank, lengths.item(rank), dtype)
+            for rank in reach
         }
         self.within_reach: Callable[[int], NDArray[Any] | None] = self._mapped.get
         self._type = MPI.Datatype.fromcode(dtype.char)

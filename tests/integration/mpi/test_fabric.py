@@ -90,6 +90,34 @@ def test_ranks_of_one_host_share_a_clock(all_ranks: Any) -> None:
 # --- windows
 
 
+def test_windows_may_have_a_different_length_on_each_rank(all_ranks: Any) -> None:
+    """Message queues have one slot per neighbor, and degrees differ on a star."""
+
+    def work(fabric: Fabric) -> tuple[int, float]:
+        rank, lengths = fabric.rank, [1 + 600 * r for r in range(fabric.size)]
+        words = fabric.words(lengths[rank])
+        vectors = fabric.vectors(lengths[rank], np.zeros(0))
+        one = np.ones(1)
+        for target, length in enumerate(lengths):
+            words.add(1, target, length - 1)
+            vectors.accumulate(one, target, slice(length - 1, length))
+            vectors.flush(target)
+            mapped = vectors.within_reach(target)
+            assert mapped is None or mapped.size == length
+        fabric.barrier()
+        last = np.zeros(1)
+        vectors.get(rank, slice(lengths[rank] - 1, lengths[rank]), last)
+        vectors.flush(rank)
+        count = words.read(rank, lengths[rank] - 1)
+        fabric.barrier()
+        words.free()
+        vectors.free()
+        return count, last.item()
+
+    results = all_ranks(work)
+    assert results == [(len(results), len(results))] * len(results)
+
+
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
 def test_rma_operations_affect_only_given_slice(
     all_ranks: Any, dtype: DTypeLike
