@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any
 
+from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.analysis import legacy_runs as definitions
 from dsgd_bench.analysis.aggregation import missed_target
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
@@ -370,7 +371,7 @@ def check_nccl_baseline(context: WarningContext) -> Iterator[str]:
     choices = [
         min(run.origin.gpu_libraries, key=lambda choice: choice.library == "nccl")
         for run in context.rows
-        if run.origin.gpu_libraries and run.trial.algorithm.startswith("allreduce")
+        if run.origin.gpu_libraries and _all_reduces_gradients(run.trial.facts)
     ]
     reasons = [choice.why for choice in choices if choice.library != "nccl"]
     if reasons:
@@ -381,6 +382,11 @@ def check_nccl_baseline(context: WarningContext) -> Iterator[str]:
             " algorithms. Install the nccl12 or nccl13 extra, use one rank per GPU, and"
             ' set gpu.collectives = "nccl" in the machine file.'
         )
+
+
+def _all_reduces_gradients(facts: Algorithm | None) -> bool:
+    """Return whether an algorithm is a form of AllReduce-SGD."""
+    return bool(facts and facts.traffic == "all-reduce" and "identical" in facts.traits)
 
 
 def check_numpy_kernels(context: WarningContext) -> Iterator[str]:

@@ -95,6 +95,7 @@ def test_counts_ranks_that_share_a_gpu(tmp_path):
         ("allreduce", {"library": "mpi", "why": "requested"}, "NCCL (requested)."),
         ("allreduce", None, "used MPI instead of NCCL."),
         ("allreduce", {"library": "nccl", "why": "NCCL works"}, None),
+        ("powersgd", None, "used MPI instead of NCCL."),
         ("sgp", {"library": "mpi", "why": "requested"}, None),
     ],
 )
