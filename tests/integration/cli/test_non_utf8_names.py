@@ -84,7 +84,10 @@ def test_non_utf8_argument_gives_no_traceback(command, name):
     }
     argv = subject.get(name, ["study.toml"])
     for option in value_options(name):
-        status, output = command(name, *argv, option, VALUES.get(option, LATIN1_NAME))
+        words = [*argv, option, VALUES.get(option, LATIN1_NAME)]
+        if (name, option) == ("submit", "--set"):  # the machine file is read first
+            words += ["--machine", "slurm-cpu", "--dry-run"]
+        status, output = command(name, *words)
         assert status in (0, cli.USAGE_ERROR, cli.FAILED), (option, output)
         if option == "--set":
             assert "is not UTF-8" in output
