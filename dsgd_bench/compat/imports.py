@@ -64,7 +64,9 @@ def _add_fallback(module: ModuleType) -> None:
         return resolve(module.__name__, name)
 
     namespace = vars(module)
-    namespace.setdefault("__getattr__", fallback)
+    if "__getattr__" in namespace:  # the module loads its names lazily
+        return
+    namespace["__getattr__"] = fallback
     if "__all__" in namespace:  # so that a star import reaches the fallback
         namespace["__current_all__"] = namespace.pop("__all__")
 

@@ -8,6 +8,7 @@ import pytest
 
 from dsgd_bench.exchanges import parameter_server
 from dsgd_bench.plugins import loader
+from tests.support.paths import ROOT
 
 
 def star_import(module):
@@ -55,3 +56,17 @@ def test_current_names_do_not_load_the_tables():
         [sys.executable, "-c", code], check=True, capture_output=True, text=True
     )
     assert done.stdout == "False\n"
+
+
+LAZY_PACKAGES = [
+    ".".join(path.parent.relative_to(ROOT).parts)
+    for path in sorted((ROOT / "dsgd_bench").rglob("__init__.py"))
+    if "def __getattr__(" in path.read_text(encoding="utf-8")
+]
+
+
+@pytest.mark.parametrize("name", LAZY_PACKAGES)
+def test_a_lazy_package_keeps_its_names_for_star_imports_and_dir(name):
+    package = importlib.import_module(name)
+    assert package.__all__
+    assert set(package.__all__) <= set(dir(package))
