@@ -42,8 +42,8 @@ WIDTHS = (1280, 390)
 VISIT = """<!doctype html><title>visit</title>
 <iframe src="%s" width="%d" height="900"></iframe><pre id="found"></pre>
 <script>
-const against = (page) => [...page.querySelectorAll("th")].find(
-  (head) => head.textContent.includes("against"));
+const comparison = (page) => [...page.querySelectorAll("th")].find(
+  (head) => head.textContent.includes("vs. allreduce"));
 document.querySelector("iframe").addEventListener("load", async (event) => {
   const view = event.target.contentWindow, page = view.document;
   const found = await (async () => { %s })();
@@ -180,7 +180,7 @@ def test_all_text_has_sufficient_contrast(visit):
 
 def test_numeric_column_sorts_in_both_directions(visit):
     script = """
-        const head = against(page), table = head.closest("table");
+        const head = comparison(page), table = head.closest("table");
         const cells = () => [...table.tBodies[0].rows].map(
             (row) => row.cells[head.cellIndex].dataset.key
                 || row.cells[head.cellIndex].textContent);
@@ -206,7 +206,7 @@ def test_numeric_column_sorts_in_both_directions(visit):
 
 def test_row_filter_requires_all_words(visit):
     shown = visit("""
-        const field = against(page).closest(".scroll").previousElementSibling;
+        const field = comparison(page).closest(".scroll").previousElementSibling;
         field.value = "SGP 10x";
         field.dispatchEvent(new view.Event("input"));
         const rows = field.nextElementSibling.querySelectorAll("tbody tr");
@@ -274,7 +274,7 @@ def test_rows_and_trials_link_to_each_other(visit, width):
     row, names, there, again, back = visit(
         FOLLOW
         + """
-        const head = against(page), table = head.closest("table");
+        const head = comparison(page), table = head.closest("table");
         const rows = table.closest(".scroll").previousElementSibling;
         head.querySelector("button").click();
         filter(rows, "adpsgd 10x");
