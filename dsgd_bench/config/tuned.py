@@ -14,7 +14,7 @@ import msgspec
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.compat import renamed_settings
+from dsgd_bench.compat import formats, renamed_settings
 from dsgd_bench.config import study_keys, sweep
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.sweep import Table
@@ -112,8 +112,10 @@ def with_scopes(tables: Table) -> Table:
     ConfigError
         If ``[tune]`` or a search record is invalid, or a record does not exist.
     """
-    tune_options(tables)
     records = tables.get(SEARCH)
+    if isinstance(records, dict):
+        formats.TUNED_STUDY.check(records.get(formats.KEY), f"[{SEARCH}]")
+    tune_options(tables)
     if records is not None and not isinstance(records, dict):
         raise ConfigError(f"{SEARCH} must be a table, as dsgd-bench tune writes it")
     tables = {key: table for key, table in tables.items() if key not in (TUNE, SEARCH)}

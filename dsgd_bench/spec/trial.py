@@ -19,6 +19,7 @@ from dsgd_bench.compat.renamed_settings import (
     former_attributes,
 )
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec import stored_form
 from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.plugin_facts import PluginFacts
@@ -554,28 +555,12 @@ class Trial(
 
     def to_stored(self) -> dict[str, Any]:
         """Return the trial as built-in types, under the names that files store."""
-        table: dict[str, Any] = msgspec.to_builtins(self, order="deterministic")
+        table = stored_form.to_table(self)
         algorithm = table["algorithm"]
         algorithm["kind"], algorithm["settings"] = renamed_settings.former_algorithm(
             algorithm["kind"], algorithm["settings"]
         )
         renamed_settings.store_codec_costs(table)
-        # Omitted where unused, so that earlier versions can read such trials.
-        if self.tuning is None:
-            del table["tuning"]
-        if self.ranks_per_worker == 1:
-            del table["ranks_per_worker"]
-        if not self.env:
-            del table["env"]
-        for owner in (table["optimizer"], table["optimizer"]["schedule"]):
-            if not owner["options"]:
-                del owner["options"]
-        for key in ("stop_at_target", "snapshot_gib", "save_models"):
-            if not table["measure"][key]:
-                del table["measure"][key]
-        for key in ("target_validation_loss", "target_metric"):
-            if table["measure"][key] is None:
-                del table["measure"][key]
         return table
 
     def to_json(self) -> str:

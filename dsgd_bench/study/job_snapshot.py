@@ -14,6 +14,7 @@ import msgspec
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.batch.groups import JOBS_FOLDER
+from dsgd_bench.compat import formats
 from dsgd_bench.config import inputs
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, input_files, printing
@@ -23,6 +24,9 @@ from dsgd_bench.spec.trial import Study, Trial
 
 SNAPSHOT_FILE = "trials.jsonl"
 """File in a job's folder with one resolved trial per line."""
+
+FORMAT_FILE = "snapshot-format"
+"""File in a job's folder with the version number of the snapshot's format."""
 
 FORMER_NAMES = "former-names"
 """Empty file in a job's folder that records `Study.former_names`."""
@@ -49,6 +53,7 @@ def write(
         If an input changes while it is being copied.
     """
     lines = "".join(f"{trial.to_json()}\n" for trial in trials)
+    files.write_text(job_folder / FORMAT_FILE, f"{formats.JOB_SNAPSHOT.version}\n")
     files.write_text(job_folder / SNAPSHOT_FILE, lines)
     if former_names:
         files.write_text(job_folder / FORMER_NAMES, "")
@@ -75,6 +80,8 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
     if not path.is_file() or job_folder not in study_file.absolute().parents:
         return None
     try:
+        if (marker := job_folder / FORMAT_FILE).exists():
+            formats.JOB_SNAPSHOT.check(int(files.read_text(marker)), marker)
         trials = msgspec.json.Decoder(Trial).decode_lines(path.read_bytes())
     except (OSError, ValueError, RecursionError) as error:
         raise ConfigError(

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from dsgd_bench.compat import formats
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
@@ -28,6 +29,13 @@ class LoggedRun(Struct, frozen=True):
     seed: int
     settings: dict[str, Any]
     result: RunResult
+    dsgd_format: int = formats.SEARCH_LOG.version
+
+
+class _Version(Struct):
+    """The part of a line that every format has."""
+
+    dsgd_format: int | None = None
 
 
 class RunLog:
@@ -41,6 +49,8 @@ class RunLog:
         self._separator = b"" if content.endswith(b"\n") or not content else b"\n"
         for line in content.splitlines():
             with suppress(ValueError, RecursionError):
+                version = msgspec.json.decode(line, type=_Version).dsgd_format
+                formats.SEARCH_LOG.check(version, path, TraceError)
                 run = msgspec.json.decode(line, type=LoggedRun)
                 self._results[run.trial, run.limit] = run.result
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from dsgd_bench.compat import formats
 from dsgd_bench.config import identity, sweep, to_toml, tuned
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.plugins import loader
@@ -88,6 +89,8 @@ def text(name: str, tables: Table, header: str = HEADER) -> str:
     """Return the content of the tuned study file."""
     records = tables[tuned.SEARCH]
     sections = {key: table for key, table in tables.items() if key != tuned.SEARCH}
+    if records:
+        sections[tuned.SEARCH] = {formats.KEY: formats.TUNED_STUDY.version}
     for key, record in records.items():
         sections[f"{tuned.SEARCH}.{to_toml.format_key(key)}"] = record
     header = header.format(name=" ".join(name.split()))

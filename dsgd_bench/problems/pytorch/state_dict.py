@@ -9,6 +9,7 @@ from typing import Any
 
 import torch
 
+from dsgd_bench.compat import formats
 from dsgd_bench.errors import ConfigError
 
 
@@ -50,6 +51,7 @@ def save(module: torch.nn.Module, path: Path, preprocessing: Mapping[str, Any]) 
         tensors[name] = tensor.clone() if is_shared else tensor
         storages.add(storage.data_ptr())
     metadata = {key: json.dumps(value.tolist()) for key, value in preprocessing.items()}
+    metadata[formats.KEY] = str(formats.SAVED_MODEL.version)
     path.touch()
     mode = path.stat().st_mode
     try:

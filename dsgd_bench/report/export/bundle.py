@@ -17,6 +17,7 @@ from pathlib import Path
 import numpy as np
 
 from dsgd_bench import __version__
+from dsgd_bench.compat import formats
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import ERROR, JOB, READY, TRACE
@@ -129,7 +130,11 @@ def create_bundle(
             if not (written := report.write(REPORT)).complete:
                 raise TraceError(written.remarks[-1])
             (root / README).write_text(_readme(report), encoding="utf-8")
-        manifest = {"version": __version__, "code": code_digest()}
+        manifest = {
+            formats.KEY: formats.BUNDLE.version,
+            "version": __version__,
+            "code": code_digest(),
+        }
         (root / MANIFEST).write_text(json.dumps(manifest) + "\n", encoding="utf-8")
         members = _pack(root, out)
     return BundleContents(original, members, tuple(sorted(staging.plugins)))
@@ -153,6 +158,7 @@ def check_bundle(bundle: Path, max_bytes: int | None = None) -> BundleCheck:
     with tempfile.TemporaryDirectory() as scratch:
         root = Path(scratch).absolute()
         count = bundle_unpacking.unpack(bundle, root, max_bytes)
+        formats.BUNDLE.check(_manifest_entry(root, formats.KEY), bundle, TraceError)
         for trial in trials.find(root / RESULTS):
             if trial.trace.is_file():
                 rewriting.unseal_if_damaged(trial.trace)
@@ -220,7 +226,7 @@ def _compare(report: Report, root: Path) -> ReportComparison:
     has_manifest = (root / MANIFEST).exists()
     comparison = ReportComparison(
         report.studies,
-        same_code=_recorded_digest(root) == code_digest(),
+        same_code=_manifest_entry(root, "code") == code_digest(),
         needs_plugins=not has_manifest and _has_plugins(root),
     )
     with np.errstate(all="ignore"):  # damaged traces can contain infinities
@@ -246,9 +252,9 @@ def _compare(report: Report, root: Path) -> ReportComparison:
     return comparison
 
 
-def _recorded_digest(root: Path) -> object:
+def _manifest_entry(root: Path, key: str) -> object:
     try:
-        return json.loads(files.read_bytes(root / MANIFEST))["code"]
+        return json.loads(files.read_bytes(root / MANIFEST))[key]
     except (OSError, ValueError, LookupError, TypeError, RecursionError):
         return None
 

@@ -1,0 +1,50 @@
+"""Version numbers of the stored formats that have no schema of their own.
+
+Increase a number when earlier releases would misread the new form, keep reading the
+earlier ones, and add a fixture; see ``tests/integration/compat/README.md``.
+"""
+
+from typing import NamedTuple
+
+from dsgd_bench.errors import ConfigError, DsgdError
+
+KEY = "dsgd_format"
+"""Name under which a file stores its version."""
+
+
+class StoredFormat(NamedTuple):
+    """A kind of file, and the version in which it is written."""
+
+    name: str
+    version: int
+
+    def check(
+        self, stored: object, where: object, error: type[DsgdError] = ConfigError
+    ) -> int:
+        """Return the version of a file; one that stores none (None) has version 1.
+
+        Raises
+        ------
+        DsgdError
+            Of the type `error`, if this release cannot read that version.
+        """
+        if stored is None:
+            return 1
+        if type(stored) is not int or stored < 1:
+            raise error(
+                f"{where}: {KEY} is {stored!r:.40}, which is not a version number: "
+                f"restore the {self.name} as it was written"
+            )
+        if stored > self.version:
+            raise error(
+                f"{where}: the {self.name} has format {stored}, and this version of "
+                f"dsgd-bench reads up to {self.version}: update dsgd-bench"
+            )
+        return stored
+
+
+TUNED_STUDY = StoredFormat("tuned study", 1)
+SEARCH_LOG = StoredFormat("search log", 1)
+SAVED_MODEL = StoredFormat("saved model", 1)
+BUNDLE = StoredFormat("bundle", 1)
+JOB_SNAPSHOT = StoredFormat("job snapshot", 1)
