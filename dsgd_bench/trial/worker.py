@@ -169,35 +169,14 @@ class TrialWorker:
         emulated or slowed down, these calls are spread over the whole time: see
         `ReadyNotifier`.
         """
-        fabric, ledger = self.fabric, self.fabric.ledger
-        step = self._gradients[0]
+        fabric, step = self.fabric, self._gradients[0]
         self._gradients[0] = step + 1
         started = fabric.now()
-        indices = self._indices(step)
         if ready is None and self._undelayed:  # fast path, which saves microseconds
-            self.loss = self.problem.gradient(x, indices, out)
-            ledger.training.compute += fabric.now() - started
-            return self.loss
-        seconds = self._seconds(step)
-        factor = self._slowdown.factor(step, started - ledger.origin)
-        began = ledger.free_since if seconds and not self._replays else started
-        if seconds and self._stagger:
-            fabric.pause(seconds * self._stagger)
-        with ledger.computing:
-            if ready is not None:
-                notifier = ReadyNotifier(
-                    fabric, ready, deferred=self._padded or factor != 1.0
-                )
-                with notifier:
-                    self.loss = self.problem.gradient(x, indices, out, notifier.ready)
-                self._pad(started, began, seconds, factor, notifier)
-            elif self._batcher is not None:
-                pending = self._batcher.start(x, indices, out)
-                self._pad(started, began, seconds, factor, None)
-                self.loss = self._batcher.finish(pending)
-            else:
-                self.loss = self.problem.gradient(x, indices, out)
-                self._pad(started, began, seconds, factor, None)
+            self.loss = self.problem.gradient(x, self._indices(step), out)
+            fabric.ledger.training.compute += fabric.now() - started
+        else:
+            self.loss = self._delayed_gradient(x, out, step, started, ready=ready)
         return self.loss
 
     def interruptible_gradient(
@@ -218,9 +197,9 @@ class TrialWorker:
             if interrupted(seconds):
                 raise _InterruptedError
 
-        started = fabric.now()
+        step, started = self._gradients[0], fabric.now()
         try:
-            self._attempt_gradient(x, out, started, pause)
+            self.loss = self._delayed_gradient(x, out, step, started, pause=pause)
         except _InterruptedError:
             ledger.free_since = fabric.now()
             ledger.training.waiting += ledger.free_since - started
@@ -236,26 +215,45 @@ class TrialWorker:
         """The number of abandoned gradients, added to the state on first use."""
         return self.state.keep("abandoned", np.zeros(1, np.int64))
 
-    def _attempt_gradient(
-        self, x: Array, out: Array, started: float, pause: Callable[[float], None]
-    ) -> None:
-        """Act like `gradient`, but `pause` may raise before any time is recorded."""
-        ledger, loss = self.fabric.ledger, None
-        step = self._gradients[0]
-        attempt = step + self._abandoned.item(0)
-        indices = self._indices(step)
+    def _delayed_gradient(
+        self,
+        x: Array,
+        out: Array,
+        step: int,
+        started: float,
+        *,
+        ready: ReadyCallback | None = None,
+        pause: Callable[[float], None] | None = None,
+    ) -> float:
+        """Compute a gradient with its emulated time and slowdown; return the loss.
+
+        All delays are applied here. `pause` replaces the fabric's, and may raise to
+        abandon the gradient before any time is recorded.
+        """
+        fabric, ledger, indices = self.fabric, self.fabric.ledger, self._indices(step)
+        attempt = step if pause is None else step + self._abandoned.item(0)
         # a trace has the durations of completed gradients only
         seconds = self._seconds(step if self._replays else attempt)
         factor = self._slowdown.factor(attempt, started - ledger.origin)
         began = ledger.free_since if seconds and not self._replays else started
         if seconds and self._stagger:
-            pause(seconds * self._stagger)
+            (pause or fabric.pause)(seconds * self._stagger)
+        loss = notifier = pending = None
         with ledger.computing:
-            if self.fabric.kind == "mpi":
+            if ready is not None:
+                deferred = self._padded or factor != 1.0
+                notifier = ReadyNotifier(fabric, ready, deferred=deferred)
+                with notifier:
+                    loss = self.problem.gradient(x, indices, out, notifier.ready)
+            elif pause is None and self._batcher is not None:
+                pending = self._batcher.start(x, indices, out)
+            elif pause is None or fabric.kind == "mpi":
                 loss = self.problem.gradient(x, indices, out)
-            self._pad(started, began, seconds, factor, pause=pause)
-        # arithmetic takes no virtual time, so it is deferred until the result is needed
-        self.loss = self.problem.gradient(x, indices, out) if loss is None else loss
+            self._pad(started, began, seconds, factor, notifier, pause=pause)
+            if self._batcher is not None and pending is not None:
+                return self._batcher.finish(pending)
+        # Arithmetic takes no virtual time, so it is skipped for an abandoned gradient.
+        return self.problem.gradient(x, indices, out) if loss is None else loss
 
     def _pad(
         self,
@@ -263,9 +261,9 @@ class TrialWorker:
         began: float,
         seconds: float,
         factor: float,
-        notifier: "ReadyNotifier | None" = None,
+        notifier: "ReadyNotifier | None",
         *,
-        pause: Callable[[float], None] | None = None,
+        pause: Callable[[float], None] | None,
     ) -> None:
         """Wait until a gradient has taken its emulated time, and record that time.
 
