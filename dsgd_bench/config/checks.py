@@ -8,7 +8,7 @@ from dsgd_bench.config import network_checks, torch_optimizers
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec.schema import keys_of
-from dsgd_bench.spec.trial import BudgetSpec, Trial
+from dsgd_bench.spec.trial import DECAYING_SCHEDULES, BudgetSpec, Trial
 
 DEVICE_KEYS = ("device", "precision")
 """Keys of [compute] that apply in every mode."""
@@ -18,6 +18,9 @@ ADAM_KINDS = ("adam", "adamw")
 COMMON_OPTIMIZER_KEYS = ("lr", "clip", "weight_decay", "schedule", "raw_lr")
 ADAM_KEYS = ("beta1", "beta2", "epsilon")
 """Keys of [optimizer] that apply to all optimizers, and only to Adam and AdamW."""
+
+WARMUP_KEYS = ("warmup", "warmup_fraction")
+"""Keys of [optimizer.schedule] that apply to every kind."""
 
 EFFECTIVE_KEYS: dict[str, tuple[str, dict[str, tuple[str, ...]]]] = {
     "problem.shards": ("by", {"dirichlet": ("alpha",)}),
@@ -43,7 +46,9 @@ EFFECTIVE_KEYS: dict[str, tuple[str, dict[str, tuple[str, ...]]]] = {
         {
             "step": ("at", "factor"),
             "cosine": ("length",),
-            "warmup-step": ("at", "factor", "warmup"),
+            "linear": ("length",),
+            "wsd": ("length", "decay_fraction"),
+            "warmup-step": ("at", "factor"),
         },
     ),
 }
@@ -62,6 +67,7 @@ def check_trial(trial: Trial) -> None:
     rules = (
         _ineffective_key_rules,
         _optimizer_rules,
+        _schedule_length_rules,
         _plain_sgd_rules,
         _clipping_rules,
         _server_rules,
@@ -91,7 +97,7 @@ def _ineffective_key_rules(trial: Trial) -> Iterator[tuple[object, str]]:
         elif getattr(spec, "uses_torch", False):
             active_keys = torch_optimizers.EFFECTIVE_KEYS
         for key, (_, default) in keys_of(type(spec)).items():
-            has_effect = key == selector or key in active_keys
+            has_effect = key in (selector, *active_keys, *WARMUP_KEYS)
             yield (
                 not has_effect and getattr(spec, key) != default,
                 f"{name}.{key} has no effect when {name}.{selector} is {choice}: "
@@ -115,13 +121,36 @@ def _optimizer_rules(trial: Trial) -> Iterator[tuple[object, str]]:
         "optimizer.schedule.at must be strictly increasing: sort the epochs and "
         "remove duplicates",
     )
+
+
+def _schedule_length_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    schedule, budget = trial.optimizer.schedule, trial.budget
+    timed = budget.seconds and budget == BudgetSpec(seconds=budget.seconds)
+    key = "length" if schedule.kind in DECAYING_SCHEDULES else "warmup"
     yield (
-        schedule.kind == "cosine" and not schedule.length,
-        "optimizer.schedule.length is missing for kind cosine: set it to a positive "
-        "number of epochs",
+        schedule.needs_budget and timed,
+        "optimizer.schedule takes its length from the budget, which is only in "
+        "seconds: add steps, samples, tokens or epochs to study.budget, or set "
+        f"optimizer.schedule.{key} in epochs",
     )
     yield (
-        schedule.kind == "warmup-step" and not schedule.warmup,
+        schedule.warmup and schedule.warmup_fraction,
+        "optimizer.schedule has both warmup and warmup_fraction: choose one",
+    )
+    yield (
+        0 < schedule.length <= schedule.warmup,
+        "optimizer.schedule.warmup must be less than optimizer.schedule.length, which "
+        "includes it: shorten the warm-up",
+    )
+    yield (
+        schedule.kind == "wsd"
+        and schedule.warmup_fraction + schedule.decay_fraction > 1,
+        "optimizer.schedule.warmup_fraction and decay_fraction add up to more than 1: "
+        "lower one of them",
+    )
+    yield (
+        schedule.kind == "warmup-step"
+        and not (schedule.warmup or schedule.warmup_fraction),
         "optimizer.schedule.warmup is missing for kind warmup-step: set it to a "
         "positive number of epochs",
     )
@@ -134,7 +163,7 @@ def _plain_sgd_rules(trial: Trial) -> Iterator[tuple[object, str]]:
         "optimizer.momentum": optimizer.momentum,
         "optimizer.clip": optimizer.clip,
         "optimizer.weight_decay": optimizer.weight_decay,
-        "optimizer.schedule": optimizer.schedule.kind != "constant",
+        "optimizer.schedule": not optimizer.schedule.is_constant,
     }
     used = [key for key, value in extras.items() if value]
     yield (
@@ -299,7 +328,18 @@ def _stopping_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     measure = trial.measure
     yield (
         trial.budget == BudgetSpec(),
-        "study.budget is empty: set at least one of seconds, steps, samples, epochs",
+        "study.budget is empty: set at least one of seconds, steps, samples, epochs, "
+        "tokens",
+    )
+    yield (
+        trial.budget.tokens and not trial.problem.sample_tokens,
+        f"study.budget.tokens needs the tokens in a sample of problem "
+        f"{trial.problem.kind}: set problem.tokens_per_sample, or use samples",
+    )
+    yield (
+        trial.problem.tokens_per_sample and trial.problem.is_built_in_text,
+        "problem.tokens_per_sample has no effect with a built-in text, whose samples "
+        "have problem.length tokens: remove it",
     )
     yield (
         len(measure.targets) > 1,

@@ -169,7 +169,8 @@ def section_keys(
     schema: Keys = {"kind": (one_of_or_plugin(registry), REQUIRED)}
     if section == "problem":
         fields = keys_of(ProblemSpec)
-        schema |= {key: fields[key] for key in ("batch", "dtype", "shards")}
+        common = ("batch", "dtype", "shards", "tokens_per_sample")
+        schema |= {key: fields[key] for key in common}
     else:
         schema["optimizer"] = (dict[str, Any], {})
     for kind in map(str, kinds):

@@ -217,6 +217,7 @@ _HEADING_FORMATS = {
     "budget.seconds": "budget {} s",
     "budget.steps": "budget {} steps",
     "budget.samples": "budget {} samples",
+    "budget.tokens": "budget {} tokens",
     "budget.epochs": "budget {} epochs",
 }
 """Formats of the settings that the heading shows if all configurations share them."""

@@ -68,7 +68,9 @@ USER_LOOP = "user-loop"
 ranks, the algorithm and the problem's settings describe such a trial."""
 
 BUILT_IN_OPTIMIZERS = ("sgd", "adam", "adamw")
-BUILT_IN_SCHEDULES = ("constant", "step", "cosine", "warmup-step")
+DECAYING_SCHEDULES = ("cosine", "linear", "wsd")
+"""Schedules that reach 0 at their `length`."""
+BUILT_IN_SCHEDULES = ("constant", "step", *DECAYING_SCHEDULES, "warmup-step")
 
 OptimizerKind: Any = one_of_or_class(BUILT_IN_OPTIMIZERS, "torch.optim", "Muon")
 ScheduleKind: Any = one_of_or_class(
@@ -123,20 +125,26 @@ class ScheduleSpec(
     ----------
     kind : str
         ``constant`` keeps `lr` fixed. ``step`` multiplies it by `factor` at each epoch
-        in `at`. ``cosine`` anneals from `lr` to 0 over `length`. ``warmup-step`` rises
-        linearly to `lr` over `warmup` and then behaves like ``step``. A PyTorch
-        scheduler needs a PyTorch optimizer, and steps once per gradient of every
-        worker, on average.
+        in `at`. ``cosine`` and ``linear`` decay from `lr` after the warm-up to 0 at
+        `length`. ``wsd`` (warm-up, stable, decay) keeps `lr` until its final linear
+        decay. ``warmup-step`` is ``step`` with a required warm-up. A PyTorch scheduler
+        needs a PyTorch optimizer, and steps once per gradient of every worker, on
+        average.
     at : tuple of float
         Epochs at which the learning rate is multiplied by `factor`.
     factor : float
         Multiplier of the learning rate at each epoch in `at`.
     length : float
-        Length of the cosine schedule, in epochs.
+        Length of a ``cosine``, ``linear`` or ``wsd`` schedule in epochs, including the
+        warm-up; 0 uses the budget.
     warmup : float
-        Length of the linear warm-up, in epochs.
+        Length of the linear warm-up in epochs, for any kind.
     options : dict
         Keyword arguments of a PyTorch scheduler.
+    warmup_fraction : float
+        Length of the warm-up as a fraction of the budget, or of `length` if it is set.
+    decay_fraction : float
+        Final fraction of a ``wsd`` schedule during which it decays.
     """
 
     kind: ScheduleKind = "constant"
@@ -145,6 +153,8 @@ class ScheduleSpec(
     length: NonNegativeFloat = 0.0
     warmup: NonNegativeFloat = 0.0
     options: dict[str, Any] = {}
+    warmup_fraction: FractionBelowOne = 0.0
+    decay_fraction: Fraction = 0.2
 
     def __post_init__(self) -> None:
         msgspec.structs.force_setattr(self, "options", _with_tuples(self.options))
@@ -156,6 +166,17 @@ class ScheduleSpec(
     def uses_torch(self) -> bool:
         """Whether `kind` is a PyTorch scheduler, or a plug-in that returns one."""
         return self.kind not in BUILT_IN_SCHEDULES
+
+    @property
+    def is_constant(self) -> bool:
+        """Whether the learning rate never changes."""
+        return self.kind == "constant" and not (self.warmup or self.warmup_fraction)
+
+    @property
+    def needs_budget(self) -> bool:
+        """Whether a length is taken from the budget."""
+        relative = self.kind in DECAYING_SCHEDULES or self.warmup_fraction > 0
+        return relative and not self.length
 
 
 class OptimizerSpec(
@@ -255,6 +276,9 @@ class ProblemSpec(
         Partitioning of the training samples among the workers.
     settings : dict
         Settings of the kind, by name.
+    tokens_per_sample : int
+        Tokens in one sample of your own workload or problem, for budgets and throughput
+        in tokens. The built-in texts have `length` tokens per sample.
     """
 
     kind: str
@@ -262,9 +286,23 @@ class ProblemSpec(
     dtype: Literal["float32", "float64"] = "float32"
     shards: ShardsSpec = ShardsSpec()
     settings: dict[str, Any] = {}
+    tokens_per_sample: NonNegativeInt = 0
 
     def __post_init__(self) -> None:
         msgspec.structs.force_setattr(self, "settings", _with_tuples(self.settings))
+
+    @property
+    def is_built_in_text(self) -> bool:
+        """Whether the samples are sequences of `length` bytes."""
+        if self.kind == "torch" and not self.settings.get("workload"):
+            return self.settings.get("data") == "text"
+        return self.kind == "transformer"
+
+    @property
+    def sample_tokens(self) -> int:
+        """The number of tokens in one sample; 0 if the problem has no tokens."""
+        length = self.settings.get("length") if self.is_built_in_text else None
+        return length if isinstance(length, int) else self.tokens_per_sample
 
 
 class ComputeSpec(
@@ -396,12 +434,24 @@ class BudgetSpec(
         Number of samples, summed over all ranks.
     epochs : float or None
         Number of epochs, counting the samples of all ranks.
+    tokens : int or None
+        Number of tokens, summed over all ranks. It needs a built-in text, or
+        ``problem.tokens_per_sample``.
     """
 
     seconds: PositiveSeconds | None = None
     steps: LargePositiveInt | None = None
     samples: LargePositiveInt | None = None
     epochs: PositiveFloat | None = None
+    tokens: LargePositiveInt | None = None
+
+    def in_samples(self, problem: ProblemSpec) -> "BudgetSpec":
+        """Return the same budget, with a limit in tokens converted to samples."""
+        if not (self.tokens and problem.sample_tokens):
+            return self
+        samples = -(-self.tokens // problem.sample_tokens)
+        samples = min(samples, self.samples or samples)
+        return msgspec.structs.replace(self, samples=samples, tokens=None)
 
 
 TARGET_KEYS = ("loss", "accuracy", "validation_loss", "metric")

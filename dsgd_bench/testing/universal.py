@@ -37,7 +37,8 @@ from dsgd_bench.testing.violations import (
     assert_close,
     assert_steps_close,
 )
-from dsgd_bench.trial import optimizer, resume_probe
+from dsgd_bench.trial import resume_probe
+from dsgd_bench.trial.schedule import lr_multiplier
 from dsgd_bench.trial.worker import TrialWorker
 
 OPTIMIZERS = {
@@ -152,7 +153,7 @@ def sequential_sgd(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
         return sequential_adam(x, spec, steps)
     models, velocity = [x], np.zeros_like(x)
     for step in range(steps):
-        lr = spec.lr * optimizer.lr_multiplier(spec.schedule, step / SAMPLES)
+        lr = spec.lr * lr_multiplier(spec.schedule, step / SAMPLES)
         g = quadratic_gradient(0, step, x)
         if spec.clip:
             g = g * min(1.0, spec.clip / float(np.linalg.norm(g)))

@@ -21,7 +21,8 @@ class Budget:
     ----------
     settings : BudgetSpec
         The limits; the first one reached ends the run. `steps` is per rank, so an
-        asynchronous run ends after that many gradients per rank on average.
+        asynchronous run ends after that many gradients per rank on average. Tokens must
+        have been converted with `BudgetSpec.in_samples`.
     board : TerminationCounters
         Shared control words: the announced last step and the gradient counter.
     batch : int
@@ -190,14 +191,21 @@ class ServerBudget:
 
 
 def step_limits(trial: Trial, workers: int, epoch: int) -> list[float]:
-    """Convert each step, sample and epoch limit of the budget to steps per worker.
+    """Convert each limit of the budget, except seconds, to steps per worker.
 
     `epoch` is the number of samples per epoch.
     """
-    budget, samples = trial.budget, workers * trial.problem.batch
+    budget = trial.budget.in_samples(trial.problem)
+    samples = workers * trial.problem.batch
     limits = [float(budget.steps)] if budget.steps else []
     limits += [budget.samples / samples] if budget.samples else []
     return limits + ([budget.epochs * epoch / samples] if budget.epochs else [])
+
+
+def budget_epochs(trial: Trial, workers: int, epoch: int) -> float:
+    """Return the epochs after which the budget ends, unless its time ends earlier."""
+    steps = min(step_limits(trial, workers, epoch), default=math.inf)
+    return steps * workers * trial.problem.batch / epoch
 
 
 def total_samples(trial: Trial, workers: int, epoch: int) -> float | None:

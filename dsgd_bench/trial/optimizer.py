@@ -30,20 +30,8 @@ import numpy as np
 
 from dsgd_bench.arrays import AdamRule, Array, Scratch, SgdRule, updates
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
-
-
-def lr_multiplier(schedule: ScheduleSpec, epochs: float) -> float:
-    """Return the learning-rate multiplier after `epochs`, counted over all ranks."""
-    if schedule.kind == "constant":
-        return 1.0
-    if schedule.kind == "cosine":
-        done = min(epochs / schedule.length, 1.0)
-        return 0.5 * (1 + math.cos(math.pi * done))
-    if schedule.warmup and epochs < schedule.warmup:
-        return epochs / schedule.warmup if epochs > 0 else 1e-3
-    milestones_passed = sum(epochs >= boundary for boundary in schedule.at)
-    return float(schedule.factor**milestones_passed)
+from dsgd_bench.spec.trial import OptimizerSpec
+from dsgd_bench.trial.schedule import lr_multiplier
 
 
 def clip_factor(g: Array, clip: float) -> float:
@@ -65,7 +53,7 @@ class Optimizer:
     Parameters
     ----------
     settings : OptimizerSpec
-        Hyperparameters and learning-rate schedule.
+        Hyperparameters, and a schedule that `fit_to_budget` has returned.
     like : array of shape (dim,)
         A model, which determines shape and dtype.
     lr_scale : float
@@ -90,7 +78,7 @@ class Optimizer:
         state = state or CheckpointState()
         self._settings = settings
         self._lr_scale = lr_scale
-        self._constant = settings.schedule.kind == "constant"
+        self._constant = settings.schedule.is_constant
         self._velocity = (
             state.keep("velocity", np.zeros_like(like)) if settings.momentum else None
         )

@@ -582,13 +582,13 @@ class TrialRun(Struct, frozen=True):
             return ServerBudget(batch / epoch)
         live = self.shared.live if self.shared else None
         return Budget(
-            settings,
+            settings.in_samples(self.trial.problem),
             board,
             batch=batch,
             epoch=epoch,
             workers=worker.workers,
             synchronous=algorithm.end_together,
-            counted=self.trial.optimizer.schedule.kind != "constant",
+            counted=not self.trial.optimizer.schedule.is_constant,
             lead=lambda: worker.lead,
             stop=stop,
             step=worker.state.step,

@@ -5,6 +5,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 import numpy as np
+from msgspec import structs
 from numpy.typing import NDArray
 
 from dsgd_bench import graphs
@@ -20,8 +21,9 @@ from dsgd_bench.problems.base import ReadyCallback
 from dsgd_bench.slowdowns import Slowdown, slow_ranks
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import gradient_time
-from dsgd_bench.trial.budget import Budget, ServerBudget
+from dsgd_bench.trial.budget import Budget, ServerBudget, budget_epochs
 from dsgd_bench.trial.optimizer import Optimizer
+from dsgd_bench.trial.schedule import fit_to_budget
 from dsgd_bench.trial.shared_state import SharedState
 
 if TYPE_CHECKING:
@@ -117,6 +119,8 @@ class TrialWorker:
         self, trial: Trial, traits: Container[str]
     ) -> "Optimizer | TorchOptimizer":
         spec, problem = trial.optimizer, self.problem
+        epochs = budget_epochs(trial, self.workers, problem.samples)
+        spec = structs.replace(spec, schedule=fit_to_budget(spec.schedule, epochs))
         per_gradient = "per-gradient-lr" in traits and not spec.raw_lr
         lr_scale = 1 / self.workers if per_gradient else 1.0
         if not spec.uses_torch:

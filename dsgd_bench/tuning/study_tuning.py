@@ -340,4 +340,5 @@ def _scaled(budget: BudgetSpec, fraction: float) -> BudgetSpec:
         steps=budget.steps and math.ceil(budget.steps * fraction),
         samples=budget.samples and math.ceil(budget.samples * fraction),
         epochs=budget.epochs and budget.epochs * fraction,
+        tokens=budget.tokens and math.ceil(budget.tokens * fraction),
     )

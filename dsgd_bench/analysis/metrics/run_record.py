@@ -197,6 +197,8 @@ class TimingMetrics:
     worst_rank, waited_for : int or None
         The worker with the most compute and injected time per step, and the rank that
         workers most often waited for.
+    tokens_per_second : float or None
+        Total throughput of the workers; None if the problem has no tokens.
     """
 
     per_epoch: float | None = None
@@ -210,6 +212,7 @@ class TimingMetrics:
     power: float | None = None
     worst_rank: int | None = None
     waited_for: int | None = None
+    tokens_per_second: float | None = None
 
     @property
     def shares(self) -> dict[str, float]:

@@ -62,6 +62,13 @@ def time_per_epoch(trace: "Trace") -> float | None:
     return trace.epoch_samples / throughput if throughput > 0.0 else None
 
 
+def tokens_per_second(trace: "Trace") -> float | None:
+    """Return the total throughput of the workers, if the problem has tokens."""
+    tokens = trace.epoch_samples * trace.trial.problem.sample_tokens
+    seconds = time_per_epoch(trace) if tokens else None
+    return tokens / seconds if seconds else None
+
+
 def _ended_together(trace: "Trace") -> bool:
     """Return whether the algorithm makes all workers end after the same step.
 
@@ -145,6 +152,7 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
     ].astype(int)
     return TimingMetrics(
         per_epoch=time_per_epoch(trace),
+        tokens_per_second=tokens_per_second(trace),
         per_step=step_time.time_per_step(trace),
         seconds={span: float(per_rank[span].sum()) for span in SPANS},
         overlapped=float(np.nansum(trace["overlapped"][is_worker], axis=1).mean()),

@@ -174,7 +174,8 @@ def _check_equal_steps(context: _CheckContext) -> Iterator[CheckResult]:
 
 def _check_budget(context: _CheckContext) -> Iterator[CheckResult]:
     """Check the run against those limits of `budget.Budget` that are exact."""
-    budget, batch = context.trial.budget, context.trial.problem.batch
+    problem = context.trial.problem
+    budget, batch = context.trial.budget.in_samples(problem), problem.batch
     gradients, n = float(context.steps.sum()), context.workers
     limits = [budget.steps * n] if budget.steps else []
     limits += [ceil(budget.samples / batch)] if budget.samples else []

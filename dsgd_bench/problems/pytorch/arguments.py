@@ -15,7 +15,7 @@ from dsgd_bench.spec.signatures import settings_of
 WORKLOAD_ARGUMENTS = ("seed", "dtype")
 """Values of the trial that a workload function receives if it declares them."""
 
-RESERVED_NAMES = ("kind", "batch", "dtype", "shards", "workload")
+RESERVED_NAMES = ("kind", "batch", "dtype", "shards", "tokens_per_sample", "workload")
 """Keys of [problem] that cannot be settings of the user's function."""
 
 

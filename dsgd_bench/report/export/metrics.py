@@ -70,8 +70,9 @@ GROUP_METRICS = (
     ExportedMetric(
         "inter_node_bytes", "byte", lambda row: row.traffic.inter_node_bytes
     ),
+    ExportedMetric("tokens_per_second", "1/s", lambda row: row.times.tokens_per_second),
 )
-"""Metrics of groups and nodes; their columns follow all others."""
+"""Metrics of groups, nodes and tokens; their columns follow all others."""
 
 MEDIAN_METRICS = (
     ExportedMetric("epochs_to_target", "1", lambda row: row.target.epochs),
@@ -243,6 +244,8 @@ COLUMN_DESCRIPTIONS = {
     "more_repeats": "Estimated number of additional repeats needed for significance.",
     "time_per_epoch": "Samples per epoch divided by the workers' total throughput in "
     "samples per second.",
+    "tokens_per_second": "Total throughput of the workers; empty if the problem has no "
+    "tokens.",
     "time_per_step": "Number of workers divided by their total gradients per second, "
     "excluding the first steps.",
     "own_slowdown": "Measured slowdown: time per epoch relative to the same algorithm "

@@ -53,6 +53,7 @@ def results_table(configs: Sequence[ConfigSummary]) -> ReportTable:
             SPEEDUP_HEADER, _speedup_unit(configs), speedup_cell, sort_key=_time_ratio
         ),
         ReportColumn("epoch", "s", time_per_epoch_cell),
+        *_token_columns(configs),
         *_slowdown_columns(configs),
         ReportColumn("staleness", "mean/max", staleness_cell),
         ReportColumn(
@@ -68,6 +69,12 @@ def results_table(configs: Sequence[ConfigSummary]) -> ReportTable:
         ),
     ]
     return _build_table(columns, configs)
+
+
+def _token_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
+    """Return the throughput column, if a problem has tokens."""
+    cell = _median_formatter(lambda run: run.times.tokens_per_second)
+    return _nonempty_columns(configs, [ReportColumn("throughput", "tokens/s", cell)])
 
 
 def details_table(configs: Sequence[ConfigSummary]) -> ReportTable:

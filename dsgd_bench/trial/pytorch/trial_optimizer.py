@@ -9,9 +9,10 @@ from dsgd_bench.arrays import HOST, Array, get_device, on_gpu
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.problems import Problem
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.trial.optimizer import clip_factor, lr_multiplier
+from dsgd_bench.trial.optimizer import clip_factor
 from dsgd_bench.trial.pytorch import factory, optimizer_state
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
+from dsgd_bench.trial.schedule import lr_multiplier
 
 
 class TorchOptimizer:
@@ -80,9 +81,9 @@ class TorchOptimizer:
 
     def schedule(self, epochs: float) -> None:
         """Set the learning rates after `epochs`, counted over all ranks."""
+        multiplier = lr_multiplier(self._settings.schedule, epochs)
+        self._flat.lr_factor = self._lr_scale * multiplier
         if not self._schedulers:
-            multiplier = lr_multiplier(self._settings.schedule, epochs)
-            self._flat.lr_factor = self._lr_scale * multiplier
             return
         rounds = round(epochs * self._epoch_samples) // self._round_samples
         if rounds > (done := self._rounds.item(0)):

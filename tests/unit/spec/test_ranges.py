@@ -94,6 +94,8 @@ NEEDS: dict[str, dict[str, Any]] = {
     },
     "optimizer.schedule.length": {"optimizer.schedule.kind": "cosine"},
     "optimizer.schedule.warmup": {"optimizer.schedule.kind": "warmup-step"},
+    "optimizer.schedule.decay_fraction": {"optimizer.schedule.kind": "wsd"},
+    "study.budget.tokens": {"problem.tokens_per_sample": 4},
 }
 """Key -> other settings that a study needs for the key to take effect."""
 

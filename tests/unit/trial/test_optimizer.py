@@ -10,7 +10,8 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
-from dsgd_bench.trial.optimizer import Optimizer, lr_multiplier
+from dsgd_bench.trial.optimizer import Optimizer
+from dsgd_bench.trial.schedule import lr_multiplier
 
 SETTINGS = [
     OptimizerSpec(lr=0.3),

@@ -1,0 +1,50 @@
+"""Learning-rate schedules: a linear warm-up, followed by one of several decays.
+
+After the warm-up, with p the completed fraction of the decay, the multiplier is
+
+    cosine        (1 + cos(pi p)) / 2
+    linear, wsd   1 - p
+
+``cosine`` and ``linear`` decay from the end of the warm-up to `length`. ``wsd``
+(warm-up, stable, decay) does so only during the last `decay_fraction` of `length`.
+"""
+
+import math
+
+from msgspec import structs
+
+from dsgd_bench.spec.trial import DECAYING_SCHEDULES, ScheduleSpec
+
+FIRST_WARMUP_MULTIPLIER = 1e-3
+"""Multiplier of a warm-up's first step; some algorithms divide by the learning rate."""
+
+
+def fit_to_budget(schedule: ScheduleSpec, budget_epochs: float) -> ScheduleSpec:
+    """Return the schedule with `length` and `warmup` in epochs, for this budget."""
+    if not (schedule.needs_budget or schedule.warmup_fraction):
+        return schedule
+    length = schedule.length or budget_epochs
+    warmup = schedule.warmup or schedule.warmup_fraction * length
+    return structs.replace(schedule, length=length, warmup=warmup, warmup_fraction=0.0)
+
+
+def lr_multiplier(schedule: ScheduleSpec, epochs: float) -> float:
+    """Return the multiplier of a fitted schedule after `epochs` of all ranks together.
+
+    For a PyTorch scheduler, this is only the warm-up.
+    """
+    if epochs < schedule.warmup:
+        return epochs / schedule.warmup if epochs > 0 else FIRST_WARMUP_MULTIPLIER
+    if schedule.kind not in DECAYING_SCHEDULES:
+        return float(schedule.factor ** sum(epochs >= at for at in schedule.at))
+    if epochs >= schedule.length:
+        return 0.0
+    start = schedule.warmup
+    if schedule.kind == "wsd":
+        start = max(start, (1 - schedule.decay_fraction) * schedule.length)
+    if epochs <= start:
+        return 1.0
+    done = (epochs - start) / (schedule.length - start)
+    if schedule.kind == "cosine":
+        return 0.5 * (1 + math.cos(math.pi * done))
+    return 1 - done
