@@ -352,18 +352,18 @@ class Facts:
     )
 
     def __post_init__(self) -> None:
-        unknown = [
-            *sorted(self.traits - TRAITS.keys()),
-            *sorted(self.claims - CLAIMS.keys()),
-            *sorted({self.staleness} - STALENESS.keys()),
-            *sorted({self.waits_for} - WAITS_FOR.keys() - {""}),
-            *sorted({self.traffic} - TRAFFIC_PATTERNS.keys() - {""}),
-        ]
-        if unknown:
-            raise ValueError(
-                f"unknown values in Facts: {unknown}; see TRAITS, CLAIMS, STALENESS, "
-                "WAITS_FOR and FORMS in dsgd_bench.algorithms.facts"
-            )
+        for name, values, valid in (
+            ("traits", self.traits, TRAITS.keys()),
+            ("claims", self.claims, CLAIMS.keys()),
+            ("staleness", {self.staleness}, STALENESS.keys()),
+            ("waits_for", {self.waits_for} - {""}, WAITS_FOR.keys()),
+            ("traffic", {self.traffic} - {""}, TRAFFIC_PATTERNS.keys()),
+        ):
+            if unknown := sorted(values - valid):
+                raise ValueError(
+                    f"unknown values in Facts: {unknown}; for {name}, choose from "
+                    + ", ".join(map(repr, valid))
+                )
 
     @property
     def synchronous(self) -> bool:

@@ -174,7 +174,8 @@ def _follows_from_network(key: str, configs: Sequence[Mapping[str, Any]]) -> boo
 def format_settings(settings: Mapping[str, Any], names: list[str]) -> str:
     """Format the named settings, omitting unset ones: "8 ranks, alpha 0.1".
 
-    Section prefixes are dropped. Kinds and network names are shown without their key.
+    Section prefixes are dropped unless they distinguish two of the names. Kinds and
+    network names are shown without their key.
     """
     parts = []
     for name in names:
@@ -191,8 +192,18 @@ def format_settings(settings: Mapping[str, Any], names: list[str]) -> str:
             parts += [f"groups of {value}"] * (value != "1")
         else:
             omit_key = short_key in ("kind", "by") or name == NETWORK_NAME_KEY
-            parts.append(value if omit_key else f"{short_key} {value}")
+            parts.append(value if omit_key else f"{_shortest_key(name, names)} {value}")
     return ", ".join(parts)
+
+
+def _shortest_key(name: str, names: Sequence[str]) -> str:
+    """Return the fewest last parts of a dotted `name` that end no other of `names`."""
+    parts = name.split(".")
+    others = [other.split(".") for other in names if other != name]
+    for count in range(1, len(parts)):
+        if all(other[-count:] != parts[-count:] for other in others):
+            return ".".join(parts[-count:])
+    return name
 
 
 def format_value(value: Any) -> str:

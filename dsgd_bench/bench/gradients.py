@@ -335,7 +335,7 @@ def load_torch_reference(
 ) -> "TorchReference | None":
     """Return the PyTorch implementation of a network, or None if it is unavailable.
 
-    In the latter case, the reason is stored in ``missing["PyTorch"]``.
+    In the latter case, the reason is stored in ``unavailable["PyTorch"]``.
     """
     if not options.torch:
         unavailable["PyTorch"] = "disabled by --no-torch"

@@ -35,10 +35,10 @@ def read_study_and_machine(
         arguments.study, arguments.set, node_sizes=node_sizes or machine.node_sizes
     )
     study = env_sweep.expand(study, machine)
-    if getattr(arguments, "ranks", None):
-        study = config.select_ranks(study, arguments.ranks)
     if getattr(arguments, "trials", None):
         study = config.select_listed(study, arguments.trials)
+    if getattr(arguments, "ranks", None):
+        study = config.select_ranks(study, arguments.ranks)
     plan.check(study, machine)
     return study, machine
 

@@ -44,7 +44,8 @@ from dsgd_bench.config.study_keys import (
 )
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import input_files, user_text
+from dsgd_bench.host import environment
+from dsgd_bench.io import input_files, printing, user_text
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import KINDS
 from dsgd_bench.spec import schema
@@ -212,6 +213,9 @@ def select_ranks(study: Study, ranks: Sequence[int]) -> Study:
 def select_listed(study: Study, path: Path) -> Study:
     """Return the study restricted to trials whose id starts a line of the file.
 
+    Listed ids that the study does not have are named in a warning. They are no error,
+    so that a job that was queued before an upgrade still runs its other trials.
+
     Raises
     ------
     ConfigError
@@ -221,12 +225,23 @@ def select_listed(study: Study, path: Path) -> Study:
         lines = user_text.read(path).splitlines()
     except ConfigError as error:
         raise ConfigError(f"the list of trials {path} {error}") from None
-    ids = {line.partition(" ")[0] for line in lines}
-    kept = tuple(t for t in study.trials if ids & {trial_id(t), unhashed_id(t)})
+    words = (line.split()[0] for line in lines if line.strip())
+    listed = dict.fromkeys(word for word in words if not word.startswith("#"))
+    ids = [(trial, {trial_id(trial), unhashed_id(trial)}) for trial in study.trials]
+    kept = tuple(trial for trial, names in ids if names & listed.keys())
     if not kept:
         raise ConfigError(
             f"{path} lists no trial of {study.path}: the study or dsgd-bench has "
             "changed since submission; submit the study again"
+        )
+    known = {name for _, names in ids for name in names}
+    unknown = [name for name in listed if name not in known]
+    if unknown and not environment.launcher_rank():
+        printing.print_stderr(
+            f"dsgd-bench: warning: {len(unknown)} of the {len(listed)} trials in "
+            f"{path} will not run, because {study.path} does not have them "
+            f"({', '.join(unknown)}): if the study or dsgd-bench has changed, run or "
+            "submit the study again"
         )
     return structs.replace(study, trials=kept)
 

@@ -133,9 +133,8 @@ class UpdateTimer:
 class StepTimers(StepValues):
     """The timers and counters of one rank, and one row for each completed step.
 
-    Algorithms reach it as ``fabric.step_timers``, and the documentation of other
-    modules calls it the ledger. The values that are reset after each step are inherited
-    from `StepValues`.
+    Algorithms reach it as ``fabric.ledger``. The values that are reset after each step
+    are inherited from `StepValues`.
 
     Attributes
     ----------

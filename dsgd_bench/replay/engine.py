@@ -19,6 +19,7 @@ from dsgd_bench.spec.trial import (
     BudgetSpec,
     ComputeSpec,
     MeasureSpec,
+    OptimizerSpec,
     ProblemSpec,
     SlowdownSpec,
     Trial,
@@ -82,8 +83,12 @@ def _build_trial(
         links = structs.replace(
             links, bandwidth=rate, seconds=links.seconds / scenario.network
         )
+    optimizer = trial.optimizer
+    if optimizer.uses_torch:  # the simulated times do not depend on the optimizer
+        optimizer = OptimizerSpec(lr=optimizer.lr)
     return structs.replace(
         trial,
+        optimizer=optimizer,
         problem=ProblemSpec(
             "message", trial.problem.batch, trial.problem.dtype, settings=settings
         ),

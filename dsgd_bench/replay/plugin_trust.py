@@ -10,7 +10,7 @@ from dsgd_bench.trace.reader import Trace
 def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
     """Make the trace's algorithm and graph loadable, if the user has allowed that.
 
-    A replay uses recorded times, so it needs neither the problem nor the slowdown.
+    A replay uses recorded times, so it needs no problem, optimizer or slowdown.
     Code that a study has named in this process needs no further permission.
 
     Raises

@@ -418,11 +418,11 @@ class TrialRun(Struct, frozen=True):
 
     def _last_checkpoint(self, fabric: Fabric) -> Checkpoint | None:
         """Read this rank's part of the latest checkpoint that rank 0 finds."""
-        device = trace.checkpoint.find(self.folder) if self.resumes else None
-        device = fabric.gather(device)[0]
-        if device is None:
+        path = trace.checkpoint.find(self.folder) if self.resumes else None
+        path = fabric.gather(path)[0]
+        if path is None:
             return None
-        return trace.checkpoint.read(device, fabric.rank, trial=trial_id(self.trial))
+        return trace.checkpoint.read(path, fabric.rank, trial=trial_id(self.trial))
 
     def _worker(
         self,

@@ -113,9 +113,9 @@ def _read_inputs(
     study = job_snapshot.read(arguments.study, arguments.trials)
     if study is None:
         return read_study_for_mpi(arguments, node_sizes)
+    study = config.select_listed(study, arguments.trials)
     if arguments.ranks:
         study = config.select_ranks(study, arguments.ranks)
-    study = config.select_listed(study, arguments.trials)
     machine = config.read_machine(arguments.machine) if arguments.machine else Machine()
     plan.check(study, machine)
     return study, machine

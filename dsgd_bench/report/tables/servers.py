@@ -1,4 +1,4 @@
-"""CSV export of parameter server load, the data behind `server_figure`."""
+"""CSV export of parameter server load, the data behind `plot_server_load`."""
 
 from collections.abc import Mapping, Sequence
 

@@ -4,13 +4,29 @@ from math import inf
 
 import pytest
 
-from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms import ALGORITHMS, facts
 from dsgd_bench.algorithms.facts import Facts, Setup, evaluate_amount, one_per_period
 
 
 def test_rejects_unknown_trait():
     with pytest.raises(ValueError, match=r"unknown values in Facts: \['fast'\]"):
         Facts(traits={"synchronous", "fast"})
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "valid"),
+    [
+        ("traits", {"wrong"}, facts.TRAITS),
+        ("claims", {"wrong"}, facts.CLAIMS),
+        ("staleness", "wrong", facts.STALENESS),
+        ("waits_for", "wrong", facts.WAITS_FOR),
+        ("traffic", "wrong", facts.TRAFFIC_PATTERNS),
+    ],
+)
+def test_an_unknown_value_is_answered_with_the_valid_ones(name, value, valid):
+    with pytest.raises(ValueError, match=f"for {name}, choose from") as error:
+        Facts(**{name: value})
+    assert all(repr(each) in str(error.value) for each in valid)
 
 
 def test_undeclared_traffic_is_unbounded():

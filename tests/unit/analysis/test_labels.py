@@ -194,3 +194,19 @@ def test_stored_trial_without_a_newer_setting_has_the_same_configuration():
     older = msgspec.structs.replace(current.algorithm, settings={"bucket_bytes": 64})
     stored = msgspec.structs.replace(current, algorithm=older)
     assert labels.config_settings(stored) == labels.config_settings(current)
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"),
+    [
+        (["compute.seconds", "problem.batch"], "seconds 1, batch 1"),
+        (["budget.seconds", "compute.seconds"], "budget.seconds 1, compute.seconds 1"),
+        (["ranks", "slowdown.links.ranks"], "1 ranks, links.ranks 1"),
+        (
+            ["optimizer.options.eps", "optimizer.schedule.options.eps"],
+            "optimizer.options.eps 1, schedule.options.eps 1",
+        ),
+    ],
+)
+def test_keys_that_end_alike_keep_enough_of_their_sections(names, expected):
+    assert labels.format_settings(dict.fromkeys(names, 1), names) == expected

@@ -12,7 +12,7 @@ from dsgd_bench.replay.recorded_run import (
     seconds_per_epoch,
 )
 from dsgd_bench.spec.network import get_preset
-from dsgd_bench.spec.trial import SlowdownSpec
+from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ScheduleSpec, SlowdownSpec
 from tests.support.replay_runs import make_trial, simulate_trial
 
 KINDS = [
@@ -70,3 +70,22 @@ def test_network_is_fitted_to_the_transfer_times(tmp_path: Path) -> None:
     assert result.inter_node.latency == pytest.approx(
         truth.inter_node.latency, rel=0.05
     )
+
+
+@pytest.mark.parametrize(
+    "optimizer",
+    [
+        OptimizerSpec("make@0123456789ab"),
+        OptimizerSpec("torch.optim.SGD", schedule=ScheduleSpec("decay@0123456789ab")),
+    ],
+)
+def test_a_replay_needs_neither_the_optimizer_nor_its_schedule(
+    optimizer: OptimizerSpec, tmp_path: Path
+) -> None:
+    trial = structs.replace(make_trial("allreduce"), budget=BudgetSpec(samples=60))
+    recorded = RecordedRun(simulate_trial(tmp_path, trial))
+    network = fit_network(recorded)
+    expected = seconds_per_epoch(replay_run(recorded, network, ReplayScenario()))
+    recorded.trace.trial = structs.replace(trial, optimizer=optimizer)
+    replayed = replay_run(recorded, network, ReplayScenario())
+    assert seconds_per_epoch(replayed) == expected

@@ -225,6 +225,19 @@ def test_selects_trials_by_rank_count(submit_folder):
         config.select_ranks(study, [3])
 
 
+def test_listed_trials_that_the_study_lacks_are_named(submit_folder, capsys):
+    study = read_study(submit_folder / "study.toml")
+    path, known = submit_folder / "trials.txt", trial_id(study.trials[0])
+    path.write_text(f"# a comment\n\n  {known}\tafter a tab\n")
+    assert config.select_listed(study, path).trials == study.trials[:1]
+    assert capsys.readouterr().err == ""
+    path.write_text(f"0123456789ab swift\n{known}\n{known[:6]}\n")
+    assert config.select_listed(study, path).trials == study.trials[:1]
+    warning = capsys.readouterr().err
+    assert "2 of the 3 trials" in warning
+    assert f"(0123456789ab, {known[:6]})" in warning
+
+
 def test_selects_trials_from_a_trial_list(submit_folder):
     study = read_study(submit_folder / "study.toml")
     path = submit_folder / "trials.txt"
