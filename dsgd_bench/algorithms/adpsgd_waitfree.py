@@ -13,9 +13,13 @@ Several averagings may happen per gradient, or several gradients per averaging o
 network. The exchange is one-sided and atomic, so no worker is passive and the graph
 need not be bipartite. With momentum, G is the input of the momentum buffer.
 
+The paper uses SGD. With another optimizer or with clipping, the training thread adds
+its `own_update` to G, and the communication thread sets x_i <- x_i + G. The optimizer
+thus takes one step per gradient, however slow the network is.
+
 Traffic      one model in each direction per averaging; averagings per gradient vary
-Memory       eight vectors (replica, two accumulators, three model copies, gradient,
-             initial model)
+Memory       nine vectors (replica, two accumulators, three model copies, gradient,
+             own update, initial model)
 Fixed point  same as `adpsgd`
 """
 
@@ -27,7 +31,9 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.adpsgd import PAPER_TIMES
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.algorithms.own_update import add_update, optimizer_use, own_update
 from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.replicas import Update
 from dsgd_bench.exchanges.wait_free_replicas import WaitFreeReplicas
 from dsgd_bench.spec.ranges import GraphName, Seconds
 
@@ -36,8 +42,8 @@ from dsgd_bench.spec.ranges import GraphName, Seconds
     "adpsgd-waitfree",
     Facts(
         paper="arXiv:1710.06952, Appendix, Algorithms 2-4",
-        traits={"asynchronous", "mean-preserving", "consensus", "undirected", "sgd"},
-        vectors=8,
+        traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
+        vectors=9,
         waits_for="none",
         models_sent=(0.0, inf),
         traffic="pairs",
@@ -71,9 +77,12 @@ def adpsgd_waitfree(
     """
     g = np.zeros_like(x)
     neighbors = worker.neighbors(graph)
-    with WaitFreeReplicas(
-        worker.fabric, x, worker.optimizer.update, worker.descend, worker.state
-    ) as replicas:
+    rules: tuple[Update, Update]
+    if sgd := optimizer_use(worker).unclipped_sgd:
+        summand, rules = g, (worker.optimizer.update, worker.descend)
+    else:
+        summand, rules = np.zeros_like(x), (add_update, add_update)
+    with WaitFreeReplicas(worker.fabric, x, *rules, worker.state) as replicas:
 
         def communicate() -> None:
             replicas.take_over()
@@ -85,6 +94,8 @@ def adpsgd_waitfree(
             y = replicas.pull()
             while True:
                 worker.gradient(y, out=g)
-                replicas.hand_over(g)
+                if not sgd:
+                    own_update(worker, y, g, out=summand)
+                replicas.hand_over(summand)
                 y = replicas.pull()
                 yield y

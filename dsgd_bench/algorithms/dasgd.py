@@ -11,9 +11,10 @@ lr = lr_round / n. Worker i repeats
 
 The model is stored in an RMA window into which the other workers accumulate, so it
 includes every sum that has arrived. Sending overlaps with the next gradients. If the
-previous sum is still in flight, the next one is held back and keeps growing. Only plain
-SGD is supported: a stateful optimizer fed with different sums would make the models
-diverge permanently.
+previous sum is still in flight, the next one is held back and keeps growing.
+
+The paper uses plain SGD. With any other optimizer, the worker's `own_update` replaces
+-lr g. Every replica still receives the same updates, so they converge to one model.
 
 Traffic      (n-1)/K models in each direction per gradient, fewer on a slow network
 Memory       six vectors (replica, model copy, gradient, update, two sums)
@@ -26,6 +27,7 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, Setup
+from dsgd_bench.algorithms.own_update import optimizer_use, own_update
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
 from dsgd_bench.spec.ranges import NonNegativeInt
@@ -51,7 +53,6 @@ def models_sent(setup: Setup) -> tuple[float, float]:
             "mean-preserving",
             "eventually-identical",
             "per-gradient-lr",
-            "plain",
         },
         vectors=6,
         peer_bytes=200,
@@ -80,13 +81,17 @@ def dasgd(x: Array, worker: Worker, *, every: NonNegativeInt = 1) -> Steps:
         recommends; a worker then sends about one model per gradient.
     """
     g, update = np.zeros_like(x), np.zeros_like(x)
+    plain = optimizer_use(worker).plain
     with SumReplicas(worker.fabric, x, worker.state) as replicas:
         while True:
             yield x
             worker.gradient(x, out=g)
-            with worker.updating:
-                update.fill(0.0)
-                worker.descend(update, g)
+            if plain:
+                with worker.updating:
+                    update.fill(0.0)
+                    worker.descend(update, g)
+            else:
+                own_update(worker, x, g, out=update)
             replicas.add(update)
             if replicas.unsent >= (every or worker.workers):
                 replicas.spread()

@@ -13,13 +13,18 @@ and no worker is more than one step ahead. The first `warmup` steps run `ssgd`. 
 lambda = 0 the local update is plain SGD. Otherwise it uses the delay compensation of
 DC-ASGD (`delay_compensation`), from the previous global model to the current one.
 
+The paper uses SGD. With another optimizer or with clipping, the local update is the
+worker's `own_update`, whose state also follows the gradients of the warm-up.
+
 Traffic      one gradient to and one model from the servers per worker and step
 Memory       seven vectors at a worker (two models, two gradients, two global models,
              initial model)
 Fixed point  sum_i g_i(x) = 0, up to O(lr) from the local updates
 """
 
+from functools import partial
 from itertools import count
+from math import inf
 from typing import Literal
 
 import numpy as np
@@ -27,6 +32,7 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.algorithms.own_update import optimizer_use, own_update
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.delay_compensation import DelayCompensation
 from dsgd_bench.exchanges.parameter_server import SynchronousParameterServer
@@ -43,7 +49,7 @@ from dsgd_bench.spec.search_space import Linear, Log, SearchSpace
     "odsgd",
     Facts(
         paper="arXiv:2005.06728, Algorithms 1 and 2",
-        traits={"synchronous", "center", "sgd"},
+        traits={"synchronous", "center"},
         vectors=7,
         waits_for="all",
         models_sent=1,
@@ -103,18 +109,17 @@ def odsgd(  # noqa: PLR0913 (every setting is an argument)
     g, pushed = np.zeros_like(x), np.zeros_like(x)
     compensate = DelayCompensation(x, local, strength, memory, state)
     push_pending = False
-
-    def respond(shard: Array, mean: Array, _last: int) -> Array:
-        worker.update(shard, mean)
-        return shard
-
+    sgd = optimizer_use(worker).unclipped_sgd
+    local_step, respond = sgd_step if sgd else own_step, partial(global_step, worker)
+    # A single rank has only the server's optimizer, which must step once per gradient.
+    ssgd_steps = warmup if sgd or worker.size > 1 else inf
     with SynchronousParameterServer(fabric, x, respond, servers, state) as server:
         if worker.serves:
             yield from server.serve()
             return
         for k in count(state.step):
             latest, previous = latest_two[k % 2], latest_two[1 - k % 2]
-            if k <= warmup:
+            if k <= ssgd_steps:
                 np.copyto(latest, y)
             try:
                 yield y
@@ -128,12 +133,32 @@ def odsgd(  # noqa: PLR0913 (every setting is an argument)
                     worker.gradient(y, out=g)
             else:
                 worker.gradient(y, out=g)
-            if k < warmup:
+            if k < ssgd_steps:
+                if not sgd and worker.size > 1:
+                    worker.update(y, g)
                 server.exchange(g, into=y)
                 continue
             with worker.updating:
                 np.copyto(pushed, g)
                 compensate(g, latest, previous)
-                np.copyto(y, latest)
-                worker.descend(y, g, scale=local_lr)
+                local_step(worker, latest, g, local_lr, out=y)
             push_pending = True
+
+
+def global_step(worker: Worker, shard: Array, mean: Array, _last: int) -> Array:
+    """Apply the mean gradient to a server's shard, and return it as the reply."""
+    worker.update(shard, mean)
+    return shard
+
+
+def sgd_step(worker: Worker, x: Array, g: Array, scale: float, out: Array) -> None:
+    """Compute the paper's local update, ``out <- x - scale lr g``."""
+    np.copyto(out, x)
+    worker.descend(out, g, scale)
+
+
+def own_step(worker: Worker, x: Array, g: Array, scale: float, out: Array) -> None:
+    """Set `out` to `x` plus `scale` times the worker's own update."""
+    own_update(worker, x, g, out)
+    out *= scale
+    out += x

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
@@ -19,7 +19,7 @@ class OptimizerUse(Struct, frozen=True):
         The optimizer's name in messages.
     sgd : bool
         Whether it is SGD, with or without momentum and weight decay.
-    momentum, weight_decay : bool
+    momentum, weight_decay, clip : bool
         Whether it uses them.
     """
 
@@ -27,6 +27,21 @@ class OptimizerUse(Struct, frozen=True):
     sgd: bool = False
     momentum: bool = False
     weight_decay: bool = False
+    clip: bool = False
+
+    def with_clip(self, norm: float) -> "OptimizerUse":
+        """Return the optimizer with gradients clipped to `norm`, unless that is 0."""
+        return structs.replace(self, clip=norm > 0)
+
+    @property
+    def unclipped_sgd(self) -> bool:
+        """Whether the update is linear in the gradients, so that they may be summed."""
+        return self.sgd and not self.clip
+
+    @property
+    def plain(self) -> bool:
+        """Whether the update is -lr g."""
+        return self.unclipped_sgd and not (self.momentum or self.weight_decay)
 
     def __str__(self) -> str:
         extras = ["momentum"] * self.momentum + ["weight decay"] * self.weight_decay

@@ -14,6 +14,7 @@ from dsgd_bench.config import pinning
 from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.spec.schema import did_you_mean
+from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.harness import RankRecord, initial_model_for, run_rank
 from dsgd_bench.testing.ranks import RankBackend, RankFunction, VirtualRanks
 from dsgd_bench.testing.violations import ContractError, to_contract_error
@@ -62,6 +63,8 @@ class Case:
         Backend that runs the ranks.
     longest : int
         Maximum number of steps, lowered to find the first failing step.
+    optimizer : OptimizerSpec, optional
+        The optimizer of the contracts that do not choose one; by default plain SGD.
     """
 
     kind: str
@@ -69,6 +72,7 @@ class Case:
     seed: int = 0
     ranks: RankBackend = field(default_factory=VirtualRanks)
     longest: int = 1000
+    optimizer: OptimizerSpec | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "kind", resolve_algorithm(self.kind))
@@ -140,9 +144,11 @@ class Case:
                 "seed": self.seed,
                 **options,
             }
-        return run_rank(
-            fabric, self.kind, **{"settings": self.algorithm.checked_with, **options}
-        )
+        defaults = {
+            "settings": self.algorithm.checked_with,
+            "optimizer": self.optimizer,
+        }
+        return run_rank(fabric, self.kind, **defaults | options)
 
     def together(self, work: RankFunction) -> list[Any]:
         """Run ``work(fabric)`` on every rank and return the results by rank.

@@ -220,7 +220,7 @@ def push_sum(case: Case) -> None:
 def same_everywhere(case: Case) -> None:
     """Produce the same models on MPI as in the simulator."""
     plain = {"plain", "own-momentum"} & case.algorithm.traits
-    spec = OptimizerSpec() if plain else MOMENTUM
+    spec = case.optimizer or (OptimizerSpec() if plain else MOMENTUM)
     on_mpi, simulated = (
         variant.walk(steps=case.steps(8), compute=0.0, optimizer=spec)
         for variant in (case, Case(case.kind, case.size))

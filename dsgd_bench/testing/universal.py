@@ -186,10 +186,11 @@ def supports_optimizer(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
     The exceptions are:
 
     - Adam and clipping, if the algorithm applies raw gradients or its own momentum.
-    - Momentum, if the algorithm has its own, or computes a gradient while the server's
-      reply is pending, at a model that lacks the momentum term.
-    - Momentum, weight decay and clipping, if the algorithm has the trait ``plain``, or
-      is free-running and so leaves the update to its helper thread.
+    - Anything but plain SGD, if the algorithm has the trait ``plain``.
+    - Unclipped SGD with momentum, if the algorithm has its own, or computes a gradient
+      while the server's reply is pending, at a model that lacks the momentum term.
+    - Unclipped SGD with momentum or weight decay, if the algorithm is free-running and
+      so leaves the update to its helper thread.
     """
     uses_raw_gradients = algorithm.traits & {"own-momentum", "sgd"}
     if uses_raw_gradients and (spec.kind != "sgd" or spec.clip):
@@ -198,9 +199,11 @@ def supports_optimizer(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
         return True
     overlaps_reply = "center" in algorithm.traits and bool(algorithm.overlapped_form_of)
     has_own_momentum = overlaps_reply or "own-momentum" in algorithm.traits
-    if "plain" in algorithm.traits or algorithm.free_running:
+    if "plain" in algorithm.traits:
         return False
-    return not (spec.momentum and has_own_momentum)
+    if spec.kind != "sgd" or spec.clip:
+        return True
+    return not (algorithm.free_running or (spec.momentum and has_own_momentum))
 
 
 def reproducible(case: Case) -> None:
@@ -303,7 +306,11 @@ def memory(case: Case) -> None:
     def work(fabric: Fabric) -> float:
         problem = cast(Problem, _ConstantGradientProblem(dimension))
         trial = make_trial(
-            fabric, case.kind, settings=algorithm.checked_with, compute=0.0
+            fabric,
+            case.kind,
+            settings=algorithm.checked_with,
+            compute=0.0,
+            optimizer=case.optimizer,
         )
         worker, x = TrialWorker(trial, problem, fabric), problem.initial()
         generator = algorithm.steps(x, worker, **algorithm.checked_with)

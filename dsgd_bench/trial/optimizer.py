@@ -28,6 +28,7 @@ import math
 
 import numpy as np
 
+from dsgd_bench.algorithms.optimizers import OptimizerUse
 from dsgd_bench.arrays import AdamRule, Array, Scratch, SgdRule, updates
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.spec.trial import OptimizerSpec
@@ -66,6 +67,8 @@ class Optimizer:
     ----------
     lr : float
         Current learning rate, set by `schedule`.
+    use : OptimizerUse
+        The properties on which an algorithm's update rule may depend.
     """
 
     def __init__(
@@ -77,6 +80,13 @@ class Optimizer:
     ) -> None:
         state = state or CheckpointState()
         self._settings = settings
+        self.use = OptimizerUse(
+            settings.kind,
+            sgd=settings.kind == "sgd",
+            momentum=bool(settings.momentum),
+            weight_decay=bool(settings.weight_decay),
+            clip=bool(settings.clip),
+        )
         self._lr_scale = lr_scale
         self._constant = settings.schedule.is_constant
         self._velocity = (

@@ -58,6 +58,7 @@ class TorchOptimizer:
         device = get_device("cuda", x.device.id) if on_gpu(x) else HOST  # type: ignore[attr-defined]
         self._flat = FlatOptimizer(parameters, optimizers, device)
         self._flat.lr_factor = lr_scale
+        self.use = self._flat.use.with_clip(settings.clip)
         self._schedulers = [
             factory.build_scheduler(settings.schedule, optimizer)
             for optimizer in optimizers

@@ -147,9 +147,9 @@ def test_the_block_is_needed_and_entered_once(model):
         ({"algorithm": "localsgd", "every": 0}, r"algorithm\.every"),
         ({"algorithm": "localsgd", "every": [1, 2]}, "cannot sweep"),
         ({"algorithm": "rennala"}, "abandons gradients"),
-        ({"algorithm": "dasgd"}, "cannot use SGD with momentum"),
+        ({"algorithm": "qgm"}, "cannot use SGD with momentum"),
         ({"algorithm": "postlocal"}, "pass steps_per_epoch"),
-        ({"algorithm": "odsgd", "max_grad_norm": 1.0}, "cannot use max_grad_norm"),
+        ({"algorithm": "qgm", "max_grad_norm": 1.0}, "cannot use max_grad_norm"),
         ({"max_grad_norm": -1.0}, "max_grad_norm"),
     ],
 )

@@ -18,9 +18,9 @@ MUON = OptimizerUse("Muon", momentum=True)
     ("use", "rejecting"),
     [
         (OptimizerUse("SGD", sgd=True), set()),
-        (OptimizerUse("SGD", sgd=True, weight_decay=True), {"dasgd"}),
-        (OptimizerUse("SGD", sgd=True, momentum=True), {"dasgd", "qgm", "eamsgd"}),
-        (MUON, {"dasgd", "qgm", "eamsgd", "odsgd", "adpsgd-waitfree"}),
+        (OptimizerUse("SGD", sgd=True, weight_decay=True), set()),
+        (OptimizerUse("SGD", sgd=True, momentum=True), {"qgm", "eamsgd"}),
+        (MUON, {"qgm", "eamsgd"}),
     ],
 )
 def test_only_algorithms_with_their_own_rule_reject(use, rejecting):
@@ -30,5 +30,5 @@ def test_only_algorithms_with_their_own_rule_reject(use, rejecting):
 
 
 def test_error_names_the_algorithms_that_accept():
-    with pytest.raises(ConfigError, match=r"odsgd .* Muon: use SGD, .*: sgp, diloco$"):
-        check_optimizer(ALGORITHMS["odsgd"], MUON, ["sgp", "dasgd", "diloco"])
+    with pytest.raises(ConfigError, match=r"qgm .* Muon: use SGD .*: sgp, diloco$"):
+        check_optimizer(ALGORITHMS["qgm"], MUON, ["sgp", "eamsgd", "diloco"])

@@ -52,11 +52,6 @@ INVALID_COMBINATIONS = [
         "algorithm.kind='qgm'\noptimizer.clip=1",
         "algorithm qgm does not support clipping",
     ),
-    (
-        "clipping where sums are sent",
-        "algorithm.kind='dasgd'\noptimizer.clip=1",
-        "algorithm dasgd needs plain SGD: remove optimizer.clip",
-    ),
     ("steps at no time", "optimizer.schedule.kind='step'", "optimizer.schedule.at"),
     (
         "steps backward in time",

@@ -21,8 +21,8 @@ def test_algorithm_that_cannot_run_is_listed_with_the_reason(tmp_path):
     path.write_text(SOFTMAX_STUDY.replace("lr = 1.5", "lr = 1.5\nmomentum = 0.5"))
     base = build_study(Conditions(4, study=path), 1)
     study, rejected = complete_study(base, all_algorithms=True, jobs=1)
-    assert "momentum" in rejected["dasgd"]
-    assert "dasgd" not in {trial.algorithm.kind for trial in study.trials}
+    assert "momentum" in rejected["qgm"]
+    assert "qgm" not in {trial.algorithm.kind for trial in study.trials}
 
 
 def test_own_study_gains_only_allreduce_and_the_control(tmp_path):
