@@ -175,6 +175,21 @@ def _run_ranks(job: Job, folder: TrialFolder, display: SimulationDisplay) -> Non
 def simulate_search_run(trial: Trial, limit: float) -> dict[int, trace.Shard]:
     """Simulate a trial in memory until it is decided, or for `limit` seconds."""
     world, shared = _prepare(trial, problems.make(trial.problem, trial.seed), limit)
+    return _run_in_memory(trial, world, shared)
+
+
+def simulate_in_memory(
+    trial: Trial, problem: Problem, live: LiveEvaluation
+) -> dict[int, trace.Shard]:
+    """Simulate a trial in memory, with `live` in place of the usual evaluation."""
+    batcher = gradient_batching.make_batcher(problem, trial.problem.batch)
+    shared = SharedState(problem, batcher=batcher, live=live)
+    return _run_in_memory(trial, build_world(trial, problem), shared)
+
+
+def _run_in_memory(
+    trial: Trial, world: World, shared: SharedState
+) -> dict[int, trace.Shard]:
     world.run(TrialRun(trial, Path(), "", "none", {}, resumes=False, shared=shared))
     return shared.shards
 

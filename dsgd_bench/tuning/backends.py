@@ -4,7 +4,8 @@ import math
 import shutil
 import statistics
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -23,7 +24,7 @@ from dsgd_bench.spec.trial import ComputeSpec, Study, Trial
 from dsgd_bench.spec.tuning import Backend
 from dsgd_bench.study import runner, simulation
 from dsgd_bench.study.process_pool import SilentDisplay
-from dsgd_bench.trace import merging, open_trace, time_to_target
+from dsgd_bench.trace import Trace, merging, open_trace, time_to_target
 from dsgd_bench.trace.variables import VALIDATION_VARIABLES
 from dsgd_bench.tuning.search import RunResult
 
@@ -87,18 +88,28 @@ class MpiBackend:
             trial.measure, stop_at_target=False, save_models=False
         )
         trial = structs.replace(trial, measure=measure)
+        with self.launch(trial) as trace:
+            variables = {name: trace[name] for name in VARIABLES}
+            target = trace.time_to_target
+            return _result(trial, variables, target.seconds if target else None)
+
+    @contextmanager
+    def launch(self, trial: Trial) -> Iterator[Trace]:
+        """Run a trial and yield its trace, which is deleted after the block.
+
+        Raises
+        ------
+        LaunchError
+            If the run fails or is stopped.
+        """
         study = Study("run", self.folder, (trial,))
         outcome = runner.run_study(study, self.machine, self.folder, SilentDisplay())
         if not outcome.finished and not outcome.skipped:
             reason = outcome.failed[0][1] if outcome.failed else "it was stopped"
             raise LaunchError(f"a run of the search did not finish: {reason}")
         folder = TrialFolder(outcome.folder / trial_id(trial))
-        trace = open_trace(folder.trace)
-        variables = {name: trace[name] for name in VARIABLES}
-        target = trace.time_to_target
-        result = _result(trial, variables, target.seconds if target else None)
+        yield open_trace(folder.trace)
         shutil.rmtree(folder.path)
-        return result
 
 
 def _result(

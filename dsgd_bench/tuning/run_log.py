@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -20,15 +20,17 @@ from dsgd_bench.io import files
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.tuning.search import RunResult
 
+Result = TypeVar("Result")
 
-class LoggedRun(Struct, frozen=True):
+
+class LoggedRun(Struct, Generic[Result], frozen=True):
     """One line of the log; `limit` is None for a run without a time limit."""
 
     trial: str
     limit: float | None
     seed: int
     settings: dict[str, Any]
-    result: RunResult
+    result: Result
     dsgd_format: int = formats.SEARCH_LOG.version
 
 
@@ -38,12 +40,12 @@ class _Version(Struct):
     dsgd_format: int | None = None
 
 
-class RunLog:
+class RunLog(Generic[Result]):
     """The results of earlier runs, and the file to which new ones are appended."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, result_type: Any = RunResult) -> None:
         self._path = path
-        self._results: dict[tuple[str, float | None], RunResult] = {}
+        self._results: dict[tuple[str, float | None], Result] = {}
         content = files.read_bytes(path) if path.exists() else b""
         # The last line is incomplete if the process was killed while writing it.
         self._separator = b"" if content.endswith(b"\n") or not content else b"\n"
@@ -51,7 +53,7 @@ class RunLog:
             with suppress(ValueError, RecursionError):
                 version = msgspec.json.decode(line, type=_Version).dsgd_format
                 formats.SEARCH_LOG.check(version, path, TraceError)
-                run = msgspec.json.decode(line, type=LoggedRun)
+                run = msgspec.json.decode(line, type=LoggedRun[result_type])
                 self._results[run.trial, run.limit] = run.result
 
     def result(
@@ -59,8 +61,8 @@ class RunLog:
         trial: Trial,
         limit: float,
         settings: dict[str, Any],
-        run: Callable[[Trial, float], RunResult],
-    ) -> RunResult:
+        run: Callable[[Trial, float], Result],
+    ) -> Result:
         """Return the logged result of a run, or else run it and log the result.
 
         Raises
@@ -74,7 +76,7 @@ class RunLog:
             self._append(LoggedRun(*key, trial.seed, settings, self._results[key]))
         return self._results[key]
 
-    def _append(self, run: LoggedRun) -> None:
+    def _append(self, run: LoggedRun[Result]) -> None:
         try:
             with self._path.open("ab") as file:
                 file.write(self._separator + msgspec.json.encode(run) + b"\n")

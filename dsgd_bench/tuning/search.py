@@ -155,6 +155,8 @@ class Search:
         Number of candidates to try. A space with fewer values ends the search early.
     seeds : int
         Number of seeds in stage 1.
+    stride : float
+        Length of the coarse steps in units; the default is a factor of 4.
 
     Attributes
     ----------
@@ -163,8 +165,14 @@ class Search:
     """
 
     def __init__(
-        self, ranges: Mapping[str, Range], train: Train, candidates: int, seeds: int
+        self,
+        ranges: Mapping[str, Range],
+        train: Train,
+        candidates: int,
+        seeds: int,
+        stride: float = 2.0,
     ) -> None:
+        self._stride = stride
         self._axes = {key: Axis(range_) for key, range_ in ranges.items()}
         self._train, self._candidates = train, candidates
         self._seeds, self._margin = seeds, MARGIN
@@ -239,14 +247,15 @@ class Search:
         yield from starts
         lr = [key for key in self._axes if key == LR]
         others = [key for key in self._axes if key != LR]
-        passes = [(lr, 2.0), (others, 2.0), (lr, 1.0), (others, 1.0)]
+        coarse, fine = self._stride, self._stride / 2
+        passes = [(lr, coarse), (others, coarse), (lr, fine), (others, fine)]
         for keys, distance in [*passes, *[(lr + others, 0.5), (lr + others, 1.0)] * 2]:
             for key in keys:
                 yield from self._descend(key, distance)
 
     def _refine(self) -> Iterator[Settings]:
         """Propose the candidates of stage 3: first downhill, then around the best."""
-        yield from self._descend(LR, 0.5 if self.best.times else 2.0)
+        yield from self._descend(LR, 0.5 if self.best.times else self._stride)
         yield from self._descend(LR, 0.25)
         yield from (self._moved(LR, distance) for distance in (1.0, -1.0))
         for per_unit in (4, 8, 16, 32):

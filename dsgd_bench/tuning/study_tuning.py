@@ -130,7 +130,7 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
     except ConfigError as error:
         raise ConfigError(f"{study.path}: {error}") from None
     repeats = study.tables["study"].get("repeats", REPEATS)
-    tuner = _tuner(study, options, setup, repeats)
+    tuner = make_tuner(study, options, setup, repeats)
     if options.target_at or not all(t.measure.has_target for t in study.trials):
         study = _with_relative_target(study, tuner, setup)
     tasks = search_tasks(study, options)
@@ -172,7 +172,7 @@ def run_searches(
     tasks: Sequence[SearchTask], tuner: Tuner, setup: TuningSetup
 ) -> list[SearchOutcome]:
     """Run searches, in parallel if they are simulated; keep the order of `tasks`."""
-    calls = [(task, _stand_in(task.trial, tuner, setup)) for task in tasks]
+    calls = [(task, stand_in_for(task.trial, tuner, setup)) for task in tasks]
     jobs = setup.jobs if tuner.backend.name == "simulator" else 1
     outcomes = {}
     with show_task_progress(len(tasks), silent=setup.silent) as finished:
@@ -194,7 +194,9 @@ def log_folder(results: Path, name: str) -> Path:
     return folder
 
 
-def _tuner(study: Study, options: TuneSpec, setup: TuningSetup, repeats: int) -> Tuner:
+def make_tuner(
+    study: Study, options: TuneSpec, setup: TuningSetup, repeats: int
+) -> Tuner:
     """Return a tuner with the backend that the study asks for or needs."""
     folder = log_folder(setup.results, study.name)
     first = min(trial.seed - trial.repeat for trial in study.trials)
@@ -237,7 +239,7 @@ def _check_simulation(study: Study, tuner: Tuner, setup: TuningSetup) -> None:
         raise _NotSimulatedError("the study needs a GPU, and the simulator uses none")
     if any(trial.compute.mode == "measured" for trial in study.trials):
         plan.estimate_costs(study)  # rejects a faulty problem before it is timed
-    trials = [_stand_in(t, tuner, setup) for t in study.trials if t.repeat == 0]
+    trials = [stand_in_for(t, tuner, setup) for t in study.trials if t.repeat == 0]
     costs = plan.estimate_costs(structs.replace(study, trials=tuple(trials)))
     try:
         plan.check_memory(costs)
@@ -246,7 +248,7 @@ def _check_simulation(study: Study, tuner: Tuner, setup: TuningSetup) -> None:
     plan.check_memory(costs, setup.jobs)
 
 
-def _stand_in(trial: Trial, tuner: Tuner, setup: TuningSetup) -> Trial:
+def stand_in_for(trial: Trial, tuner: Tuner, setup: TuningSetup) -> Trial:
     """Return a trial as the backend runs it; the simulator needs emulated times."""
     if tuner.backend.name == "mpi" or trial.network is not None:
         return trial
@@ -326,7 +328,9 @@ def _reference_loss(trial: Trial, tuner: Tuner, setup: TuningSetup) -> float:
     (outcome,) = run_searches([task], replace(tuner, study_seeds=()), setup)
     if outcome.record is None:
         raise ConfigError(outcome.error)
-    losses = tuner.lowest_losses(_stand_in(trial, tuner, setup), outcome.record.chosen)
+    losses = tuner.lowest_losses(
+        stand_in_for(trial, tuner, setup), outcome.record.chosen
+    )
     finite = [loss for loss in losses if loss is not None]
     if 2 * len(finite) <= len(losses):
         raise ConfigError("it diverges at every learning rate tried")

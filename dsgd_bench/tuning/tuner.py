@@ -193,7 +193,7 @@ class _Runs:
 
     def __init__(self, tuner: Tuner, trial: Trial, default: Settings) -> None:
         self._tuner, self._trial, self._default = tuner, trial, default
-        self._log = RunLog(tuner.folder / f"{trial_id(trial)}.jsonl")
+        self._log = RunLog[RunResult](tuner.folder / f"{trial_id(trial)}.jsonl")
         self.results: list[RunResult] = []
 
     def train(self, settings: Settings, index: int, limit: float) -> RunResult:
