@@ -29,7 +29,7 @@ REMOVE_OUTDATED_EXTENSION = for binary in $(EXTENSION); do \
     done
 INSTALL_EXTRA = DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(BIN)/pip install --quiet --editable
 
-# SAMPLE=1 runs only a short sample of a suite, as .ci/run does.
+# SAMPLE=1 runs only the sample of a suite that .ci/run runs.
 SUITE_SUFFIX := $(if $(SAMPLE),-sample)
 
 .PHONY: help install smoke test test-all test-slow test-ranks test-torch test-kernels
@@ -49,11 +49,16 @@ smoke: install ## run a small study on 4 ranks and print its table
 test: install ## run the quick tests: simulated, on 3 MPI ranks, and the command line
 	$(BIN)/python tests/run.py
 
-test-all: ## run every test that needs no GPU, with all three MPI libraries
-	.ci/run --all
+test-all: ## run every test that needs no GPU, with all three MPI libraries; resumes if interrupted
+	@.ci/run --all
 
+# One suite of tests/suites.py, for example `make suite-cli-slow`.
+suite-%: install
+	$(BIN)/python tests/run.py $*
+
+SLOW_SUITES := slow cli-slow mpi-slow mpi-sizes mpi-transports
 test-slow: install ## run the slow tests, which make test omits
-	$(BIN)/python tests/run.py $(if $(SAMPLE),slow-sample,slow mpi-slow cli-slow)
+	$(BIN)/python tests/run.py $(if $(SAMPLE),slow-sample,$(SLOW_SUITES))
 
 test-ranks: install ## run the tests whose outcome depends on the MPI library
 	$(BIN)/python tests/run.py $(if $(SAMPLE),library-sample,mpi-library cli-library)
@@ -62,14 +67,14 @@ test-torch: $(VENV)/torch-tests ## install PyTorch and run the tests that need i
 	$(BIN)/python tests/run.py $(if $(SAMPLE),torch-sample,torch)
 
 test-kernels: $(VENV)/kernels ## test the C kernels under sanitizers, and the CUDA kernels on the CPU
-	$(BIN)/python tests/run.py kernels
+	$(BIN)/python tests/run.py kernels$(SUITE_SUFFIX)
 
 test-numpy: install ## run the tests of kernels and algorithms without the C extension
 	$(BIN)/python tests/run.py numpy$(SUITE_SUFFIX)
 
 # CuPy and NCCL are kept out of the environment, where they would change other tests.
 # mpi4py replaces the first entry of the path by the folder of the script that it runs.
-test-nccl: $(VENV)/cupy-only $(if $(SAMPLE),,$(VENV)/nccl-only) ## test CuPy's NCCL binding over a mock library, without a GPU
+test-nccl: $(VENV)/cupy-only $(VENV)/nccl-only ## test CuPy's NCCL binding over a mock library, without a GPU
 	PYTHONPATH="$(CURDIR)/tests:$(CURDIR)/$(VENV)/cupy" \
 	    DSGD_BENCH_TEST_NCCL="$(CURDIR)/$(VENV)/nccl" \
 	    $(BIN)/python tests/run.py nccl$(SUITE_SUFFIX)
@@ -178,7 +183,7 @@ release: $(VENV)/release ## dry run of a release: build and check the package, p
 
 coverage: $(VENV)/checked $(VENV)/kernels ## measure line coverage, including MPI ranks; requires 90 %
 	rm -rf build/coverage && mkdir -p build/coverage
-	$(BIN)/coverage run tests/run.py quick slow mpi-slow cli-slow kernels; status=$$?; \
+	$(BIN)/coverage run tests/run.py quick $(SLOW_SUITES) kernels; status=$$?; \
 	    $(BIN)/coverage combine --quiet && $(BIN)/coverage report && exit $$status
 
 format: $(VENV)/checked ## apply the formatter and the linter's fixes

@@ -7,7 +7,7 @@ MPI are then deselected, so that they are not repeated on every rank.
 """
 
 import gc
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,14 +18,17 @@ from threadpoolctl import threadpool_limits
 from dsgd_bench.arrays import blocks, compiled, vectors
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
-from dsgd_bench.testing.shrinking import SIZES
+from tests.selection import add_derived_markers, choose_sample, describe
 from tests.support.kernel_paths import using_path
-from tests.support.worlds import MpiRanks, VirtualRanks
+from tests.support.worlds import SIZES, MpiRanks, VirtualRanks
 
 TESTS = Path(__file__).resolve().parent
 ON_REQUEST = {
     TESTS / "integration" / name
-    for name in ("gpu", "hosts", "kernels", "mpi", "nccl", "simgrid", "slurm", "wheel")
+    for name in (
+        *("browser", "gpu", "hosts", "kernels", "mpi"),
+        *("nccl", "simgrid", "slurm", "wheel"),
+    )
 }
 
 ALL = 0
@@ -33,6 +36,16 @@ ALL = 0
 
 QUICK_SIZE = 3
 """Tests on more simulated ranks than this are marked slow."""
+
+SIZE_MARKERS = {1: [pytest.mark.one_rank], 3: [pytest.mark.three_ranks]}
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--sample",
+        action="store_true",
+        help="run one of the selected cases of each test function, as CI does",
+    )
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -49,7 +62,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         pytest.param(
             world,
             size,
-            marks=[pytest.mark.slow] if size > QUICK_SIZE else marks,
+            marks=SIZE_MARKERS.get(size, [])
+            + ([pytest.mark.slow] if size > QUICK_SIZE else marks),
             id=f"{world.kind}-{size or 'all'}",
         )
         for size in sizes
@@ -166,27 +180,39 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Ignore suites that need ranks, root or extra packages, unless they are named."""
-    return True if is_default_run(config) and collection_path in ON_REQUEST else None
+    if collection_path not in ON_REQUEST:
+        return None
+    named = any(path.is_relative_to(collection_path) for path in named_paths(config))
+    return None if named else True
+
+
+def named_paths(config: pytest.Config) -> set[Path]:
+    folder = config.invocation_params.dir
+    return {(folder / word.partition("::")[0]).resolve() for word in config.args}
 
 
 def is_default_run(config: pytest.Config) -> bool:
     """Return whether this is a plain ``pytest`` or ``pytest tests``."""
-    folder = config.invocation_params.dir
-    named = {(folder / argument).resolve() for argument in config.args}
     selected = config.option.markexpr or config.option.keyword
-    return named <= {TESTS, TESTS.parent} and not selected
+    return named_paths(config) <= {TESTS, TESTS.parent} and not selected
 
 
+@pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
-) -> None:
+) -> Generator[None, None, None]:
+    """Derive markers before ``-m`` and ``-k`` are applied, and sample afterwards."""
+
+    def keep(wanted: Callable[[pytest.Item], object]) -> None:
+        config.hook.pytest_deselected(items=[i for i in items if not wanted(i)])
+        items[:] = filter(wanted, items)
+
     if config.getoption("--with-mpi", default=False):
-        items[:] = [item for item in items if item.get_closest_marker("mpi")]
+        keep(lambda item: item.get_closest_marker("mpi"))
     elif is_default_run(config):
-        slow = {item for item in items if {"slow", "browser"} & markers_of(item)}
-        config.hook.pytest_deselected(items=list(slow))
-        items[:] = [item for item in items if item not in slow]
-
-
-def markers_of(item: pytest.Item) -> set[str]:
-    return {marker.name for marker in item.iter_markers()}
+        keep(lambda item: not item.get_closest_marker("slow"))
+    add_derived_markers(items)
+    yield
+    if config.getoption("--sample"):
+        sample = choose_sample(map(describe, items))
+        keep(lambda item: item.nodeid in sample)

@@ -19,6 +19,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -30,6 +31,7 @@ DEVICE = "DSGD_BENCH_TEST_DEVICE"
 KERNELS = "DSGD_BENCH_KERNELS"
 LAUNCH_SECONDS = 3600
 """Time limit of one launch. Every test has its own, shorter limit."""
+TEARDOWN_SECONDS = 60
 NO_TESTS = 5
 """Exit status of pytest when nothing was selected."""
 WORST = ("passed", "skipped", "failed")
@@ -87,13 +89,9 @@ def command(launch: Launch, reports: Path) -> list[str]:
     if launch.parallel and not launch.ranks:
         # One more worker than cores: many tests wait for the ranks they start.
         words += ["-n", str(len(os.sched_getaffinity(0)) + 1), "--dist", "worksteal"]
-    words += ["-m", launch.markers, "-k", launch.keywords]
+    words += ["-m", launch.markers, *["--sample"] * launch.sample]
     words += [] if launch.torch else [f"--ignore-glob=*/{TORCH_FILES}"]
-    for pattern in launch.paths:
-        paths = sorted(ROOT.glob(f"tests/{pattern}"))
-        if not paths:
-            sys.exit(f"tests/suites.py names tests/{pattern}, which does not exist")
-        words += [str(path.relative_to(ROOT)) for path in paths]
+    words += [f"tests/{path}" for path in launch.paths]
     return [*words, "--continue-on-collection-errors"]
 
 
@@ -132,17 +130,20 @@ def execute(words: list[str], launch: Launch) -> int:
     env.setdefault("MPIEXEC_TIMEOUT", str(LAUNCH_SECONDS))
     if launch.kernels:
         env[KERNELS] = launch.kernels
+    process = subprocess.Popen(
+        words, cwd=ROOT, env=env | {DEVICE: launch.device}, stdin=subprocess.DEVNULL
+    )
     try:
-        return subprocess.run(
-            words,
-            cwd=ROOT,
-            env=env | {DEVICE: launch.device},
-            stdin=subprocess.DEVNULL,
-            timeout=LAUNCH_SECONDS + 60,  # for a launcher that ignores its own limit
-            check=False,
-        ).returncode
+        return process.wait(LAUNCH_SECONDS + 60)  # a launcher may ignore its own limit
     except subprocess.TimeoutExpired:
         return 124
+    except KeyboardInterrupt:  # pytest got the signal too, and is tearing down fixtures
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(TEARDOWN_SECONDS)
+        sys.exit(130)
+    finally:
+        process.kill()
+        process.wait()
 
 
 def worst(reports: Iterable[Path]) -> dict[str, str]:
@@ -194,7 +195,6 @@ def as_rank(size: int, reports: Path, words: list[str]) -> int:
     status = pytest.main(
         [
             "--with-mpi",
-            "--timeout=60",
             "--timeout-method=thread",
             "-p",
             "no:cacheprovider",

@@ -1,4 +1,8 @@
-"""Test suite definitions for ``tests/run.py``: the pytest launches of each suite."""
+"""Test suite definitions for ``tests/run.py``: the pytest launches of each suite.
+
+``tests/meta/test_suites.py`` checks that CI reaches every test function, and that
+``make test-all`` reaches every case and repeats none under the same conditions.
+"""
 
 from dataclasses import dataclass, replace
 
@@ -10,9 +14,9 @@ class Launch:
     Attributes
     ----------
     paths : tuple of str
-        Folders, files or node ids below ``tests/``; glob patterns are expanded.
-    markers, keywords : str
-        Expressions for pytest's ``-m`` and ``-k``.
+        Folders or files below ``tests/``.
+    markers : str
+        An expression for pytest's ``-m``; ``pyproject.toml`` lists the markers.
     ranks : int
         MPI ranks that run pytest together; 0 runs it without MPI.
     device : str
@@ -25,16 +29,22 @@ class Launch:
         Whether the files that import PyTorch are collected.
     kernels : str
         The host kernel path, such as ``numpy``; empty for the default.
+    sample : bool
+        Whether only one case of each function runs; see ``selection.choose_sample``.
     """
 
     paths: tuple[str, ...]
     markers: str = ""
-    keywords: str = ""
     ranks: int = 0
     device: str = ""
     parallel: bool = True
     torch: bool = False
     kernels: str = ""
+    sample: bool = False
+
+
+def sampled(*launches: Launch) -> tuple[Launch, ...]:
+    return tuple(replace(launch, sample=True) for launch in launches)
 
 
 TORCH_FILES = "test_torch*.py"
@@ -43,6 +53,7 @@ WITHOUT_MPI = ("unit", "algorithms", "meta", "fuzz", "integration/compat")
 CLI = "integration/cli"
 MPI = "integration/mpi"
 CONTRACTS = "algorithms/test_contracts.py"
+WITH_MPI = ("unit", "algorithms", MPI)
 ON_DEVICE = (CONTRACTS, "algorithms/test_device.py")
 STAGED = (
     *ON_DEVICE,
@@ -54,73 +65,71 @@ STAGED = (
 IPC = (*ON_DEVICE, "algorithms/test_dasgd.py", "algorithms/test_swift.py")
 GOSSIP = (CONTRACTS, "algorithms/test_dpsgd.py", "algorithms/test_sgp.py")
 
-WHOLE_TRIALS = (
-    "algorithms/test_compiled_kernels.py",
-    "algorithms/test_end_to_end.py",
-    "algorithms/test_resuming.py",
-    "algorithms/test_time_to_target.py",
-    "unit/analysis/verification/test_invariants.py",
-)
-
-CORE = (
-    "(allreduce or adpsgd or sgp or dasgd or odsgd) and not (compressed or quantized)"
-)
-"""Keywords of the core algorithms, whose contracts `make test` checks on real MPI."""
-
-MPI_QUICK = (
-    Launch(
-        ("integration/mpi/test_fabric.py", "integration/mpi/test_large_counts.py"),
-        "not slow",
-        ranks=3,
-    ),
-    Launch((CONTRACTS,), "not slow", f"{CORE} and not mpi-1", ranks=3),
-)
+# A single rank communicates with nobody, so one launch on MPI is enough for it.
+SEVERAL_RANKS = "not one_rank"
+TWO_OR_THREE_RANKS = "not (one_rank or four_ranks)"
+CORE_CONTRACTS = f"core or not contract and {TWO_OR_THREE_RANKS}"
+"""Of the contracts, only those of the core algorithms; all other tests."""
 
 # Three ranks expose code that assumes a power of two. With four ranks, some pairs are
 # not neighbors.
-MPI_ALL = (
-    Launch(("unit", "algorithms", MPI), ranks=3),
-    Launch((CONTRACTS, MPI), keywords="not mpi-1", ranks=2),
-    Launch((CONTRACTS, MPI), keywords="not mpi-1", ranks=4),
+MPI_CORE = Launch((CONTRACTS, MPI), "core", ranks=3)
+MPI_REST = Launch(WITH_MPI, "not (core or four_ranks)", ranks=3)
+TWO_RANKS = Launch((CONTRACTS, MPI), TWO_OR_THREE_RANKS, ranks=2)
+FOUR_RANKS = Launch((CONTRACTS, MPI), SEVERAL_RANKS, ranks=4)
+
+GPU_AWARE = Launch(STAGED, SEVERAL_RANKS, ranks=3, device="stand-in:gpu-aware")
+MPI_TRANSPORTS = (
+    Launch(STAGED, SEVERAL_RANKS, ranks=3, device="stand-in:staged"),
+    Launch(IPC, SEVERAL_RANKS, ranks=3, device="stand-in:ipc"),
+    GPU_AWARE,
+    Launch(GOSSIP, SEVERAL_RANKS, ranks=3, device="mpi"),
 )
 
-MPI_TRANSPORTS = (
-    Launch(STAGED, ranks=3, device="stand-in:staged"),
-    Launch(IPC, ranks=3, device="stand-in:ipc"),
-    Launch(STAGED, ranks=3, device="stand-in:gpu-aware"),
-    Launch(GOSSIP, ranks=3, device="mpi"),
+# Algorithms reach the MPI library only through the exchanges and fabrics. The second
+# launch sends models through the library instead of shared memory.
+LIBRARY = (
+    Launch(("unit", *ON_DEVICE, MPI), CORE_CONTRACTS, ranks=3),
+    Launch((CONTRACTS,), "core", ranks=4, device="mpi"),
+    *sampled(Launch((MPI,), SEVERAL_RANKS, ranks=4)),
 )
 
 # These need CuPy on the PYTHONPATH; see `make test-nccl`.
 NCCL = "integration/nccl"
 ON_NCCL = Launch(
     (NCCL, *ON_DEVICE, "algorithms/test_allreduce_compressed.py"),
+    SEVERAL_RANKS,
     ranks=3,
     device="stand-in:nccl",
 )
 NCCL_LIBRARY = Launch((NCCL,), "not mpi", parallel=False)
 
 # Other launches use the compiled kernels, if there was a compiler to build them.
-ARITHMETIC = ("unit/arrays", "unit/exchanges", "unit/trial", "algorithms")
+ARITHMETIC = ("unit/arrays", "unit/exchanges", "unit/trial")
 ON_NUMPY = (
-    Launch(ARITHMETIC, kernels="numpy"),
-    Launch((*ARITHMETIC, MPI), ranks=3, kernels="numpy"),
+    Launch((*ARITHMETIC, CONTRACTS), "three_ranks or not contract", kernels="numpy"),
+    *sampled(Launch((*ARITHMETIC, MPI), TWO_OR_THREE_RANKS, ranks=3, kernels="numpy")),
+    Launch((CONTRACTS,), "core", ranks=3, kernels="numpy"),
 )
 
+TORCH = Launch(("integration/torch",), torch=True)
+KERNELS = Launch(("integration/kernels",), "not gpu")
 SLURM = Launch(("integration/slurm",), parallel=False)
 HOSTS = Launch(("integration/hosts",), parallel=False)
-PAGE = Launch(("integration/browser/test_page.py",), parallel=False)
+PAGE = Launch(("integration/browser",), parallel=False)
 WHEEL = Launch(("integration/wheel",), parallel=False)
 
 SUITES: dict[str, tuple[Launch, ...]] = {
     # make test
-    "quick": (Launch((*WITHOUT_MPI, CLI), "not slow"), *MPI_QUICK),
+    "quick": (Launch((*WITHOUT_MPI, CLI), "not slow"), MPI_CORE),
     # make test-all, with "quick"
     "slow": (Launch(WITHOUT_MPI, "slow"),),
     "cli-slow": (Launch((CLI,), "slow"),),
-    "mpi-slow": MPI_ALL + MPI_TRANSPORTS,
-    "torch": (Launch(("integration/torch",), torch=True),),
-    "kernels": (Launch(("integration/kernels",), "not gpu"),),
+    "mpi-slow": (MPI_REST,),
+    "mpi-sizes": (TWO_RANKS, FOUR_RANKS),
+    "mpi-transports": MPI_TRANSPORTS,
+    "torch": (TORCH,),
+    "kernels": (KERNELS,),
     "numpy": ON_NUMPY,
     "nccl": (ON_NCCL, NCCL_LIBRARY),
     "slurm": (SLURM,),
@@ -129,43 +138,32 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     "page": (PAGE,),
     "wheel": (WHEEL,),
     # the tests whose outcome depends on the MPI library
-    "mpi-library": MPI_ALL,
+    "mpi-library": LIBRARY,
     "cli-library": (Launch((CLI,), "library"),),
     "slurm-library": (replace(SLURM, markers="library"),),
-    # .ci/run
+    # .ci/run, with "quick"
+    "slow-sample": sampled(
+        Launch((*WITHOUT_MPI, CLI), "only_slow or slow and ci"),
+        MPI_REST,
+        replace(FOUR_RANKS, markers="four_ranks"),
+        replace(GPU_AWARE, paths=ON_DEVICE),
+    ),
     "library-sample": (
-        *MPI_QUICK,
-        Launch(("integration/cli/test_run.py",), "library and not slow"),
+        MPI_CORE,
+        Launch((f"{CLI}/test_run.py",), "library and not slow"),
     ),
-    "slow-sample": (
-        Launch(("fuzz/test_fuzz.py",), keywords="not folders-1"),
-        Launch(("integration/compat",), "slow"),
-        Launch(WHOLE_TRIALS, "slow", CORE),
-        Launch((CONTRACTS,), keywords=f"{CORE} and not mpi-1", ranks=2),
-        Launch((f"{MPI}/test_group.py",), keywords=f"{CORE} and not adpsgd", ranks=4),
-        Launch(ON_DEVICE[1:], ranks=3, device="stand-in:gpu-aware"),
-    ),
-    "torch-sample": (
-        Launch(("integration/torch",), keywords="not exhaustive", torch=True),
-    ),
-    "numpy-sample": (replace(MPI_QUICK[1], kernels="numpy"),),
-    "nccl-sample": (
-        replace(
-            ON_NCCL,
-            keywords="(test_nccl or test_device or test_contract_holds and "
-            "(allreduce or diloco)) and not (mpi-1 or single_worker)",
-        ),
-    ),
-    "slurm-sample": (replace(SLURM, keywords="tiny_study or test_array_requeue"),),
-    "hosts-sample": (
-        replace(HOSTS, keywords="traced_bytes or all_reduce_traffic_crosses"),
-    ),
-    "page-sample": (replace(PAGE, keywords="loads_without_errors"),),
-    "wheel-sample": (replace(WHEEL, keywords="runs_by_its_name or has_compiled"),),
+    "torch-sample": sampled(TORCH),
+    "kernels-sample": sampled(KERNELS),
+    "numpy-sample": ON_NUMPY[-1:],
+    "nccl-sample": sampled(ON_NCCL, NCCL_LIBRARY),
+    "slurm-sample": (replace(SLURM, markers="ci or not slurm"),),
+    "hosts-sample": (replace(HOSTS, markers="ci or not hosts"),),
+    "page-sample": sampled(PAGE),
+    "wheel-sample": sampled(WHEEL),
     # subsets of the above, for working on one area
     "serial": (Launch(WITHOUT_MPI, "not slow"),),
     "cli": (Launch((CLI,), "not slow"),),
-    "mpi": MPI_ALL[:1],
+    "mpi": (Launch(WITH_MPI, ranks=3),),
     # make test-gpu
     "gpu": (
         Launch(

@@ -36,6 +36,7 @@ def test_contract_holds(world: Ranks, size: int, contract: Contract, kind: str) 
     contract.holds(Case(kind, size, ranks=world))
 
 
+@pytest.mark.one_rank
 @parametrize_contracts(lambda contract: contract.alone)
 def test_contract_holds_on_single_worker(
     world: Ranks, contract: Contract, kind: str

@@ -39,11 +39,13 @@ def not_a_file(node):
     return isinstance(owner, ast.Call) and getattr(owner.func, "id", "") == "super"
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda p: str(p.relative_to(PACKAGE)))
 @pytest.mark.slow
-def test_text_is_read_and_written_as_utf_8(path):
-    tree = ast.parse(path.read_text(encoding="utf-8"))
-    assert list(without_encoding(tree)) == []
+def test_text_is_read_and_written_as_utf_8():
+    assert [
+        f"{path.relative_to(PACKAGE)}:{line}"
+        for path in FILES
+        for line in without_encoding(ast.parse(path.read_text(encoding="utf-8")))
+    ] == []
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,9 @@ from typing import Any, Protocol, cast
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.testing import ranks
 from dsgd_bench.testing.ranks import RankFunction
-from dsgd_bench.testing.shrinking import SIZES
+
+SIZES = (1, 2, 3, 5, 8)
+"""Simulated rank counts: the smallest ones, an odd one and a power of two."""
 
 POLL_SECONDS = 1e-3
 

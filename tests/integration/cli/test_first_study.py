@@ -21,6 +21,7 @@ TARGET_MISSED = 4
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_tutorial_commands_run(tmp_path):
     text = PAGE.read_text()
     for long, short in SHORTER.items():

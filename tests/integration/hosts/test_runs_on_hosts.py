@@ -59,6 +59,7 @@ def start(hosts, folder, *arguments):
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.ci
 def test_traced_bytes_match_the_nic_counters(hosts, tmp_path):
     kinds = ("allreduce", "sgp", "dpsgd", "adpsgd", "adpsgd-waitfree", "ssgd")
     run = start(hosts, tmp_path, "steps = 10", *kinds)

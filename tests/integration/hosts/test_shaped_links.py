@@ -24,6 +24,7 @@ def averaged(all_hosts, tmp_path_factory):
     return all_hosts.answer(tmp_path_factory.mktemp("met"), "meet", 4 * MIB)
 
 
+@pytest.mark.ci
 def test_all_reduce_traffic_crosses_the_links(averaged):
     hosts = [f"host{number}" for number in (1, 2, 3, 4)]
     assert [rank["host"] for rank in averaged] == hosts

@@ -38,7 +38,7 @@ from dsgd_bench.trace.bounds import step_time_bound
 from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trial.run import TrialRun
 
-pytestmark = [pytest.mark.mpi(min_size=4), pytest.mark.timeout(100)]
+pytestmark = pytest.mark.mpi(min_size=4)
 
 COPY = "under-another-name"
 SLOWDOWN = SlowdownSpec("constant", (0,), 3.0)

@@ -26,7 +26,7 @@ from dsgd_bench.probe.runner import Probe, choose_group_sizes
 from dsgd_bench.probe.sampling import ProbeOptions
 from dsgd_bench.spec import machine_profile
 
-pytestmark = [pytest.mark.mpi(min_size=2), pytest.mark.timeout(100)]
+pytestmark = pytest.mark.mpi(min_size=2)
 
 SIZES = (8, 4096, 262_144)
 

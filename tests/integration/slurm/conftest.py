@@ -27,7 +27,8 @@ HERE = Path(__file__).parent
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if HERE in item.path.parents:
-            item.add_marker(pytest.mark.slurm)
+            if "cluster" in item.fixturenames:
+                item.add_marker(pytest.mark.slurm)
             # the thread method would exit pytest and leave the cluster running
             item.add_marker(pytest.mark.timeout(TEST_SECONDS, method="signal"))
 

@@ -2,6 +2,8 @@
 
 import sys
 
+import pytest
+
 from tests.integration.slurm.virtual_cluster import JOB_SECONDS, wait_until
 from tests.support.small_study import small_study
 
@@ -28,6 +30,7 @@ function {python} {{
 """
 
 
+@pytest.mark.ci
 def test_the_last_task_of_an_array_requeues_without_its_siblings(slurm):
     preamble = slurm.write("run.sh", CONTROLLED_RUN.format(python=sys.executable))
     machine = slurm.write("machine.toml", MACHINE.format(preamble=preamble))

@@ -20,6 +20,7 @@ def test_doctor_finds_one_world_on_two_nodes(slurm, launcher):
 
 
 @pytest.mark.library
+@pytest.mark.ci
 def test_a_tiny_study_runs_over_two_nodes(slurm, launcher):
     machine = slurm.machine(launcher)
     study = slurm.write("tiny.toml", on_two_nodes())

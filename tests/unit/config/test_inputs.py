@@ -302,7 +302,6 @@ def test_a_job_reads_copies_of_inputs_that_were_edited_or_removed(submit):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(120)
 def test_ranks_of_a_job_read_the_copy(submit):
     job = submit(PLUGIN_PROBLEM, "study.ranks=2")
     edit(text="not a number\n")

@@ -68,7 +68,6 @@ def start_lock_holder(folder: Path) -> multiprocessing.process.BaseProcess:
     return process
 
 
-@pytest.mark.timeout(60)
 def test_lock_is_exclusive_and_released(tmp_path: Path) -> None:
     with lock.lock_folder(tmp_path) as first, lock.lock_folder(tmp_path) as second:
         assert first
@@ -79,7 +78,6 @@ def test_lock_is_exclusive_and_released(tmp_path: Path) -> None:
         assert again
 
 
-@pytest.mark.timeout(60)
 def test_failed_attempt_keeps_the_lease_of_the_owner(tmp_path: Path) -> None:
     with lock.lock_folder(tmp_path):
         with lock.lock_folder(tmp_path):
@@ -87,7 +85,6 @@ def test_failed_attempt_keeps_the_lease_of_the_owner(tmp_path: Path) -> None:
         assert (tmp_path / trial_folder.LEASE).exists()
 
 
-@pytest.mark.timeout(60)
 @pytest.mark.slow
 def test_lease_of_a_killed_local_owner_is_taken_over_immediately(
     tmp_path: Path,
@@ -103,7 +100,6 @@ def test_lease_of_a_killed_local_owner_is_taken_over_immediately(
         assert acquired
 
 
-@pytest.mark.timeout(60)
 def test_lease_of_another_host_is_valid_while_refreshed(tmp_path: Path) -> None:
     write_foreign_lease(tmp_path)
     with lock.lock_folder(tmp_path) as acquired:
@@ -113,7 +109,6 @@ def test_lease_of_another_host_is_valid_while_refreshed(tmp_path: Path) -> None:
         assert acquired
 
 
-@pytest.mark.timeout(60)
 @pytest.mark.parametrize("process", [0, -1, "me", None])
 def test_lease_without_a_valid_pid_is_valid_until_stale(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, process: object
@@ -127,7 +122,6 @@ def test_lease_without_a_valid_pid_is_valid_until_stale(
             assert taken is expected
 
 
-@pytest.mark.timeout(60)
 def test_lease_from_before_a_job_restart_is_stale(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -145,7 +139,6 @@ def test_lease_from_before_a_job_restart_is_stale(
         assert acquired
 
 
-@pytest.mark.timeout(60)
 def test_owner_refreshes_its_lease(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -158,7 +151,6 @@ def test_owner_refreshes_its_lease(
             time.sleep(0.01)
 
 
-@pytest.mark.timeout(60)
 def test_exactly_one_concurrent_takeover_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -178,7 +170,6 @@ def test_exactly_one_concurrent_takeover_succeeds(
         assert sum(pool.map(try_lease, [tmp_path] * 4, range(4))) == 1
 
 
-@pytest.mark.timeout(60)
 def test_unwritable_folder_raises_trace_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with (
@@ -188,7 +179,6 @@ def test_unwritable_folder_raises_trace_error(tmp_path: Path) -> None:
         pass
 
 
-@pytest.mark.timeout(60)
 @pytest.mark.parametrize("name", [trial_folder.LOCK, trial_folder.LEASE])
 def test_fifo_in_place_of_the_lease_raises_without_blocking(
     tmp_path: Path, name: str
@@ -360,7 +350,6 @@ def run_shared_study(results: Path, repeats: int) -> tuple[int, int, list[str]]:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(120)
 def test_four_concurrent_runs_execute_each_trial_once(
     tmp_path: Path,
 ) -> None:

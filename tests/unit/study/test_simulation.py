@@ -160,7 +160,6 @@ def test_evaluates_only_a_sample_of_many_ranks(tmp_path: Path) -> None:
     assert np.isfinite(trace["loss_of_mean"]).all()
 
 
-@pytest.mark.timeout(60)
 @pytest.mark.slow
 def test_simulates_a_thousand_ranks_quickly(tmp_path: Path) -> None:
     (trace,) = simulate(tmp_path, trial(ranks=1024, budget=BudgetSpec(steps=3)))

@@ -1,0 +1,238 @@
+"""Run the steps of a plan, time them, add up their test counts, and resume if stopped.
+
+    python3 .ci/steps.py FOLDER <PLAN
+
+A plan has one shell command per line, and blank lines divide it into stages. Within a
+stage, the lines that begin with ``&`` form a second lane, which runs beside the others.
+All steps run even if one fails. The last line of the output is ``N passed, N failed,
+N skipped``, and the exit status is 0 only if nothing failed.
+
+FOLDER receives the logs and the progress. After an interruption, the steps that passed
+are skipped, provided that the files, the plan and the options are unchanged.
+
+Only the standard library is used, because the first step creates the environment.
+"""
+
+import hashlib
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+COUNTS = re.compile(rb"^(\d+) passed, (\d+) failed, (\d+) skipped$", re.MULTILINE)
+OPTION_PREFIXES = ("MAKEFLAGS", "MPI", "PYTHON", "PYTEST_ADDOPTS", "DSGD_BENCH_")
+"""Prefixes of the environment variables that can change what a step does."""
+POLL_SECONDS = 0.05
+CLEANUP_SECONDS = 90
+"""Time that an interrupted step gets, for example to stop a virtual cluster."""
+
+
+@dataclass
+class Result:
+    """The outcome of a step."""
+
+    seconds: float
+    passed: int
+    failed: int
+    skipped: int
+
+
+class Progress:
+    """The results of the steps that passed, stored until the run is complete."""
+
+    def __init__(self, folder: Path, fingerprint: str | None) -> None:
+        self.folder, self.fingerprint = folder, fingerprint
+        self.path = folder / "progress.json"
+        self.results: dict[str, Result] = {}
+        with suppress(OSError, ValueError, KeyError, TypeError):
+            stored = json.loads(self.path.read_text())
+            if fingerprint and stored["fingerprint"] == fingerprint:
+                self.results = {k: Result(**v) for k, v in stored["passed"].items()}
+            else:
+                print("not resuming: the files or options may have changed")
+        self.resumed = set(self.results)
+        if not self.resumed:
+            shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(parents=True, exist_ok=True)
+
+    def record(self, command: str, result: Result) -> None:
+        self.results[command] = result
+        passed = {k: asdict(v) for k, v in self.results.items() if not v.failed}
+        draft = self.path.with_suffix(".tmp")
+        draft.write_text(
+            json.dumps({"fingerprint": self.fingerprint, "passed": passed})
+        )
+        draft.replace(self.path)
+
+
+class Step:
+    """A running command, in its own process group, that writes to a log file."""
+
+    def __init__(self, command: str, folder: Path) -> None:
+        self.command, self.started = command, time.monotonic()
+        self.log = folder / (re.sub(r"\W+", "-", command)[:200] + ".log")
+        self.shown_bytes: int | None = None
+        with self.log.open("wb") as log:
+            self.process = subprocess.Popen(
+                command,
+                shell=True,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+            )
+
+    def show(self) -> None:
+        """Print the output that has not been printed yet."""
+        if self.shown_bytes is None:
+            print(f"== {self.command}", flush=True)
+        with self.log.open("rb") as log:
+            log.seek(self.shown_bytes or 0)
+            sys.stdout.buffer.write(log.read())
+            self.shown_bytes = log.tell()
+        sys.stdout.flush()
+
+    def result(self) -> Result:
+        """Return the last counts in the log; a non-zero status counts as a failure."""
+        *_, counts = [(0, 0, 0), *COUNTS.findall(self.log.read_bytes())]
+        passed, failed, skipped = map(int, counts)
+        failed = failed or int(self.process.returncode != 0)
+        return Result(time.monotonic() - self.started, passed, failed, skipped)
+
+    def send(self, number: int) -> None:
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, number)
+
+
+def parse_plan(text: str) -> list[tuple[list[str], list[str]]]:
+    """Return the commands of each stage's main lane and side lane."""
+    stages = []
+    for block in re.split(r"\n\s*\n", text.strip()):
+        lines = [" ".join(line.split()) for line in block.splitlines()]
+        main = [line for line in lines if not line.startswith("&")]
+        side = [line[1:].strip() for line in lines if line.startswith("&")]
+        stages.append((main, side))
+    return stages
+
+
+def compute_fingerprint(plan: str) -> str | None:
+    """Return a hash of the plan, the options and the files; None without Git."""
+    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    try:
+        names = subprocess.check_output(listing, stderr=subprocess.DEVNULL)
+    except (OSError, subprocess.CalledProcessError):
+        return None
+    options = {k: v for k, v in os.environ.items() if k.startswith(OPTION_PREFIXES)}
+    digest = hashlib.sha256(repr((plan, sorted(options.items()))).encode())
+    for name in sorted(set(names.split(b"\0"))):
+        path = Path(os.fsdecode(name))
+        if path.is_file():
+            digest.update(name + hashlib.sha256(path.read_bytes()).digest())
+    return digest.hexdigest()
+
+
+def run_stage(
+    lanes: tuple[list[str], list[str]], progress: Progress, signals: list[int]
+) -> None:
+    """Run two lanes side by side, until they end or `signals` gets an entry."""
+    waiting = [[c for c in lane if c not in progress.resumed] for lane in lanes]
+    running: dict[int, Step] = {}
+    unshown: list[Step] = []  # in the order of starting, so that outputs do not mix
+    while (running or any(waiting)) and not signals:
+        for lane, commands in enumerate(waiting):
+            if commands and lane not in running:
+                running[lane] = Step(commands.pop(0), progress.folder)
+                unshown.append(running[lane])
+        time.sleep(POLL_SECONDS)
+        for lane, step in list(running.items()):
+            if step.process.poll() is not None:
+                progress.record(step.command, running.pop(lane).result())
+        show_output(unshown, running, progress)
+    interrupt(list(running.values()))
+
+
+def show_output(
+    unshown: list[Step], running: dict[int, Step], progress: Progress
+) -> None:
+    """Print one step at a time; the side lane waits for a break in the main lane."""
+    while unshown:
+        begun = [step for step in unshown if step.shown_bytes is not None]
+        ended = [step for step in unshown if step not in running.values()]
+        ready = begun or ended or [step for step in unshown if step is running.get(0)]
+        if not ready:
+            return
+        step = ready[0]
+        step.show()
+        if step not in ended:
+            return
+        unshown.remove(step)
+        result = progress.results[step.command]
+        outcome = "FAILED" if result.failed else "done"
+        print(f"== {step.command}: {outcome} in {clock(result.seconds)}", flush=True)
+
+
+def interrupt(steps: list[Step]) -> None:
+    """Stop steps with SIGINT, on which pytest tears its fixtures down."""
+    for step in steps:
+        step.send(signal.SIGINT)
+    for step in steps:
+        with suppress(subprocess.TimeoutExpired):
+            step.process.wait(CLEANUP_SECONDS)
+        step.send(signal.SIGKILL)
+
+
+def clock(seconds: float) -> str:
+    """Format a duration as minutes and seconds."""
+    return "{}:{:02}".format(*divmod(round(seconds), 60))
+
+
+def print_table(
+    stages: list[tuple[list[str], list[str]]], progress: Progress, seconds: float
+) -> None:
+    """Print the time and the counts of every step that has ended."""
+    row = "{:>7} {:>7} {:>7} {:>7}  {}".format
+    print("\n" + row("time", "passed", "failed", "skipped", "step (&: side lane)"))
+    for main, side in stages:
+        for command in (*main, *side):
+            if result := progress.results.get(command):
+                name = "& " * (command in side) + command
+                name += " (before the interruption)" * (command in progress.resumed)
+                counts = result.passed, result.failed, result.skipped
+                print(row(clock(result.seconds), *counts, name))
+    print(row(clock(seconds), "", "", "", f"elapsed; logs are in {progress.folder}"))
+
+
+def main(folder: Path, plan: str) -> int:
+    """Run a plan and return the exit status."""
+    started, stages = time.monotonic(), parse_plan(plan)
+    signals: list[int] = []
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda received, _: signals.append(received))
+    progress = Progress(folder, compute_fingerprint(plan))
+    if progress.resumed:
+        print(f"resuming; to start afresh, remove {folder}", flush=True)
+    for lanes in stages:
+        run_stage(lanes, progress, signals)
+    print_table(stages, progress, time.monotonic() - started)
+    if signals:
+        print("interrupted; the same command resumes the run")
+        return 128 + signals[0]
+    progress.path.unlink(missing_ok=True)
+    passed, failed, skipped = (
+        sum(getattr(result, outcome) for result in progress.results.values())
+        for outcome in ("passed", "failed", "skipped")
+    )
+    print(f"{passed} passed, {failed} failed, {skipped} skipped")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1]), sys.stdin.read()))
