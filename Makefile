@@ -67,7 +67,7 @@ test-torch: $(VENV)/torch-tests ## install PyTorch and run the tests that need i
 	$(BIN)/python tests/run.py $(if $(SAMPLE),torch-sample,torch)
 
 test-kernels: $(VENV)/kernels ## test the C kernels under sanitizers, and the CUDA kernels on the CPU
-	$(BIN)/python tests/run.py kernels$(SUITE_SUFFIX)
+	$(BIN)/python tests/run.py kernels
 
 test-numpy: install ## run the tests of kernels and algorithms without the C extension
 	$(BIN)/python tests/run.py numpy$(SUITE_SUFFIX)

@@ -113,7 +113,6 @@ ON_NUMPY = (
 )
 
 TORCH = Launch(("integration/torch",), torch=True)
-KERNELS = Launch(("integration/kernels",), "not gpu")
 SLURM = Launch(("integration/slurm",), parallel=False)
 HOSTS = Launch(("integration/hosts",), parallel=False)
 PAGE = Launch(("integration/browser",), parallel=False)
@@ -129,7 +128,7 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     "mpi-sizes": (TWO_RANKS, FOUR_RANKS),
     "mpi-transports": MPI_TRANSPORTS,
     "torch": (TORCH,),
-    "kernels": (KERNELS,),
+    "kernels": (Launch(("integration/kernels",), "not gpu"),),
     "numpy": ON_NUMPY,
     "nccl": (ON_NCCL, NCCL_LIBRARY),
     "slurm": (SLURM,),
@@ -153,7 +152,6 @@ SUITES: dict[str, tuple[Launch, ...]] = {
         Launch((f"{CLI}/test_run.py",), "library and not slow"),
     ),
     "torch-sample": sampled(TORCH),
-    "kernels-sample": sampled(KERNELS),
     "numpy-sample": ON_NUMPY[-1:],
     "nccl-sample": sampled(ON_NCCL, NCCL_LIBRARY),
     "slurm-sample": (replace(SLURM, markers="ci or not slurm"),),

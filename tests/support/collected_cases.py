@@ -50,16 +50,12 @@ def select(launch: Launch, cases: Sequence[CollectedCase]) -> list[CollectedCase
         case
         for case in cases
         if covers(launch, case.path) and matches(launch.markers, case.markers)
+        if ("mpi" in case.markers) == bool(launch.ranks)
     ]
     if launch.sample:
         sample = choose_sample(chosen)
         chosen = [case for case in chosen if case.nodeid in sample]
-    return [
-        case
-        for case in chosen
-        if ("mpi" in case.markers) == bool(launch.ranks)
-        and case.min_ranks <= launch.ranks
-    ]
+    return [case for case in chosen if case.min_ranks <= launch.ranks]
 
 
 class Recorder:
