@@ -13,6 +13,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
 from dsgd_bench.analysis.leader import find_leader
 from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.report.disturbance import ranking_caveat
 from dsgd_bench.report.tables.numbers import TIMES, format_number
 from dsgd_bench.report.verdict_reason import explain_difference
 from dsgd_bench.spec.tuning import TOLERANCE
@@ -146,9 +147,8 @@ def decide(
         label = "no slowdown" if slowdown == "none" else slowdown
         condition = ", ".join(filter(None, (case, label if any_slowdown else "")))
         ranking = tuple(sorted(members, key=_rank_key))
-        verdicts.append(
-            _flag_invalid(_flag_legacy(_decide_condition(condition, ranking)), invalid)
-        )
+        verdict = _flag_disturbed(_decide_condition(condition, ranking))
+        verdicts.append(_flag_invalid(_flag_legacy(verdict), invalid))
     return verdicts
 
 
@@ -417,6 +417,14 @@ def _is_tied(winner: ConfigSummary, other: ConfigSummary) -> bool:
         median_seconds(winner), median_seconds(other)
     )  # simulated times can be equal
     return equal or bool(lead and lead.below_resolution and median_seconds(other) < inf)
+
+
+def _flag_disturbed(verdict: Verdict) -> Verdict:
+    """Return the verdict with a caveat if a quiet machine could give another one."""
+    ranked = list(filter(_has_result, _contenders(verdict.configs)))
+    rivals = [config for config in ranked if config is not verdict.winner]
+    reason = ranking_caveat(rivals, min(map(median_seconds, ranked), default=0.0))
+    return _add_caveat(verdict, reason) if reason else verdict
 
 
 def _flag_legacy(verdict: Verdict) -> Verdict:

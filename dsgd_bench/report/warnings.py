@@ -27,7 +27,7 @@ from dsgd_bench.arrays.compiled import NUMPY
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import JOB, LOG
-from dsgd_bench.report import memory_warnings, tuning_warnings, verdict
+from dsgd_bench.report import disturbance, memory_warnings, tuning_warnings, verdict
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.provenance import flatten_provenance, machine_settings
 from dsgd_bench.report.tables.numbers import format_number
@@ -539,6 +539,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "strange-links": check_unknown_link_hosts,
     SHORT_RECORDINGS: check_recording_coverage,
     "unsaid": check_incomplete_facts,
+    "disturbed": lambda c: disturbance.check_disturbed(c.rows),
     "oversubscribed": check_oversubscribed,
     "shared-gpus": check_shared_gpus,
     "no-nccl": check_nccl_baseline,

@@ -27,6 +27,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.fabric.columns import COLUMN_NAMES, GROUP_COLUMNS
 from dsgd_bench.trace import staleness
 from dsgd_bench.trace.variables import (
+    CPU_VARIABLES,
     PER_POINT,
     PER_STEP,
     RENAMED_VARIABLES,
@@ -123,6 +124,8 @@ def with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:
 
 def _add_optional_variables(arrays: Arrays, ranks: int) -> None:
     """Add the variables that a trace of any schema may omit."""
+    for name in set(CPU_VARIABLES) - arrays.keys():
+        arrays[name] = np.full(ranks, np.nan)
     if "duration" in arrays:
         for name in set(GROUP_COLUMNS) - arrays.keys():
             arrays[name] = np.where(np.isnan(arrays["duration"]), np.nan, 0.0)

@@ -111,6 +111,33 @@ VARIABLES: dict[str, Variable] = {
         "J",
         "energy used by the host's CPUs, memory and GPUs, measured like link_bytes_out",
     ),
+    "cpu_interval": (
+        PER_RANK,
+        "s",
+        "time over which the next four variables are measured: the run, with the"
+        " algorithm's set-up and the arrival of the last messages; NaN if simulated",
+    ),
+    "core_wait": (
+        PER_RANK,
+        "s",
+        "time for which the training thread was ready to run but waited for a core"
+        " (run-queue delay); in a group, the longest among its ranks",
+    ),
+    "foreign_cpu": (
+        PER_RANK,
+        "s",
+        "CPU time of processes other than the ranks, on the job's CPUs of this host",
+    ),
+    "steal": (
+        PER_RANK,
+        "s",
+        "mean time for which a hypervisor withheld each of this rank's CPUs",
+    ),
+    "throttled": (
+        PER_RANK,
+        "s",
+        "mean time for which a cgroup's CPU quota suspended each CPU in use",
+    ),
     "final_all_reduce": (
         PER_RANK,
         "s",
@@ -135,6 +162,9 @@ VALIDATION_VARIABLES = (
     "local_metric",
 )
 """Variables that are NaN if the problem lacks them; a file may also omit them."""
+
+CPU_VARIABLES = ("cpu_interval", "core_wait", "foreign_cpu", "steal", "throttled")
+"""Variables that are NaN if the kernel lacks them; a file may also omit them."""
 
 RENAMED_VARIABLES: dict[str, str] = {
     **{old: column.name for column in ROW_COLUMNS for old in column.former_names},

@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.host.cpu_contention import CpuMeter
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import ReadyCallback
@@ -33,6 +34,29 @@ class Command(IntEnum):
     GRADIENT = 1
     GRADIENT_IN_PARTS = 2
     LEAVE = 3
+    START_METER = 4
+    STOP_METER = 5
+
+
+class GroupCpuMeter:
+    """The `CpuMeter` of a group, which the leader starts and stops on all members."""
+
+    def __init__(self, group: "RankGroup") -> None:
+        self._group, self._meter = group, CpuMeter(group.gather_world)
+
+    def start(self) -> None:
+        """Start measuring."""
+        if self._group.index == 0:
+            self._group.exchange(Command.START_METER)
+        self._meter.start()
+
+    def stop(self) -> dict[str, float]:
+        """Return the trace variables, with the longest wait of any member."""
+        if self._group.index == 0:
+            self._group.exchange(Command.STOP_METER)
+        variables = self._meter.stop()
+        waits = self._group.exchange(variables["core_wait"])
+        return variables | {"core_wait": max(wait for wait, _ in waits)}
 
 
 class GradientTeam:
@@ -48,6 +72,7 @@ class GradientTeam:
 
     def __init__(self, group: "RankGroup", batch: int) -> None:
         self.group = group
+        self.meter = GroupCpuMeter(group)
         self._batch = group.shared_indices(batch)
         self.indices: NDArray[np.intp] = self._batch.reshape(group.size, -1)[
             group.index
@@ -82,6 +107,12 @@ class GradientTeam:
             command, step = map(int, group.exchange(0)[0])
             if command == Command.LEAVE:
                 return bool(step)
+            if command == Command.START_METER:
+                self.meter.start()
+                continue
+            if command == Command.STOP_METER:
+                self.meter.stop()
+                continue
             if step != next_step and loader.is_pinned(trial.problem.kind):
                 # Leaders use the streams up to `trial.ranks`.
                 seed_global_generators(trial.seed, 1 + trial.ranks + rank, step)

@@ -3,7 +3,8 @@
 import math
 import platform
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, cast
@@ -25,6 +26,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.host import milestones
+from dsgd_bench.host.cpu_contention import CpuMeter
 from dsgd_bench.io import input_files, printing
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
@@ -220,7 +222,8 @@ class TrialRun(Struct, frozen=True):
         checkpoint = None if obstacle else saved
         start_offset = fabric.clock_offset()
         with self._open_shard(fabric, metadata, checkpoint) as shard:
-            with np.errstate(all="ignore"):  # divergence is a valid result
+            # Divergence is a valid result.
+            with np.errstate(all="ignore"), self._measure_cpus(fabric, shard):
                 result = self._run_timed_phase(
                     problem, fabric, shard, checkpoint, snapshot_budget
                 )
@@ -240,6 +243,21 @@ class TrialRun(Struct, frozen=True):
             self._merge_or_publish(fabric, finished, saver)
             milestones.record_phase_end("merging")
         return finished
+
+    @contextmanager
+    def _measure_cpus(
+        self, fabric: Fabric, shard: trace.ShardWriter | trace.MemoryShardWriter
+    ) -> Iterator[None]:
+        """Record the CPU contention during the block, unless simulated; collective."""
+        if fabric.kind != "mpi":
+            yield
+            return
+        meter = self.team.meter if self.team else CpuMeter(fabric.gather)
+        fabric.barrier()  # the ranks' CPU times must cover the same interval
+        meter.start()
+        yield
+        fabric.barrier()
+        shard.drained |= meter.stop()
 
     def _model_saver(self, problem: Problem) -> "ModelSaver | None":
         """Return this rank's saver, if any; a simulation has one for all ranks."""

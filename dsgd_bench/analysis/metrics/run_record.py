@@ -13,6 +13,7 @@ from typing import Any
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Bound
 from dsgd_bench.analysis.metrics.blocked_time import BlockedMap
+from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.user_loop import LoopMetrics
 from dsgd_bench.spec.tuning import SearchRecord
@@ -199,6 +200,8 @@ class TimingMetrics:
         workers most often waited for.
     tokens_per_second : float or None
         Total throughput of the workers; None if the problem has no tokens.
+    disturbance : Disturbance or None
+        The CPU time lost to causes outside the job, if it is large enough to matter.
     """
 
     per_epoch: float | None = None
@@ -213,6 +216,7 @@ class TimingMetrics:
     worst_rank: int | None = None
     waited_for: int | None = None
     tokens_per_second: float | None = None
+    disturbance: Disturbance | None = None
 
     @property
     def shares(self) -> dict[str, float]:

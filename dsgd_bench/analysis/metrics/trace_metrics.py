@@ -14,6 +14,7 @@ from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.labels import target_label
 from dsgd_bench.analysis.metrics import node_traffic, step_time
 from dsgd_bench.analysis.metrics.blocked_time import BLOCKED_SPANS, BlockedMap
+from dsgd_bench.analysis.metrics.disturbance import find_disturbance
 from dsgd_bench.analysis.metrics.run_record import (
     SPANS,
     Curve,
@@ -167,6 +168,7 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
         waited_for=int(np.bincount(awaited_ranks).argmax())
         if awaited_ranks.size
         else None,
+        disturbance=find_disturbance(trace),
     )
 
 

@@ -17,7 +17,12 @@ from numpy.typing import NDArray
 
 from dsgd_bench.analysis.metrics.trace_metrics import MAX_EXACT_COUNT
 from dsgd_bench.errors import TraceError
-from dsgd_bench.trace.variables import PER_STEP, VALIDATION_VARIABLES, VARIABLES
+from dsgd_bench.trace.variables import (
+    CPU_VARIABLES,
+    PER_STEP,
+    VALIDATION_VARIABLES,
+    VARIABLES,
+)
 
 if TYPE_CHECKING:
     from dsgd_bench.trace.reader import Trace
@@ -142,6 +147,7 @@ RULES: dict[str, ValueRule] = {
     **dict.fromkeys(("drain_bytes_out", "drain_bytes_in"), ValueRule(required=False)),
     **dict.fromkeys(("link_bytes_out", "link_bytes_in"), ValueRule(required=False)),
     "energy": ValueRule(required=False),
+    **dict.fromkeys(CPU_VARIABLES, ValueRule(high=MAX_SECONDS, required=False)),
     "final_all_reduce": ValueRule(high=MAX_SECONDS, required=False),
     **dict.fromkeys(("pair_rank", "pair_partner", "exchanges"), COUNT),
 }

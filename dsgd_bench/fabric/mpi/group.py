@@ -122,6 +122,10 @@ class RankGroup:
         self._barrier()
         return [(each.item(slot), each.item(slot + 1)) for each in self._values.vectors]
 
+    def gather_world(self, value: object) -> list[Any]:
+        """All-gather `value` over the ranks of all groups; for the harness only."""
+        return self._world.gather(value)
+
     def shared_indices(self, count: int) -> NDArray[np.intp]:
         """Return an array of the leader that members can read after an `exchange`."""
         self._segments.append(SharedSegment(self.fabric.comm, count, np.intp))

@@ -52,6 +52,7 @@ def test_trace_opens_in_xarray_with_units_and_consistent_times(dsgd_bench):
         # 1 % is the documented accuracy; double-counted time makes 'other' negative
         assert np.nanmax(np.abs(total / data["duration"] - 1)) < 0.01
         assert float(data["other"].min()) > -1e-6
+        assert (data["cpu_interval"] >= data["elapsed"]).all()
         assert json.loads(data.attrs["dsgd_progress"])["pairs"]["same_node"]
 
 

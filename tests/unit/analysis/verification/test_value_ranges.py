@@ -102,7 +102,10 @@ def test_reports_missing_variable_unless_it_is_optional(tmp_path, path, name):
     result = [
         each[0] for each in value_ranges.find_invalid_values(reader.open_trace(other))
     ]
-    if name in (*legacy.GROUP_COLUMNS, *legacy.VALIDATION_VARIABLES):
+    if (
+        name
+        in legacy.GROUP_COLUMNS + legacy.VALIDATION_VARIABLES + legacy.CPU_VARIABLES
+    ):
         assert result == []
     else:
         assert name in " ".join(result)

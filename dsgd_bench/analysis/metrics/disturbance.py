@@ -1,0 +1,62 @@
+"""Disturbance of a run: CPU time that its ranks lost to causes outside the job."""
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+if TYPE_CHECKING:
+    from dsgd_bench.trace.reader import Trace
+
+MIN_LOST_FRACTION = 0.1
+"""Fraction of its time that a rank must lose for the run to count as disturbed."""
+
+BACKGROUND_CORES = 0.1
+"""Load that is allowed for the launcher, the progress display and system services, if
+ranks share cores. Their waiting is then no evidence that this load delayed them."""
+
+CAUSES = ("other processes", "the hypervisor (steal time)", "a cgroup's CPU quota")
+
+
+@dataclass(frozen=True)
+class Disturbance:
+    """The time that the ranks of a run waited for a core because of outside causes.
+
+    Attributes
+    ----------
+    worst_rank : float
+        Fraction of the run that the most affected rank lost.
+    any_rank : float
+        Fraction of the run during which some rank lost time, if their waits are
+        independent. Ranks that wait for each other can all lose this much.
+    cause : str
+        The largest of the `CAUSES` on the most affected rank.
+    """
+
+    worst_rank: float
+    any_rank: float
+    cause: str
+
+    def __str__(self) -> str:
+        return (
+            f"waited for a core {100 * self.worst_rank:.0f} % of the time because of"
+            f" {self.cause}"
+        )
+
+
+def find_disturbance(trace: "Trace") -> Disturbance | None:
+    """Return a run's disturbance; None if it is small or was not measured."""
+    with np.errstate(all="ignore"):
+        wait, foreign, steal, throttled = (
+            np.nan_to_num(trace[name] / trace["cpu_interval"], posinf=0.0, neginf=0.0)
+            for name in ("core_wait", "foreign_cpu", "steal", "throttled")
+        )
+    foreign = foreign - BACKGROUND_CORES * (trace["shares_core"] == 1.0)
+    # Other processes cannot delay a rank for longer than they ran, or than it waited.
+    by_cause = np.clip([np.minimum(wait, foreign), steal, throttled], 0.0, 1.0)
+    lost = np.minimum(by_cause.sum(axis=0), 1.0)
+    worst = int(lost.argmax())
+    if lost[worst] < MIN_LOST_FRACTION:
+        return None
+    cause = CAUSES[int(by_cause[:, worst].argmax())]
+    return Disturbance(float(lost[worst]), float(1.0 - np.prod(1.0 - lost)), cause)

@@ -1,0 +1,57 @@
+"""The effect of a disturbed machine on a ranking, and the warning about it."""
+
+from collections.abc import Iterator, Sequence
+from math import inf
+from statistics import median
+
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.disturbance import Disturbance
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+
+
+def ranking_caveat(rivals: Sequence[ConfigSummary], seconds: float) -> str:
+    """Return why one of `rivals` might beat `seconds` on a quiet machine, or ``""``."""
+    suspects = [
+        (disturbance, config.algorithm)
+        for config in rivals
+        if (disturbance := _largest_disturbance(config.group.rows))
+        and median(map(_undisturbed_seconds, config.group.rows)) < seconds
+    ]
+    if not suspects:
+        return ""
+    disturbance, name = max(suspects, key=lambda each: each[0].worst_rank)
+    return f"a rank of {name} {disturbance}, which could change the ranking"
+
+
+def check_disturbed(runs: Sequence[RunMetrics]) -> Iterator[str]:
+    """Warn about runs whose ranks lost CPU time to causes outside the job."""
+    if disturbance := _largest_disturbance(runs):
+        count = sum(run.times.disturbance is not None for run in runs)
+        yield (
+            f"The machine was disturbed in {count} of {len(runs)} runs; in the worst, a"
+            f" rank {disturbance}. The times are too long, most of all for algorithms"
+            " whose workers wait for each other. Run the study again in another results"
+            " folder, on cores that the job has to itself."
+        )
+
+
+def _largest_disturbance(runs: Sequence[RunMetrics]) -> Disturbance | None:
+    disturbances = filter(None, (run.times.disturbance for run in runs))
+    return max(disturbances, key=lambda each: each.worst_rank, default=None)
+
+
+def _undisturbed_seconds(run: RunMetrics) -> float:
+    """Return a low estimate of the ranked time, had no rank lost any CPU time."""
+    disturbance = run.times.disturbance
+    seconds = run.target.seconds if run.trial.target else run.times.per_epoch
+    if seconds is None and disturbance and run.status == "exhausted":
+        # With more steps in its time budget, the run might have met the target.
+        seconds = run.trial.factors.get("budget.seconds")
+    if seconds is None or run.status == "diverged":
+        return inf
+    if disturbance is None:
+        return seconds
+    independent = run.trial.keeps_step is False
+    return seconds * (
+        1.0 - (disturbance.worst_rank if independent else disturbance.any_rank)
+    )
