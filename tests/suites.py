@@ -58,6 +58,7 @@ ON_DEVICE = (CONTRACTS, "algorithms/test_device.py")
 STAGED = (
     *ON_DEVICE,
     "algorithms/test_choco.py",
+    "algorithms/test_diloco.py",
     "algorithms/test_allreduce_compressed.py",
     "algorithms/test_sgp_compressed.py",
     "algorithms/test_parameter_servers.py",

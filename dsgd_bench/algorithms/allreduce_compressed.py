@@ -13,6 +13,7 @@ No information is lost permanently: x reflects the sum of all gradients, except 
 residuals in e and the e_i. `codec` is one of
 
     bfloat16, fp16    16 bits per element, the baseline for any compression
+    int4              4 bits per element and a scale per 128 elements
     sign              1 bit per element and the mean magnitude (1-bit SGD, Seide 2014)
     topk              top-k: the fraction `density` of largest elements, with indices
     stride            every m-th element for `density` = 1/m, with a rotating offset

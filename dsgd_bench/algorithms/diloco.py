@@ -25,11 +25,13 @@ steps after starting it. A worker then keeps a fraction `alpha` of its local mod
 
     x_i  <-  (1 - alpha) z + alpha x_i
 
-The inner optimizer's momentum stays local and persists across outer steps.
+The inner optimizer's momentum stays local and persists across outer steps. With a
+`codec`, d is averaged as in `allreduce-compressed`, and the compression errors are
+added to the next pseudo-gradient (error feedback).
 
 Traffic      one all-reduce of the model every H steps, split into the fragments
 Memory       six vectors (model, gradient, z, u, d, initial model), one more with inner
-             momentum
+             momentum, and up to three more with a codec
 Fixed point  same as `localsgd`
 """
 
@@ -37,13 +39,23 @@ from collections.abc import Callable
 from itertools import count, pairwise
 
 import numpy as np
+from msgspec import structs
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, one_per_period
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup, one_per_period
 from dsgd_bench.arrays import Array, SgdRule, copy
 from dsgd_bench.arrays.updates import ScratchPair, update
+from dsgd_bench.exchanges.codecs import (
+    SPARSE_CODECS,
+    CodecName,
+    codec_settings,
+    compressed_fraction,
+)
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
+from dsgd_bench.exchanges.deferred_compressed_allreduce import (
+    DeferredCompressedAllReduce,
+)
 from dsgd_bench.spec.ranges import (
     Fraction,
     FractionBelowOne,
@@ -52,11 +64,39 @@ from dsgd_bench.spec.ranges import (
     PositiveInt,
     SmallPositiveInt,
 )
-from dsgd_bench.spec.search_space import Log, Momentum, SearchSpace
+from dsgd_bench.spec.search_space import Linear, Log, Momentum, SearchSpace
+
+
+def compresses(setup: Setup) -> bool:
+    """Return whether the pseudo-gradients are compressed."""
+    return codec_settings(setup.settings)[0] != "none"
+
+
+def models_sent(setup: Setup) -> float | tuple[float, float]:
+    """Return one model per period; with a codec, the range of what it may send."""
+    models = one_per_period(setup)
+    return (0.0, 4 * models) if compresses(setup) else models
+
+
+def search_space(setup: Setup) -> SearchSpace:
+    """Return the settings to tune; the search limits H to a tenth of the run."""
+    ranges = {
+        "every": Log(1, 1024),
+        "outer_lr": Log(0.2, 1.5),
+        "outer_momentum": Momentum(scales="outer_lr"),
+        "tau": Linear(0, 8),
+        "fragments": Log(1, 16, maximum=64),
+    }
+    if codec_settings(setup.settings)[0] in SPARSE_CODECS:
+        ranges["density"] = Log(0.005, 0.5, maximum=1.0)
+    local_sgd = {"every": 8, "outer_lr": 1.0, "outer_momentum": 0.0}
+    return SearchSpace(ranges, starts=[local_sgd])
 
 
 def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for an all-reduce every H steps, overlapped if `tau` > 0."""
+    ratio = compressed_fraction(*codec_settings(case.setup.settings), case.dtype)
+    case = structs.replace(case, model=ratio * case.model)
     if case.setup.settings["tau"]:
         return bounds.deferred_all_reduce(case)
     return bounds.periodic_all_reduce(case)
@@ -67,24 +107,17 @@ def lower_bound(case: BoundInputs) -> Bound:
     Facts(
         paper="arXiv:2311.08105, Algorithm 1",
         traits={"synchronous"},
-        vectors=6,
+        vectors=lambda setup: 9 if compresses(setup) else 6,
         waits_for="all",
-        models_sent=one_per_period,
+        models_sent=models_sent,
         traffic="all-reduce",
         bound=lower_bound,
-        all_reduced=1.0,
+        all_reduced=lambda setup: float(not compresses(setup)),
         max_skew=lambda setup: setup.every + min(setup.settings["tau"], setup.every),
         overlapped_form_of="allreduce",
         claims={"absorbs-delays"},
         checked_with={"every": 2, "outer_lr": 1.0, "outer_momentum": 0.0},
-        search_space=SearchSpace(
-            {
-                "every": Log(1, 64),
-                "outer_lr": Log(0.2, 1.5),
-                "outer_momentum": Momentum(scales="outer_lr"),
-            },
-            starts=[{"every": 8, "outer_lr": 1.0, "outer_momentum": 0.0}],
-        ),
+        search_space=search_space,
     ),
 )
 def diloco(  # noqa: PLR0913 (every setting is an argument)
@@ -98,6 +131,8 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     fragments: SmallPositiveInt = 1,
     tau: NonNegativeInt = 0,
     alpha: Fraction = 0.0,
+    codec: CodecName = "none",
+    density: Fraction = 0.01,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 
@@ -121,6 +156,10 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
         Steps that overlap with a fragment's all-reduce; capped at H - 1.
     alpha : float
         Fraction of its local model that a worker keeps in an outer step.
+    codec : str
+        Compression method for the pseudo-gradients.
+    density : float
+        Fraction of the elements that the sparsifying codecs `topk` and `stride` send.
     """
     g, d = np.zeros_like(x), worker.fabric.zeros_like(x)
     z = worker.state.keep("outer model", x.copy())
@@ -129,7 +168,9 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     rule = SgdRule(outer_lr, outer_momentum, 0.0, nesterov)
     scratch = ScratchPair.like(x)
     due, delay = fragment_schedule(x.size, fragments, every), min(tau, every - 1)
-    with DeferredAllReduce(worker.fabric, d, late=delay > 0) as all_reduce:
+    with create_all_reduce(
+        worker, d, fragments, (codec, density), late=delay > 0
+    ) as all_reduce:
         for k in count(worker.state.step + 1):
             yield x
             worker.gradient(x, out=g)
@@ -148,6 +189,30 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
                     x[fragment] += z[fragment]
 
 
+def create_all_reduce(
+    worker: Worker,
+    d: Array,
+    fragments: int,
+    codec: tuple[CodecName, float],
+    *,
+    late: bool,
+) -> DeferredAllReduce | DeferredCompressedAllReduce:
+    """Return the all-reduce of the fragments of `d`, with a codec and its density."""
+    if codec_settings({"codec": codec[0]})[0] == "none":
+        return DeferredAllReduce(worker.fabric, d, late=late)
+    parts = split_model(d.size, fragments)
+    return DeferredCompressedAllReduce(
+        worker.fabric, d, parts, codec, worker.state, late=late
+    )
+
+
+def split_model(size: int, fragments: int) -> list[slice]:
+    """Return fragments of nearly equal sizes, none of them empty."""
+    count = min(fragments, size)
+    ends = [size * number // count for number in range(count + 1)]
+    return [slice(start, end) for start, end in pairwise(ends)]
+
+
 def fragment_schedule(
     size: int, fragments: int, every: int
 ) -> Callable[[int], list[slice]]:
@@ -155,10 +220,8 @@ def fragment_schedule(
 
     Each fragment is due once per `every` steps, the last one at multiples of `every`.
     """
-    count = min(fragments, size)
-    ends = [size * number // count for number in range(count + 1)]
-    parts = [slice(start, end) for start, end in pairwise(ends)]
-    offsets = [every * number // count for number in range(1, count + 1)]
+    parts = split_model(size, fragments)
+    offsets = [every * (k + 1) // len(parts) for k in range(len(parts))]
 
     def due(step: int) -> list[slice]:
         return [

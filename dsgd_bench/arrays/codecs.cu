@@ -145,6 +145,68 @@ __global__ void add_signs(Index n, const unsigned char* encoded, double weight, 
         x[i] += T(weight) * from_sign<T>(encoded, i);
 }
 
+// --- 4-bit integers, in groups that start with a float32 scale
+
+constexpr int int4_group = 128, int4_group_bytes = scale_bytes + int4_group / 2;
+
+__device__ int int4_group_length(Index n, Index group)
+{
+    return n - group * int4_group < int4_group ? n - group * int4_group : int4_group;
+}
+
+template <typename T> __device__ int int4_code(T x, float scale)
+{
+    const T level = scale > 0 ? x / T(scale) : T(0);
+    return int((level < -7 ? T(-7) : level > 7 ? T(7) : level) + T(8.5));
+}
+
+// Each warp encodes one group at a time.
+template <typename T>
+__global__ void write_int4(Index n, const T* x, unsigned char* encoded)
+{
+    const int lane = threadIdx.x % 32;
+    const auto larger = [](T a, T b) { return magnitude_bits(b) > magnitude_bits(a) ? b : a; };
+    for (Index group = thread_index() / 32; group * int4_group < n; group += grid_size() / 32) {
+        const T* values = x + group * int4_group;
+        unsigned char* bytes = encoded + group * int4_group_bytes;
+        const int length = int4_group_length(n, group), half = (length + 1) / 2;
+        T largest = 0;
+        for (int i = lane; i < length; i += 32)
+            largest = larger(largest, values[i]);
+        const float rounded = T(fabs(warp_reduce(largest, larger))) / T(7);
+        const bool finite = magnitude_bits(rounded) < 0x7f800000u;
+        const float scale = finite ? rounded : __uint_as_float(0x7fc00000u);
+        if (lane == 0)
+            *reinterpret_cast<float*>(bytes) = scale;
+        for (int k = lane; k < half; k += 32) {
+            const T second = half + k < length ? values[half + k] : T(0);
+            bytes[scale_bytes + k] = int4_code(values[k], scale) | int4_code(second, scale) << 4;
+        }
+    }
+}
+
+template <typename T> __device__ T from_int4(Index n, const unsigned char* encoded, Index i)
+{
+    const unsigned char* bytes = encoded + i / int4_group * int4_group_bytes;
+    const int k = i % int4_group, half = (int4_group_length(n, i / int4_group) + 1) / 2;
+    const int code = k < half ? bytes[scale_bytes + k] & 15 : bytes[scale_bytes + k - half] >> 4;
+    return T(code - 8) * T(*reinterpret_cast<const float*>(bytes));
+}
+
+template <typename T>
+__global__ void read_int4(Index n, const unsigned char* encoded, T* x)
+{
+    for (Index i = thread_index(); i < n; i += grid_size())
+        x[i] = from_int4<T>(n, encoded, i);
+}
+
+template <typename T>
+__global__ void add_int4(Index n, const unsigned char* encoded, double weight, T* x)
+{
+    for (Index i = thread_index(); i < n; i += grid_size())
+        x[i] += T(weight) * from_int4<T>(n, encoded, i);
+}
+
 // --- top-k by magnitude: the indices, then the values as float32
 
 constexpr int digits = 256;

@@ -45,6 +45,20 @@ class CodecKernels(Protocol):
     def add_signs(self, encoded: Bytes, weight: float, out: Array) -> None:
         """Decode the signs and accumulate."""
 
+    def write_int4(self, x: Array, encoded: Bytes) -> None:
+        """Write groups of 128 elements: a float32 scale, then 4 bits per element.
+
+        The scale is the group's largest magnitude / 7, or NaN if that is not finite.
+        An element's code is 8 + x / scale, rounded half up. The low halves of the bytes
+        hold the first half of the group, and the high halves the rest.
+        """
+
+    def read_int4(self, encoded: Bytes, out: Array) -> None:
+        """Set each element to (code - 8) times the scale of its group."""
+
+    def add_int4(self, encoded: Bytes, weight: float, out: Array) -> None:
+        """Decode 4-bit integers and accumulate."""
+
     def write_largest(
         self, x: Array, encoded: Bytes, count: int, workspace: Bytes
     ) -> None:

@@ -16,13 +16,16 @@ from dsgd_bench.arrays.vectors import Array, blocks
 Bytes = NDArray[np.uint8]
 
 SCALE_BYTES = 4
-"""Bytes of the float32 scale that precedes the sign bits."""
+"""Bytes of the float32 scale that precedes the sign bits, or a group of 4-bit codes."""
 
 SUM_LANES = 64
 SUM_TILE = 64 * SUM_LANES
 """The sign scale is summed in `SUM_LANES` interleaved lanes: in the vector's precision
 within a tile of `SUM_TILE` elements, and in float64 across tiles. The compiled kernels
 use the same order, so that all hosts compute the same bits."""
+
+INT4_GROUP = 128
+"""Number of 4-bit elements that share a scale."""
 
 BYTE_BITS = np.unpackbits(np.arange(256, dtype=np.uint8)).reshape(256, 8)
 """The eight bits of every byte."""
@@ -180,6 +183,70 @@ def add_signs(encoded: Bytes, weight: float, out: Array) -> None:
     for part in blocks(out):
         rows = table.take(signs[part.start // 8 : -(-part.stop // 8)], axis=0)
         out[part] += rows.ravel()[: part.stop - part.start]
+
+
+def int4_bytes(size: int) -> int:
+    """Return the encoded size of `size` elements in the 4-bit format."""
+    return SCALE_BYTES * -(-size // INT4_GROUP) + -(-size // 2)
+
+
+def _int4_groups(x: Array, encoded: Bytes) -> Iterator[tuple[Array, Bytes]]:
+    """Yield views of up to a block of elements and their bytes, one group per row."""
+    for part in blocks(x):
+        whole = part.stop - part.stop % INT4_GROUP
+        for start, stop in ((part.start, whole), (whole, part.stop)):
+            if start < stop:
+                rows = -(-(stop - start) // INT4_GROUP)
+                group_bytes = encoded[int4_bytes(start) : int4_bytes(stop)]
+                yield x[start:stop].reshape(rows, -1), group_bytes.reshape(rows, -1)
+
+
+def write_int4(x: Array, encoded: Bytes) -> None:
+    """Encode each element as a 4-bit multiple of its group's scale."""
+    if host_kernels.write_int4(x, encoded):
+        return
+    _write_int4(x, encoded)
+
+
+@np.errstate(all="ignore")
+def _write_int4(x: Array, encoded: Bytes) -> None:
+    for values, rows in _int4_groups(x, encoded):
+        scales = (np.abs(values).max(axis=1, keepdims=True) / 7).astype(np.float32)
+        scales[~np.isfinite(scales)] = np.nan
+        rows[:, :SCALE_BYTES] = scales.view(np.uint8)
+        levels = values / scales
+        levels[~(scales[:, 0] > 0)] = 0.0
+        np.clip(levels, -7, 7, out=levels)
+        levels += 8.5
+        half = rows.shape[1] - SCALE_BYTES
+        codes = np.full((len(rows), 2 * half), 8, np.uint8)
+        codes[:, : values.shape[1]] = levels
+        rows[:, SCALE_BYTES:] = codes[:, :half] | codes[:, half:] << 4
+
+
+def _expand_int4(rows: Bytes, like: Array) -> Array:
+    packed = rows[:, SCALE_BYTES:]
+    codes = np.concatenate([packed & 15, packed >> 4], axis=1)
+    values: Array = codes[:, : like.shape[1]].astype(like.dtype)
+    values -= 8
+    values *= rows[:, :SCALE_BYTES].copy().view(np.float32)
+    return values
+
+
+def read_int4(encoded: Bytes, out: Array) -> None:
+    """Decode the output of `write_int4`."""
+    if host_kernels.read_int4(encoded, out):
+        return
+    for values, rows in _int4_groups(out, encoded):
+        values[:] = _expand_int4(rows, values)
+
+
+def add_int4(encoded: Bytes, weight: float, out: Array) -> None:
+    """Add `weight` times the decoded vector to `out`."""
+    if host_kernels.add_int4(encoded, weight, out):
+        return
+    for values, rows in _int4_groups(out, encoded):
+        _add_scaled(_expand_int4(rows, values), weight, values)
 
 
 def _split_pairs(encoded: Bytes) -> tuple[NDArray[np.int32], Array]:

@@ -57,6 +57,9 @@ TYPED_KERNELS = (
     "write_signs",
     "read_signs",
     "add_signs",
+    "write_int4",
+    "read_int4",
+    "add_int4",
     "count_digits",
     "count_largest",
     "write_largest",
@@ -270,6 +273,18 @@ class Kernels:
     def add_signs(self, encoded: Bytes, weight: float, out: Array) -> None:
         """Add `weight` times the decoded output of `write_signs` to `out`."""
         self._launch_elementwise("add_signs", out, encoded, float(weight), out)
+
+    def write_int4(self, x: Array, encoded: Bytes) -> None:
+        """Encode each element as a 4-bit multiple of its group's scale."""
+        self._launch_elementwise("write_int4", x, x, encoded)
+
+    def read_int4(self, encoded: Bytes, out: Array) -> None:
+        """Decode the output of `write_int4`."""
+        self._launch_elementwise("read_int4", out, encoded, out)
+
+    def add_int4(self, encoded: Bytes, weight: float, out: Array) -> None:
+        """Add `weight` times the decoded output of `write_int4` to `out`."""
+        self._launch_elementwise("add_int4", out, encoded, float(weight), out)
 
     def write_largest(
         self, x: Array, encoded: Bytes, count: int, workspace: Bytes | None = None

@@ -439,8 +439,17 @@ def has_unfit_codec(trial: Trial, conditions: Conditions) -> bool:
     Simulated messages shrink by the codec's ratio to 32-bit values. If the model has 16
     bits on the wire, a 16-bit codec would thus seem to send 8.
     """
-    settings = ALGORITHMS[trial.algorithm.kind].settings
-    return conditions.is_16_bit and not CODEC_SETTINGS.isdisjoint(settings)
+    spec = trial.algorithm
+    return conditions.is_16_bit and uses_codec(spec.kind, spec.settings)
+
+
+def uses_codec(kind: str, settings: Mapping[str, Any]) -> bool:
+    """Return whether an algorithm compresses with these or its default settings."""
+    declared = ALGORITHMS[kind].settings
+    return any(
+        settings.get(name, declared[name][1]) != "none"
+        for name in CODEC_SETTINGS & declared.keys()
+    )
 
 
 def with_overlap(study: Study, conditions: Conditions) -> Study:

@@ -1,4 +1,4 @@
-"""Compression codecs: fp16, bfloat16, sign (1-bit), top-k and strided sparsification.
+"""Compression codecs: fp16, bfloat16, int4, sign (1-bit), top-k and strided.
 
 A codec encodes vectors of a fixed length into a byte buffer and decodes them again. The
 sender can add the compression error to the next vector (error feedback). Codecs
@@ -27,6 +27,7 @@ from dsgd_bench.arrays.codecs import (
     read_strided,
     write_strided,
 )
+from dsgd_bench.arrays.host_codecs import int4_bytes
 from dsgd_bench.compat.renamed_settings import (
     ALGORITHM_SETTINGS,
     CODEC_NAMES,
@@ -40,7 +41,7 @@ from dsgd_bench.fabric.step_timers import StepTimers
 Bytes = NDArray[np.uint8]
 
 CodecName = Literal[
-    "none", "bfloat16", "fp16", "sign", "topk", "stride", FormerCodecName
+    "none", "bfloat16", "fp16", "int4", "sign", "topk", "stride", FormerCodecName
 ]
 
 SPARSE_CODECS = ("topk", "stride")
@@ -140,14 +141,13 @@ def as_fused(codec: Codec) -> FusedCodec:
     return UnfusedCodec(codec)
 
 
-class ElementwiseCodec(FusedCodec):
-    """A codec that encodes each element on its own, in `element_bytes` bytes."""
+class BlockwiseCodec(FusedCodec):
+    """A codec that encodes each block on its own; n elements take ``size(n)`` bytes."""
 
-    def __init__(self, like: Array, element_bytes: int) -> None:
-        self.nbytes = element_bytes * like.size
+    def __init__(self, like: Array, size: Callable[[int], int]) -> None:
+        self.nbytes = size(like.size)
         self._blocks = [
-            (part, slice(element_bytes * part.start, element_bytes * part.stop))
-            for part in blocks(like)
+            (part, slice(size(part.start), size(part.stop))) for part in blocks(like)
         ]
 
     def encode_with_feedback(
@@ -160,6 +160,13 @@ class ElementwiseCodec(FusedCodec):
             return
         for part, encoded_part in self._blocks:
             encode_block(values[part], error[part], out[encoded_part], turn)
+
+
+class ElementwiseCodec(BlockwiseCodec):
+    """A codec that encodes each element on its own, in `element_bytes` bytes."""
+
+    def __init__(self, like: Array, element_bytes: int) -> None:
+        super().__init__(like, lambda elements: element_bytes * elements)
 
 
 class IdentityCodec(ElementwiseCodec):
@@ -230,6 +237,29 @@ class BFloat16Codec(ElementwiseCodec):
         """Expand and accumulate in one pass."""
         del turn
         codec_kernels(out).add_bfloat16(encoded, weight, out)
+
+
+class Int4Codec(BlockwiseCodec):
+    """4-bit integers from -7 to 7, times one float32 scale per 128 elements."""
+
+    def __init__(self, like: Array, density: float) -> None:
+        del density
+        super().__init__(like, int4_bytes)
+
+    def encode(self, values: Array, out: Bytes, turn: int) -> None:
+        """Round to the nearest multiple of a seventh of the group's largest element."""
+        del turn
+        codec_kernels(values).write_int4(values, out)
+
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
+        """Multiply the integers by their scales."""
+        del turn
+        codec_kernels(out).read_int4(encoded, out)
+
+    def add_decoded(self, encoded: Bytes, weight: float, out: Array, turn: int) -> None:
+        """Scale and accumulate in one pass."""
+        del turn
+        codec_kernels(out).add_int4(encoded, weight, out)
 
 
 class SignCodec(FusedCodec):
@@ -318,6 +348,7 @@ CODECS: dict[CodecName, Callable[[Array, float], Codec]] = CodecTable(
         "none": IdentityCodec,
         "bfloat16": BFloat16Codec,
         "fp16": Float16Codec,
+        "int4": Int4Codec,
         "sign": SignCodec,
         "topk": TopKCodec,
         "stride": StrideCodec,

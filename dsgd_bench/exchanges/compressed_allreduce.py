@@ -8,6 +8,9 @@ bandwidth-optimal all-reduce, and all ranks decode the same mean, bit for bit.
 Chunk lengths differ by at most one element. Messages are padded to the longest chunk.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 import numpy as np
 
 from dsgd_bench.arrays import Array, finish, on_gpu
@@ -20,6 +23,7 @@ from dsgd_bench.exchanges.codecs import (
     CodecName,
     with_simulated_cost,
 )
+from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange, Transfer
 from dsgd_bench.fabric.base import Fabric
 
 
@@ -88,22 +92,50 @@ class CompressedAllReduce:
         """Replace `x` by its mean over all ranks, up to compression error."""
         if self._fabric.size == 1:
             return
-        updating = self._fabric.ledger.updating
-        with updating:
-            chunks = [x[part] for part in self._parts]
-            for k, chunk in enumerate(chunks):
-                self._encode(k, chunk, self._errors[k])
-            finish(x)
+        self._encode_chunks(x)
         self._fabric.all_to_all(self._send_buffer, self._receive_buffer)
-        with updating:
+        with self._fabric.ledger.updating:
             self._reduce_chunk()
             finish(x)
         self._fabric.all_gather(self._send_buffer)
-        with updating:
-            for chunk, codec, encoded in zip(
-                chunks, self._codecs, self._encoded, strict=True
+        self._decode_chunks(x)
+
+    @contextmanager
+    def averaging(self, x: Array, exchange: NeighborExchange) -> Iterator[None]:
+        """Act like `average` during a ``with`` block, which must not touch `x`.
+
+        The fabric's all-to-all and all-gather block, so the helper thread of `exchange`
+        sends the chunks as messages, and averages this rank's chunk in between.
+        """
+        rank, n = self._fabric.rank, self._fabric.size
+        targets = [(rank + hop) % n for hop in range(1, n)]
+        sources, encoded, own = targets[::-1], self._encoded, self._encoded[rank]
+
+        def reduce() -> Transfer:
+            self._arrived[rank][:] = own
+            self._reduce_chunk()
+            finish(x)
+            return [(own, k) for k in targets], [(encoded[k], k) for k in sources]
+
+        self._encode_chunks(x)
+        sends = [(encoded[k], k) for k in targets]
+        receives = [(self._arrived[k], k) for k in sources]
+        with exchange.overlapped(sends, receives, then=reduce):
+            yield
+        self._decode_chunks(x)
+
+    def _encode_chunks(self, x: Array) -> None:
+        with self._fabric.ledger.updating:
+            for k, part in enumerate(self._parts):
+                self._encode(k, x[part], self._errors[k])
+            finish(x)
+
+    def _decode_chunks(self, x: Array) -> None:
+        with self._fabric.ledger.updating:
+            for part, codec, encoded in zip(
+                self._parts, self._codecs, self._encoded, strict=True
             ):
-                codec.decode(encoded, chunk, self._turn)
+                codec.decode(encoded, x[part], self._turn)
             finish(x)
         self._turn += 1
 

@@ -7,7 +7,7 @@ as waiting for the receivers.
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -21,6 +21,9 @@ from dsgd_bench.fabric.columns import CategoryTimers
 
 AddressedBuffer = tuple[NDArray[Any], int]
 """A vector or byte buffer, and its destination or source rank."""
+
+Transfer = tuple[Sequence[AddressedBuffer], Sequence[AddressedBuffer]]
+"""The sends and the receives of one exchange."""
 
 
 class NeighborExchange(CollectiveResource):
@@ -50,16 +53,24 @@ class NeighborExchange(CollectiveResource):
         self._record_wait(started)
 
     def overlapped(
-        self, sends: Sequence[AddressedBuffer], receives: Sequence[AddressedBuffer]
+        self,
+        sends: Sequence[AddressedBuffer],
+        receives: Sequence[AddressedBuffer],
+        then: Callable[[], Transfer] | None = None,
     ) -> AbstractContextManager[None]:
         """Return a context manager that runs the exchange during its ``with`` block.
 
         The block may read the send buffers, but must not otherwise access any buffer.
+        `then` runs on the helper thread afterwards, and returns a second exchange.
         """
 
         def work(timers: CategoryTimers) -> None:
             started = self._fabric.now()
             self._transfer(sends, receives)
+            if then is not None:  # only the first exchange shows which rank was late
+                late = self._last_sent_at, self._last_sender, self._send_wait
+                self._transfer(*then())
+                self._last_sent_at, self._last_sender, self._send_wait = late
             timers.transfer += self._fabric.now() - started
 
         return self._overlapped.during(work, self._record_wait)

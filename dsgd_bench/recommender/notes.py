@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
 from dsgd_bench.config.conditions import (
-    CODEC_SETTINGS,
     Conditions,
+    uses_codec,
 )
 from dsgd_bench.recommender.selection import Selection
 from dsgd_bench.recommender.workload import Scenario
@@ -111,7 +111,7 @@ def assumptions(requested: Conditions) -> Iterator[str]:
         f"in mixed precision it needs {memory} plus activations."
     )
     if requested.is_16_bit:
-        names = [n for n in ALGORITHMS if CODEC_SETTINGS & set(ALGORITHMS[n].settings)]
+        names = [n for n in ALGORITHMS if uses_codec(n, {})]
         yield (
             "Algorithms with a codec are left out, because codecs compress 32-bit "
             f"values and the model is already sent in 16 bits: {', '.join(names)}. "

@@ -65,7 +65,9 @@ def test_codec_time_is_modeled_for_all_encoded_and_decoded_bytes(
             super().decode(coded, out, turn)
 
     def work(fabric: Fabric) -> float:
-        run_rank(fabric, kind, start=np.ones(1000), steps=3, settings={"codec": "sign"})
+        streaming = {"every": 2, "tau": 1} if kind == "diloco" else {}
+        settings = {"codec": "sign", **streaming}
+        run_rank(fabric, kind, start=np.ones(1000), steps=3, settings=settings)
         return fabric.ledger.training.update
 
     def update_seconds(codec: str) -> float:

@@ -6,6 +6,7 @@
 #include "bits.h"
 #include "remainders.h"
 #include "signs.h"
+#include "int4.h" /* after signs.h, which defines SCALE_BYTES */
 #include "sixteen_bit.h"
 #include "strided.h"
 #include "top_k.h"
@@ -20,6 +21,9 @@ static const Kernel TYPED(codec_kernels)[] = {
     ENTRY(write_signs, "rB"),
     ENTRY(read_signs, "bw"),
     ENTRY(add_signs, "bsw"),
+    ENTRY(write_int4, "rB"),
+    ENTRY(read_int4, "bw"),
+    ENTRY(add_int4, "bsw"),
     ENTRY(write_largest, "rBnB"),
     ENTRY(read_largest, "bwn"),
     ENTRY(add_largest, "bswn"),

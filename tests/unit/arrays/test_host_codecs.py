@@ -18,13 +18,14 @@ pytestmark = pytest.mark.filterwarnings("ignore:(invalid value|overflow)")
 
 DTYPES = pytest.mark.parametrize("dtype", [np.float32, np.float64])
 SIZES = (*range(71), 4096, 4097, 4160, BLOCK_BYTES // 4 + 4099)
-FORMATS = ("half", "bfloat16", "signs", "largest", "strided")
+FORMATS = ("half", "bfloat16", "int4", "signs", "largest", "strided")
 
 
 def run_format(kernels, name, x, offset):
     """Return the encoded, decoded and accumulated bytes, and the kernels' results."""
     count = -(-x.size // 5)
     nbytes = {"signs": 4 + -(-x.size // 8), "largest": 8 * count, "strided": 4 * count}
+    nbytes["int4"] = host_codecs.int4_bytes(x.size)
     extra = {"largest": (count,), "strided": (x.size % 4, 5)}.get(name, ())
     workspace = (allocate_selection_workspace(x, count),) if name == "largest" else ()
     encoded = at_offset(np.full(nbytes.get(name, 2 * x.size), 99, np.uint8), offset)

@@ -57,6 +57,26 @@ def test_sixteen_bit_codecs_have_expected_precision(
     np.testing.assert_allclose(round_trip(name, x), x, rtol=digits, atol=1e-7)
 
 
+@pytest.mark.parametrize("size", [1, 5, 128, 131, LONG])
+def test_int4_rounds_to_a_seventh_of_each_groups_maximum(size: int) -> None:
+    x = random_vector(size, np.float64) * 10.0 ** (np.arange(size) // 128 % 9 - 4)
+    x[256:384] = 0.0
+    actual = round_trip("int4", x)
+    for start in range(0, size, 128):
+        group = slice(start, start + 128)
+        step = np.abs(x[group]).max() / 7 or 1.0
+        levels = actual[group] / step
+        np.testing.assert_allclose(levels, np.round(levels), atol=1e-5)
+        assert np.abs(levels - x[group] / step).max() <= 0.5 + 1e-5
+
+
+@pytest.mark.parametrize("bad", [np.inf, np.nan, 1e300])
+def test_int4_does_not_hide_divergence(bad: float) -> None:
+    x = np.ones(200)
+    x[130] = bad
+    assert (np.isnan(round_trip("int4", x)) == (np.arange(200) >= 128)).all()
+
+
 def test_sign_preserves_mean_absolute_value() -> None:
     x = random_vector(LONG)
     np.testing.assert_allclose(
@@ -115,6 +135,7 @@ def test_encoded_size_matches_declared_fraction() -> None:
         "none": 1.0,
         "bfloat16": 0.5,
         "fp16": 0.5,
+        "int4": 17 / 128,
         "sign": 1 / 32,
         "topk": 2 * DENSITY,
         "stride": DENSITY,
