@@ -109,6 +109,15 @@ class TrialGroup:
         return unit * math.ceil(self.ranks / self.nodes / unit)
 
     @property
+    def needs_full_nodes(self) -> bool:
+        """Whether the first nodes must get `ranks_per_node` ranks, and the last fewer.
+
+        Spreading the ranks evenly instead could split a worker.
+        """
+        uneven = self.nodes * self.ranks_per_node != self.ranks
+        return uneven and self._worker_ranks > 1
+
+    @property
     def _worker_ranks(self) -> int:
         """The fewest ranks that make whole workers in every trial."""
         return math.lcm(*(trial.ranks_per_worker for trial in self.trials))

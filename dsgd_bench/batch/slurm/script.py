@@ -55,12 +55,37 @@ def _template_variables(
             ),
             "nodes": group.nodes,
             "ranks_per_node": group.ranks_per_node,
+            "plane": _plane_size(group),
             "cores_per_rank": group.cores_per_rank,
             "array": group.jobs,
             "here": _check_sbatch_value(common["here"], "the working directory"),
             "log": f"{log_folder}/{log}",
         }
     )
+
+
+def _plane_size(group: TrialGroup) -> int:
+    """Return the size for ``--distribution=plane``, or 0 if the default will do.
+
+    Slurm takes ``--ntasks-per-node`` as a maximum and spreads tasks evenly. A plane as
+    large as a node fills one node after another. A plane of one worker would keep
+    workers whole too, but put neighboring workers on different nodes.
+
+    Raises
+    ------
+    ConfigError
+        If the machine file asks for another distribution.
+    """
+    if not group.needs_full_nodes:
+        return 0
+    for option in cast(SlurmSpec, group.batch).options:
+        if option.startswith(("--di", "-m")):
+            raise ConfigError(
+                f"slurm.options contains {option}, but the job of {group.ranks} ranks "
+                f"needs --distribution=plane={group.ranks_per_node} to keep each "
+                "worker on one node: remove the option"
+            )
+    return group.ranks_per_node
 
 
 def _check_sbatch_value(text: str, subject: str) -> str:

@@ -45,6 +45,8 @@ def check_placement(nodes: Sequence[str], size: int) -> None:
             )
         else:
             remedy = "place consecutive ranks on a node (srun --distribution=block)"
+        if any(count % size for count in counts):
+            remedy += f" (srun --distribution=plane={size} keeps workers whole)"
         raise ConfigError(
             f"ranks_per_worker is {size}, but ranks {first} to {first + size - 1} of "
             f"one worker are on the nodes {spanned[0]} and {spanned[1]}: {remedy}"

@@ -255,7 +255,7 @@ def test_contracts_of_asynchronous_algorithms_hold(everyone, kind, monkeypatch):
     ("nodes", "message"),
     [
         ("aaab", "ranks 2 to 3 of one worker are on the nodes a and b: the nodes have"),
-        ("aaabbb", "use a divisor of the 3 ranks per node"),
+        ("aaabbb", "use a divisor of the 3 ranks per node.*--distribution=plane=2"),
         ("abab", "place consecutive ranks on a node"),
     ],
 )

@@ -1,6 +1,7 @@
 """Slurm job scripts: their contents, and their behavior when run with fake commands."""
 
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -17,6 +18,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.batch import SlurmSpec
 from tests.support.slurm_jobs import (
     MACHINE,
+    STUDY,
     TEMPLATES_FOLDER,
     build_submission,
     parse_sbatch_options,
@@ -342,3 +344,38 @@ def test_keeps_the_end_time_that_slurm_sets(run_job_script, slurm_control):
     assert seen["SLURM_JOB_END_TIME"] == "12345"
     assert seen["SRUN_CPUS_PER_TASK"] == "2"
     assert "SLURM_EXPORT_ENV" not in seen  # or srun would not export the environment
+
+
+def render_groups(folder, ranks, worker, node, options=""):
+    """Return the options of the job for workers of several ranks."""
+    study, machine = folder / "study.toml", folder / "machine.toml"
+    study.write_text(STUDY.replace("[4, 1]", f"{ranks}\nranks_per_worker = {worker}"))
+    machine.write_text(MACHINE.replace("node = 3", f"node = {node}") + options)
+    (text,) = render_scripts(build_submission(folder))
+    return parse_sbatch_options(text)
+
+
+@pytest.mark.parametrize(
+    ("ranks", "worker", "node"),
+    [(12, 4, 8), (16, 4, 8), (10, 2, 4), (20, 4, 9), (18, "[2, 3]", 12), (7, 1, 4)],
+)
+def test_slurm_places_whole_workers_in_order(submit_folder, ranks, worker, node):
+    """Slurm deals out planes in turn, and otherwise spreads the tasks evenly."""
+    options = render_groups(submit_folder, ranks, worker, node)
+    nodes = int(options["--nodes"])
+    if plane := int(options.get("--distribution", "0").removeprefix("plane=")):
+        placement = [rank // plane % nodes for rank in range(ranks)]
+    else:
+        placement = sorted(rank % nodes for rank in range(ranks))
+    assert placement == sorted(placement)
+    counts = [placement.count(each) for each in range(nodes)]
+    assert 0 < min(counts) <= max(counts) <= node
+    for size in map(int, re.findall(r"\d+", str(worker))):
+        assert not any(count % size for count in counts)
+
+
+def test_rejects_a_distribution_that_would_split_a_worker(submit_folder):
+    option = 'options = ["--distribution=block"]'
+    assert render_groups(submit_folder, 16, 4, 8, option)["--distribution"] == "block"
+    with pytest.raises(ConfigError, match="needs --distribution=plane=8"):
+        render_groups(submit_folder, 12, 4, 8, option)
