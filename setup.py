@@ -21,6 +21,11 @@ FLAGS = [
     "-fvisibility=hidden",
 ]
 
+if sysconfig.get_platform().endswith("x86_64"):
+    # GCC 12 moves values through MMX registers and omits emms, after which the thread's
+    # x87 arithmetic (long doubles, NumPy's FFT) gives NaN.
+    FLAGS.append("-mno-mmx")
+
 # One binary serves Python 3.11 and later. Free-threaded builds have no stable ABI.
 STABLE_ABI = not sysconfig.get_config_var("Py_GIL_DISABLED")
 

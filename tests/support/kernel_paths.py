@@ -13,11 +13,13 @@ COMPILED_PATHS = compiled.available_paths()[1:]
 
 @contextmanager
 def using_path(path: str) -> Iterator[None]:
-    """Select a kernel path for the duration of the block."""
+    """Select a kernel path for the block, whose kernels must leave the FPU usable."""
     previous = compiled.current_path()
     compiled.select_path(path)
     try:
         yield
+        with np.errstate(invalid="ignore"):  # x87 gives NaN after MMX without emms
+            assert np.longdouble(2) * np.longdouble(3) == 6, path
     finally:
         compiled.select_path(previous)
 
