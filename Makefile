@@ -93,7 +93,7 @@ show-gpu: ## run tests, studies and benchmarks on a GPU, into results/gpu; CUDA=
 	@case "$(CUDA)" in 12|13) ;; *) \
 	    echo "show-gpu: CUDA='$(CUDA)' is not valid; use CUDA=12 or CUDA=13," \
 	    "matching the CUDA version that nvidia-smi prints" >&2; exit 1;; esac
-	@$(MAKE) --no-print-directory $(VENV)/torch $(VENV)/nccl$(CUDA)
+	@$(MAKE) --no-print-directory $(VENV)/torch-nccl$(CUDA)
 	@failed=; for part in $(GPU_STEPS); do \
 	    $(MAKE) --no-print-directory show-gpu-$$part || failed="$$failed $$part"; \
 	done; \
@@ -222,6 +222,11 @@ $(VENV)/compiled: $(EXTENSION_SOURCES) | $(VENV)/installed
 $(VENV)/kernels $(VENV)/cuda12 $(VENV)/cuda13 $(VENV)/torch $(VENV)/docs $(VENV)/release \
     $(VENV)/nccl12 $(VENV)/nccl13: $(VENV)/installed | $(VENV)/compiled
 	$(INSTALL_EXTRA) ".[$(@F)]"
+	@touch $@
+
+# In one command, so that pip chooses a PyTorch for the same CUDA version as CuPy and NCCL.
+$(VENV)/torch-nccl%: $(VENV)/installed | $(VENV)/compiled
+	$(INSTALL_EXTRA) ".[torch,nccl$*]"
 	@touch $@
 
 # Keep an installed PyTorch; otherwise install the version that the tests pass with.

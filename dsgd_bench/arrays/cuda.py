@@ -1,8 +1,8 @@
 """CuPy adapter, with one GPU per process and one CUDA stream per thread.
 
-Each thread uses CUDA's per-thread default stream, so a communication thread's copies
-overlap with the gradient computation. A thread must synchronize its stream before it
-passes data to MPI, another thread or another process.
+The training thread uses CUDA's per-thread default stream, and each helper thread a
+non-blocking stream, so its copies overlap with the gradient computation. A thread must
+synchronize its stream before it passes data to MPI, another thread or another process.
 """
 
 import os
@@ -87,6 +87,7 @@ class Gpu(Device):
         self.number = local_rank % _gpu_count()
         self.sharing = 1
         self.precision = precision
+        self._thread = threading.local()
         self.use()
         self._check_precision()
 
@@ -117,6 +118,17 @@ class Gpu(Device):
     def use(self) -> None:
         """Make this GPU the calling thread's current device."""
         cupy.cuda.Device(self.number).use()
+
+    def use_nonblocking_stream(self) -> None:
+        """Like `use`, and give the thread a stream that never waits for another.
+
+        The per-thread default stream waits for the legacy stream, on which a user's
+        PyTorch code queues whole forward and backward passes.
+        """
+        self.use()
+        if not hasattr(self._thread, "stream"):
+            self._thread.stream = cupy.cuda.Stream(non_blocking=True)
+            self._thread.stream.use()
 
     def put(self, values: ArrayLike) -> NDArray[Any]:
         """Return a copy of host `values` on this GPU."""

@@ -8,7 +8,9 @@ from pathlib import Path
 
 from dsgd_bench.errors import ConfigError
 
-INSTALL_HINT = "pip install 'dsgd-bench[cuda12]' or [cuda13], to match the driver"
+INSTALL_HINT = (
+    "pip install 'dsgd-bench[cuda12]' or [cuda13], to match PyTorch or else the driver"
+)
 
 
 def _cache_folder() -> str | None:

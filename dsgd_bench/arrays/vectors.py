@@ -103,6 +103,9 @@ class Device:
     def use(self) -> None:
         """Make this the calling thread's current device."""
 
+    def use_nonblocking_stream(self) -> None:
+        """Like `use`, and give the thread a stream that never waits for another."""
+
     def finish(self) -> None:
         """Wait for all work that this thread has queued on the device."""
 

@@ -17,14 +17,12 @@ from dsgd_bench.arrays import Array, finish, on_gpu
 from dsgd_bench.arrays.updates import pairwise_sum
 from dsgd_bench.compat.renamed_settings import ALGORITHM_SETTINGS, former_keywords
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.exchanges.codecs import (
-    CODECS,
-    FLOAT32_BYTES,
-    CodecName,
-    with_simulated_cost,
-)
+from dsgd_bench.exchanges.codecs import CODECS, CodecName, with_simulated_cost
 from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange, Transfer
 from dsgd_bench.fabric.base import Fabric
+
+GPU_BLOCK_ALIGNMENT_BYTES = 16
+"""Kernels need aligned reads, and NCCL is fastest with multiples of 16 bytes."""
 
 
 class CompressedAllReduce:
@@ -73,8 +71,8 @@ class CompressedAllReduce:
         self._mean_error = state.keep("lost of mean", np.zeros_like(local_chunk))
         self._rows = [np.zeros_like(local_chunk) for _ in range(0, n, 2)]
         length = max(chunk_codec.nbytes for chunk_codec in self._codecs)
-        if on_gpu(like):  # GPUs require aligned reads
-            length += -length % FLOAT32_BYTES
+        if on_gpu(like):
+            length += -length % GPU_BLOCK_ALIGNMENT_BYTES
         self._send_buffer, self._receive_buffer = (
             np.zeros_like(like, np.uint8, shape=n * length) for _ in range(2)
         )

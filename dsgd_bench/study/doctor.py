@@ -186,6 +186,7 @@ def _check_gpu() -> Diagnostic:
         device = arrays.get_device("cuda")
         with device.catch_out_of_memory(0):
             gpu = device.describe()
+        _compile_gpu_kernels()
     except (ConfigError, GpuError) as error:
         return Diagnostic("GPU", str(error), NOTE)
     mps = (
@@ -199,6 +200,20 @@ def _check_gpu() -> Diagnostic:
         f"Multi-Process Service {mps}",
         OK,
     )
+
+
+def _compile_gpu_kernels() -> None:
+    """Compile the kernels and load cuBLAS, which CuPy leaves until their first use."""
+    from dsgd_bench.arrays import cuda, cuda_environment
+
+    try:
+        cuda.compile_all()
+    except Exception as error:  # noqa: BLE001 - CuPy's errors have no common base class
+        cause = " ".join(str(error).split())
+        raise GpuError(
+            f"CuPy cannot compile or run kernels ({cause}): load the site's CUDA "
+            f"toolkit, or {cuda_environment.INSTALL_HINT}"
+        ) from None
 
 
 def _check_nccl(machine: Machine) -> list[Diagnostic]:

@@ -81,7 +81,12 @@ def with_transport(
 
     gpu = gpu or GpuSpec()
     return create_gpu_fabric(
-        mpi, cast(Any, device), requested, gpu.collectives, gpu.nccl_timeout
+        mpi,
+        cast(Any, device),
+        requested,
+        gpu.collectives,
+        gpu.nccl_timeout,
+        model_bytes,
     )
 
 

@@ -60,3 +60,13 @@ def test_nothing_synchronizes_implicitly(operation, expected):
     assert (x.values == 1).all()
     assert np.isnan(result.values).all()
     assert (result.get() == expected).all()
+
+
+def test_filling_with_negative_zero_drops_the_sign_as_in_cupy():
+    filled, assigned, copied = ones(), ones(), ones()
+    filled.fill(-0.0)
+    assigned[1:] = -0.0
+    np.copyto(copied, -0.0)
+    assert not np.signbit(filled.get()).any()
+    assert not np.signbit(assigned.get()).any()
+    assert np.signbit(copied.get()).all()

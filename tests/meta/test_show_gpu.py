@@ -40,7 +40,7 @@ def make(tmp_path, monkeypatch):
     for folder in (".venv/bin", "results/gpu"):
         Path(folder).mkdir(parents=True)
     Path("setup.cfg").touch()
-    for stamp in ("installed", "compiled", "nccl13", "torch"):
+    for stamp in ("installed", "compiled", "torch-nccl13"):
         Path(".venv", stamp).touch()
     program(".venv/bin/python", 'echo "$@" >>asked')
     program(".venv/bin/dsgd-bench", BENCH)

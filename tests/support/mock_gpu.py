@@ -85,6 +85,8 @@ class Vector(NDArrayOperatorsMixin):
 
     def __setitem__(self, key: Any, value: Any) -> None:
         target, source = self[key].values, _unwrap(value)
+        if not isinstance(value, Vector) and source == 0 and target.flags.c_contiguous:
+            source = target.dtype.type(0)  # CuPy uses memset, so -0.0 loses its sign
         _stream().append(lambda: np.copyto(target, source))
 
     def __float__(self) -> float:
@@ -292,6 +294,9 @@ class Gpu:
 
     def use(self) -> None:
         """Do nothing."""
+
+    def use_nonblocking_stream(self) -> None:
+        """Do nothing: no thread's mock stream waits for another."""
 
     def put(self, values: Any) -> Vector:
         return _deferred(np.array(values).copy, [])

@@ -31,7 +31,7 @@ NETWORK = "Mock Files"
 
 # from nccl.h
 DTYPES = {1: np.uint8, 7: np.float32, 8: np.float64}
-AVERAGE = 4
+SUM, AVERAGE = 0, 4
 SYSTEM_ERROR, INTERNAL_ERROR, REMOTE_ERROR = 2, 3, 6
 
 Handler = ctypes.CFUNCTYPE(
@@ -92,6 +92,9 @@ def _mean(parts: list[NDArray[Any]]) -> NDArray[Any]:
     return sum(part / len(parts) for part in parts)
 
 
+REDUCTIONS = {SUM: sum, AVERAGE: _mean}
+
+
 class MockNccl:
     """NCCL's functions, named without their prefix.
 
@@ -101,6 +104,8 @@ class MockNccl:
         The communicators that have been neither destroyed nor aborted, by handle.
     calls : Counter
         Number of calls of each function.
+    algorithms : set
+        The all-reduce algorithms that have been connected, each with a size class.
     faults : dict
         Functions that replace the mock's, by name; they return NCCL's status.
     """
@@ -108,6 +113,7 @@ class MockNccl:
     def __init__(self, folder: str) -> None:
         self.open: dict[int, Communicator] = {}
         self.calls: Counter[str] = Counter()
+        self.algorithms: set[tuple[str, int]] = set()
         self.faults: dict[str, Callable[..., int]] = {}
         self.handler = Handler(self._dispatch)
         self._folder, self._grouped = folder, False
@@ -167,17 +173,17 @@ class MockNccl:
         self._grouped = False
 
     def AllReduce(self, handle, stream, source, target, count, dtype, op, *_):
-        assert op == AVERAGE
         comm, out = self.open[handle], _view(target, count, dtype)
+        # NCCL picks an algorithm by size, and has NVLS for plain sums only.
+        self.algorithms.add(("NVLS" if op == SUM else "ring", out.nbytes.bit_length()))
         comm.send("all-reduce", _view(source, count, dtype), comm.ranks)
-        _queue(stream, comm.receive("all-reduce", out, comm.ranks, _mean))
+        _queue(stream, comm.receive("all-reduce", out, comm.ranks, REDUCTIONS[op]))
 
     def Reduce(self, handle, stream, source, target, count, dtype, op, root):
-        assert op == AVERAGE
         comm, out = self.open[handle], _view(target, count, dtype)
         comm.send("reduce", _view(source, count, dtype), [root])
         if comm.rank == root:
-            _queue(stream, comm.receive("reduce", out, comm.ranks, _mean))
+            _queue(stream, comm.receive("reduce", out, comm.ranks, REDUCTIONS[op]))
 
     def Broadcast(self, handle, stream, source, target, count, dtype, root, *_):
         comm = self.open[handle]

@@ -85,11 +85,12 @@ def create_gpu_fabric(
     requested: GpuTransportSetting,
     collectives: CollectivesSetting = "mpi",
     nccl_timeout: float | None = None,
+    model_bytes: int = 0,
 ) -> "GpuFabric":
     """Return a fabric for vectors on this rank's `gpu`; collective.
 
-    `fabric` must be an MPI fabric, because simulated ranks compute on the host. The
-    other arguments are the keys of `GpuSpec`.
+    `fabric` must be an MPI fabric, because simulated ranks compute on the host. NCCL is
+    prepared for a model of `model_bytes`. The other arguments are keys of `GpuSpec`.
 
     Raises
     ------
@@ -98,7 +99,7 @@ def create_gpu_fabric(
     """
     mpi = cast("MpiFabric", fabric)
     transport = choose_transport(mpi, gpu, requested)
-    library, nccl = choose_collectives(mpi, gpu, collectives, nccl_timeout)
+    library, nccl = choose_collectives(mpi, gpu, collectives, nccl_timeout, model_bytes)
     return GpuFabric(mpi, gpu, transport, library, nccl)
 
 
@@ -122,7 +123,8 @@ def choose_transport(
     if failure:
         raise ConfigError(
             f"gpu.transport is {requested!r}, but {failure}: use 'staged', or 'auto' "
-            "to select a transport that works"
+            "to select a transport that works (in the machine file, or as the argument "
+            "transport of DistributedOptimizer)"
         )
     return GpuTransport(
         windows="staged" if ipc_failure else "ipc",
@@ -412,7 +414,11 @@ class _GpuAwareMessages:
 
 
 class _GpuHelperThread:
-    """`base.BackgroundThread` that synchronizes with the GPU around each task."""
+    """`base.BackgroundThread` that synchronizes with the GPU around each task.
+
+    Its stream is not ordered with any other. A task sees what the starting thread has
+    queued on its own stream; other streams, such as PyTorch's, must have finished.
+    """
 
     def __init__(self, helper: BackgroundThread, gpu: Gpu) -> None:
         self._helper, self._gpu = helper, gpu
@@ -431,7 +437,7 @@ class _GpuHelperThread:
         self._helper.close()
 
     def _run_task(self, work: Callable[[], None]) -> None:
-        self._gpu.use()
+        self._gpu.use_nonblocking_stream()
         try:
             work()
         finally:

@@ -5,14 +5,16 @@ with the gradient. A rank waits by polling, because synchronizing with the strea
 stop MPI progress, and would never return if another rank had died.
 """
 
+import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import cuda
+from dsgd_bench.arrays import Device, cuda
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.gpu import nccl_library
 from dsgd_bench.fabric.gpu.nccl_library import NcclCommunicator
@@ -23,6 +25,11 @@ if TYPE_CHECKING:
 MAX_POLL_GAP_SECONDS = 1.0
 """Longest time between two polls that counts toward a deadline. A longer gap means that
 the job was suspended, which is not a hang."""
+
+USE_MPI_HINT = (
+    "set gpu.collectives = 'mpi' in the machine file, or pass collectives='mpi' to "
+    "DistributedOptimizer"
+)
 
 Completion = Callable[[], bool]
 """Returns whether an operation has completed, without waiting."""
@@ -49,6 +56,27 @@ def wait_until(fabric: "MpiFabric", done: Completion, seconds: float) -> None:
         return False
 
     fabric.until(poll)
+
+
+def start_in_thread(gpu: Device, enqueue: Callable[[], None]) -> Future[None]:
+    """Call `enqueue` in a daemon thread, so that the caller can give up waiting.
+
+    NCCL blocks without a time limit while it builds a communicator, and while it
+    connects the ranks at the first use of an algorithm. CuPy has no non-blocking
+    communicators.
+    """
+    outcome: Future[None] = Future()
+
+    def run() -> None:
+        try:
+            gpu.use()
+            enqueue()
+            outcome.set_result(None)
+        except Exception as error:  # noqa: BLE001 - raised again by the future
+            outcome.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return outcome
 
 
 def wait_for_collective(
@@ -80,6 +108,8 @@ class NcclCollectives:
         The stream on which `comm` queues its collectives.
     timeout : float
         Seconds that a rank waits for one collective.
+    gpu : Device
+        This rank's GPU.
     """
 
     def __init__(
@@ -88,15 +118,17 @@ class NcclCollectives:
         comm: NcclCommunicator,
         stream: "cuda.SideStream",
         timeout: float,
+        gpu: Device,
     ) -> None:
         self._fabric, self._comm, self._stream = fabric, comm, stream
-        self._timeout = timeout
+        self._timeout, self._gpu = timeout, gpu
+        self._pairs_connected = False
 
     def average(self, x: NDArray[Any]) -> None:
         """Average `x` over all ranks in place."""
         entered = self._fabric.now()
-        self._run("all-reduce", partial(self._comm.average, x))
-        self._fabric.met(x.nbytes, entered)
+        self._run("all-reduce", partial(self._comm.sum, x))
+        self._fabric.finish_average(x, entered)
 
     def averaging(self, x: NDArray[Any]) -> "_NcclAllReduce":
         """Average `x` during a ``with`` block, which must not touch `x`."""
@@ -105,7 +137,7 @@ class NcclCollectives:
     def start_average(self, x: NDArray[Any]) -> Completion:
         """Start averaging `x`; pass the result to `finish_average`."""
         entered = self._fabric.now()
-        done = self._start("all-reduce", partial(self._comm.average, x))
+        done = self._start("all-reduce", partial(self._comm.sum, x))
         self._fabric.ledger.training.transfer += self._fabric.now() - entered
         return done
 
@@ -114,7 +146,7 @@ class NcclCollectives:
         if not self._fabric.broken:
             entered = self._fabric.now()
             self._wait("all-reduce", done)
-            self._fabric.met(x.nbytes, entered)
+            self._fabric.finish_average(x, entered)
 
     def average_to(self, x: NDArray[Any], root: int) -> None:
         """Replace `x` of rank `root` by the average, without updating the ledger."""
@@ -131,9 +163,17 @@ class NcclCollectives:
         self._record_blocks(values.nbytes, entered)
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
-        """Send block k of `values` to rank k and receive its block in `out`."""
+        """Send block k of `values` to rank k and receive its block in `out`.
+
+        The first call connects all pairs of ranks. The self-test leaves that out,
+        because it costs time and memory, and few algorithms need it.
+        """
         entered = self._fabric.now()
-        self._run("all-to-all", partial(self._comm.all_to_all, values, out))
+        enqueue: Callable[[], None] = partial(self._comm.all_to_all, values, out)
+        if not self._pairs_connected:
+            enqueue = partial(self._connect_with_deadline, enqueue)
+        self._run("all-to-all", enqueue)
+        self._pairs_connected = True
         self._record_blocks(values.nbytes, entered)
 
     def close(self) -> None:
@@ -145,6 +185,11 @@ class NcclCollectives:
         others = self._fabric.size - 1
         self._fabric.met(nbytes // self._fabric.size * others, entered, others)
 
+    def _connect_with_deadline(self, enqueue: Callable[[], None]) -> None:
+        queued = start_in_thread(self._gpu, enqueue)
+        wait_until(self._fabric, queued.done, self._timeout)
+        queued.result()
+
     def _run(self, name: str, enqueue: Callable[[], None]) -> None:
         self._wait(name, self._start(name, enqueue))
 
@@ -152,7 +197,7 @@ class NcclCollectives:
         try:
             enqueue()
             return self._stream.record()
-        except RuntimeError as error:
+        except (RuntimeError, TimeoutError) as error:
             raise self._abort(name, error) from None
 
     def _wait(self, name: str, done: Completion) -> None:
@@ -167,9 +212,10 @@ class NcclCollectives:
         self._fabric.broken = True
         self._comm.abort()
         return FabricError(
-            f"an NCCL {name} failed on rank {self._fabric.rank} ({reason}): check the "
-            "other ranks and the network; if a step takes this long, raise watchdog "
-            "and gpu.nccl_timeout in the machine file"
+            f"an NCCL {name} failed on rank {self._fabric.job_rank} ({reason}): check "
+            "the other ranks and the network; if a step takes this long, raise "
+            "watchdog and gpu.nccl_timeout in the machine file, or the argument "
+            f"timeout of DistributedOptimizer; to do without NCCL, {USE_MPI_HINT}"
         )
 
 

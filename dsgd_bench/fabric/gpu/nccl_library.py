@@ -4,27 +4,38 @@ Importing this module needs neither CuPy nor a GPU. NCCL's errors are raised as 
 ``NcclError``, which is a `RuntimeError`.
 """
 
+import atexit
 import os
 import re
 import socket
 import tempfile
+import threading
+import time
 import warnings
 import weakref
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
+from importlib import metadata
 from pathlib import Path
 from typing import Any
 
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays.kernels import address
+from dsgd_bench.io import printing
 
 INSTALL_HINT = "pip install 'dsgd-bench[nccl12]' or [nccl13], to match CuPy"
 
 SHARING_VARIABLE = "NCCL_MULTI_RANK_GPU_ENABLE"
 SHARING_VERSION = (2, 30, 0)
 """First version that accepts several ranks per GPU, if `SHARING_VARIABLE` is 1."""
+
+WHEELS = ("nvidia-nccl-cu12", "nvidia-nccl-cu13")
+"""Packages that install the same file, ``nvidia/nccl/lib/libnccl.so.2``."""
+
+WARNING_POLL_SECONDS = 0.5
+"""Interval at which warnings are copied from the captured log to standard error."""
 
 
 def _binding() -> Any:
@@ -36,6 +47,16 @@ def _binding() -> Any:
 
 def load_error() -> str:
     """Return why NCCL cannot be loaded; empty if it can."""
+    folders = [
+        {str(wheel.locate_file("")) for wheel in metadata.distributions(name=name)}
+        for name in WHEELS
+    ]
+    if set.intersection(*folders):
+        return (
+            f"{' and '.join(WHEELS)} are installed side by side and overwrite each "
+            f"other (pip uninstall {' '.join(WHEELS)}, then install the one for the "
+            "CUDA version of CuPy and PyTorch)"
+        )
     try:
         available = _binding().available
     except ImportError as error:
@@ -82,11 +103,15 @@ class NcclCommunicator:
         # after a rank has failed. Aborting a destroyed communicator does nothing.
         weakref.finalize(self, self._comm.abort)
 
-    def average(self, x: NDArray[Any]) -> None:
-        """Queue an in-place all-reduce that averages a float32 or float64 vector."""
+    def sum(self, x: NDArray[Any]) -> None:
+        """Queue an in-place all-reduce that sums a float32 or float64 vector.
+
+        ``ncclAvg`` would save the division, but NCCL does not reduce in the switch
+        (NVLS) with that operator.
+        """
         start, dtype = address(x), self._dtypes[x.dtype.char]
         self._comm.allReduce(
-            start, start, x.size, dtype, self._nccl.NCCL_AVG, self._stream
+            start, start, x.size, dtype, self._nccl.NCCL_SUM, self._stream
         )
 
     def average_to(self, x: NDArray[Any], root: int) -> None:
@@ -142,15 +167,62 @@ def _private_log() -> Path:
     return Path(f"/proc/self/fd/{descriptor}")
 
 
+def _user_setting(name: str) -> str:
+    """Return a variable of NCCL from the environment or NCCL's configuration files."""
+    if name in os.environ:
+        return os.environ[name]
+    personal = os.environ.get("NCCL_CONF_FILE") or os.path.expanduser("~/.nccl.conf")  # noqa: PTH111 - no error without a home
+    for path in (personal, "/etc/nccl.conf"):
+        with suppress(OSError):
+            text = Path(path).read_text(encoding="utf-8", errors="replace")
+            if match := re.search(rf"^{name}=(.*)", text, re.MULTILINE):
+                return match[1].strip()
+    return ""
+
+
+class _WarningRelay:
+    """Copies NCCL's warnings from the private log to standard error until exit."""
+
+    def __init__(self) -> None:
+        self._copied_bytes, self._lock = 0, threading.Lock()
+        threading.Thread(target=self._follow, daemon=True).start()
+        atexit.register(self.copy)
+
+    def copy(self) -> None:
+        """Copy the complete lines that were logged since the last call."""
+        with self._lock, _private_log().open("rb") as log:
+            log.seek(self._copied_bytes)
+            text, newline, _ = log.read().rpartition(b"\n")
+            self._copied_bytes += len(text + newline)
+            for line in text.decode(errors="replace").splitlines():
+                if line and "NCCL INFO" not in line:
+                    printing.print_stderr(line)
+
+    def _follow(self) -> None:
+        while True:
+            time.sleep(WARNING_POLL_SECONDS)
+            self.copy()
+
+
+_warning_relay = cache(_WarningRelay)
+
+
+def _relay_warnings() -> None:
+    """Print the new warnings in the private log, if the user has asked for warnings."""
+    if _user_setting("NCCL_DEBUG").upper() in ("WARN", "ABORT"):
+        _warning_relay().copy()
+
+
 @contextmanager
 def capture_log() -> Iterator[None]:
     """Direct NCCL's start-up log to a private file, unless the user asked for the log.
 
     Only the log names the network that NCCL chose. NCCL reads these variables once, in
     its first call. They are restored so that they do not enter a trace's provenance.
+    With ``NCCL_DEBUG=WARN``, warnings are copied to standard error from then on.
     """
-    level = os.environ.get("NCCL_DEBUG", "").upper()
-    if level in ("INFO", "TRACE") or "NCCL_DEBUG_FILE" in os.environ:
+    level = _user_setting("NCCL_DEBUG").upper()
+    if level in ("INFO", "TRACE") or _user_setting("NCCL_DEBUG_FILE"):
         yield
         return
     settings = {
@@ -166,12 +238,13 @@ def capture_log() -> Iterator[None]:
         for name in settings:
             del os.environ[name]
         os.environ.update(previous)
+        _relay_warnings()
 
 
 def _last_logged(pattern: str) -> str:
     """Return the group of the last match of `pattern` in NCCL's log; empty if none."""
     path = _private_log()
-    if name := os.environ.get("NCCL_DEBUG_FILE"):
+    if name := _user_setting("NCCL_DEBUG_FILE"):
         host = socket.gethostname().partition(".")[0]
         path = Path(name.replace("%h", host).replace("%p", str(os.getpid())))
     try:  # the user's log may be a terminal or a pipe, where reading would block
@@ -192,5 +265,11 @@ def network() -> str:
 def explain(error: BaseException) -> str:
     """Return the message of an NCCL error, with the last warning in NCCL's log."""
     message = re.sub(r" \(run with NCCL_DEBUG.*", "", str(error))
+    _relay_warnings()  # the job may be aborted before the next poll
     warning = _last_logged(r"NCCL WARN (.+)")
+    if "invalid device ordinal" in warning:
+        warning += (
+            "; each rank must see all GPUs of its node, so replace Slurm's "
+            "--gpus-per-task by --gpus-per-node, or add --gpu-bind=none"
+        )
     return f"{message}; last NCCL warning: {warning}" if warning else message

@@ -5,9 +5,10 @@ over MPI before they enter it, and again on its outcome.
 """
 
 import threading
-from concurrent.futures import Future
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
+from functools import partial
+from typing import TYPE_CHECKING, Literal, cast
 
 import numpy as np
 
@@ -17,8 +18,10 @@ from dsgd_bench.arrays.cuda import Gpu
 from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.fabric.gpu import nccl_library
 from dsgd_bench.fabric.gpu.nccl_collectives import (
+    USE_MPI_HINT,
     Completion,
     NcclCollectives,
+    start_in_thread,
     wait_for_collective,
     wait_until,
 )
@@ -30,14 +33,17 @@ if TYPE_CHECKING:
 CollectivesSetting = Literal["auto", "nccl", "mpi"]
 
 DEFAULT_TIMEOUT_SECONDS = 600.0
-"""Timeout where no machine file applies, as in a user's training loop."""
+"""Timeout where none is given, as by default in a user's training loop."""
 
 TEST_BLOCK_ELEMENTS = 64
 """Number of elements per rank in each collective of the self-test."""
 
 AGREEMENT_TIMEOUT_FACTOR = 3
-"""Timeouts for which a rank waits for the others' outcome. A rank that fails at once
+"""Timeouts for which a rank waits for the others' outcome. A rank that passes at once
 must outlast those that use up one timeout on construction and one on the self-test."""
+
+VOTE_INTERVAL_SECONDS = 0.01
+"""Shortest time between two exchanges of the ranks' status during the self-test."""
 
 
 @dataclass(frozen=True)
@@ -64,9 +70,15 @@ MPI_REQUESTED = CollectivesLibrary("mpi", "requested")
 
 
 def choose_collectives(
-    fabric: "MpiFabric", gpu: Gpu, requested: CollectivesSetting, timeout: float | None
+    fabric: "MpiFabric",
+    gpu: Gpu,
+    requested: CollectivesSetting,
+    timeout: float | None,
+    model_bytes: int = 0,
 ) -> tuple[CollectivesLibrary, NcclCollectives | None]:
     """Return the chosen library, and NCCL's collectives if it is NCCL; collective.
+
+    NCCL is prepared for all-reduces of up to `model_bytes`.
 
     Raises
     ------
@@ -80,7 +92,7 @@ def choose_collectives(
     if requested == "auto" and fabric.size == 1:
         return CollectivesLibrary("mpi", "a single rank does not communicate"), None
     timeout = timeout or DEFAULT_TIMEOUT_SECONDS
-    outcome = _find_obstacle(fabric, gpu) or _connect(fabric, gpu, timeout)
+    outcome = _find_obstacle(fabric, gpu) or _connect(fabric, gpu, timeout, model_bytes)
     if isinstance(outcome, NcclCollectives):
         why = "requested" if requested == "nccl" else "NCCL works"
         networks = ", ".join(sorted(set(fabric.gather(nccl_library.network()))))
@@ -89,17 +101,18 @@ def choose_collectives(
     if requested == "nccl":
         raise ConfigError(
             f"gpu.collectives is 'nccl', but {outcome}: fix this, or use 'auto' to "
-            "fall back to MPI"
+            "fall back to MPI (in the machine file, or as the argument collectives of "
+            "DistributedOptimizer)"
         )
     return CollectivesLibrary("mpi", outcome), None
 
 
 def _first_failure(fabric: "MpiFabric", failure: str) -> str:
     """Return the lowest rank's failure; empty if no rank failed. Collective."""
-    failures = fabric.gather(failure)
-    if len(set(failures)) == 1:
+    failures = fabric.gather((fabric.job_rank, failure))
+    if len({text for _, text in failures}) == 1:
         return failure
-    return next(f"on rank {rank}, {text}" for rank, text in enumerate(failures) if text)
+    return next(f"on rank {rank}, {text}" for rank, text in failures if text)
 
 
 def _find_obstacle(fabric: "MpiFabric", gpu: Gpu) -> str:
@@ -112,8 +125,11 @@ def _find_obstacle(fabric: "MpiFabric", gpu: Gpu) -> str:
     return _first_failure(fabric, obstacle)
 
 
-def _connect(fabric: "MpiFabric", gpu: Gpu, timeout: float) -> NcclCollectives | str:
+def _connect(
+    fabric: "MpiFabric", gpu: Gpu, timeout: float, model_bytes: int
+) -> NcclCollectives | str:
     """Return tested collectives on all ranks, or else the failure; collective."""
+    votes = _StatusVotes(fabric)
     with nccl_library.capture_log():
         unique_id, failure = b"", ""
         try:
@@ -122,88 +138,149 @@ def _connect(fabric: "MpiFabric", gpu: Gpu, timeout: float) -> NcclCollectives |
             failure = f"NCCL cannot start ({nccl_library.explain(error)})"
         if failure := _first_failure(fabric, failure):
             return failure
-        self_test = _SelfTest(fabric, gpu, fabric.gather(unique_id)[0])
-        failure = self_test.run(timeout)
-    _await_all_ranks(fabric, AGREEMENT_TIMEOUT_FACTOR * timeout)
-    failure = _first_failure(fabric, failure)
-    if failure or self_test.comm is None:
-        self_test.abort()
+        self_test = _SelfTest(fabric, gpu, fabric.gather(unique_id)[0], model_bytes)
+        comm = None
+        try:
+            failure = self_test.run(timeout, votes.has_failure)
+            votes.conclude(AGREEMENT_TIMEOUT_FACTOR * timeout, failed=bool(failure))
+            failure = _first_failure(fabric, failure)
+            comm = None if failure else self_test.comm
+        finally:
+            if comm is None:
+                self_test.abort()
+    if comm is None:
         return failure
-    return NcclCollectives(fabric, self_test.comm, self_test.stream, timeout)
+    return NcclCollectives(fabric, comm, self_test.stream, timeout, gpu)
 
 
-def _await_all_ranks(fabric: "MpiFabric", seconds: float) -> None:
-    try:
-        wait_until(fabric, fabric.comm.Ibarrier().Test, seconds)
-    except TimeoutError:
-        fabric.broken = True
-        raise FabricError(
-            f"rank {fabric.rank} waited {seconds:g} s for a rank that stopped "
-            "responding during NCCL's set-up: check the other ranks, or set "
-            "gpu.collectives = 'mpi' in the machine file"
-        ) from None
+class _StatusVotes:
+    """Repeated non-blocking counts of the ranks that are testing or have failed.
+
+    NCCL does not tell a rank that a peer has failed, so without these it would wait for
+    the whole timeout. All ranks stop after the same vote: the first that counts a
+    failure, or no rank that is still testing.
+    """
+
+    def __init__(self, fabric: "MpiFabric") -> None:
+        self._fabric = fabric
+        self._status, self._counts = np.array([1, 0]), np.zeros(2, int)
+        self._sent = self._status.copy()
+        self._vote_done: Completion | None = None
+        self._next_vote = 0.0
+        self._decided = False
+
+    def has_failure(self) -> bool:
+        """Return whether a rank is known to have failed, without waiting."""
+        return self._poll() and bool(self._counts[1])
+
+    def conclude(self, seconds: float, *, failed: bool) -> None:
+        """Announce this rank's outcome, and wait for the deciding vote."""
+        self._status[:] = 0, failed
+        try:
+            wait_until(self._fabric, self._poll, seconds)
+        except TimeoutError:
+            self._fabric.broken = True
+            raise FabricError(
+                f"rank {self._fabric.job_rank} waited {seconds:g} s for a rank that "
+                "stopped responding during NCCL's set-up: check the other ranks, or "
+                + USE_MPI_HINT
+            ) from None
+
+    def _poll(self) -> bool:
+        if self._decided:
+            return True
+        if self._vote_done is None and self._fabric.now() >= self._next_vote:
+            self._sent[:] = self._status
+            vote = self._fabric.comm.Iallreduce(self._sent, self._counts)
+            self._vote_done = vote.Test
+        if self._vote_done is not None and self._vote_done():
+            self._vote_done = None
+            self._next_vote = self._fabric.now() + VOTE_INTERVAL_SECONDS
+            testing, failed = self._counts
+            self._decided = bool(failed or not testing)
+        return self._decided
 
 
 class _SelfTest:
-    """Construction of a communicator, and one call of each collective.
+    """Construction of a communicator, and a call of each collective but all-to-all.
 
-    Construction blocks without a time limit, and so does the first call of a
-    collective, which connects the ranks. CuPy has no non-blocking communicators, so
-    these calls run in a daemon thread, which is abandoned if it misses the deadline.
+    NCCL chooses an all-reduce algorithm by size, and connects it at its first use. So
+    that this is not timed, the test all-reduces `model_bytes`, half of that, and so on.
 
     Attributes
     ----------
     comm : NcclCommunicator or None
-        The communicator, once the thread has returned it.
+        The communicator, as soon as it exists.
     """
 
-    def __init__(self, fabric: "MpiFabric", gpu: Gpu, unique_id: bytes) -> None:
+    def __init__(
+        self, fabric: "MpiFabric", gpu: Gpu, unique_id: bytes, model_bytes: int
+    ) -> None:
         self._fabric, self._gpu, self._unique_id = fabric, gpu, unique_id
         self.comm: NcclCommunicator | None = None
         self.stream = cuda.SideStream()
+        self._aborted, self._lock = False, threading.Lock()
         ranks = np.arange(fabric.size, dtype=np.float32)
         self._ranks = np.repeat(ranks, TEST_BLOCK_ELEMENTS)
         self._vectors = [
-            gpu.put(np.full_like(self._ranks, fabric.rank)) for _ in range(6)
+            gpu.put(np.full_like(self._ranks, fabric.rank)) for _ in range(4)
         ]
+        self._zeros = np.zeros_like(
+            self._vectors[0], shape=model_bytes // ranks.itemsize
+        )
         gpu.finish()
 
-    def run(self, timeout: float) -> str:
-        """Return why NCCL does not work on this rank; empty if it does."""
-        started: Future[tuple[NcclCommunicator, Completion]] = Future()
-        threading.Thread(target=self._start, args=(started,), daemon=True).start()
+    def run(self, timeout: float, peer_failed: Callable[[], bool]) -> str:
+        """Return why NCCL does not work on this rank; empty if it found no fault."""
+        fabric, queued = self._fabric, start_in_thread(self._gpu, self._enqueue)
         try:
-            wait_until(self._fabric, started.done, timeout)
-            self.comm, done = started.result()
-            wait_for_collective(self._fabric, self.comm, done, timeout)
+            wait_until(fabric, lambda: queued.done() or peer_failed(), timeout)
+            if not queued.done():
+                return ""
+            queued.result()
+            comm, done = cast(NcclCommunicator, self.comm), self.stream.record()
+            wait_for_collective(fabric, comm, lambda: done() or peer_failed(), timeout)
+            if not done():
+                return ""
         except (RuntimeError, TimeoutError) as error:
-            self.abort()
             return f"NCCL's set-up failed ({nccl_library.explain(error)})"
         return "" if self._is_correct() else "NCCL's self-test returned a wrong result"
 
     def abort(self) -> None:
-        if self.comm is not None:
-            self.comm.abort()
+        """Abort the communicator now, or as soon as its construction returns."""
+        with self._lock:
+            self._aborted = True
+            if self.comm is not None:
+                self.comm.abort()
 
-    def _start(self, started: Future[tuple[NcclCommunicator, Completion]]) -> None:
-        averaged, reduced, broadcast, gathered, sent, received = self._vectors
+    def _enqueue(self) -> None:
+        summed, reduced, broadcast, gathered = self._vectors
         size, rank = self._fabric.size, self._fabric.rank
-        try:
-            self._gpu.use()
-            comm = NcclCommunicator(size, self._unique_id, rank, self.stream.handle)
-            comm.average(averaged)
-            comm.average_to(reduced, 0)
-            comm.broadcast(broadcast, 0)
-            comm.all_gather(gathered)
-            comm.all_to_all(sent, received)
-            started.set_result((comm, self.stream.record()))
-        except Exception as error:  # noqa: BLE001 - raised again by `run`
-            started.set_exception(error)
+        comm = NcclCommunicator(size, self._unique_id, rank, self.stream.handle)
+        with self._lock:
+            if self._aborted:
+                comm.abort()
+                return
+            self.comm = comm
+        length = self._zeros.size
+        calls = [
+            partial(comm.sum, summed),
+            partial(comm.average_to, reduced, 0),
+            partial(comm.broadcast, broadcast, 0),
+            partial(comm.all_gather, gathered),
+            *(
+                partial(comm.sum, self._zeros[: length >> halvings])
+                for halvings in range(length.bit_length())
+            ),
+        ]
+        for call in calls:
+            if not self._aborted:
+                call()
 
     def _is_correct(self) -> bool:
         size, rank = self._fabric.size, self._fabric.rank
         mean = (size - 1) / 2
-        expected = mean, rank or mean, 0, self._ranks, rank, self._ranks
+        expected = size * mean, rank or mean, 0, self._ranks
         return all(
             np.allclose(arrays.to_host(vector), values, rtol=1e-4)
             for vector, values in zip(self._vectors, expected, strict=True)

@@ -119,6 +119,11 @@ class MpiFabric(Communicator):
         parts = [part.activity() for part in self.parts]
         return self.ledger.steps, self.heartbeats, parts
 
+    @property
+    def job_rank(self) -> int:
+        """The rank in ``MPI_COMM_WORLD``, by which messages name this process."""
+        return MPI.COMM_WORLD.rank
+
     def attach_gpu(self, select_device: Callable[[], None]) -> None:
         """Declare that this rank computes on the GPU that `select_device` selects.
 

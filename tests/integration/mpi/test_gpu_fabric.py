@@ -115,3 +115,19 @@ def test_the_progress_thread_selects_the_ranks_gpu(
         fabric.start_progress()
     gpu_fabric_factory(fabric, Gpu(), "staged").start_progress()
     assert selected.wait(30)
+
+
+def test_a_helper_has_its_own_stream_and_sees_earlier_work(gpu_fabric_factory, fabric):
+    def task():
+        events.append(x.get().tolist())
+        x[...] = 2.0
+
+    gpu, events = mock_gpu.Gpu(), []
+    gpu.use_nonblocking_stream = lambda: events.append(threading.current_thread())
+    helper = gpu_fabric_factory(fabric, gpu, "staged").helper()
+    x = gpu.put(np.ones(2))
+    helper.start(task)
+    helper.join()
+    helper.close()
+    assert events[0] is not threading.current_thread()
+    assert (events[1], x.get().tolist()) == ([1, 1], [2, 2])

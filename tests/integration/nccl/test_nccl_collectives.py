@@ -3,6 +3,7 @@
 import ctypes
 import os
 import threading
+import time
 
 import numpy as np
 import pytest
@@ -10,6 +11,8 @@ from mpi4py import MPI
 
 from dsgd_bench.bench import transports
 from dsgd_bench.errors import ConfigError, FabricError
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.group import RankGroup
 from dsgd_bench.spec.machine import GpuSpec
@@ -40,10 +43,10 @@ def fabric():
     fabric.close()
 
 
-def connect(fabric, collectives="auto", *, shared=False, timeout=None):
+def connect(fabric, collectives="auto", *, shared=False, timeout=None, model_bytes=0):
     gpu = mock_gpu.Gpu(0 if shared else fabric.rank)
     spec = GpuSpec(collectives=collectives, nccl_timeout=timeout)
-    return devices.with_transport(fabric, gpu, "staged", 0, spec)
+    return devices.with_transport(fabric, gpu, "staged", model_bytes, spec)
 
 
 def check_average(device):
@@ -221,9 +224,107 @@ def test_all_ranks_fall_back_if_construction_hangs(nccl, fabric, monkeypatch):
     from dsgd_bench.fabric.gpu import nccl_setup
 
     monkeypatch.setattr(nccl_setup, "AGREEMENT_TIMEOUT_FACTOR", 200)
-    if fabric.rank == 1:  # its failure is what blocks the others
-        nccl.faults["CommInitRankConfig"] = lambda *_: mock_nccl.SYSTEM_ERROR
     check_fallback(connect(fabric, timeout=SHORT_SECONDS), "no completion within 0.2 s")
+
+
+@pytest.mark.usefixtures("blocked_construction")
+def test_no_rank_waits_for_the_timeout_after_another_has_failed(nccl, fabric):
+    if fabric.rank == 1:
+        nccl.faults["CommInitRankConfig"] = lambda *_: mock_nccl.SYSTEM_ERROR
+    check_fallback(connect(fabric, timeout=1e6), "on rank 1, NCCL's set-up failed")
+
+
+@pytest.mark.parametrize("name", ["AllReduce", "Reduce", "Broadcast", "AllGather"])
+def test_a_failed_connection_leaves_no_communicator(nccl, fabric, name):
+    """Rank 1 fails to connect, and the others block until they are aborted."""
+
+    def connect_ranks(comm, *_):
+        side.Barrier()
+        while fabric.rank != 1 and comm in nccl.open:
+            time.sleep(0.002)
+        return mock_nccl.SYSTEM_ERROR
+
+    side = MPI.COMM_WORLD.Dup()
+    nccl.faults[name] = connect_ranks
+    check_fallback(connect(fabric, timeout=1e6), "on rank 1, NCCL's set-up failed")
+    assert not nccl.open
+    side.Free()
+
+
+def test_a_communicator_that_is_built_too_late_is_aborted(nccl, fabric, monkeypatch):
+    from dsgd_bench.fabric.gpu import nccl_setup
+
+    def build_late(*arguments):
+        gave_up.wait()
+        return nccl.CommInitRankConfig(*arguments)
+
+    def abort(*arguments):
+        nccl.CommAbort(*arguments)
+        aborted.set()
+
+    gave_up, aborted = threading.Event(), threading.Event()
+    monkeypatch.setattr(nccl_setup, "AGREEMENT_TIMEOUT_FACTOR", 200)
+    nccl.faults.update(CommInitRankConfig=build_late, CommAbort=abort)
+    check_fallback(connect(fabric, timeout=SHORT_SECONDS), "no completion")
+    gave_up.set()
+    assert aborted.wait(60)
+    assert not nccl.calls["AllReduce"]
+
+
+def test_all_reduces_run_in_the_switch_and_are_connected_in_advance(nccl, fabric):
+    nccl.algorithms.clear()
+    device = connect(fabric, model_bytes=4 * 1000)
+    connected = set(nccl.algorithms)
+    for size in (1000, 300, 7):
+        x = device.gpu.put(np.full(size, fabric.rank, np.float32))
+        device.average(x)
+        with device.averaging(x):
+            pass
+        np.testing.assert_allclose(x.get(), (fabric.size - 1) / 2, rtol=1e-6)
+    assert nccl.algorithms == connected
+    assert {algorithm for algorithm, _ in connected} == {"NVLS"}
+    device.close()
+
+
+def test_only_an_all_to_all_connects_all_pairs(nccl, fabric):
+    released = threading.Event()
+    nccl.faults["Send"] = lambda *_: released.wait() and mock_nccl.SYSTEM_ERROR
+    device = connect(fabric, "nccl")
+    check_average(device)
+    device._nccl._timeout = SHORT_SECONDS
+    x = device.gpu.put(np.ones(fabric.size))
+    with pytest.raises(FabricError, match=r"all-to-all failed .*collectives='mpi'"):
+        device.all_to_all(x, x.copy())
+    released.set()
+    while not nccl.calls["GroupEnd"]:
+        time.sleep(0.002)
+
+
+def test_compressed_blocks_are_multiples_of_16_bytes(nccl, fabric):
+    def all_gather(*arguments):
+        counts.append(arguments[4])
+        return nccl.AllGather(*arguments)
+
+    device, counts = connect(fabric), []
+    nccl.faults["AllGather"] = all_gather
+    for size in (17, 40, 101):
+        x = device.gpu.put(np.ones(size, np.float32))
+        options = {"feedback": True, "state": CheckpointState()}
+        CompressedAllReduce(device, x, "sign", 1.0, **options).average(x)
+    assert [count % 16 for count in counts] == [0, 0, 0]
+    device.close()
+
+
+def test_errors_name_the_rank_in_the_job(nccl, fabric):
+    if (last := fabric.split([fabric.size - 1])) is None:
+        return
+    device = connect(last, "nccl")
+    nccl.faults["AllReduce"] = lambda *_: mock_nccl.SYSTEM_ERROR
+    with pytest.raises(
+        FabricError, match=f"failed on rank {fabric.size - 1} "
+    ) as error:
+        check_average(device)
+    assert "timeout of DistributedOptimizer" in str(error.value)
 
 
 @pytest.mark.usefixtures("blocked_construction")
@@ -236,13 +337,15 @@ def test_a_rank_that_stops_during_construction_hangs_nobody(fabric, monkeypatch)
 
     if fabric.rank == 1:
         monkeypatch.setattr(nccl_setup._SelfTest, "run", stay_away)
-    with pytest.raises(FabricError, match="stopped responding"):
+    with pytest.raises(FabricError, match="stopped responding") as error:
         connect(fabric, timeout=SHORT_SECONDS)
-    if fabric.rank == 1:
-        fabric.barrier()  # matches the barrier that the others have given up
-    else:
+    if fabric.rank != 1:
         assert fabric.broken
         MPI.COMM_WORLD.Barrier()
+    # Complete the vote that the others have given up; `error` keeps its buffers alive.
+    votes = next(e.locals["votes"] for e in error.traceback if "votes" in e.locals)
+    while not votes._poll() and votes._vote_done:
+        pass
 
 
 def overlap_two_averages(device, x):

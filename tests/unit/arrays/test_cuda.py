@@ -81,3 +81,30 @@ def test_compile_all_compiles_every_source_file(tmp_path):
     )
     expected = [*kernels.name_expressions(), *convnet.name_expressions()]
     assert run_and_capture(tmp_path, code).splitlines() == expected
+
+
+def test_a_thread_gets_one_nonblocking_stream(tmp_path):
+    write_cupy_stub(tmp_path, count="lambda: 1")
+    with (tmp_path / "cupy.py").open("a") as file:
+        file.write("cuda.Stream = lambda **flags: Space(use=lambda: print(flags))\n")
+    code = (
+        "from concurrent.futures import ThreadPoolExecutor as Pool\n"
+        "    use = arrays.get_device('cuda').use_nonblocking_stream\n"
+        "    first, second = Pool(1), Pool(1)\n"
+        "    for pool in (first, first, second): pool.submit(use).result()"
+    )
+    assert run_and_capture(tmp_path, code).split("\n") == ["{'non_blocking': True}"] * 2
+
+
+def test_the_doctor_reports_a_missing_toolkit(tmp_path):
+    write_cupy_stub(tmp_path, count="lambda: 1")
+    with (tmp_path / "cupy.py").open("a") as file:
+        file.write("def RawModule(**_):\n    raise OSError('no libnvrtc.so.12')\n")
+    code = (
+        "from dsgd_bench.arrays import cuda; from dsgd_bench.study import doctor\n"
+        "    cuda.Gpu.describe = lambda _: {}\n"
+        "    print(doctor._check_gpu().detail)"
+    )
+    text = run_and_capture(tmp_path, code)
+    assert text.startswith("CuPy cannot compile or run kernels (no libnvrtc.so.12)")
+    assert "dsgd-bench[cuda12]" in text
