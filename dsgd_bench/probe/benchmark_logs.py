@@ -4,7 +4,6 @@ A log may hold several runs. Launcher prefixes are removed, and lines that belon
 benchmark, such as NCCL's debug output, are skipped.
 """
 
-import itertools
 import math
 import re
 from collections import Counter
@@ -16,6 +15,7 @@ from typing import TypeAlias
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
 from dsgd_bench.probe.log_lines import clean_lines
+from dsgd_bench.probe.osu_table import read_table
 from dsgd_bench.spec.machine_profile import bus_factor
 
 NCCL_ALLREDUCE, OSU_ALLREDUCE = "all_reduce_perf", "osu_allreduce"
@@ -41,9 +41,20 @@ MIN_VALUE, MAX_VALUE = 1e-3, 1e12
 RATIO_TOLERANCE = 0.02
 """Rounding error of busbw / algbw, which have two decimals, from 1 GB/s upwards."""
 
+RATE_ROUNDING = 0.005
+"""Rounding error of algbw and busbw in GB/s."""
+
+TYPE_BYTES = {
+    **dict.fromkeys(("int8", "uint8", "f8e4m3", "f8e5m2"), 1),
+    **dict.fromkeys(("half", "bfloat16"), 2),
+    **dict.fromkeys(("int32", "uint32", "float"), 4),
+    **dict.fromkeys(("int64", "uint64", "double"), 8),
+}
+"""Size of an element of each data type of nccl-tests."""
+
 _COUNT = re.compile(r"[0-9]{1,15}")
 _OSU_TITLE = re.compile(r"# OSU (\S+) (.+?) Test\b")
-_OSU_VALUE = re.compile(r"[0-9]+\.[0-9]{2,}")
+_OSU_BUFFERS = re.compile(r"# Send Buffer on \w+ \((\w+)\) and .* \((\w+)\)")
 _NCCL_PROGRAM = re.compile(r"# Collective test starting: (\w+)")
 _NCCL_OPTIONS = re.compile(r"# nThread\b")
 _NCCL_DEVICES = re.compile(r"# Using devices")
@@ -58,6 +69,8 @@ _NCCL_STAGES = (_NCCL_PROGRAM, _NCCL_OPTIONS, _NCCL_DEVICES, _NCCL_COLUMNS)
 
 Row: TypeAlias = dict[str, str]
 """Column name -> text; of the two sets of nccl-tests columns, the in-place one."""
+
+_OUT_OF_PLACE_WRONG = "out-of-place #wrong"
 
 
 @dataclass(frozen=True)
@@ -78,6 +91,8 @@ class BenchmarkRun:
         Ratio of bus bandwidth to algorithm bandwidth; 0 if it is unknown.
     variant : str
         Library and kind of buffers in an OSU title, such as ``MPI-CUDA``.
+    ratio_error : float
+        Rounding error of `bus_ratio`.
     """
 
     place: str
@@ -87,6 +102,7 @@ class BenchmarkRun:
     nodes: int = 0
     bus_ratio: float = 0.0
     variant: str = ""
+    ratio_error: float = RATIO_TOLERANCE
 
 
 @dataclass
@@ -117,10 +133,8 @@ def read_log(path: Path) -> BenchmarkLog:
     for number, lines in _split_runs(text):
         place = f"{path}, line {number}"
         try:
-            if title := _OSU_TITLE.match(lines[0]):
-                log.runs.append(_parse_osu(place, title[1], title[2], lines))
-            else:
-                log.runs.append(_parse_nccl(place, lines, log.notes))
+            parse = _parse_osu if _OSU_TITLE.match(lines[0]) else _parse_nccl
+            log.runs.append(parse(place, lines, log.notes))
         except _UnusedRunError as error:
             others.append(f"{place}: {error}")
         except ConfigError as error:
@@ -149,31 +163,35 @@ def _split_runs(text: str) -> Iterator[tuple[int, list[str]]]:
         yield first, lines
 
 
-def _parse_osu(
-    place: str, variant: str, title: str, lines: Sequence[str]
-) -> BenchmarkRun:
-    if title not in OSU_TITLES:
-        raise _UnusedRunError(f"this is the OSU {title[:60]} Test")
-    program, points = OSU_TITLES[title], []
-    for previous, line in itertools.pairwise(lines):
-        size, *values = line.split()
-        if not _COUNT.fullmatch(size) or (values and not values[0][0].isdigit()):
-            continue
-        if "Fail" in values:
+def _parse_osu(place: str, lines: Sequence[str], notes: list[str]) -> BenchmarkRun:
+    variant, title = _find(_OSU_TITLE, lines)[0].groups()
+    # One-sided tests have the MPI function in place of the library: "MPI_Put Latency".
+    if title not in OSU_TITLES or "_" in variant:
+        name = f"{variant} {title}".removeprefix("MPI ")
+        raise _UnusedRunError(f"this is the OSU {name[:60]} Test")
+    program, table, points = OSU_TITLES[title], read_table(lines), []
+    is_rate = program == OSU_BANDWIDTH
+    if table.unit not in ("", unit := "MB/s" if is_rate else "us"):
+        raise _UnusedRunError(f"this table is in {table.unit[:20]}, not in {unit}")
+    if table.cut_size:
+        raise _truncated(program, f"the row of {table.cut_size} bytes is incomplete")
+    for size, cells in table.rows:
+        if "Fail" in cells:
             raise ConfigError(
                 f"{program} failed its validation at {size} bytes: fix the "
                 "installation, and run it again"
             )
-        if not values or not _OSU_VALUE.fullmatch(values[0]):
-            if not _OSU_VALUE.search(previous):  # numbers from another program
-                continue
-            raise _truncated(program, f"the row of {size} bytes is incomplete")
-        if int(size) and (value := _measurement(values[0])):
-            is_rate = program == OSU_BANDWIDTH
-            seconds = int(size) / (value * MEGABYTE) if is_rate else value * MICROSECOND
-            points.append((int(size), seconds))
+        if size and (value := _measurement(cells[0])):
+            seconds = size / (value * MEGABYTE) if is_rate else value * MICROSECOND
+            points.append((size, seconds))
     if not points:
-        raise _truncated(program, "it has no results")
+        raise _truncated(program, "it has no rows of a size and a number like 1.25")
+    notes += [
+        f"{place}: the line {line[:60]!r} is not part of the table, so it is not used"
+        for line in table.unused
+    ]
+    for buffers in _find(_OSU_BUFFERS, lines)[:1]:
+        variant += f" with buffers {buffers[1]} {buffers[2]}"
     return BenchmarkRun(place, program, points, variant=variant[:60])
 
 
@@ -181,13 +199,68 @@ def _parse_nccl(place: str, lines: Sequence[str], notes: list[str]) -> Benchmark
     _check_nccl_header(lines)
     ranks, nodes = _nccl_layout(lines)
     rows, damaged = _nccl_rows(lines)
+    _check_collective(rows)
+    _check_nccl_results(lines, rows)
+    sized = [row for row in rows if int(row["size"])]
+    valid = list(filter(_has_consistent_time, sized))
+    damaged += len(sized) - len(valid)
+    if sized and not valid:
+        raise ConfigError(
+            f"the columns time (us) and algbw (GB/s) of {NCCL_ALLREDUCE} contradict "
+            "each other: give its output unchanged"
+        )
+    if not valid and damaged:
+        raise ConfigError(
+            f"all rows of {NCCL_ALLREDUCE} are broken by other output: run it again "
+            "without that output, for example with NCCL_DEBUG_FILE set"
+        )
+    if not valid:
+        raise _truncated(NCCL_ALLREDUCE, "it has no results")
+    points = [(int(row["size"]), float(row["time"]) * MICROSECOND) for row in valid]
+    ratio, error = _bus_ratio(max(valid, key=_algorithm_bandwidth))
+    run = BenchmarkRun(place, NCCL_ALLREDUCE, points, ranks, nodes, ratio, "", error)
+    if ranks and not has_allreduce_ratio(run, ranks):
+        raise _UnusedRunError(
+            f"busbw / algbw is {run.bus_ratio:.2f}, so this is not an all-reduce of "
+            f"the {ranks} listed ranks"
+        )
+    if damaged:
+        notes.append(f"{place}: rows broken by other output are not used: {damaged}")
+    return run
+
+
+def _check_collective(rows: Sequence[Row]) -> None:
+    """Reject the other collectives, whose name older versions do not print."""
     if any(
         row.get("redop", "none") == "none" or row.get("root", "-1") != "-1"
         for row in rows
     ):
         raise _UnusedRunError("this collective is not an all-reduce")
+    typed = [row for row in rows if row["type"] in TYPE_BYTES and int(row["count"])]
+    if typed and all(
+        int(row["count"]) * TYPE_BYTES[row["type"]] < int(row["size"]) for row in typed
+    ):
+        raise _UnusedRunError(
+            "count is only a part of size, as in a reduce-scatter, so this is not an "
+            "all-reduce"
+        )
+    if rows and all(
+        row.get("#wrong") == "N/A" != row[_OUT_OF_PLACE_WRONG] for row in rows
+    ):
+        raise _UnusedRunError(
+            "only the out-of-place results are checked, as in sendrecv_perf, so this "
+            "is not an all-reduce"
+        )
+
+
+def _check_nccl_results(lines: Sequence[str], rows: Sequence[Row]) -> None:
+    """Reject a run that computed wrong results or did not finish."""
     footers = _find(_NCCL_FOOTER, lines)
-    wrong = [row["size"] for row in rows if _measurement(row.get("#wrong", ""))]
+    wrong = [
+        row["size"]
+        for row in rows
+        if _measurement(row.get("#wrong", "")) or _measurement(row[_OUT_OF_PLACE_WRONG])
+    ]
     if wrong or any(match[1] != "0" for match in footers):
         raise ConfigError(
             f"{NCCL_ALLREDUCE} computed wrong results"
@@ -196,31 +269,10 @@ def _parse_nccl(place: str, lines: Sequence[str], notes: list[str]) -> Benchmark
         )
     if not footers:
         raise _truncated(NCCL_ALLREDUCE, "the line 'Out of bounds values' is missing")
-    points = [
-        (int(row["size"]), _measurement(row["time"]) * MICROSECOND)
-        for row in rows
-        if int(row["size"])
-    ]
-    if not points and damaged:
-        raise ConfigError(
-            f"all rows of {NCCL_ALLREDUCE} are broken by other output: run it again "
-            "without that output, for example with NCCL_DEBUG_FILE set"
-        )
-    if not points:
-        raise _truncated(NCCL_ALLREDUCE, "it has no results")
-    if damaged:
-        notes.append(f"{place}: rows broken by other output are not used: {damaged}")
-    run = BenchmarkRun(place, NCCL_ALLREDUCE, points, ranks, nodes, _bus_ratio(rows))
-    if ranks and not has_allreduce_ratio(run, ranks):
-        raise _UnusedRunError(
-            f"busbw / algbw is {run.bus_ratio:.2f}, so this is not an all-reduce of "
-            f"the {ranks} listed ranks"
-        )
-    return run
 
 
 def _check_nccl_header(lines: Sequence[str]) -> None:
-    """Reject other collectives, the legacy format, and runs that printed no more."""
+    """Reject other collectives and formats, and runs that printed no more."""
     for match in _find(_NCCL_PROGRAM, lines):
         if not match[1].startswith(NCCL_ALLREDUCE):
             raise _UnusedRunError(f"this is {match[1][:60]}, not an all-reduce")
@@ -228,6 +280,11 @@ def _check_nccl_header(lines: Sequence[str]) -> None:
         raise ConfigError(
             "this early format of nccl-tests, with the columns bytes and N, is not "
             "supported: run a current version"
+        )
+    if any("cputime" in match[0] for match in _find(_NCCL_COLUMNS, lines)):
+        raise _UnusedRunError(
+            "this run with -C 1 shows launch times (cputime) instead of the times of "
+            "the collective"
         )
     # Without MPI, every process prints a header; `_nccl_layout` reports that later.
     if not _find(_NCCL_RANK, lines) and not _find(_NCCL_COLUMNS, lines):
@@ -258,9 +315,12 @@ def _nccl_rows(lines: Sequence[str]) -> tuple[list[Row], int]:
     headers = _find(_NCCL_COLUMNS, lines)
     if not headers:
         return [], 0
-    names = headers[0][0].replace("cputime", "time").split()[1:]
+    names = headers[0][0].split()[1:]
     rows, damaged = [], 0
-    for cells in map(str.split, lines):
+    for line in lines[lines.index(headers[0].string) :]:
+        if _NCCL_FOOTER.match(line):
+            break
+        cells = line.split()
         if len(cells) < 3 or not all(map(_COUNT.fullmatch, cells[:2])):
             continue
         if not cells[2][0].isalpha():  # a wrapped list of ranks in NCCL's debug output
@@ -272,25 +332,41 @@ def _nccl_rows(lines: Sequence[str]) -> tuple[list[Row], int]:
         if len(cells) < len(names) or not intact or not seconds:
             damaged += 1
             continue
-        # Wrong results in the out-of-place columns count too.
-        rows.append(row | {k: x for k, x in pairs if k == "#wrong" and _measurement(x)})
+        row[_OUT_OF_PLACE_WRONG] = dict(reversed(pairs)).get("#wrong", "")
+        rows.append(row)
     return rows, damaged
 
 
-def _bus_ratio(rows: Sequence[Row]) -> float:
-    """Return busbw / algbw of the fastest row; 0 if it has too few digits."""
-    algorithm, bus = max(
-        (_measurement(row.get("algbw", "")), _measurement(row.get("busbw", "")))
-        for row in rows
-    )
-    return bus / algorithm if algorithm >= 1.0 else 0.0
+def _algorithm_bandwidth(row: Row) -> float:
+    """Return size / time in GB/s, which has more digits than algbw on a slow link."""
+    return int(row["size"]) / float(row["time"]) / 1e3
+
+
+def _relative_rounding(row: Row) -> float:
+    """Return the error allowed for a row's time, which may be in whole microseconds."""
+    return RATIO_TOLERANCE + ("." not in row["time"]) / float(row["time"])
+
+
+def _has_consistent_time(row: Row) -> bool:
+    """Return whether a row's time agrees with its algorithm bandwidth."""
+    rate = _algorithm_bandwidth(row)
+    difference = abs(_measurement(row.get("algbw", "")) - rate)
+    return difference <= RATE_ROUNDING + rate * _relative_rounding(row)
+
+
+def _bus_ratio(row: Row) -> tuple[float, float]:
+    """Return busbw / algbw of a row, and the rounding error of that ratio."""
+    algorithm, bus = _measurement(row.get("algbw", "")), _measurement(row["busbw"])
+    if algorithm >= 1.0:
+        return bus / algorithm, RATIO_TOLERANCE
+    rate = _algorithm_bandwidth(row)
+    return bus / rate, RATE_ROUNDING / rate + 2 * _relative_rounding(row)
 
 
 def has_allreduce_ratio(run: BenchmarkRun, ranks: int) -> bool:
     """Return whether a run's bus bandwidth agrees with an all-reduce of `ranks`."""
-    return (
-        not run.bus_ratio or abs(run.bus_ratio - bus_factor(ranks)) <= RATIO_TOLERANCE
-    )
+    difference = abs(run.bus_ratio - bus_factor(ranks))
+    return not run.bus_ratio or difference <= run.ratio_error
 
 
 def _measurement(text: str) -> float:

@@ -3,13 +3,13 @@
 import textwrap
 
 from dsgd_bench.bench.output import OutputRow, format_table
-from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.probe.imported_profile import (
     MIN_BANDWIDTH_BYTES,
     PAIR_NAMES,
     ProfileImport,
     relative_errors,
 )
+from dsgd_bench.probe.reproduction import allreduce_seconds
 from dsgd_bench.probe.tables import MS_PER_SECOND, US_PER_SECOND, WIDTH
 from dsgd_bench.spec.argument_types import format_exact_size
 from dsgd_bench.spec.machine_profile import (
@@ -41,9 +41,9 @@ def format_import(source: ProfileImport, profile: MachineProfile) -> list[str]:
     ]
     if profile.allreduce:
         rows = [
-            _allreduce_row(profile, ranks, size)
-            for ranks, timings in profile.allreduce.items()
-            for size in _shown_sizes(timings)
+            row
+            for ranks in profile.allreduce
+            for row in _allreduce_rows(profile, ranks)
         ]
         lines += ["", "# Measured and simulated all-reduce", *format_table(rows)]
     return [
@@ -79,19 +79,26 @@ def _shown_sizes(timings: OperationTimings) -> list[int]:
     return sizes[::-1]
 
 
-def _allreduce_row(profile: MachineProfile, ranks: int, size: int) -> OutputRow:
+def _allreduce_rows(profile: MachineProfile, ranks: int) -> list[OutputRow]:
     """Compare a measured all-reduce with its simulation, which links may limit."""
     timings = profile.allreduce[ranks]
-    measured = timings.medians[timings.sizes.index(size)]
-    network = create_interconnect(profile.network(ranks), ranks)
-    simulated = sum(network.collective("all-reduce", size, 0, 0.0))
-    return {
-        "Ranks": str(ranks),
-        "Size": format_exact_size(size),
-        "Measured(ms)": f"{MS_PER_SECOND * measured:.4g}",
-        "Simulated(ms)": f"{MS_PER_SECOND * simulated:.4g}",
-        "Error(%)": f"{100 * (simulated / measured - 1):+.1f}",
-    }
+    shown = _shown_sizes(timings)
+    return [
+        {
+            "Ranks": str(ranks),
+            "Size": format_exact_size(size),
+            "Measured(ms)": f"{MS_PER_SECOND * measured:.4g}",
+            "Simulated(ms)": f"{MS_PER_SECOND * simulated:.4g}",
+            "Error(%)": f"{100 * (simulated / measured - 1):+.1f}",
+        }
+        for size, measured, simulated in zip(
+            timings.sizes,
+            timings.medians,
+            allreduce_seconds(profile, ranks),
+            strict=True,
+        )
+        if size in shown
+    ]
 
 
 def _format_list(title: str, items: list[str]) -> list[str]:

@@ -2,7 +2,9 @@
 
 Links that no point-to-point benchmark measured are inferred from an all-reduce, as if
 it were a ring: 2 (n - 1) rounds of m / n bytes, each of which crosses a node's NICs
-once. The link's bandwidth is then the bus bandwidth that nccl-tests prints.
+once. The link's bandwidth is then the bus bandwidth that nccl-tests prints. On two
+nodes, a tree sends the vector only once in each direction, so the bus bandwidth can be
+nearly twice that of the link, which gets the algorithm bandwidth instead.
 """
 
 import statistics
@@ -14,6 +16,7 @@ import msgspec
 from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.probe import reproduction
 from dsgd_bench.probe.benchmark_logs import (
     NCCL_ALLREDUCE,
     OSU_ALLREDUCE,
@@ -44,6 +47,9 @@ MAX_LATENCY_BYTES = 2**16
 TOLERANCE = 0.25
 """Relative spread of repeated runs that causes a warning."""
 
+MAX_EXTRAPOLATION = 2.0
+"""Ratio of a fitted bandwidth to the highest measured one that causes a warning."""
+
 PAIR_NAMES = {INTRA_NODE: "intra-node", INTER_NODE: "inter-node"}
 
 UNMEASURED = (
@@ -51,6 +57,15 @@ UNMEASURED = (
     "NICs are full duplex and lose nothing to contention; updates and codecs are free",
 )
 """Assumptions of every imported profile."""
+
+
+@dataclass(frozen=True)
+class _LinkEstimate:
+    """The least bandwidth (bit/s) and the latency that all-reduces imply for a link."""
+
+    rate: float
+    latency: float
+    source: str
 
 
 @dataclass
@@ -71,6 +86,10 @@ class ProfileImport:
     assumptions: list[str] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    _subjects: dict[str, tuple[BenchmarkRun, str]] = field(
+        default_factory=dict, init=False, repr=False
+    )
+    """Key of `fits` -> one of its runs, and its class of pairs if it has one."""
 
     def build(
         self,
@@ -104,20 +123,58 @@ class ProfileImport:
         ranks, nodes = layout or self._assume_layout(runs)
         per_node = ranks // nodes
         allreduce = self._fit_allreduces(collectives, per_node)
+        links = self._links(runs, allreduce, per_node)
+        self.assumptions += UNMEASURED
+        profile = self._profile(ranks, nodes, links, allreduce)
+        profile = reproduction.with_best_algorithm(profile)
+        self._check_reproduction(profile)
+        return profile
+
+    def _links(
+        self,
+        runs: dict[str, list[BenchmarkRun]],
+        allreduce: dict[int, OperationTimings],
+        per_node: int,
+    ) -> dict[str, OperationTimings]:
+        """Return the cost of a message for each class of pairs."""
         links = {}
         for pair in (INTRA_NODE, INTER_NODE):
-            counts = [n for n in allreduce if (n > per_node) == (pair == INTER_NODE)]
-            ring = (max(counts), allreduce[max(counts)]) if counts else None
-            if link := self._link(pair, runs[pair], ring):
+            estimate = _estimate_link(pair, allreduce, per_node)
+            if link := self._link(pair, runs[pair], estimate):
                 links[pair] = link
-        if INTRA_NODE not in links and per_node > 1:
-            links[INTRA_NODE] = links[INTER_NODE]
+        if per_node == 1:
+            return links
+        rates = [fit.rate for ranks, fit in allreduce.items() if ranks > per_node]
+        needed = max(rates, default=0.0) * bus_factor(per_node)
+        if INTRA_NODE not in links:
+            far = links[INTER_NODE]
+            links[INTRA_NODE] = structs.replace(far, rate=max(far.rate, needed))
             self.assumptions.append(
-                "intra-node links are as fast as inter-node links: add a run on one "
-                "node to measure them"
+                "intra-node links are as fast as inter-node links, or as the "
+                "all-reduce needs: add a run on one node to measure them"
             )
-        self.assumptions += UNMEASURED
-        return self._profile(ranks, nodes, links, allreduce)
+        elif needed > links[INTRA_NODE].rate:
+            links[INTRA_NODE] = structs.replace(links[INTRA_NODE], rate=needed)
+            self.assumptions.append(
+                "the intra-node bandwidth is raised to what the all-reduce on several "
+                "nodes needs"
+            )
+        return links
+
+    def _check_reproduction(self, profile: MachineProfile) -> None:
+        """Warn about every benchmark with rows that the profile does not reproduce."""
+        for name, (run, pair) in self._subjects.items():
+            timings = self.fits[name]
+            if pair:
+                simulated = reproduction.message_seconds(
+                    profile.pairs[pair][SEND_RECEIVE],
+                    timings.sizes,
+                    streamed=run.program == OSU_BANDWIDTH,
+                )
+            else:
+                simulated = reproduction.allreduce_seconds(profile, run.ranks)
+            if misses := reproduction.describe_misses(timings, simulated):
+                self.warnings.append(f"{name}: {misses}")
 
     def _read(self, paths: Sequence[Path]) -> list[BenchmarkRun]:
         logs = [read_log(path) for path in paths]
@@ -130,7 +187,9 @@ class ProfileImport:
         self.assumptions.append(f"ranks per node: {per_node} (see --ranks and --nodes)")
         return nodes * per_node, nodes
 
-    def _fit(self, description: str, runs: Sequence[BenchmarkRun]) -> OperationTimings:
+    def _fit(
+        self, description: str, runs: Sequence[BenchmarkRun], pair: str = ""
+    ) -> OperationTimings:
         """Fit and record the timings of the runs of one program."""
         _check_variants(runs)
         name = f"{runs[0].program}, {description}"
@@ -147,7 +206,13 @@ class ProfileImport:
                 f"{name}: the sizes start at {format_exact_size(timings.sizes[0])}, so "
                 "the latency is not measured: start the benchmark at 8 bytes"
             )
-        self.fits[name + f", median of {len(runs)} runs" * (len(runs) > 1)] = timings
+        if timings.rate > MAX_EXTRAPOLATION * _highest_rate(timings):
+            self.warnings.append(
+                f"{name}: no size reaches more than {_highest_rate(timings) / 1e9:.3g} "
+                "Gbit/s, so the bandwidth is extrapolated: run it up to larger sizes"
+            )
+        name += f", median of {len(runs)} runs" * (len(runs) > 1)
+        self.fits[name], self._subjects[name] = timings, (runs[0], pair)
         return timings
 
     def _fit_allreduces(
@@ -179,14 +244,14 @@ class ProfileImport:
         self,
         pair: str,
         runs: Sequence[BenchmarkRun],
-        ring: tuple[int, OperationTimings] | None,
+        ring: _LinkEstimate | None,
     ) -> OperationTimings | None:
-        """Return the cost of a message; `ring` is an all-reduce and its rank count."""
+        """Return the cost of a message; `ring` is the estimate from all-reduces."""
         name = PAIR_NAMES[pair]
         pings = [run for run in runs if run.program == OSU_LATENCY]
         streams = [run for run in runs if run.program == OSU_BANDWIDTH]
-        ping = self._fit(name, pings) if pings else None
-        stream = self._fit(name, streams) if streams else None
+        ping = self._fit(name, pings, pair) if pings else None
+        stream = self._fit(name, streams, pair) if streams else None
         if streams or (pings and not ring):
             _check_largest_size(streams or pings)
         latency, rate = 0.0, 0.0
@@ -199,17 +264,14 @@ class ProfileImport:
                 )
         elif ring is None:
             return None
-        if ring and ring[1].rate * bus_factor(ring[0]) > rate:
-            rate = ring[1].rate * bus_factor(ring[0])
-            scope = ", for all NICs of a node together" * (pair == INTER_NODE)
-            self.assumptions.append(
-                f"the {name} bandwidth is the all-reduce's bus bandwidth{scope}"
-            )
+        if ring and ring.rate > rate:
+            rate = ring.rate
+            self.assumptions.append(f"the {name} bandwidth is {ring.source}")
         if ring and not ping:
-            latency = ring[1].seconds / (2 * (ring[0] - 1))
+            latency = ring.latency
             self.assumptions.append(
-                f"the {name} latency is one round of a ring all-reduce, which is too "
-                f"low for many ranks: add {OSU_LATENCY}"
+                f"the {name} latency is the all-reduce's latency per hop, as if all "
+                f"hops were alike: add {OSU_LATENCY}"
             )
         elif not ping:
             self.assumptions.append(
@@ -248,6 +310,34 @@ class ProfileImport:
                 f"the benchmark output gives an implausible profile ({error}): check "
                 "its sizes and times"
             ) from None
+
+
+def _estimate_link(
+    pair: str, allreduce: dict[int, OperationTimings], per_node: int
+) -> _LinkEstimate | None:
+    """Return a link that is just fast enough for every all-reduce that it limits."""
+    estimates = []
+    for ranks, fit in allreduce.items():
+        if (ranks > per_node) != (pair == INTER_NODE):
+            continue
+        factor, source = bus_factor(ranks), "the all-reduce's bus bandwidth"
+        if pair == INTER_NODE:
+            source += ", for all NICs of a node together"
+        if ranks == 2 * per_node and per_node > 1:
+            factor = 1.0
+            source = (
+                "the algorithm bandwidth on two nodes, for all NICs of a node "
+                f"together. That is right for a tree, and {bus_factor(ranks):.2g} "
+                "times too low for a ring (NCCL_ALGO=Ring): add a run on more nodes"
+            )
+        # Small vectors go along a chain in each node and a tree of nodes, and back.
+        width = min(ranks, per_node)
+        latency = fit.seconds / (2 * (width - 1 + (ranks // width - 1).bit_length()))
+        estimates.append(_LinkEstimate(fit.rate * factor, latency, source))
+    if not estimates:
+        return None
+    fastest = max(estimates, key=lambda estimate: estimate.rate)
+    return replace(fastest, latency=min(estimate.latency for estimate in estimates))
 
 
 def _with_layout(run: BenchmarkRun, layout: tuple[int, int] | None) -> BenchmarkRun:
@@ -318,11 +408,17 @@ def _fit_timings(points: Sequence[tuple[int, float]]) -> OperationTimings:
 def _lower_envelope(line: OperationTimings) -> OperationTimings:
     """Return a line below the measured times; `MachineProfile` adds the difference."""
     points = list(zip(line.sizes, line.medians, strict=True))
-    rate = max(line.rate, *(BITS * size / seconds for size, seconds in points))
+    rate = max(line.rate, _highest_rate(line))
     latency = min(line.seconds, *line.medians)
     if line.sizes[0] > MAX_LATENCY_BYTES:  # the latency is only extrapolated
         latency = min(latency, *(t - BITS * size / rate for size, t in points))
     return _with_residuals(structs.replace(line, seconds=max(latency, 0.0), rate=rate))
+
+
+def _highest_rate(timings: OperationTimings) -> float:
+    """Return the highest throughput in bit/s that any size reached."""
+    points = zip(timings.sizes, timings.medians, strict=True)
+    return max(BITS * size / seconds for size, seconds in points)
 
 
 def _with_residuals(line: OperationTimings) -> OperationTimings:

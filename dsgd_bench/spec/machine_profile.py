@@ -4,6 +4,7 @@ A profile holds median times and the LogGP parameters of linear fits to them. It
 converted to a network model for the simulator.
 """
 
+import math
 from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
@@ -204,6 +205,9 @@ class MachineProfile(
     assumptions : tuple of str
         For a profile fitted to the output of other benchmarks, the properties that they
         did not measure. Its `pairs` have only the fitted cost of a message.
+    hierarchical : bool
+        Whether the hierarchical algorithm is needed to reproduce an imported
+        all-reduce, as when a run on two nodes is too fast for a ring on the links.
     name : str
         File name without its extension; not stored in the file.
     """
@@ -226,6 +230,7 @@ class MachineProfile(
     codecs: dict[str, CodecSpec] = {}
     name: str = ""
     assumptions: tuple[str, ...] = ()
+    hierarchical: bool = False
 
     def __post_init__(self) -> None:
         structs.force_setattr(
@@ -330,9 +335,15 @@ class MachineProfile(
             return spec
         # An imported profile has few rank counts, and NCCL's times are not on a line.
         fractions = _bandwidth_fractions(timings)
+        measured, simulated = nearest, ranks
+        nodes = math.ceil(ranks / self.ranks_per_node)
+        if self.hierarchical and nearest == 2 * self.ranks_per_node and nodes > 1:
+            # The traffic between nodes depends on their number, not on the ranks.
+            measured, simulated = 2, nodes
         return structs.replace(
             spec,
-            bandwidth=timings.rate * bus_factor(nearest) / bus_factor(ranks),
+            algorithm="hierarchical" if self.hierarchical else "auto",
+            bandwidth=timings.rate * bus_factor(measured) / bus_factor(simulated),
             sizes=tuple(fractions),
             fractions=tuple(fractions.values()),
         )

@@ -2,6 +2,9 @@
 
 NCCL_SIZES = [8 * 4**k for k in range(14)]
 OSU_SIZES = [4**k for k in range(12)]
+RESULTS = ("time", "algbw", "busbw", "wrong")
+COLUMNS = ("size", "count", "type", "redop", "root", *RESULTS)
+COLUMNS += tuple(f"in_place_{name}" for name in RESULTS)
 
 
 def nccl_log(
@@ -36,6 +39,18 @@ def nccl_log(
         )
         lines.append(start + cells * 2)
     lines += ["# Out of bounds values : 0 OK", "# Avg bus bandwidth    : 41.3", "#"]
+    return "\n".join(lines) + "\n"
+
+
+def unnamed(text, **columns):
+    """Return a log without its program's name, and with functions applied to cells."""
+    lines = []
+    for line in text.splitlines():
+        if not line.startswith("#"):
+            cells = zip(COLUMNS, line.split(), strict=True)
+            lines.append(" ".join(str(columns.get(k, str)(x)) for k, x in cells))
+        elif "Collective test" not in line:
+            lines.append(line)
     return "\n".join(lines) + "\n"
 
 

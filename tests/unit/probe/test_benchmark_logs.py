@@ -6,7 +6,13 @@ import pytest
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.probe.benchmark_logs import read_log
-from tests.support.benchmark_logs import NCCL_SIZES, OSU_SIZES, nccl_log, osu_log
+from tests.support.benchmark_logs import (
+    NCCL_SIZES,
+    OSU_SIZES,
+    nccl_log,
+    osu_log,
+    unnamed,
+)
 
 NOISE = "gpu00:700:700 [0] NCCL INFO Channel 00/02 :\n 0 1 2 3\nsrun: Job step created"
 NCCL, OLD, OSU = nccl_log(), nccl_log(old=True), osu_log("Latency")
@@ -83,7 +89,129 @@ def test_a_run_may_start_at_its_list_of_devices(read):
     assert [(run.ranks, run.nodes) for run in log.runs] == [(8, 2), (16, 4)]
 
 
+TAGS = {
+    "Open MPI 4": "[1,0]<stdout>:",
+    "Open MPI 4 with times": "Thu May {0:2} 10:39:{0:02} 2020[1,0]<stdout>:",
+    "Open MPI 5": "[prterun-gpu00-4242@1,0]<stdout>: ",
+    "Open MPI 5, detailed": "[1,0][gpu00:700]<stdout>: ",
+    "Hydra": "[0] ",
+    "srun": "  0: ",
+    "torchrun": "[default0]:",
+    "kubectl": "[pod/nccl-launcher-x7k/main] 2025-01-02T03:04:{0:02}.{0}+01:00 ",
+    "containerd": "2025-01-02T03:04:{0:02}.123456789Z stdout F ",
+    "compose": "bench-1  | ",
+    "pdsh": "gpu00: ",
+    "ts": "Jan {0:02} 03:04:05 ",
+    "Unix time": "17095464{0:02} ",
+    "uptime": "[{0:2}.500] ",
+    "nested": "\x1b[36m(head, rank=0, pid=38)\x1b[0m [1,0]<stdout>:",
+}
+BEFORE_RESULTS = r"(?<=\S)(?= +\d+\.\d\d +\d+\.\d\d +\d+\.\d\d )"
+
+
+def tagged(text, tag):
+    lines = enumerate(text.splitlines())
+    return "".join(f"{TAGS[tag].format(number)}{line}\n" for number, line in lines)
+
+
+def points(log):
+    return [(run.program, run.ranks, run.points) for run in log.runs], log.notes
+
+
+@pytest.mark.parametrize("tag", TAGS)
+def test_launcher_tags_change_nothing(read, tag):
+    text = NCCL + OSU + osu_log("Bandwidth")
+    assert points(read(tagged(text, tag) + OLD)) == points(read(text + OLD))
+
+
+@pytest.mark.parametrize(
+    "tag", [name for name in TAGS if "MPI" in name] + ["Hydra", "srun", "nested"]
+)
+def test_tags_within_rows_change_nothing(read, tag):
+    inner = TAGS["Open MPI 4" if tag == "nested" else tag].format(7).lstrip()
+    text = re.sub(BEFORE_RESULTS, inner, NCCL)
+    assert points(read(tagged(text, tag))) == points(read(NCCL))
+
+
+@pytest.mark.parametrize("tag", ["Open MPI 4", "srun", "containerd"])
+@pytest.mark.parametrize("place", ["net.cc:10", "net.cc:10 (connect)"])
+def test_joins_rows_that_warnings_split(read, tag, place):
+    warning = f"\n[2025-01-02 03:04:05] gpu00:7:7 [0] {place} NCCL WARN 3 retries\n"
+    text = re.sub(BEFORE_RESULTS, warning, NCCL)
+    assert points(read(tagged(text, tag))) == points(read(NCCL))
+
+
+OTHER_COLLECTIVES = {  # busbw / algbw for n ranks, and the cells that differ
+    "reduce_scatter": (lambda n: 1 - 1 / n, {"count": lambda x: int(x) // 2}),
+    "all_gather, alltoall": (lambda n: 1 - 1 / n, {"redop": lambda _: "none"}),
+    "hypercube": (lambda n: 1, {"count": lambda x: int(x) // 2}),
+    "broadcast, reduce, gather, scatter": (lambda n: 1, {"root": lambda _: 0}),
+    "sendrecv": (lambda n: 1, {"in_place_wrong": lambda _: "N/A"}),
+}
+
+
+@pytest.mark.parametrize("algbw", [0.001, 0.117, 100.0])
+@pytest.mark.parametrize("ranks", [2, 4])
+@pytest.mark.parametrize("name", OTHER_COLLECTIVES)
+def test_recognizes_unnamed_collectives_at_any_speed(read, name, ranks, algbw):
+    ratio, cells = OTHER_COLLECTIVES[name]
+    other = unnamed(nccl_log(ranks, 1, algbw=algbw, ratio=ratio(ranks)), **cells)
+    log = read(other + unnamed(nccl_log(ranks, 1, algbw=algbw)))
+    assert [len(run.points) for run in log.runs] == [len(NCCL_SIZES)]
+    assert "not an all-reduce" in log.notes[0]
+
+
+def test_a_whole_osu_suite_gives_its_three_benchmarks(read):
+    titles = ["Bi-Directional Bandwidth", "Multiple Bandwidth / Message Rate"]
+    titles += ["Multi Latency", "Non-blocking Allreduce Latency", "Barrier Latency"]
+    others = [osu_log(title, latency=9.0) for title in titles]
+    for name in ("MPI_Put", "MPI_Get", "MPI_Accumulate", "MPI_Put-CUDA"):
+        for title in ("Latency", "latency", "Bandwidth"):
+            others.append(osu_log(title, latency=9.0).replace("MPI ", f"{name} "))
+    used = [OSU, osu_log("Bandwidth"), osu_log("Allreduce Latency")]
+    log = read("".join(text + "".join(others) for text in used))
+    assert points(log)[0] == points(read("".join(used)))[0]
+    assert len(log.notes) == 3 * len(others)
+
+
+@pytest.mark.parametrize(
+    "after",
+    [
+        "1709546401",
+        "128 2.50 hours charged",
+        "8388608 2.50 hours charged",
+        "1709546401 2.50",
+        "done\n1073741824 2.50",
+        "1 5.00\n4194304 7.00\n8388608 9.00",
+        "# Size of the queue\n8388608 9.00",
+    ],
+)
+def test_numbers_around_a_table_are_not_rows(read, after):
+    for text in (OSU, NCCL):
+        log = read(f"{after}\n{text}{after}\n")
+        assert points(log)[0] == points(read(text))[0]
+
+
+def test_other_output_within_an_osu_table_costs_only_its_row(read):
+    text = re.sub(r"(?m)^(1024 .*)$", r"\1[17.3] UCX WARN late\n42", OSU)
+    log = read(text)
+    assert [size for size, _ in log.runs[0].points] == sorted({*OSU_SIZES} - {1024})
+    assert "1024" in log.notes[0]
+
+
+def test_an_osu_run_may_have_a_table_per_data_type(read):
+    (run,) = read(OSU + OSU[OSU.index("# Datatype") :]).runs
+    assert [size for size, _ in run.points] == 2 * OSU_SIZES
+
+
 ERRORS = {
+    "launch times": (NCCL.replace("     time", "  cputime"), "launch times .cputime"),
+    "milliseconds": (
+        unnamed(NCCL, in_place_time=lambda x: f"{float(x) / 1e6:.3f}"),
+        "contradict",
+    ),
+    "other unit": (OSU.replace("(us)", "(ms)"), "in ms, not in us"),
+    "slow send-receive": (nccl_log(old=True, algbw=0.1, ratio=1), "not an all-reduce"),
     "no footer": (NCCL[: NCCL.index("# Out")], "truncated"),
     "header only": (NCCL[:100], "truncated"),
     "cut before another run": (NCCL[:1500] + "\n" + NCCL, "line 1: .* truncated"),

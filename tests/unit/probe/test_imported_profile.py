@@ -1,5 +1,7 @@
 """Machine profiles from benchmark logs, through ``probe --from``."""
 
+import json
+
 import pytest
 
 from dsgd_bench.cli import main
@@ -34,7 +36,7 @@ def test_simulation_reproduces_nccl_times_at_an_unmeasured_size(probe, capsys):
     assert simulated_seconds(4, 3e9) == pytest.approx(0.02, rel=0.01)
     network = resolve_network("profile.json", 64)
     assert network.ranks_per_node == 4
-    assert network.inter_node.bandwidth == pytest.approx(8 * 175e9, rel=0.01)
+    assert network.inter_node.bandwidth == pytest.approx(8 * 100e9, rel=0.01)
 
 
 def test_other_rank_counts_have_the_same_bus_bandwidth(probe, capsys):
@@ -71,11 +73,64 @@ def test_allreduce_follows_a_gradual_rise_in_bandwidth(probe):
 
 
 def test_a_good_fit_has_no_warnings(probe, capsys):
-    assert probe(nccl_log() + nccl_log(algbw=110.0) + osu_log("Latency")) == 0
+    latency = osu_log("Latency", rate=200_000.0)
+    assert probe(nccl_log() + nccl_log(algbw=108.0) + latency) == 0
     assert "# Warnings" not in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("per_node", [1, 2, 8])
+def test_two_nodes_get_no_link_faster_than_the_wire(probe, capsys, per_node):
+    """Each node must send the vector once; N nodes send 2 (N - 1) / N vectors."""
+    assert probe(nccl_log(2, per_node, algbw=42.0)) == 0
+    assert "# Warnings" not in capsys.readouterr().out
+    link = resolve_network("profile.json", 16).inter_node
+    assert link.bandwidth == pytest.approx(336e9, rel=0.01)
+    for nodes in (2, 16):
+        expected = pytest.approx(2 * (nodes - 1) / nodes * 2 / 42, rel=0.01)
+        assert simulated_seconds(nodes * per_node, 2e9) == expected
+
+
+@pytest.mark.parametrize(
+    "algbw",
+    [{2: 20.5, 8: 12.3}, {4: 25.0, 16: 12.0}, {1: 99.0, 2: 40.0, 3: 9.0, 5: 20.0}],
+)
+def test_every_run_is_reproduced_beside_the_others(probe, capsys, algbw):
+    logs = [nccl_log(n, latency=30.0 * n, algbw=rate) for n, rate in algbw.items()]
+    assert probe("".join(logs)) == 0
+    assert "# Warnings" not in capsys.readouterr().out
+    for nodes, rate in algbw.items():
+        assert simulated_seconds(4 * nodes, 4e9) == pytest.approx(4 / rate, rel=0.01)
+
+
+def test_latency_of_a_large_run_is_that_of_a_tree(probe):
+    assert probe(nccl_log(256, 1, latency=160.0)) == 0
+    link = resolve_network("profile.json", 2).inter_node
+    assert link.latency == pytest.approx(160e-6 / (2 * 8), rel=0.01)
+
+
+def test_a_profile_without_the_hierarchical_flag_keeps_its_ring(probe, tmp_path):
+    assert probe(nccl_log()) == 0
+    content = json.loads((tmp_path / "profile.json").read_text())
+    del content["hierarchical"]
+    (tmp_path / "profile.json").write_text(json.dumps(content))
+    allreduce = resolve_network("profile.json", 64).allreduce
+    assert allreduce.algorithm == "auto"
+    assert allreduce.bandwidth == pytest.approx(800e9 * (7 / 8) / (63 / 64), rel=0.01)
+
+
 WARNINGS = {
+    # 4 MiB take 2 + 42 us on the link that the all-reduce needs, not 2 + 336 us.
+    "osu_latency, inter-node: the simulated time is off by -87 % at 4MiB": (
+        nccl_log() + LATENCY,
+    ),
+    "osu_bw, inter-node: the simulated time is off by -97 % at 1B": (
+        osu_log("Bandwidth"),
+    ),
+    # A message takes 90 us, and the all-reduce of 8 bytes only 30 us.
+    "on 2 nodes: the simulated time is off by +200 %": (
+        nccl_log(2, 1) + osu_log("Latency", latency=90.0, rate=100_000.0),
+    ),
+    "the bandwidth is extrapolated": (nccl_log(latency=50_000.0),),
     "differ by a factor of 2": (nccl_log() + nccl_log(algbw=50.0),),
     "latency is not measured": ("# OSU MPI Latency Test\n4194304 400.00\n",),
 }
