@@ -84,7 +84,7 @@ def _topology_rules(trial: Trial) -> Iterator[tuple[object, str]]:
 def _allreduce_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     network = trial.network or NetworkSpec()
     allreduce, preset = network.allreduce, PRESETS.get(network.name, NetworkSpec())
-    for key in ("efficiency", "fill_seconds", "fill_bytes"):
+    for key in ("efficiency", "fill_seconds", "fill_bytes", "intra_node_speedup"):
         yield (
             allreduce.algorithm != "hierarchical"
             and _differ(allreduce, AllReduceSpec(), key)

@@ -113,6 +113,9 @@ class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
         vector, per level of a binary tree of the nodes.
     fill_bytes : int
         Vector size below which that time shrinks with the square root of the size.
+    intra_node_speedup : float
+        Bus bandwidth of the ``hierarchical`` algorithm within a node, relative to the
+        link's bandwidth. It exceeds 1 if the switch reduces, as with NVLS.
     ungrouped : bool
         Whether AllReduce-SGD, with or without overlap, is timed as one all-reduce over
         all ranks even if they form groups. It then has no transfers within the groups.
@@ -130,6 +133,7 @@ class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
     ungrouped: bool = False
     sizes: Annotated[tuple[ByteCount, ...], Meta(max_length=MAX_SIZES)] = ()
     fractions: Annotated[tuple[PositiveFraction, ...], Meta(max_length=MAX_SIZES)] = ()
+    intra_node_speedup: SlowdownFactor = 1.0
 
 
 class BackgroundSpec(Struct, frozen=True, forbid_unknown_fields=True):
@@ -324,16 +328,21 @@ def _make_gpu_preset(
     )
 
 
-def _nccl(efficiency: float, fill_seconds: float, fill_mib: float) -> AllReduceSpec:
+def _nccl(
+    efficiency: float, fill_seconds: float, fill_mib: float, speedup: float = 1.0
+) -> AllReduceSpec:
     return AllReduceSpec(
         "hierarchical",
         efficiency=efficiency,
         fill_seconds=fill_seconds,
         fill_bytes=round(fill_mib * 2**20),
+        intra_node_speedup=speedup,
     )
 
 
-_NVLINK_4 = LinkSpec(latency=3.8e-6, bandwidth=3760e9)
+_NVLINK_4 = LinkSpec(latency=3.8e-6, bandwidth=2960e9)
+_NVLS_SPEEDUP = 470 / 370
+"""An all-reduce over NVLink 4 has a bus bandwidth of 470 GB/s, other transfers 370."""
 
 PRESETS = {
     spec.name: spec
@@ -355,14 +364,14 @@ PRESETS = {
             gpus=8,
             nvlink=_NVLINK_4,
             nic=LinkSpec(latency=4.2e-6, bandwidth=400e9),
-            allreduce=_nccl(0.94, 610e-6, 176),
+            allreduce=_nccl(0.94, 610e-6, 176, _NVLS_SPEEDUP),
         ),
         _make_gpu_preset(
             "nvlink-efa",
             gpus=8,
             nvlink=_NVLINK_4,
             nic=LinkSpec(latency=8e-6, bandwidth=400e9),
-            allreduce=_nccl(0.85, 610e-6, 176),
+            allreduce=_nccl(0.85, 610e-6, 176, _NVLS_SPEEDUP),
         ),
         _make_gpu_preset(
             "nvlink-efa-a100",
@@ -414,7 +423,8 @@ PRESET_SOURCES = {
     ),
     "nvlink-infiniband": PresetSource(
         "8 H100 or H200 and 8 NDR InfiniBand NICs per node, as in DGX H100",
-        "all-reduce within a node (github.com/stas00/ml-engineering)",
+        "all-reduce within a node (github.com/stas00/ml-engineering); NVLink bandwidth "
+        "(github.com/NVIDIA/nccl-tests/issues/212)",
         "all-reduce between nodes: 47 GB/s per NIC (expected in "
         "github.com/NVIDIA/nccl-tests/issues/290), the latency of Leonardo's HDR "
         "InfiniBand (arXiv:2408.14090) and the pipeline of nvlink-efa",
@@ -422,7 +432,8 @@ PRESET_SOURCES = {
     "nvlink-efa": PresetSource(
         "8 H100 and 3200 Gbit/s of EFA per node, as in AWS p5",
         "all-reduce on 2 nodes (github.com/aws-samples/awsome-distributed-training) "
-        "and within a node (github.com/stas00/ml-engineering)",
+        "and within a node (github.com/stas00/ml-engineering); NVLink bandwidth "
+        "(github.com/NVIDIA/nccl-tests/issues/212)",
         "nominal bandwidth, as one NIC per GPU; the efficiency of nvlink-efa-a100; "
         "scaling beyond 2 nodes",
     ),

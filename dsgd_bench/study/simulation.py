@@ -250,7 +250,10 @@ def _without_group_transfers(spec: NetworkSpec) -> NetworkSpec:
     These are pipelined with the phase between nodes, so they limit its bandwidth.
     """
     near, width, allreduce = spec.intra_node, spec.ranks_per_node, spec.allreduce
-    limits = allreduce.bandwidth, near.bandwidth * width / (2 * (width - 1))
+    bus_bandwidth = near.bandwidth
+    if allreduce.algorithm == "hierarchical":
+        bus_bandwidth *= allreduce.intra_node_speedup
+    limits = allreduce.bandwidth, bus_bandwidth * width / (2 * (width - 1))
     bandwidth = min(filter(None, limits), default=0.0)
     allreduce = structs.replace(allreduce, bandwidth=bandwidth)
     return structs.replace(spec, intra_node=LinkSpec(), allreduce=allreduce)

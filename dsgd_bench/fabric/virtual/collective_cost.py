@@ -235,6 +235,7 @@ def _hierarchical_seconds(nbytes: float, links: LinkParameters) -> float:
     width, levels = int(ranks_on_node.max()), (len(ranks_on_node) - 1).bit_length()
     latency = 2 * (width - 1) * links.near[0]
     intra_node = 2 * (width - 1) / width * nbytes * links.near[1]
+    intra_node /= spec.intra_node_speedup
     inter_node = 0.0
     for sources, targets, fraction, repetitions in _rings_between_nodes(links.nodes):
         empty = links.cost(sources, targets, 0.0)

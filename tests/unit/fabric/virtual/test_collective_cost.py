@@ -255,3 +255,13 @@ def test_groups_use_all_nics_in_the_hierarchical_all_reduce(
     net = create_interconnect(spec, workers, ranks_per_worker=ranks_per_worker)
     seconds = sum(net.collective("all-reduce", 1e9, workers - 1, 0.0))
     assert seconds == pytest.approx(preset_seconds("nvlink-efa", 32, 1e9))
+
+
+@pytest.mark.parametrize("name", ["nvlink-efa", "nvlink-infiniband"])
+def test_only_the_all_reduce_exceeds_the_bandwidth_of_nvlink(name: str) -> None:
+    """NCCL reaches 370 GB/s on NVLink 4, and a bus bandwidth of 470 with NVLS."""
+    nbytes = 1e11
+    groups = create_interconnect(get_preset(name), 2, ranks_per_worker=8)
+    assert nbytes / groups.group_seconds(nbytes) == pytest.approx(370e9, rel=1e-3)
+    bus_bandwidth = 2 * 7 / 8 * nbytes / preset_seconds(name, 8, nbytes)
+    assert bus_bandwidth == pytest.approx(470e9, rel=1e-3)
