@@ -195,6 +195,13 @@ class Algorithm(Facts):
                 converted |= convert(converted.pop(name))
         return converted
 
+    def settings_under(self, rule: int) -> dict[str, tuple[Any, Any]]:
+        """Return `settings` with the defaults that they had under a `rule`."""
+        earlier = self.earlier_rules.get(rule, {}) if self.rule_of else {}
+        return self.settings | {
+            name: (self.settings[name][0], value) for name, value in earlier.items()
+        }
+
     def servers(self, settings: Mapping[str, Any], ranks: int) -> int:
         """Return how many of the `ranks` are servers; 0 if there is only one rank."""
         count = next(

@@ -310,6 +310,9 @@ class Facts:
         results, so that older results are neither reused nor pooled with new ones.
     earlier_rules : mapping
         For each lower `rule`, the settings that select the same method in this version.
+    rule_of : callable, optional
+        Maps settings to their rule, if a new `rule` changed only a default. Trials that
+        set the value then keep their rule, and with it their results and checkpoints.
     search_space : SearchSpace or callable
         The settings that ``dsgd-bench tune`` searches; by default the learning rate and
         the momentum.
@@ -347,6 +350,7 @@ class Facts:
     checked_with: Mapping[str, Any] = field(default_factory=dict)
     rule: int = 1
     earlier_rules: Mapping[int, Mapping[str, Any]] = field(default_factory=dict)
+    rule_of: Callable[[Mapping[str, Any]], int] | None = None
     search_space: SearchSpace | Callable[[Setup], SearchSpace] = field(
         default_factory=SearchSpace
     )
@@ -411,6 +415,10 @@ class Facts:
         sent = (0.0, inf) if self.models_sent is None else self.models_sent
         value = sent(setup) if callable(sent) else sent
         return value if isinstance(value, tuple) else (float(value), float(value))
+
+    def rule_for(self, settings: Mapping[str, Any]) -> int:
+        """Return the rule of a new trial with these settings."""
+        return self.rule if self.rule_of is None else self.rule_of(settings)
 
     def stale(self, setup: Setup) -> Range:
         """Return the minimum and maximum staleness after the warm-up."""

@@ -10,14 +10,14 @@ reused from the previous step (warm start). Every step computes
     e_i  <-  M_i - P Q_i^T
     x    <-  x - lr P Q^T
 
-By default the whole model is one square matrix, as in PyTorch's batched PowerSGD. With
-`by_layer`, each weight tensor is a separate matrix, as in the paper. Biases, and
-weights whose factors would be no smaller, are then sent uncompressed in the all-reduce
-of P. PyTorch computes e_i against P Q^T. That gives the same sum of all e_i and the
-same x, but on non-IID data each e_i grows without bound.
+Each weight tensor is a separate matrix, as in the paper. Biases, and weights whose
+factors would be no smaller, are sent uncompressed in the all-reduce of P. A model
+without matrices is folded into one square matrix, as in PyTorch's batched PowerSGD.
+PyTorch computes e_i against P Q^T. That gives the same sum of all e_i and the same x,
+but on non-IID data each e_i grows without bound.
 
-Traffic      two all-reduces of r sqrt(dim) elements in every step; with `by_layer`, of
-             r times the rows and r times the columns of all weight matrices
+Traffic      two all-reduces in every step, of r times the rows and r times the columns
+             of all matrices
 Memory       five vectors (model, gradient, M including e, product, initial model)
 Fixed point  same as `allreduce`, up to the residuals in the e_i
 """
@@ -38,18 +38,27 @@ FLOAT32_BYTES = 4
 """Bytes per model element that the lower bound assumes (float32)."""
 
 
-def lower_bound(case: BoundInputs) -> Bound | None:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for a gradient and two all-reduces of r sqrt(dim) elements.
 
-    With `by_layer` there is no bound, because message sizes depend on the layer shapes,
-    which `BoundInputs` does not include.
+    The factors of several layers are no smaller than those of one square matrix, but
+    layers are sent uncompressed if that is less.
     """
-    if case.setup.settings["by_layer"]:
-        return None
+    most = 2.0 if case.setup.settings["by_layer"] is False else 1.0
     side = sqrt(case.model / FLOAT32_BYTES)
-    compression = min(2 * case.setup.settings["r"] / max(side, 1.0), 2.0)
+    compression = min(2 * case.setup.settings["r"] / max(side, 1.0), most)
     seconds = case.compute.max() + compression * bounds.ring_seconds(case).max()
     return Bound(seconds, "t + 2(n-1)/n·2r·sqrt(M)/B")
+
+
+def default_by_layer(worker: Worker) -> bool:
+    """Return whether the model has matrices; a resumed run keeps its form.
+
+    A state that does not record the form was saved under rule 1, as one matrix.
+    """
+    state = worker.state
+    layered = "lost" not in state.saved and any(len(s) > 1 for s in worker.shapes)
+    return bool(state.keep("by layer", np.array([layered], np.int64))[0])
 
 
 @algorithm(
@@ -64,11 +73,14 @@ def lower_bound(case: BoundInputs) -> Bound | None:
         traffic="all-reduce",
         all_reduced=1.0,
         bound=lower_bound,
+        rule=2,
+        earlier_rules={1: {"by_layer": False}},
+        rule_of=lambda settings: 2 if settings.get("by_layer") is None else 1,
         search_space=SearchSpace({"r": Log(1, 8)}),
     ),
 )
 def powersgd(
-    x: Array, worker: Worker, *, r: SmallPositiveInt = 4, by_layer: bool = False
+    x: Array, worker: Worker, *, r: SmallPositiveInt = 4, by_layer: bool | None = None
 ) -> Steps:
     """Yield the model before the first step and after every step.
 
@@ -80,12 +92,13 @@ def powersgd(
         Provides this rank's gradients, optimizer and fabric.
     r : int
         Rank of the approximation. At full rank this is `allreduce`.
-    by_layer : bool
-        Whether to compress each weight matrix separately instead of the whole model.
-        If the problem has no weight matrices, the gradient is then sent uncompressed.
+    by_layer : bool, optional
+        Whether to compress each weight matrix separately, or else the whole model as
+        one square matrix. By default, true if the problem has matrices.
     """
     g = np.zeros_like(x)
-    parameters = worker.shapes if by_layer else ()
+    layered = default_by_layer(worker) if by_layer is None else by_layer
+    parameters = worker.shapes if layered else ()
     mean = LowRankAllReduce(worker.fabric, g, r, worker.state, parameters)
     while True:
         yield x

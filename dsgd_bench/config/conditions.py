@@ -539,7 +539,9 @@ def with_algorithm(trial: Trial, kind: str, settings: dict[str, Any]) -> Trial:
     """Return the trial with a built-in algorithm in place of its own."""
     return structs.replace(
         trial,
-        algorithm=AlgorithmSpec(kind, settings, rule=ALGORITHMS[kind].rule),
+        algorithm=AlgorithmSpec(
+            kind, settings, rule=ALGORITHMS[kind].rule_for(settings)
+        ),
         tuning=None,
         plugin_facts=None,  # the slowdowns of `Conditions` are built in
         inputs=tuple(file for file in trial.inputs if file.section != "algorithm"),

@@ -98,8 +98,8 @@ def to_runnable(trial: Trial) -> Trial:
     builtin = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
     if builtin is None or spec.rule not in builtin.earlier_rules:
         return trial
-    settings = {**spec.settings, **builtin.earlier_rules[spec.rule]}
-    spec = structs.replace(spec, settings=settings, rule=builtin.rule)
+    settings = {**builtin.earlier_rules[spec.rule], **spec.settings}
+    spec = structs.replace(spec, settings=settings, rule=builtin.rule_for(settings))
     return structs.replace(trial, algorithm=spec)
 
 
@@ -145,7 +145,7 @@ def _builtin_settings(value: Struct) -> Keys:
     Plug-ins yield none, so that the id does not depend on whether they are available.
     """
     if isinstance(value, AlgorithmSpec) and value.kind in list(ALGORITHMS):
-        return ALGORITHMS[value.kind].settings
+        return ALGORITHMS[value.kind].settings_under(value.rule)
     if isinstance(value, ProblemSpec) and value.kind in list(problems.PROBLEMS):
         return problems.settings(value.kind)
     return {}

@@ -25,10 +25,13 @@ def label(algorithm: AlgorithmSpec, *, former_names: bool = False) -> str:
         return _label(algorithm, ())
     defaults = [
         key
-        for key, (_, default) in builtin.settings.items()
+        for key, (_, default) in builtin.settings_under(algorithm.rule).items()
         if key in algorithm.settings and algorithm.settings[key] == default
     ]
-    old_rule = algorithm.rule != builtin.rule
+    # A setting that differs from its earlier default names the method by itself.
+    changed = builtin.earlier_rules.get(algorithm.rule, {}) if builtin.rule_of else ()
+    is_named = any(key in algorithm.settings and key not in defaults for key in changed)
+    old_rule = algorithm.rule != builtin.rule and not is_named
     return _label(algorithm, defaults, old_rule=old_rule, former_names=former_names)
 
 

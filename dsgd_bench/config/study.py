@@ -461,7 +461,7 @@ def _build_trial(table: Table, seed: int, node_sizes: Sequence[int]) -> Trial:
 def _build_algorithm(values: dict[str, Any]) -> AlgorithmSpec:
     """Return the algorithm with its settings and its current `rule`."""
     spec: AlgorithmSpec = _with_settings(AlgorithmSpec, values)
-    return structs.replace(spec, rule=ALGORITHMS[spec.kind].rule)
+    return structs.replace(spec, rule=ALGORITHMS[spec.kind].rule_for(spec.settings))
 
 
 def _read_network(table: Any) -> NetworkSpec:

@@ -100,7 +100,7 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
 def _check_rule(trial: Trial, path: Path) -> None:
     spec = trial.algorithm
     algorithm = ALGORITHMS.get(spec.kind)
-    if algorithm is not None and algorithm.rule != spec.rule:
+    if algorithm is not None and algorithm.rule_for(spec.settings) != spec.rule:
         raise ConfigError(
             f"{path}: the algorithm {spec.kind} has changed since the job was "
             "submitted: submit the study again"

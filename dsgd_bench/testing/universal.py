@@ -341,7 +341,7 @@ class _ConstantGradientProblem:
     samples, dtype = SAMPLES, np.dtype(np.float64)
 
     def __init__(self, dimension: int) -> None:
-        self.dimension = dimension
+        self.dimension, self.shapes = dimension, ((dimension,),)
 
     def initial(self) -> Array:
         return np.zeros(self.dimension)

@@ -169,3 +169,38 @@ def test_step_allocates_no_layer_sized_buffer() -> None:
         return peak / g.nbytes
 
     assert World(1).run(work)[0] < 0.1
+
+
+# --- the default form, and rule 1
+
+
+def run_shaped(shapes, steps, before=(None, None), **settings):
+    def work(fabric: Fabric) -> RankRecord:
+        earlier = before[fabric.rank]
+        start = earlier.final if earlier else initial_model(0, sum(map(prod, shapes)))
+        problem = ScriptedProblem(fabric.rank, start, quadratic_gradient)
+        problem.shapes = shapes
+        options = {"problem": problem, "steps": steps, "before": earlier}
+        return run_rank(fabric, "powersgd", settings={"r": 1, **settings}, **options)
+
+    return World(2).run(work)
+
+
+@pytest.mark.parametrize(
+    ("shapes", "layered"), [(SHAPES, True), (((40,), (9,)), False)]
+)
+def test_default_is_by_layer_if_there_are_matrices(shapes, layered) -> None:
+    actual = run_shaped(shapes, 8, run_shaped(shapes, 3))[0].final
+    np.testing.assert_array_equal(
+        actual, run_shaped(shapes, 8, by_layer=layered)[0].final
+    )
+    assert (actual != run_shaped(shapes, 8, by_layer=not layered)[0].final).any()
+
+
+def test_default_continues_a_state_of_rule_1_as_one_matrix() -> None:
+    saved = run_shaped(SHAPES, 3, by_layer=False)
+    assert saved[0].state.arrays.keys() == {"gradients", "lost", "right factor"}
+    actual = run_shaped(SHAPES, 8, run_shaped(SHAPES, 5, saved))[0].final
+    np.testing.assert_array_equal(
+        actual, run_shaped(SHAPES, 8, by_layer=False)[0].final
+    )

@@ -26,7 +26,7 @@ TRACE_FORMATS = {
 }
 CHECKPOINT_FORMATS = {"cf87a62": 1, "fbbef06": 2, "51861d0": 3}
 
-RAISED_RULES = {"malenia": 1, "osgp": 1, "rennala": 1, "swift": 1}
+RAISED_RULES = {"malenia": 1, "osgp": 1, "powersgd": 1, "rennala": 1, "swift": 1}
 """Algorithms whose method has changed since the releases -> the released rule."""
 
 

@@ -48,7 +48,11 @@ def write_data(plan, formats):
 def released_id(trial):
     """Return the id of a trial with the rule of its algorithm that was released."""
     rule = RAISED_RULES.get(trial.algorithm.kind, trial.algorithm.rule)
-    return trial_id(replace(trial, algorithm=replace(trial.algorithm, rule=rule)))
+    settings = dict(trial.algorithm.settings)
+    if settings.get("by_layer", False) is None:  # rule 2 changed only this default
+        settings["by_layer"] = False
+    algorithm = replace(trial.algorithm, rule=rule, settings=settings)
+    return trial_id(replace(trial, algorithm=algorithm))
 
 
 def changed_ids(recorded, read):

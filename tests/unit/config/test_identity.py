@@ -161,8 +161,29 @@ def test_earlier_rules_are_labeled_and_runnable(kind):
         old = read_trial(algorithm=AlgorithmSpec(kind, rule=rule))
         assert naming.label(old.algorithm) == f"{kind}, rule {rule}"
         new = identity.to_runnable(old)
-        assert new.algorithm == AlgorithmSpec(kind, dict(settings), rule=algorithm.rule)
+        current = algorithm.rule_for(settings)
+        assert new.algorithm == AlgorithmSpec(kind, dict(settings), rule=current)
         assert identity.to_runnable(new) == new
+
+
+def test_powersgd_keeps_its_released_ids_if_the_form_is_given():
+    """The id of the one-matrix form was recorded with commit a1bab741."""
+
+    def read(**settings):
+        tables = {
+            "study": {"ranks": 2, "budget": {"steps": 12}},
+            "problem": {"kind": "mlp"},
+            "compute": {"mode": "emulated", "seconds": 0.01},
+            "algorithm": {"kind": "powersgd", **settings},
+        }
+        return config.read_study(tables).trials[0]
+
+    trials = read(), read(by_layer=False), read(by_layer=True)
+    assert [trial.algorithm.rule for trial in trials] == [2, 1, 1]
+    assert [trial_id(trial) == "83a8c9bc9f02" for trial in trials] == [0, 1, 0]
+    assert all(identity.to_runnable(trial) == trial for trial in trials)
+    labels = [naming.label(trial.algorithm) for trial in trials]
+    assert labels == ["powersgd", "powersgd, rule 1", "powersgd, by_layer True"]
 
 
 def tiny_study(folder: Path):
