@@ -77,12 +77,13 @@ def adpsgd_waitfree(
     """
     g = np.zeros_like(x)
     neighbors = worker.neighbors(graph)
-    rules: tuple[Update, Update]
+    update: Update = add_update
+    repair: Update = add_update
     if sgd := optimizer_use(worker).unclipped_sgd:
-        summand, rules = g, (worker.optimizer.update, worker.descend)
+        summand, update, repair = g, worker.optimizer.update, worker.descend
     else:
-        summand, rules = np.zeros_like(x), (add_update, add_update)
-    with WaitFreeReplicas(worker.fabric, x, *rules, worker.state) as replicas:
+        summand = np.zeros_like(x)
+    with WaitFreeReplicas(worker.fabric, x, update, repair, worker.state) as replicas:
 
         def communicate() -> None:
             replicas.take_over()

@@ -26,17 +26,14 @@ steps after starting it. A worker then keeps a fraction `alpha` of its local mod
     x_i  <-  (1 - alpha) z + alpha x_i
 
 The inner optimizer's momentum stays local and persists across outer steps. With a
-`codec`, d is averaged as in `allreduce-compressed`, and the compression errors are
-added to the next pseudo-gradient (error feedback).
+`codec`, d is averaged as in `allreduce-compressed`, with error feedback.
 
 Traffic      one all-reduce of the model every H steps, split into the fragments
-Memory       six vectors (model, gradient, z, u, d, initial model), one more with inner
-             momentum, and up to three more with a codec
+Memory       six vectors (model, gradient, z, u, d, initial model); nine with a codec
 Fixed point  same as `localsgd`
 """
 
-from collections.abc import Callable
-from itertools import count, pairwise
+from itertools import count
 
 import numpy as np
 from msgspec import structs
@@ -52,10 +49,7 @@ from dsgd_bench.exchanges.codecs import (
     codec_settings,
     compressed_fraction,
 )
-from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
-from dsgd_bench.exchanges.deferred_compressed_allreduce import (
-    DeferredCompressedAllReduce,
-)
+from dsgd_bench.exchanges.fragments import fragment_all_reduce, fragment_schedule
 from dsgd_bench.spec.ranges import (
     Fraction,
     FractionBelowOne,
@@ -72,14 +66,9 @@ def compresses(setup: Setup) -> bool:
     return codec_settings(setup.settings)[0] != "none"
 
 
-def models_sent(setup: Setup) -> float | tuple[float, float]:
-    """Return one model per period; with a codec, the range of what it may send."""
-    models = one_per_period(setup)
-    return (0.0, 4 * models) if compresses(setup) else models
-
-
 def search_space(setup: Setup) -> SearchSpace:
     """Return the settings to tune; the search limits H to a tenth of the run."""
+    start = {"every": 8, "outer_lr": 1.0, "outer_momentum": 0.0}
     ranges = {
         "every": Log(1, 1024),
         "outer_lr": Log(0.2, 1.5),
@@ -89,17 +78,15 @@ def search_space(setup: Setup) -> SearchSpace:
     }
     if codec_settings(setup.settings)[0] in SPARSE_CODECS:
         ranges["density"] = Log(0.005, 0.5, maximum=1.0)
-    local_sgd = {"every": 8, "outer_lr": 1.0, "outer_momentum": 0.0}
-    return SearchSpace(ranges, starts=[local_sgd])
+    return SearchSpace(ranges, starts=[start])
 
 
 def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for an all-reduce every H steps, overlapped if `tau` > 0."""
     ratio = compressed_fraction(*codec_settings(case.setup.settings), case.dtype)
-    case = structs.replace(case, model=ratio * case.model)
-    if case.setup.settings["tau"]:
-        return bounds.deferred_all_reduce(case)
-    return bounds.periodic_all_reduce(case)
+    late = case.setup.settings["tau"] > 0
+    bound = bounds.deferred_all_reduce if late else bounds.periodic_all_reduce
+    return bound(structs.replace(case, model=ratio * case.model))
 
 
 @algorithm(
@@ -109,7 +96,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         traits={"synchronous"},
         vectors=lambda setup: 9 if compresses(setup) else 6,
         waits_for="all",
-        models_sent=models_sent,
+        models_sent=lambda s: (0, 4 / s.every) if compresses(s) else one_per_period(s),
         traffic="all-reduce",
         bound=lower_bound,
         all_reduced=lambda setup: float(not compresses(setup)),
@@ -168,9 +155,8 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     rule = SgdRule(outer_lr, outer_momentum, 0.0, nesterov)
     scratch = ScratchPair.like(x)
     due, delay = fragment_schedule(x.size, fragments, every), min(tau, every - 1)
-    with create_all_reduce(
-        worker, d, fragments, (codec, density), late=delay > 0
-    ) as all_reduce:
+    options = (codec, density), worker.state, delay
+    with fragment_all_reduce(worker.fabric, d, fragments, *options) as all_reduce:
         for k in count(worker.state.step + 1):
             yield x
             worker.gradient(x, out=g)
@@ -187,47 +173,3 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
                     x[fragment] -= z[fragment]
                     x[fragment] *= alpha
                     x[fragment] += z[fragment]
-
-
-def create_all_reduce(
-    worker: Worker,
-    d: Array,
-    fragments: int,
-    codec: tuple[CodecName, float],
-    *,
-    late: bool,
-) -> DeferredAllReduce | DeferredCompressedAllReduce:
-    """Return the all-reduce of the fragments of `d`, with a codec and its density."""
-    if codec_settings({"codec": codec[0]})[0] == "none":
-        return DeferredAllReduce(worker.fabric, d, late=late)
-    parts = split_model(d.size, fragments)
-    return DeferredCompressedAllReduce(
-        worker.fabric, d, parts, codec, worker.state, late=late
-    )
-
-
-def split_model(size: int, fragments: int) -> list[slice]:
-    """Return fragments of nearly equal sizes, none of them empty."""
-    count = min(fragments, size)
-    ends = [size * number // count for number in range(count + 1)]
-    return [slice(start, end) for start, end in pairwise(ends)]
-
-
-def fragment_schedule(
-    size: int, fragments: int, every: int
-) -> Callable[[int], list[slice]]:
-    """Return a function from a step number (from 1) to the fragments that are due.
-
-    Each fragment is due once per `every` steps, the last one at multiples of `every`.
-    """
-    parts = split_model(size, fragments)
-    offsets = [every * (k + 1) // len(parts) for k in range(len(parts))]
-
-    def due(step: int) -> list[slice]:
-        return [
-            part
-            for part, offset in zip(parts, offsets, strict=True)
-            if step > 0 and (step - offset) % every == 0
-        ]
-
-    return due

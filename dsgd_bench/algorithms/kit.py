@@ -22,6 +22,7 @@ from dsgd_bench.algorithms.facts import (
     period,
     to_neighbors,
 )
+from dsgd_bench.algorithms.own_update import optimizer_use, own_update
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import (
     SPARSE_CODECS,
@@ -32,6 +33,7 @@ from dsgd_bench.exchanges.codecs import (
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
+from dsgd_bench.exchanges.fragments import fragment_all_reduce, fragment_schedule
 from dsgd_bench.exchanges.gated_server import GatedParameterServer
 from dsgd_bench.exchanges.gradient_table import GradientTable
 from dsgd_bench.exchanges.inbox import Inbox
@@ -106,7 +108,11 @@ __all__ = [
     "compressed_fraction",
     "create_mixer",
     "dissemination_time",
+    "fragment_all_reduce",
+    "fragment_schedule",
     "one_per_period",
+    "optimizer_use",
+    "own_update",
     "period",
     "push_sum",
     "to_neighbors",

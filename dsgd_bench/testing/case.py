@@ -144,7 +144,7 @@ class Case:
                 "seed": self.seed,
                 **options,
             }
-        defaults = {
+        defaults: dict[str, Any] = {
             "settings": self.algorithm.checked_with,
             "optimizer": self.optimizer,
         }

@@ -1,0 +1,55 @@
+"""Model fragments that are averaged in turn, as in Streaming DiLoCo."""
+
+from collections.abc import Callable
+from itertools import pairwise
+
+from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.codecs import CodecName, codec_settings
+from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
+from dsgd_bench.exchanges.deferred_compressed_allreduce import (
+    DeferredCompressedAllReduce,
+)
+from dsgd_bench.fabric.base import Fabric
+
+
+def fragment_all_reduce(
+    fabric: Fabric,
+    d: Array,
+    fragments: int,
+    codec: tuple[CodecName, float],
+    state: CheckpointState,
+    delay: int,
+) -> DeferredAllReduce | DeferredCompressedAllReduce:
+    """Return the all-reduce of the fragments of `d`, which overlaps `delay` steps."""
+    if codec_settings({"codec": codec[0]})[0] == "none":
+        return DeferredAllReduce(fabric, d, late=delay > 0)
+    parts = split_model(d.size, fragments)
+    return DeferredCompressedAllReduce(fabric, d, parts, codec, state, late=delay > 0)
+
+
+def split_model(size: int, fragments: int) -> list[slice]:
+    """Return fragments of nearly equal sizes, none of them empty."""
+    count = min(fragments, size)
+    ends = [size * number // count for number in range(count + 1)]
+    return [slice(start, end) for start, end in pairwise(ends)]
+
+
+def fragment_schedule(
+    size: int, fragments: int, every: int
+) -> Callable[[int], list[slice]]:
+    """Return a function from a step number (from 1) to the fragments that are due.
+
+    Each fragment is due once per `every` steps, the last one at multiples of `every`.
+    """
+    parts = split_model(size, fragments)
+    offsets = [every * (k + 1) // len(parts) for k in range(len(parts))]
+
+    def due(step: int) -> list[slice]:
+        return [
+            part
+            for part, offset in zip(parts, offsets, strict=True)
+            if step > 0 and (step - offset) % every == 0
+        ]
+
+    return due
