@@ -235,11 +235,11 @@ def _run(
     )
     problem = MessageProblem(dimension=DIMENSION)
     worker = TrialWorker(trial, problem, fabric)
-    with TerminationCounters(fabric) as board:
+    with TerminationCounters(fabric) as counters:
         steps = adpsgd.steps(problem.initial(), worker)
         budget = Budget(
             trial.budget,
-            board,
+            counters,
             batch=1,
             epoch=problem.samples,
             workers=worker.workers,

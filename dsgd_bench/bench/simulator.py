@@ -271,11 +271,11 @@ def _time_training(world: World, options: SimulatorOptions, spec: ProblemSpec) -
     def work(fabric: Fabric) -> None:
         worker = TrialWorker(trial, problem, fabric, shared=shared)
         x = problem.initial()
-        with TerminationCounters(fabric) as board:
+        with TerminationCounters(fabric) as counters:
             steps = algorithm.steps(x, worker)
             budget = Budget(
                 trial.budget,
-                board,
+                counters,
                 batch=spec.batch,
                 epoch=problem.samples,
                 workers=worker.workers,

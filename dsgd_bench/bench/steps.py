@@ -182,10 +182,10 @@ class _FrameworkLoop:
     def run_steps(self) -> float:
         """Take `STEPS_PER_RUN` steps and return the median step time in seconds."""
         worker = self._worker
-        with TerminationCounters(worker.fabric) as board:
+        with TerminationCounters(worker.fabric) as counters:
             budget = Budget(
                 self._trial.budget,
-                board,
+                counters,
                 batch=BATCH,
                 epoch=worker.problem.samples,
                 workers=worker.workers,

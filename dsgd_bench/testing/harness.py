@@ -257,12 +257,12 @@ def run_rank(  # noqa: PLR0913 (each contract passes only the options it tests)
     x = problem.initial()
     models: list[Array] = []
     ledger = fabric.ledger
-    with TerminationCounters(fabric) as board:
+    with TerminationCounters(fabric) as counters:
         step_budget: Any = budget or FixedSteps(steps)
         if worker.serves:
             step_budget = ServerBudget(1 / worker.problem.samples)
         elif isinstance(budget, BudgetSpec):
-            step_budget = make_budget(budget, board, worker, entry)
+            step_budget = make_budget(budget, counters, worker, entry)
             if entry.free_running and fabric.size == 1 and fabric.kind == "mpi":
                 step_budget = ThreadPacedBudget(step_budget, fabric)
         generator = record_models(
@@ -301,14 +301,14 @@ def _offset_steps(slope: GradientFunction, before: RankRecord) -> GradientFuncti
 
 def make_budget(
     spec: BudgetSpec,
-    board: TerminationCounters,
+    counters: TerminationCounters,
     worker: TrialWorker,
     algorithm: Algorithm,
 ) -> Budget:
     """Return a budget set up as in a real trial."""
     return Budget(
         spec,
-        board,
+        counters,
         batch=1,
         epoch=worker.problem.samples,
         workers=worker.workers,

@@ -23,7 +23,7 @@ class Budget:
         The limits; the first one reached ends the run. `steps` is per rank, so an
         asynchronous run ends after that many gradients per rank on average. Tokens must
         have been converted with `BudgetSpec.in_samples`.
-    board : TerminationCounters
+    counters : TerminationCounters
         Shared control words: the announced last step and the gradient counter.
     batch : int
         Samples per gradient.
@@ -59,7 +59,7 @@ class Budget:
     def __init__(  # noqa: PLR0913 (the arguments are independent run parameters)
         self,
         settings: BudgetSpec,
-        board: TerminationCounters,
+        counters: TerminationCounters,
         *,
         batch: int,
         epoch: int,
@@ -79,7 +79,7 @@ class Budget:
             limits.append(math.ceil(settings.epochs * epoch / batch))
         self._gradients = min(limits, default=math.inf)
         self._seconds = settings.seconds or math.inf
-        self._board, self._rank, self._size = board, board.rank, size
+        self._counters, self._rank, self._size = counters, counters.rank, size
         self._lead = lead
         self._epochs_per_gradient = batch / epoch
         self._synchronous = synchronous
@@ -88,7 +88,7 @@ class Budget:
         steps_per_report = REPORT_FRACTION * self._gradients / size
         self._report_every = max(1.0, steps_per_report)
         self._counted_steps, self._counted_at = step, -math.inf
-        self.epochs = board.counted * self._epochs_per_gradient
+        self.epochs = counters.counted * self._epochs_per_gradient
         self._stop, self._expired = stop, expired
         self.stopped = False
 
@@ -120,8 +120,8 @@ class Budget:
             self.stopped = self._stop_requested()
             if self.stopped or elapsed >= self._seconds:
                 self._announced = True
-                self._board.announce(steps + self._lead())
-        return steps < self._board.last_step()
+                self._counters.announce(steps + self._lead())
+        return steps < self._counters.last_step()
 
     def _allows_asynchronous_step(self, steps: int, elapsed: float) -> bool:
         if elapsed >= self._seconds:
@@ -134,7 +134,7 @@ class Budget:
         early = elapsed < self._counted_at + COUNT_PERIOD_SECONDS
         if unreported == 0 or (early and unreported < self._report_every):
             return True
-        total = self._board.count(unreported, self._gradients)
+        total = self._counters.count(unreported, self._gradients)
         self._counted_steps, self._counted_at = steps, elapsed
         self.epochs = total * self._epochs_per_gradient
         return total < self._gradients
@@ -155,10 +155,10 @@ class Budget:
         """Check for an announced stop; on rank 0, announce one if it is requested."""
         if self._rank == 0 and (self._announced or self._stop_requested()):
             if not self._announced:
-                self._board.announce(0)
+                self._counters.announce(0)
             self._announced = self.stopped = True
         else:
-            self.stopped = self._board.last_step() != NEVER
+            self.stopped = self._counters.last_step() != NEVER
         return self.stopped
 
 

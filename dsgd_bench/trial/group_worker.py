@@ -59,7 +59,7 @@ class GroupCpuMeter:
         return variables | {"core_wait": max(wait for wait, _ in waits)}
 
 
-class GradientTeam:
+class GroupGradient:
     """The ranks that compute one worker's gradients; the constructor is collective.
 
     Parameters
@@ -126,7 +126,7 @@ class GradientTeam:
 
 
 class GroupWorker(TrialWorker):
-    """The `TrialWorker` of a leader, whose gradients are means over its `team`."""
+    """The `TrialWorker` of a leader, whose gradients are means over its group."""
 
     def __init__(
         self,
@@ -134,11 +134,11 @@ class GroupWorker(TrialWorker):
         problem: Problem,
         fabric: Fabric,
         state: CheckpointState | None,
-        team: GradientTeam,
+        group_gradient: GroupGradient,
     ) -> None:
         super().__init__(trial, problem, fabric, state)
-        self._team = team
-        self._indices = lambda _: team.indices
+        self._group_gradient = group_gradient
+        self._indices = lambda _: group_gradient.indices
 
     def gradient(
         self, x: Array, out: Array, ready: ReadyCallback | None = None
@@ -146,9 +146,9 @@ class GroupWorker(TrialWorker):
         """Compute the group's gradient; a part is `ready` once it is averaged."""
         if ready is None:
             self._start(Command.GRADIENT, x)
-            self.loss = self._team.finish(out, super().gradient(x, out))
+            self.loss = self._group_gradient.finish(out, super().gradient(x, out))
             return self.loss
-        group = self._team.group
+        group = self._group_gradient.group
 
         def average_and_notify(part: slice) -> None:
             with group.timed():
@@ -157,7 +157,7 @@ class GroupWorker(TrialWorker):
 
         self._start(Command.GRADIENT_IN_PARTS, x)
         loss = super().gradient(x, out, average_and_notify)
-        self.loss = self._team.finish(None, loss)
+        self.loss = self._group_gradient.finish(None, loss)
         return self.loss
 
     def interruptible_gradient(
@@ -166,11 +166,11 @@ class GroupWorker(TrialWorker):
         """Compute the group's gradient; members finish even an abandoned one."""
         self._start(Command.GRADIENT, x)
         is_complete = super().interruptible_gradient(x, out, interrupted)
-        loss = self._team.finish(out, self.loss)
+        loss = self._group_gradient.finish(out, self.loss)
         if is_complete:
             self.loss = loss
         return is_complete
 
     def _start(self, command: Command, x: Array) -> None:
         step = self._gradients[0]
-        self._team.start(command, step, x, self._batches.indices(step))
+        self._group_gradient.start(command, step, x, self._batches.indices(step))

@@ -150,12 +150,12 @@ def _run_segment(
     worker = TrialWorker(trial, problem, fabric, state)
     x = state.keep("model", problem.initial())
     final = FinalModel(x, algorithm)
-    with TerminationCounters(fabric) as board, np.errstate(all="ignore"):
+    with TerminationCounters(fabric) as counters, np.errstate(all="ignore"):
         budget: Budget | ServerBudget = ServerBudget(1 / problem.samples)
         if not worker.serves:
             budget = Budget(
                 BudgetSpec(steps=end),
-                board,
+                counters,
                 batch=1,
                 epoch=problem.samples,
                 workers=worker.workers,

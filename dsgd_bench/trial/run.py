@@ -55,7 +55,7 @@ from dsgd_bench.trial.worker import Recorder, TrialWorker, run_steps
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
-    from dsgd_bench.trial.group_worker import GradientTeam
+    from dsgd_bench.trial.group_worker import GroupGradient
     from dsgd_bench.trial.model_saver import ModelSaver
 
 WARM_UP_BUDGET = BudgetSpec(steps=3)
@@ -137,7 +137,7 @@ class TrialRun(Struct, frozen=True):
         Called on rank 0 with the progress of the evaluation.
     demand : MemoryDemand, optional
         The largest memory demand among the trials that are compared with this one.
-    team : GradientTeam, optional
+    group_gradient : GroupGradient, optional
         The ranks of this worker, if it has several; set by the run itself.
     """
 
@@ -154,7 +154,7 @@ class TrialRun(Struct, frozen=True):
     shared: SharedState | None = None
     on_evaluation_progress: ProgressCallback | None = None
     demand: MemoryDemand | None = None
-    team: "GradientTeam | None" = None
+    group_gradient: "GroupGradient | None" = None
 
     def __call__(self, fabric: Fabric) -> bool:
         """Run or resume this rank's part of the trial; collective.
@@ -187,21 +187,23 @@ class TrialRun(Struct, frozen=True):
     ) -> bool:
         """Run the trial on the groups' leaders, for which the other ranks compute."""
         from dsgd_bench.fabric.mpi.group import RankGroup
-        from dsgd_bench.trial.group_worker import GradientTeam
+        from dsgd_bench.trial.group_worker import GroupGradient
 
         group = RankGroup(world, self.trial.ranks_per_worker)
         everyone = world.describe()
         group.vectors = devices.group_vectors(
             group, device, problem.dimension, problem.dtype, self.transport, self.gpu
         )
-        team = GradientTeam(group, self.trial.problem.batch)
+        group_gradient = GroupGradient(group, self.trial.problem.batch)
         if group.leaders is None:
-            finished = team.follow(self.trial, problem, world.rank)
+            finished = group_gradient.follow(self.trial, problem, world.rank)
         else:
             provenance = self.provenance | group.describe(everyone)
-            run = msgspec.structs.replace(self, provenance=provenance, team=team)
+            run = msgspec.structs.replace(
+                self, provenance=provenance, group_gradient=group_gradient
+            )
             finished = run._run(group.leaders, device, problem)
-            team.dismiss(finished=finished)
+            group_gradient.dismiss(finished=finished)
         group.close()
         return finished
 
@@ -252,7 +254,11 @@ class TrialRun(Struct, frozen=True):
         if fabric.kind != "mpi":
             yield
             return
-        meter = self.team.meter if self.team else CpuMeter(fabric.gather)
+        meter = (
+            self.group_gradient.meter
+            if self.group_gradient
+            else CpuMeter(fabric.gather)
+        )
         fabric.barrier()  # the ranks' CPU times must cover the same interval
         meter.start()
         yield
@@ -449,10 +455,10 @@ class TrialRun(Struct, frozen=True):
         fabric: Fabric,
         state: CheckpointState | None = None,
     ) -> TrialWorker:
-        if self.team is not None:
+        if self.group_gradient is not None:
             from dsgd_bench.trial.group_worker import GroupWorker
 
-            return GroupWorker(trial, problem, fabric, state, self.team)
+            return GroupWorker(trial, problem, fabric, state, self.group_gradient)
         if trial.ranks_per_worker > 1:
             from dsgd_bench.trial.simulated_group import SimulatedGroupWorker
 
@@ -468,9 +474,9 @@ class TrialRun(Struct, frozen=True):
         )
         algorithm = ALGORITHMS[trial.algorithm.kind]
         worker = self._worker(trial, problem, fabric)
-        with TerminationCounters(fabric) as board:
+        with TerminationCounters(fabric) as counters:
             steps = algorithm.steps(problem.initial(), worker, **self._settings())
-            budget = self._budget(WARM_UP_BUDGET, board, worker, algorithm)
+            budget = self._budget(WARM_UP_BUDGET, counters, worker, algorithm)
             with np.errstate(all="ignore"):
                 run_steps(steps, worker, budget, None, trial.problem.batch)
             steps.close()
@@ -502,10 +508,14 @@ class TrialRun(Struct, frozen=True):
             final_model = FinalModel(x, algorithm)
         if loader.is_pinned(trial.problem.kind):  # noise is independent between ranks
             seed_global_generators(trial.seed, 1 + fabric.rank, state.step)
-        with TerminationCounters(fabric, steps_taken) as board:
+        with TerminationCounters(fabric, steps_taken) as counters:
             steps = algorithm.steps(x, worker, **self._settings())
             budget = self._budget(
-                trial.budget, board, worker, algorithm, stop=self._stop_callback(fabric)
+                trial.budget,
+                counters,
+                worker,
+                algorithm,
+                stop=self._stop_callback(fabric),
             )
             with shard.recording():
                 elapsed = run_steps(steps, worker, budget, record, trial.problem.batch)
@@ -589,7 +599,7 @@ class TrialRun(Struct, frozen=True):
     def _budget(
         self,
         settings: BudgetSpec,
-        board: TerminationCounters,
+        counters: TerminationCounters,
         worker: TrialWorker,
         algorithm: Algorithm,
         *,
@@ -601,7 +611,7 @@ class TrialRun(Struct, frozen=True):
         live = self.shared.live if self.shared else None
         return Budget(
             settings.in_samples(self.trial.problem),
-            board,
+            counters,
             batch=batch,
             epoch=epoch,
             workers=worker.workers,

@@ -134,12 +134,12 @@ def test_straggler_is_interrupted_on_every_fabric(world: Ranks):
 
 
 def test_rank_0_announces_stop_without_completing_gradient(monkeypatch):
-    def stoppable(spec, board, worker, algorithm):
+    def stoppable(spec, counters, worker, algorithm):
         def stop():
             return worker.fabric.now() > 10.0
 
         return Budget(
-            spec, board, batch=1, epoch=1, workers=4, synchronous=False, stop=stop
+            spec, counters, batch=1, epoch=1, workers=4, synchronous=False, stop=stop
         )
 
     monkeypatch.setattr("dsgd_bench.testing.harness.make_budget", stoppable)

@@ -22,7 +22,7 @@ from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.trial import devices
 from dsgd_bench.trial.budget import Budget, ServerBudget
-from dsgd_bench.trial.group_worker import GradientTeam, GroupWorker
+from dsgd_bench.trial.group_worker import GroupGradient, GroupWorker
 from dsgd_bench.trial.worker import TrialWorker, run_steps
 
 pytestmark = [pytest.mark.mpi(min_size=4), pytest.mark.slow, pytest.mark.timeout(300)]
@@ -75,11 +75,11 @@ def create_trial(kind, ranks, size, batch):
 def train(trial, worker):
     """Return the final model, the losses and the bytes within the group."""
     x, batch, epoch = worker.problem.initial(), trial.problem.batch, 96
-    with TerminationCounters(worker.fabric) as board:
+    with TerminationCounters(worker.fabric) as counters:
         algorithm = ALGORITHMS[trial.algorithm.kind]
         steps = algorithm.steps(x, worker, **trial.algorithm.settings)
         sizes = {"batch": batch, "epoch": epoch, "workers": worker.workers}
-        budget = Budget(trial.budget, board, synchronous=True, **sizes)
+        budget = Budget(trial.budget, counters, synchronous=True, **sizes)
         run_steps(
             steps, worker, ServerBudget(0.1) if worker.serves else budget, None, batch
         )
@@ -110,12 +110,14 @@ def train_in_groups(everyone, trial, transport="auto"):
         group.vectors = StagedGroupVectors(
             group.vectors, arrays.HOST, is_leader=group.index == 0
         )
-    team = GradientTeam(group, trial.problem.batch)
+    group_gradient = GroupGradient(group, trial.problem.batch)
     if group.leaders is None:
-        team.follow(trial, problem, everyone.rank)
+        group_gradient.follow(trial, problem, everyone.rank)
     else:
-        result = train(trial, GroupWorker(trial, problem, group.leaders, None, team))
-        team.dismiss(finished=True)
+        result = train(
+            trial, GroupWorker(trial, problem, group.leaders, None, group_gradient)
+        )
+        group_gradient.dismiss(finished=True)
     group.close()
     return everyone.gather(result)[:: group.size]
 
@@ -167,7 +169,7 @@ class Pairs:
     kind = "mpi"
 
     def __init__(self, everyone):
-        self._everyone, self._team = everyone, None
+        self._everyone, self._group_gradient = everyone, None
 
     def select_cases(self, cases):
         return cases[:1]
@@ -191,25 +193,27 @@ class Pairs:
         if fabric.kind != "mpi":
             return TrialWorker(trial, problem, fabric, state)
         self._announce((trial, problem.dimension, problem.dtype))
-        return GroupWorker(trial, Doubled(problem), fabric, state, self._team)
+        return GroupWorker(trial, Doubled(problem), fabric, state, self._group_gradient)
 
     def _announce(self, setup):
         """Pass the next worker's setup from the leader to the member."""
         group = self._group
-        if self._team is not None and group.index == 0:
-            self._team.dismiss(finished=True)
-        setup, self._team = group.fabric.gather(setup)[0], None
+        if self._group_gradient is not None and group.index == 0:
+            self._group_gradient.dismiss(finished=True)
+        setup, self._group_gradient = group.fabric.gather(setup)[0], None
         if setup is not None:
             group.vectors.close()
             trial, dimension, dtype = setup
             group.vectors = devices.group_vectors(group, arrays.HOST, dimension, dtype)
-            self._team = GradientTeam(group, 2 * trial.problem.batch)
-            self._team.start = repeating_batch(self._team.start)
+            self._group_gradient = GroupGradient(group, 2 * trial.problem.batch)
+            self._group_gradient.start = repeating_batch(self._group_gradient.start)
         return setup
 
     def _follow(self):
         while setup := self._announce(None):
-            self._team.follow(setup[0], SimpleNamespace(gradient=zero_gradient), 1)
+            self._group_gradient.follow(
+                setup[0], SimpleNamespace(gradient=zero_gradient), 1
+            )
 
 
 def repeating_batch(start):

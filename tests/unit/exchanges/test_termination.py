@@ -7,17 +7,17 @@ from tests.support.worlds import Ranks
 
 def test_counts_and_announcements_reach_all_ranks(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[list[int], bool, int]:
-        with TerminationCounters(fabric) as board:
-            counts = [board.count(2) for _ in range(5)]
+        with TerminationCounters(fabric) as counters:
+            counts = [counters.count(2) for _ in range(5)]
             while counts[-1] < 10 * size:  # ends only if no gradient is lost
                 fabric.pause(1e-3)
-                counts.append(board.count(0))
-            silent = board.last_step() == NEVER
+                counts.append(counters.count(0))
+            silent = counters.last_step() == NEVER
             fabric.barrier()
             if fabric.rank == size - 1:
-                board.announce(12)
+                counters.announce(12)
             fabric.barrier()
-            return counts, silent, board.last_step()
+            return counts, silent, counters.last_step()
 
     results = world.together(size, work)
     for counts, _, _ in results:

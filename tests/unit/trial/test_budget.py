@@ -21,13 +21,13 @@ def run_until(
     fabric: Fabric, spec: BudgetSpec, *, synchronous: bool, seconds: float
 ) -> tuple[int, float]:
     """Take steps of `seconds` each until the budget ends; return steps and epochs."""
-    with TerminationCounters(fabric) as board:
+    with TerminationCounters(fabric) as counters:
         budget = Budget(
             spec,
-            board,
+            counters,
             batch=BATCH,
             epoch=EPOCH,
-            workers=board.size,
+            workers=counters.size,
             synchronous=synchronous,
         )
         steps, started = 0, fabric.now()
