@@ -44,6 +44,8 @@ class DeferredCompressedAllReduce(CollectiveResource):
         self._fabric, self._x, self._late = fabric, x, late
         self._exchange = NeighborExchange(fabric) if late and fabric.size > 1 else None
         self._pending: tuple[slice, AbstractContextManager[None]] | None = None
+        if not late:  # the first average may come after the warm-up
+            fabric.connect_all_pairs()
         self._means, self._rounds = {}, {}
         for part in parts:
             prefix = f"slice {part.start} "

@@ -235,6 +235,9 @@ class Fabric(Protocol):
     def until(self, done: Callable[[], bool]) -> None:
         """Wait until other ranks' writes to shared memory make ``done()`` true."""
 
+    def connect_all_pairs(self) -> None:
+        """Pay any one-time cost of `all_to_all` now, uncounted; collective."""
+
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         """Send block k of `values` to rank k and receive its block in `out`.
 

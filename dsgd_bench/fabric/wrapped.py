@@ -57,6 +57,9 @@ class WrappedFabric:
     def averaging(self, x: Array) -> AbstractContextManager[None]:
         return self._fabric.averaging(x)
 
+    def connect_all_pairs(self) -> None:
+        self._fabric.connect_all_pairs()
+
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         self._fabric.all_to_all(values, out)
 

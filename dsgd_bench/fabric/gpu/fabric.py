@@ -291,6 +291,11 @@ class GpuFabric(WrappedFabric):
             cuda.start_copy(host[part], x[part])
         self.gpu.finish()
 
+    def connect_all_pairs(self) -> None:
+        """Connect NCCL's all-to-all, so that its first use is not slow; collective."""
+        if self._nccl:
+            self._nccl.connect_all_pairs()
+
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         """Send block k of `values` to rank k and receive its block in `out`."""
         self.gpu.finish()

@@ -12,6 +12,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Device, cuda
@@ -162,18 +163,31 @@ class NcclCollectives:
         self._run("all-gather", partial(self._comm.all_gather, values))
         self._record_blocks(values.nbytes, entered)
 
-    def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
-        """Send block k of `values` to rank k and receive its block in `out`.
+    def connect_all_pairs(self) -> None:
+        """Run a first, small all-to-all, which connects all pairs of ranks.
 
-        The first call connects all pairs of ranks. The self-test leaves that out,
-        because it costs time and memory, and few algorithms need it.
+        The self-test leaves that out, because it costs time and memory, and few
+        algorithms need it.
         """
-        entered = self._fabric.now()
-        enqueue: Callable[[], None] = partial(self._comm.all_to_all, values, out)
-        if not self._pairs_connected:
-            enqueue = partial(self._connect_with_deadline, enqueue)
-        self._run("all-to-all", enqueue)
+        if self._pairs_connected:
+            return
+        zeros = np.zeros(self._fabric.size, np.float32)
+        buffers = self._gpu.put(zeros), self._gpu.put(zeros)
+        self._gpu.finish()
+
+        def enqueue_with_deadline() -> None:
+            queued = start_in_thread(self._gpu, lambda: self._comm.all_to_all(*buffers))
+            wait_until(self._fabric, queued.done, self._timeout)
+            queued.result()
+
+        self._run("all-to-all", enqueue_with_deadline)
         self._pairs_connected = True
+
+    def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
+        """Send block k of `values` to rank k and receive its block in `out`."""
+        entered = self._fabric.now()
+        self.connect_all_pairs()
+        self._run("all-to-all", partial(self._comm.all_to_all, values, out))
         self._record_blocks(values.nbytes, entered)
 
     def close(self) -> None:
@@ -184,11 +198,6 @@ class NcclCollectives:
     def _record_blocks(self, nbytes: int, entered: float) -> None:
         others = self._fabric.size - 1
         self._fabric.met(nbytes // self._fabric.size * others, entered, others)
-
-    def _connect_with_deadline(self, enqueue: Callable[[], None]) -> None:
-        queued = start_in_thread(self._gpu, enqueue)
-        wait_until(self._fabric, queued.done, self._timeout)
-        queued.result()
 
     def _run(self, name: str, enqueue: Callable[[], None]) -> None:
         self._wait(name, self._start(name, enqueue))

@@ -165,6 +165,9 @@ class MpiFabric(Communicator):
         if nbytes >= MIB and len(self.near) < self.size:
             self.comm.Barrier()
 
+    def connect_all_pairs(self) -> None:
+        """Do nothing: the MPI library manages its connections."""
+
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         """Send block k of `values` to rank k and receive its block in `out`.
 

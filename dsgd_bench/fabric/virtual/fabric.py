@@ -145,6 +145,9 @@ class VirtualFabric(VirtualRank):
         """Average `x` during a ``with`` block; in strict mode it holds NaN inside."""
         return _VirtualAllReduce(self, x)
 
+    def connect_all_pairs(self) -> None:
+        """Do nothing: simulated ranks need no connections."""
+
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         """Send block k of `values` to rank k and receive its block in `out`."""
         n = self.size

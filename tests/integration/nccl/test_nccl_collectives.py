@@ -13,6 +13,9 @@ from dsgd_bench.bench import transports
 from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
+from dsgd_bench.exchanges.deferred_compressed_allreduce import (
+    DeferredCompressedAllReduce,
+)
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.group import RankGroup
 from dsgd_bench.spec.machine import GpuSpec
@@ -79,6 +82,7 @@ def test_provenance_has_the_library_its_version_and_its_network(nccl, fabric):
 def test_collectives_use_nccl_and_are_accounted_like_those_of_mpi(nccl, fabric):
     def traffic_of(collectives):
         device, ledger = connect(fabric, collectives), fabric.ledger
+        device.connect_all_pairs()
         nccl.calls.clear()
         x, y = (device.gpu.put(np.ones(4 * fabric.size, np.float32)) for _ in range(2))
         before = ledger.traffic.bytes_out, ledger.traffic.messages_in
@@ -298,6 +302,15 @@ def test_only_an_all_to_all_connects_all_pairs(nccl, fabric):
     released.set()
     while not nccl.calls["GroupEnd"]:
         time.sleep(0.002)
+
+
+def test_a_deferred_compressed_average_connects_during_its_set_up(nccl, fabric):
+    device, traffic = connect(fabric), fabric.ledger.traffic
+    x, before = device.gpu.put(np.ones(40, np.float32)), traffic.bytes_out
+    arguments = [slice(0, 40)], ("sign", 1.0), CheckpointState()
+    DeferredCompressedAllReduce(device, x, *arguments, late=False).close()
+    assert (nccl.calls["Send"], traffic.bytes_out) == (fabric.size, before)
+    device.close()
 
 
 def test_compressed_blocks_are_multiples_of_16_bytes(nccl, fabric):
