@@ -53,6 +53,7 @@ nav:
       - Trace format: docs/reference/trace-format.md
       - Glossary: docs/reference/glossary.md
       - Python API:
+          - Public interface: docs/reference/public-interface.md
           - "dsgd_bench": docs/reference/api/dsgd_bench.md
           - "dsgd_bench.algorithms.kit": docs/reference/api/kit.md
           - "dsgd_bench.testing": docs/reference/api/testing.md

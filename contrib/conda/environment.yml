@@ -19,7 +19,7 @@ dependencies:
   - numpy>=2.0
   - greenlet>=3.0
   - jinja2>=3.1
-  - msgspec>=0.19
+  - msgspec>=0.20
   - rich>=13.7
   - threadpoolctl>=3.2
   - matplotlib-base>=3.9

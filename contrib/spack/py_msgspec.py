@@ -9,15 +9,16 @@ class PyMsgspec(PythonPackage):
     """Typed records with JSON and MessagePack encoding and validation."""
 
     homepage = "https://github.com/jcrist/msgspec"
-    pypi = "msgspec/msgspec-0.19.0.tar.gz"
+    pypi = "msgspec/msgspec-0.20.0.tar.gz"
 
     license("BSD-3-Clause")
 
     version(
-        "0.19.0",
-        sha256="604037e7cd475345848116e89c553aa9a233259733ab51986ac924ab1b976f8e",
+        "0.20.0",
+        sha256="692349e588fde322875f8d3025ac01689fead5901e7fb18d6870a44519d62a29",
     )
 
     depends_on("c", type="build")
-    depends_on("py-setuptools", type="build")
+    depends_on("py-setuptools@80:", type="build")
+    depends_on("py-setuptools-scm@8:", type="build")
     depends_on("python@3.9:", type=("build", "link", "run"))

@@ -32,6 +32,13 @@ from dsgd_bench.spec.tuning import TuneSpec
 from dsgd_bench.trace.variables import VARIABLES
 
 REFERENCE = Path(__file__).resolve().parents[1] / "reference"
+INTERFACES = REFERENCE.parents[1] / "tests/integration/compat/data/interface"
+MAIN_API = (
+    "dsgd_bench",
+    "dsgd_bench.algorithms.kit",
+    "dsgd_bench.pytorch",
+    "dsgd_bench.testing",
+)
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
 KEY_HEADER = ("key", "values", "default", "meaning")
 DOCSTRING_LINKS = {
@@ -441,12 +448,87 @@ def trace_variables() -> Iterator[str]:
         yield table(("variable", "unit", "meaning"), rows)
 
 
+def public_names() -> dict[str, dict[str, Any]]:
+    """Return the entries of the public interface by ``"MODULE:NAME"``."""
+    entries: dict[str, dict[str, Any]] = {}
+    for name in ("a1bab741", "added"):
+        for part in json.loads((INTERFACES / f"{name}.json").read_text()).values():
+            entries |= part
+    return dict(sorted(entries.items()))
+
+
+def interface_items(entries: Mapping[str, Mapping[str, Any]]) -> str:
+    """Return a list item per class, and one for all other names together."""
+    others, items = [], []
+    for path, entry in entries.items():
+        name = path.partition(":")[2]
+        call = f"({entry['parameters']})" if "parameters" in entry else ""
+        if not entry.get("members"):
+            others.append(f"`{name}{call}`")
+            continue
+        # The fields of a record are shown once.
+        fields = set(entry.get("parameters", "").split(", ")) - {"", "*"}
+        is_record = bool(fields) and fields <= set(entry["members"])
+        members = [m for m in entry["members"] if not (is_record and m in fields)]
+        if is_record:
+            call = f"{{{entry['parameters']}}}"
+        via = f" from `{entry['via'].partition(':')[2]}`" if "via" in entry else ""
+        listed = f": `{'`, `'.join(members)}`" if members else ""
+        items.append(f"- **`{name}`**{f' `{call}`' if call else ''}{via}{listed}")
+    return "\n".join([f"- {', '.join(others)}"] * bool(others) + items)
+
+
+def public_interface() -> Iterator[str]:
+    """Yield the blocks of the page on the public Python interface."""
+    yield "# Public Python interface"
+    yield (
+        "The names, parameters and members on this page keep working in every later "
+        "release, as do their [former names](../getting-started/upgrading.md). Other "
+        "Python names are internal, even if they have no leading "
+        "underscore. The [commands](commands.md), [study keys]"
+        "(study-keys.md), [machine keys](machine-keys.md), [result columns]"
+        "(result-columns.md) and [trace variables](trace-variables.md) are public too."
+    )
+    yield (
+        "A class is followed by the parameters of its constructor and by its members. "
+        "Parameters in braces are also attributes. A name that several modules export "
+        "is described once."
+    )
+    entries = public_names()
+    modules: dict[str, dict[str, Any]] = {}
+    for path, entry in entries.items():
+        if "via" not in entry:
+            modules.setdefault(path.partition(":")[0], {})[path] = entry
+    # The built-in algorithms import from these, so copies of them do as well.
+    copied = {
+        module
+        for module in modules
+        if module.split(".")[1:2] in (["algorithms"], ["exchanges"], ["spec"])
+        and module != "dsgd_bench.algorithms.kit"
+    }
+    for module in sorted(modules.keys() - copied, key=lambda m: (m not in MAIN_API, m)):
+        yield f"## `{module}`"
+        yield interface_items(modules[module])
+    yield "## Imports of the built-in algorithms"
+    yield "A plug-in from `dsgd-bench new algorithm --from` may import these names."
+    for module in sorted(copied):
+        yield f"`{module}`"
+        yield interface_items(modules[module])
+    yield "## Returned objects and arguments"
+    yield (
+        "Each of these classes is shown with one function or member that leads to it. "
+        "Pass the arguments of their constructors by keyword."
+    )
+    yield interface_items({p: entry for p, entry in entries.items() if "via" in entry})
+
+
 PAGES: dict[str, Callable[[], Iterator[str]]] = {
     "commands.md": commands,
     "study-keys.md": study_key_page,
     "machine-keys.md": machine_key_page,
     "result-columns.md": result_columns,
     "trace-variables.md": trace_variables,
+    "public-interface.md": public_interface,
 }
 """File name in `REFERENCE` -> function that yields the blocks of the page."""
 

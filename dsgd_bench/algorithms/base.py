@@ -29,12 +29,6 @@ from typing import Any, Protocol
 from dsgd_bench import graphs
 from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.arrays import Array
-from dsgd_bench.compat.renamed_settings import (
-    ALGORITHM_METHODS,
-    FROM_PLUGIN_KEYWORDS,
-    former_attributes,
-    former_keywords,
-)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
@@ -146,7 +140,6 @@ class NeighborSampler(Protocol):
 Steps = Generator[Array, None, None]
 
 
-@former_attributes(ALGORITHM_METHODS)
 @dataclass(frozen=True, kw_only=True)
 class Algorithm(Facts):
     """A registry entry: an algorithm's generator function and its metadata.
@@ -288,7 +281,6 @@ def placeholder_algorithm(name: str) -> Algorithm:
     return algorithm(name, Facts())(steps)
 
 
-@former_keywords(FROM_PLUGIN_KEYWORDS)
 def from_plugin(name: str, plugin: Any) -> Algorithm:
     """Return a plug-in algorithm as an `Algorithm` with the given name.
 

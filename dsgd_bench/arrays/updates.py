@@ -23,11 +23,6 @@ from dsgd_bench.arrays import (
 )
 from dsgd_bench.arrays.compiled import host_kernels
 from dsgd_bench.arrays.vectors import block_views
-from dsgd_bench.compat.renamed_settings import (
-    ADAPTIVE_COMPENSATE_KEYWORDS,
-    COMPENSATE_KEYWORDS,
-    former_keywords,
-)
 
 
 class ScratchPair(NamedTuple):
@@ -201,7 +196,6 @@ EPSILON = 1e-7
 """Keeps adaptive delay compensation finite where all gradients have been 0."""
 
 
-@former_keywords(COMPENSATE_KEYWORDS)
 def compensate(
     g: Array, x: Array, x_old: Array, strength: float, scratch: ScratchPair
 ) -> None:
@@ -220,7 +214,6 @@ def compensate(
         g[part] += correction
 
 
-@former_keywords(ADAPTIVE_COMPENSATE_KEYWORDS)
 def compensate_adaptively(
     g: Array,
     x: Array,

@@ -1,4 +1,4 @@
-"""Released functions that have become methods; `moved_names` refers to them."""
+"""Released functions that have become methods; see ``moved_names.json``."""
 
 from typing import Any
 

@@ -1,8 +1,9 @@
-"""Import hook that serves the released module paths and names of `moved_names`.
+"""Import hook that serves the released module paths and names of ``moved_names.json``.
 
 A module that has moved is served as a proxy for its replacement. A name that has left
 a module is served by the module's ``__getattr__``. The tables are read only when an
-import or an attribute lookup would otherwise fail.
+import or an attribute lookup would otherwise fail. The hook also adds the
+`former_members` to each module.
 """
 
 import sys
@@ -10,12 +11,17 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 
+from dsgd_bench.compat import former_members
+
 TYPE_CHECKING = False  # type checkers recognize this name; `typing` is slow to import
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from typing import Any
 
 PREFIX = "dsgd_bench."
+
+_tables: "dict[str, Any]" = {}
 
 
 def install() -> None:
@@ -23,16 +29,31 @@ def install() -> None:
     sys.meta_path.insert(sys.meta_path.index(PathFinder), _Finder())
 
 
+def moved_names() -> tuple[dict[str, str], dict[str, dict[str, str]]]:
+    """Return the tables of moved modules and of moved top-level names.
+
+    The first maps a released module to its replacement. The second maps a released
+    module and name to the current name, with its module if that differs. All paths are
+    relative to ``dsgd_bench``.
+    """
+    if not _tables:
+        import json
+        from pathlib import Path
+
+        path = Path(__file__).with_name("moved_names.json")
+        _tables.update(json.loads(path.read_bytes()))
+    return _tables["modules"], _tables["names"]
+
+
 def resolve(module: str, name: str) -> object:
     """Return the object that a release offered as ``module.name``."""
-    from dsgd_bench.compat.moved_names import MODULES, NAMES
-
+    modules, names = moved_names()
     released = module.removeprefix(PREFIX)
-    replacement = MODULES.get(released, released)
-    if name in NAMES.get(released, ()):
-        module_name, _, current = NAMES[released][name].rpartition(".")
+    replacement = modules.get(released, released)
+    if name in names.get(released, ()):
+        module_name, _, current = names[released][name].rpartition(".")
         return getattr(import_module(PREFIX + (module_name or replacement)), current)
-    if f"{released}.{name}" in MODULES:
+    if f"{released}.{name}" in modules:
         return import_module(f"{module}.{name}")
     if replacement != released:
         return getattr(import_module(PREFIX + replacement), name)
@@ -41,12 +62,11 @@ def resolve(module: str, name: str) -> object:
 
 def _star_names(module: ModuleType) -> list[str]:
     """Return the current and the released names for ``from module import *``."""
-    from dsgd_bench.compat.moved_names import MODULES, NAMES
-
+    modules, names = moved_names()
     released = module.__name__.removeprefix(PREFIX)
-    namespace = vars(import_module(PREFIX + MODULES.get(released, released)))
+    namespace = vars(import_module(PREFIX + modules.get(released, released)))
     public = [name for name in namespace if not name.startswith("_")]
-    return [*namespace.get("__current_all__", public), *NAMES.get(released, ())]
+    return [*namespace.get("__current_all__", public), *names.get(released, ())]
 
 
 def _add_fallback(module: ModuleType) -> None:
@@ -87,6 +107,7 @@ class _CurrentLoader(SourceFileLoader):
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
+        former_members.restore(module)
         _add_fallback(module)
 
 
@@ -112,10 +133,9 @@ class _Finder:
             if isinstance(spec.loader, SourceFileLoader):
                 spec.loader = _CurrentLoader(name, spec.loader.path)
             return spec
-        from dsgd_bench.compat.moved_names import MODULES
-
+        modules, _ = moved_names()
         released = name.removeprefix(PREFIX)
-        if released not in MODULES:
+        if released not in modules:
             return None
-        is_package = any(old.startswith(f"{released}.") for old in MODULES)
+        is_package = any(old.startswith(f"{released}.") for old in modules)
         return ModuleSpec(name, _ProxyLoader(), is_package=is_package)  # type: ignore[arg-type]

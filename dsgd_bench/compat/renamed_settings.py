@@ -1,4 +1,4 @@
-"""Former names of study keys, algorithms, codecs, flags and keyword arguments.
+"""Former names of study keys, algorithms, codecs and flags.
 
 A former name is converted where it enters the program, so the rest of the code sees
 only current names. Stored data keeps the former names, and trial ids are hashes of that
@@ -9,8 +9,7 @@ The settings of a plug-in belong to the plug-in and are never converted.
 
 import functools
 import inspect
-from collections.abc import Callable, Mapping
-from operator import attrgetter
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Literal, TypeVar
 
 from dsgd_bench.errors import ConfigError
@@ -75,16 +74,7 @@ CONDITIONS = {
 }
 """Renamed fields of `Conditions`, which are also the axes of ``recommend --map``."""
 
-ALGORITHM_METHODS = {"today": "convert_legacy_settings"}
-REPORT_ATTRIBUTES = {"whole": "complete", "standing": "status"}
-REPORT_STATUS_KEYWORDS = {"home": "study_folder"}
-STUDY_STATUS_METHODS = {"lines": "fom_lines"}
-FROM_PLUGIN_KEYWORDS = {"found": "plugin"}
-COMPENSATE_KEYWORDS = {"before": "x_old"}
-ADAPTIVE_COMPENSATE_KEYWORDS = COMPENSATE_KEYWORDS | {"rates": "coefficients"}
-
 _T = TypeVar("_T")
-_Callable = TypeVar("_Callable", bound=Callable[..., Any])
 
 
 def former_name(name: str, renamed: Mapping[str, str]) -> str:
@@ -240,49 +230,35 @@ def store_codec_costs(trial: dict[str, Any]) -> None:
         update["codecs"] = with_former_keys(update["codecs"], CODEC_NAMES)
 
 
-class CodecTable(dict[Any, _T]):
-    """A table by codec name, in which plug-ins can also look up the former names."""
+class FormerKeyTable(dict[Any, _T]):
+    """A table by codec, setting or study key, which also finds the former names."""
 
-    def __missing__(self, name: str) -> _T:
-        return self[CODEC_NAMES[name]]
+    def __missing__(self, name: Any) -> _T:
+        table, dot, key = str(name).rpartition(".")
+        key = (CODEC_NAMES | ALGORITHM_SETTINGS).get(key, key)
+        for current in (current_key(str(name)), table + dot + key):
+            if current in self:
+                return self[current]
+        raise KeyError(name)
+
+    def get(self, name: Any, default: Any = None, /) -> Any:
+        """Return the value of a current or former key, or else `default`."""
+        try:
+            return self[name]
+        except KeyError:
+            return default
 
 
 # ---------------------------------------------------------------- Python names
 
 
-def former_keywords(renamed: Mapping[str, str]) -> Callable[[_Callable], _Callable]:
-    """Return a decorator that lets a function accept former keyword arguments."""
-
-    def decorate(function: Any) -> Any:
-        @functools.wraps(function)
-        def convert(*args: Any, **keywords: Any) -> Any:
-            if keywords:
-                keywords = with_current_keys(keywords, renamed)
-            return function(*args, **keywords)
-
-        signature = inspect.signature(function)
-        former = [
-            inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None)
-            for name in renamed
-        ]
-        parameters = [*signature.parameters.values(), *former]
-        convert.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
-        return convert
-
-    return decorate
-
-
-def former_attributes(renamed: Mapping[str, str]) -> Callable[[type[_T]], type[_T]]:
-    """Return a class decorator that makes attributes readable by their former names.
-
-    The constructor of a dataclass also accepts the former names as keywords.
-    """
-
-    def decorate(cls: Any) -> Any:
-        if getattr(cls, "__dataclass_fields__", {}).keys() & renamed.values():
-            cls.__init__ = former_keywords(renamed)(cls.__init__)
-        for old, new in renamed.items():
-            setattr(cls, old, property(attrgetter(new), doc=f"Former name of {new}."))
-        return cls
-
-    return decorate
+def with_keywords(
+    signature: inspect.Signature, names: Iterable[str]
+) -> inspect.Signature:
+    """Return a signature with additional optional keywords."""
+    added = [
+        inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None)
+        for name in names
+    ]
+    parameters = sorted([*signature.parameters.values(), *added], key=lambda p: p.kind)
+    return signature.replace(parameters=parameters)

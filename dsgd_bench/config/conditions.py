@@ -15,7 +15,6 @@ from dsgd_bench import problems, slowdowns
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
 from dsgd_bench.compat.renamed_settings import (
     CONDITIONS,
-    former_attributes,
     former_name,
 )
 from dsgd_bench.config import from_dict, networks, pinning, sweep
@@ -93,7 +92,6 @@ SENSITIVITY_FACTOR = 4.0
 """Factor by which `sensitivity_variants` scales a condition up or down."""
 
 
-@former_attributes(CONDITIONS)
 @dataclass(frozen=True, repr=False)
 class Conditions:
     """A summary of the machine and the workload for which to recommend an algorithm.

@@ -40,7 +40,13 @@ def algorithm_label(trial: Trial) -> str:
     if not loader.is_pinned(trial.algorithm.kind):
         return label(trial.algorithm)
     stored = trial.plugin_facts.algorithm if trial.plugin_facts else None
-    return _label(trial.algorithm, stored.default_settings if stored else ())
+    if stored is not None:
+        return _label(trial.algorithm, stored.default_settings)
+    from dsgd_bench.plugins.declared_defaults import declared_defaults
+
+    settings = trial.algorithm.settings
+    defaults = declared_defaults(trial.algorithm.kind, trial.sources).items()
+    return _label(trial.algorithm, [k for k, v in defaults if settings.get(k) == v])
 
 
 def _label(

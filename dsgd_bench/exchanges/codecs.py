@@ -31,9 +31,8 @@ from dsgd_bench.arrays.host_codecs import int4_bytes
 from dsgd_bench.compat.renamed_settings import (
     ALGORITHM_SETTINGS,
     CODEC_NAMES,
-    CodecTable,
     FormerCodecName,
-    former_keywords,
+    FormerKeyTable,
 )
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.step_timers import StepTimers
@@ -343,7 +342,7 @@ class StrideCodec(FusedCodec):
         add_strided(encoded, weight, out, turn % self._stride, self._stride)
 
 
-CODECS: dict[CodecName, Callable[[Array, float], Codec]] = CodecTable(
+CODECS: dict[CodecName, Callable[[Array, float], Codec]] = FormerKeyTable(
     {
         "none": IdentityCodec,
         "bfloat16": BFloat16Codec,
@@ -410,7 +409,6 @@ def codec_settings(settings: Mapping[str, Any]) -> tuple[CodecName, float]:
     return codec, current.get("density", 1.0)
 
 
-@former_keywords(ALGORITHM_SETTINGS)
 def compressed_fraction(
     name: CodecName, density: float, dtype: str = "float32"
 ) -> float:

@@ -15,7 +15,6 @@ import numpy as np
 
 from dsgd_bench.arrays import Array, finish, on_gpu
 from dsgd_bench.arrays.updates import pairwise_sum
-from dsgd_bench.compat.renamed_settings import ALGORITHM_SETTINGS, former_keywords
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import CODECS, CodecName, with_simulated_cost
 from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange, Transfer
@@ -44,7 +43,6 @@ class CompressedAllReduce:
         This rank's checkpoint state, in which the compression errors are saved.
     """
 
-    @former_keywords(ALGORITHM_SETTINGS)
     def __init__(
         self,
         fabric: Fabric,

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 import numpy as np
 
 from dsgd_bench.arrays import Array, Scratch, axpy, finish
-from dsgd_bench.compat.renamed_settings import ALGORITHM_SETTINGS, former_keywords
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import (
     CODECS,
@@ -145,7 +144,6 @@ class CompressedGossip(DifferenceGossip):
         This rank's checkpoint state, in which the estimates are saved.
     """
 
-    @former_keywords(ALGORITHM_SETTINGS)
     def __init__(
         self,
         fabric: Fabric,

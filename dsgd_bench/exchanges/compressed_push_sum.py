@@ -5,7 +5,6 @@ for any codec, because a sender subtracts exactly the values that its receivers 
 """
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.compat.renamed_settings import ALGORITHM_SETTINGS, former_keywords
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import (
     CODECS,
@@ -70,7 +69,6 @@ class CompressedPushSum(PushSumBase):
         The numerator, to which the caller applies gradients.
     """
 
-    @former_keywords(ALGORITHM_SETTINGS)
     def __init__(
         self,
         fabric: Fabric,

@@ -1,8 +1,6 @@
 """Files of trained models: NumPy's .npz, or the format that a problem writes itself."""
 
-import json
 import math
-import zipfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
@@ -10,7 +8,6 @@ from typing import Any, Protocol, runtime_checkable
 import numpy as np
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.compat import formats
 from dsgd_bench.problems.base import Problem
 
 
@@ -50,7 +47,16 @@ def write(problem: Problem, x: Array, path: Path) -> None:
     preprocessing: Mapping[str, Any] = getattr(problem, "preprocessing", {})
     with path.open("wb") as file:
         np.savez(file, **_parameter_tensors(problem, x), **preprocessing)
-    # In the comment, because scripts take every array for a part of the model.
+    _add_version(path)
+
+
+def _add_version(path: Path) -> None:
+    """Store the version as a comment, since scripts take any array for a parameter."""
+    import json
+    import zipfile
+
+    from dsgd_bench.compat import formats
+
     with zipfile.ZipFile(path, "a") as archive:
         version = {formats.KEY: formats.SAVED_MODEL.version}
         archive.comment = json.dumps(version).encode()

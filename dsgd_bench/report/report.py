@@ -12,13 +12,6 @@ import numpy as np
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
-from dsgd_bench.compat.renamed_settings import (
-    REPORT_ATTRIBUTES,
-    REPORT_STATUS_KEYWORDS,
-    STUDY_STATUS_METHODS,
-    former_attributes,
-    former_keywords,
-)
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.files import write_text
@@ -59,7 +52,6 @@ if TYPE_CHECKING:
 UNRELATED_FILE = "an existing file with that name is not from a report"
 
 
-@former_attributes(REPORT_ATTRIBUTES)
 @dataclass(frozen=True)
 class Report:
     """The report on one or more results folders.
@@ -211,7 +203,6 @@ class Report:
         drawings, remarks = _draw_figures(self.studies, out / FIGURES, kind=kind)
         return [*(f"figure: {drawing.path}" for drawing in drawings), *remarks]
 
-    @former_keywords(REPORT_STATUS_KEYWORDS)
     def status(
         self,
         ids: Collection[str] | None = None,
@@ -255,7 +246,6 @@ class Report:
         return StudyStatus(self, tuple(runs), tuple(verified), tuple(outcomes))
 
 
-@former_attributes(STUDY_STATUS_METHODS)
 @dataclass(frozen=True)
 class StudyStatus:
     """The status of a set of trials, for exit codes and machine-readable output.

@@ -4,7 +4,6 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct, field, structs
 
-from dsgd_bench.compat.renamed_settings import LINK_FIELDS, former_attributes
 from dsgd_bench.spec.batch import LocalSpec, SlurmSpec
 from dsgd_bench.spec.ranges import (
     BitRate,
@@ -14,6 +13,7 @@ from dsgd_bench.spec.ranges import (
     RankIndex,
     SmallPositiveInt,
 )
+from dsgd_bench.spec.schema import FormerKeywords
 
 ETHERNET_MTU = 1500
 
@@ -24,8 +24,9 @@ NCCL_TIMEOUT_FRACTION = 0.9
 """Default NCCL timeout relative to the watchdog's, whose error is less specific."""
 
 
-@former_attributes(LINK_FIELDS)
-class LinksSpec(Struct, frozen=True, forbid_unknown_fields=True):
+class LinksSpec(
+    Struct, metaclass=FormerKeywords, frozen=True, forbid_unknown_fields=True
+):
     """Bandwidth of the hosts' network links.
 
     These values configure nothing. The report derives lower bounds on the time per step

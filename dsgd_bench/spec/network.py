@@ -14,9 +14,7 @@ from msgspec import Meta, Struct, field, structs
 
 from dsgd_bench.compat.renamed_settings import (
     CODEC_NAMES,
-    LINK_FIELDS,
-    NETWORK_FIELDS,
-    former_attributes,
+    FormerKeyTable,
     with_current_keys,
 )
 from dsgd_bench.errors import ConfigError
@@ -35,14 +33,15 @@ from dsgd_bench.spec.ranges import (
     SlowdownFactor,
     SmallPositiveInt,
 )
-from dsgd_bench.spec.schema import did_you_mean
+from dsgd_bench.spec.schema import FormerKeywords, did_you_mean
 
 Operation = Literal["get", "put", "fetch", "accumulate", "word"]
 """RMA operations; ``word`` is an atomic operation on a single word."""
 
 
-@former_attributes(LINK_FIELDS)
-class OperationSpec(Struct, frozen=True, forbid_unknown_fields=True):
+class OperationSpec(
+    Struct, metaclass=FormerKeywords, frozen=True, forbid_unknown_fields=True
+):
     """Measured cost of an RMA operation.
 
     Attributes
@@ -57,8 +56,9 @@ class OperationSpec(Struct, frozen=True, forbid_unknown_fields=True):
     bandwidth: BitRate = field(default=0.0, name="rate")
 
 
-@former_attributes(LINK_FIELDS)
-class LinkSpec(Struct, frozen=True, forbid_unknown_fields=True):
+class LinkSpec(
+    Struct, metaclass=FormerKeywords, frozen=True, forbid_unknown_fields=True
+):
     """Cost model of a link.
 
     Attributes
@@ -83,8 +83,9 @@ MAX_SIZES = 100
 """Largest number of sizes at which the all-reduce's bandwidth can be given."""
 
 
-@former_attributes(LINK_FIELDS)
-class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
+class AllReduceSpec(
+    Struct, metaclass=FormerKeywords, frozen=True, forbid_unknown_fields=True
+):
     """Algorithm and performance limits of the all-reduce.
 
     Attributes
@@ -216,13 +217,13 @@ class UpdateSpec(Struct, frozen=True, forbid_unknown_fields=True):
     codecs: dict[str, CodecSpec] = {}
 
     def __post_init__(self) -> None:
-        structs.force_setattr(
-            self, "codecs", with_current_keys(self.codecs, CODEC_NAMES)
-        )
+        codecs = FormerKeyTable(with_current_keys(self.codecs, CODEC_NAMES))
+        structs.force_setattr(self, "codecs", codecs)
 
 
-@former_attributes(NETWORK_FIELDS)
-class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
+class NetworkSpec(
+    Struct, metaclass=FormerKeywords, frozen=True, forbid_unknown_fields=True
+):
     """A simulated network.
 
     Attributes

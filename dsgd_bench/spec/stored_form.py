@@ -69,6 +69,8 @@ def _omit_defaults(value: Any, stored: Any) -> None:
 def _fields(struct: type[Struct]) -> list[tuple[str, str, Any]]:
     """Return each field's name, stored name, and the value at which it is omitted."""
     always, keys = ALWAYS_STORED.get(struct.__name__, "").split(), keys_of(struct)
+    if struct.__struct_config__.omit_defaults:  # msgspec has omitted them
+        always = list(keys)
     return [
         (name, key, msgspec.NODEFAULT if name in always else keys[name][1])
         for name, key in zip(

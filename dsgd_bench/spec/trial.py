@@ -13,11 +13,6 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from dsgd_bench.compat import renamed_settings
-from dsgd_bench.compat.renamed_settings import (
-    LINK_FIELDS,
-    MEASURE_FIELDS,
-    former_attributes,
-)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import stored_form
 from dsgd_bench.spec.input_file import InputFile
@@ -47,6 +42,7 @@ from dsgd_bench.spec.ranges import (
 )
 from dsgd_bench.spec.schema import (
     DESCRIPTION_KEY,
+    FormerKeywords,
     format_exact,
     format_rounded,
     one_of_or_class,
@@ -113,7 +109,10 @@ class AlgorithmSpec(
     def __post_init__(self) -> None:
         kind, settings = renamed_settings.current_algorithm(self.kind, self.settings)
         msgspec.structs.force_setattr(self, "kind", kind)
-        msgspec.structs.force_setattr(self, "settings", _with_tuples(settings))
+        settings = _with_tuples(settings)
+        if kind in renamed_settings.COMPRESSING_ALGORITHMS:
+            settings = renamed_settings.FormerKeyTable(settings)
+        msgspec.structs.force_setattr(self, "settings", settings)
 
 
 class ScheduleSpec(
@@ -341,9 +340,12 @@ class ComputeSpec(
     precision: Literal["float32", "tf32", "bfloat16"] = "float32"
 
 
-@former_attributes(LINK_FIELDS)
 class SlowLinksSpec(
-    Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
+    Struct,
+    metaclass=FormerKeywords,
+    frozen=True,
+    forbid_unknown_fields=True,
+    repr_omit_defaults=True,
 ):
     """Slow links emulated in software.
 
@@ -458,9 +460,12 @@ TARGET_KEYS = ("loss", "accuracy", "validation_loss", "metric")
 """Keys of ``measure.target``; each is the field ``target_KEY`` of `MeasureSpec`."""
 
 
-@former_attributes(MEASURE_FIELDS)
 class MeasureSpec(
-    Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
+    Struct,
+    metaclass=FormerKeywords,
+    frozen=True,
+    forbid_unknown_fields=True,
+    repr_omit_defaults=True,
 ):
     """The target, and evaluation settings.
 
@@ -633,7 +638,7 @@ class Trial(
 
     def flat(self) -> dict[str, Any]:
         """Return all values as a flat dict, keyed by dotted names as in study files."""
-        values: dict[str, Any] = {}
+        values = renamed_settings.FormerKeyTable[Any]()
         without_metadata = msgspec.structs.replace(
             self, sources={}, plugin_facts=None, tuning=None
         )

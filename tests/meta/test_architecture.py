@@ -368,8 +368,6 @@ WHOLE_NAMES = {"READY", "ERROR", "STOPPED", "checkpoint"}
 
 OTHER_WORDS = {
     ("batch/slurm/states.py", "STOPPED"),
-    ("compat/moved_names.py", "STOPPED"),
-    ("compat/moved_names.py", "study.lock"),
     ("trace/__init__.py", "checkpoint"),
 }
 """Exceptions: a Slurm job state, and names of modules and constants."""

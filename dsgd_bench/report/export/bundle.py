@@ -22,7 +22,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import ERROR, JOB, READY, TRACE
 from dsgd_bench.report import former_names
-from dsgd_bench.report.export import bundle_unpacking
+from dsgd_bench.report.export import bundle_revisions, bundle_unpacking
 from dsgd_bench.report.export.bundle_comparison import (
     RELATIVE_TOLERANCE,
     ReportComparison,
@@ -224,10 +224,12 @@ def _file_digest(path: Path) -> str:
 def _compare(report: Report, root: Path) -> ReportComparison:
     """Compare every text file of a bundle's report with its recomputed form."""
     has_manifest = (root / MANIFEST).exists()
+    stored = list(filter(None, map(trials.read_trial, trials.find(root / RESULTS))))
     comparison = ReportComparison(
         report.studies,
         same_code=_manifest_entry(root, "code") == code_digest(),
-        needs_plugins=not has_manifest and _has_plugins(root),
+        needs_plugins=not has_manifest and any(trial.sources for trial in stored),
+        added_settings=bundle_revisions.added_settings(stored),
     )
     with np.errstate(all="ignore"):  # damaged traces can contain infinities
         texts = render_text_files(report, (), root)
@@ -257,8 +259,3 @@ def _manifest_entry(root: Path, key: str) -> object:
         return json.loads(files.read_bytes(root / MANIFEST))[key]
     except (OSError, ValueError, LookupError, TypeError, RecursionError):
         return None
-
-
-def _has_plugins(root: Path) -> bool:
-    stored = map(trials.read_trial, trials.find(root / RESULTS))
-    return any(trial is not None and trial.sources for trial in stored)

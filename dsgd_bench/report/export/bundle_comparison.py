@@ -67,6 +67,8 @@ class ReportComparison:
         Whether the bundle was written by the code that is running.
     needs_plugins : bool
         Whether the bundle's numbers may depend on plug-in code, which is not run.
+    added_settings : frozenset of str
+        Columns in which an earlier version may have left cells empty.
     values : int
         Number of values that were compared.
     differences, skipped : list of str
@@ -76,6 +78,7 @@ class ReportComparison:
     studies: Sequence[StudyReport]
     same_code: bool
     needs_plugins: bool = False
+    added_settings: frozenset[str] = frozenset()
     values: int = 0
     differences: list[str] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
@@ -150,6 +153,8 @@ class ReportComparison:
                 continue
             cells = dict(zip(header, row, strict=True))
             for column, old in zip(old_header, old_row, strict=True):
+                if not old and column in self.added_settings and not self.same_code:
+                    continue
                 if (new := cells.get(column)) is not None:
                     reworded = not self.same_code and column in PROSE_COLUMNS
                     same = (

@@ -5,9 +5,12 @@ statistics over several runs, never the values of individual runs.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
+from dsgd_bench.compat.renamed_settings import former_trial_values
+from dsgd_bench.config import identity
 from dsgd_bench.report.study import StudyReport
+from dsgd_bench.spec.trial import Trial
 
 SKIPPED_STATISTICS = "statistics of legacy times to target, whose method has changed"
 
@@ -28,6 +31,21 @@ def differs_only_in_format(stored: object, value: object) -> bool:
     if value is None:
         return str(stored) in ("inf", "-inf", "nan")
     return isinstance(value, str) and _RULE.sub("", value) == _RULE.sub("", str(stored))
+
+
+def added_settings(trials: Iterable[Trial]) -> frozenset[str]:
+    """Return the settings that stored trials lack and this version fills in.
+
+    An earlier table has such a column, with empty cells, if another algorithm or
+    problem had a setting of that name.
+    """
+    added: set[str] = set()
+    for trial in trials:
+        full = identity.with_algorithm_defaults(identity.with_problem_defaults(trial))
+        now, stored = full.flat(), trial.flat()
+        added |= now.keys() - stored.keys()
+        added |= former_trial_values(now).keys() - former_trial_values(stored).keys()
+    return frozenset(added)
 
 
 def has_new_method(location: str, studies: Sequence[StudyReport]) -> bool:

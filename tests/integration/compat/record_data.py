@@ -13,11 +13,13 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
 import time
 from pathlib import Path
 
 import dsgd_bench
-from tests.integration.compat import released_names
+from tests.integration.compat import additions, released_names
+from tests.support.benchmark_logs import nccl_log
 
 TREE = Path(dsgd_bench.__file__).parents[1]
 COMMAND = [sys.executable, "-P", "-m", "dsgd_bench"]
@@ -70,9 +72,23 @@ def run(*arguments):
     return subprocess.check_output(command, text=True, timeout=TIMEOUT)
 
 
+def record_bundle(out, *folders):
+    """Write a bundle as without matplotlib; figures would be most of the fixture."""
+    code = (
+        "import runpy, sys; sys.modules['matplotlib'] = None;"
+        "runpy.run_module('dsgd_bench', run_name='__main__')"
+    )
+    command = [sys.executable, "-P", "-c", code, "bundle", *folders, "--out", out]
+    subprocess.run(command, check=True, timeout=TIMEOUT)
+
+
 def record_results(command, name, kinds):
     """Run a study to its end; keep its FOM lines and machine-readable results."""
-    lines = run(command, write_study(name, kinds)).splitlines()
+    keep_figures(name, run(command, write_study(name, kinds)))
+
+
+def keep_figures(name, output):
+    lines = output.splitlines()
     figures = "".join(f"{line}\n" for line in lines if line.startswith("FOM "))
     Path(f"{name}.fom").write_text(figures)
 
@@ -116,16 +132,58 @@ def record_other_formats():
     )
     if "archive" in run("--help"):
         run("archive", "results/measured")
-        run("bundle", "results/measured", "--out", "bundle.tar.gz")
+        record_bundle("bundle.tar.gz", "results/measured")
         shutil.copytree(TREE / "dsgd_bench/algorithms", "algorithms")
     for folder in ("configs", "jobs"):
         shutil.copytree(TREE / folder, folder)
+
+
+def record_additions():
+    """Record what a1bab741 added to traces, and the formats that it introduced."""
+    for name, text in additions.INPUTS.items():
+        Path(name).write_text(text)
+    run("new", "algorithm", "mine.py")
+    run("new", "workload", "workload.py")
+    run("tune", "search.toml", "--out", "tuned.toml")
+    for name, command in additions.STUDIES.items():
+        keep_figures(name, run(*command))
+    loop = ["mpiexec", "-n", "2", sys.executable, "loop.py"]
+    subprocess.run(loop, check=True, timeout=TIMEOUT)
+    keep_figures("loop", run("report", "results/loop"))
+    folders = [f"results/{name}" for name in (*additions.STUDIES, "loop")]
+    record_bundle("additions.tar.gz", *folders)
+    run("archive", *folders[:-1])
+    Path("nccl.out").write_text(nccl_log())
+    run("probe", "--from", "nccl.out", "-o", "imported.json")
+    record_job()
+
+
+def record_job():
+    """Submit a study to a mock of Slurm that accepts the job and never starts it."""
+    with tempfile.TemporaryDirectory() as mocks:
+        for name, output in {"sbatch": "echo 1", "squeue": "", "sacct": ""}.items():
+            Path(mocks, name).write_text(f"#!/bin/sh\n{output}\n")
+            Path(mocks, name).chmod(0o755)
+        subprocess.run(
+            [
+                *COMMAND,
+                "submit",
+                "table.toml",
+                "--machine=slurm-cpu",
+                "--results=queued",
+            ],
+            env=os.environ | {"PATH": f"{mocks}{os.pathsep}{os.environ['PATH']}"},
+            check=True,
+            timeout=TIMEOUT,
+        )
 
 
 def portable(member):
     """Drop rendered reports, logs and caches, and the owner of every other file."""
     path = Path(member.name)
     unneeded = {".png", ".svg", ".html", ".md", ".txt", ".pyc", ".sh", ".xz"}
+    if path.parts[0] == "queued" or path.name.startswith("gradient-seconds"):
+        unneeded = set()
     if path.suffix in unneeded or path.name in ("__pycache__", ".lock"):
         return None
     return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
@@ -146,6 +204,7 @@ def main():
     if arguments.release:
         record_release()
         record_other_formats()
+        record_additions()
     else:
         record_results("run", "measured", ["allreduce", "adpsgd"])
         record_checkpoints()

@@ -7,10 +7,8 @@ Run it in the directory in which ``record_data.py NAME --release`` has run; it w
 so the tests do not depend on how a later version declares or renames them.
 """
 
-import ast
 import importlib
 import json
-import re
 import sys
 import typing
 from pathlib import Path
@@ -204,27 +202,6 @@ def trial_ids(study):
     return sorted(map(trial_id, study.trials)) if HAS_PLUGINS else []
 
 
-def imports():
-    """Yield "MODULE:NAME" of all that the documents and plug-in templates import."""
-    sources = [
-        TREE / "README.md",
-        *TREE.glob("docs/**/*.md"),
-        *TREE.glob("configs/*/*.py"),
-    ]
-    if HAS_PLUGINS:  # `new algorithm --from` copies these files
-        algorithms = TREE.glob("dsgd_bench/algorithms/*.py")
-        sources += [path for path in algorithms if "\n@algorithm(" in path.read_text()]
-        for module in ("dsgd_bench", "dsgd_bench.algorithms.kit", "dsgd_bench.testing"):
-            names = importlib.import_module(module).__all__
-            yield from (f"{module}:{name}" for name in names)
-    yield "dsgd_bench.trace:Trace"
-    statement = re.compile(r"^ *(from dsgd_bench\S* import (?:\([^)]*\)|.*))", re.M)
-    for path in sources:
-        for text in statement.findall(path.read_text()):
-            (node,) = ast.parse(text).body
-            yield from (f"{node.module}:{alias.name}" for alias in node.names)
-
-
 def python_columns():
     if not HAS_PLUGINS:
         return {}
@@ -247,10 +224,6 @@ def names():
         "machine keys": [
             "; ".join(each) for each in examples(machine_keys, read_machine)
         ],
-        "imports": {
-            path: released_names.interface(released_names.resolve(path))
-            for path in sorted(set(imports()))
-        },
         "columns": released_names.columns("."),
         "python columns": python_columns(),
         "trace variables": list(trace.VARIABLES),

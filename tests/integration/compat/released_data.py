@@ -13,6 +13,9 @@ NAMES = {
 
 RELEASES = list(NAMES)
 
+INTERFACES = DATA / "interface"
+"""Folder with the Python interface of each release, and the names added since."""
+
 TRACE_FORMATS = {
     "bed294d": 1,
     "c657450": 2,
@@ -23,11 +26,33 @@ TRACE_FORMATS = {
     "6e5ccbf": 7,
     "fbbef06": 8,
     "51861d0": 9,
+    "a1bab741": 9,
 }
-CHECKPOINT_FORMATS = {"cf87a62": 1, "fbbef06": 2, "51861d0": 3}
+CHECKPOINT_FORMATS = {"cf87a62": 1, "fbbef06": 2, "51861d0": 3, "a1bab741": 3}
 
-RAISED_RULES = {"malenia": 1, "osgp": 1, "powersgd": 1, "rennala": 1, "swift": 1}
-"""Algorithms whose method has changed since the releases -> the released rule."""
+OTHER_FORMATS = {
+    "archive": {1: ("fbbef06", "archive.db"), 2: ("a1bab741", "archive.db")},
+    "bundle": {1: ("a1bab741", "additions.tar.gz")},
+    "job snapshot": {1: ("a1bab741", "queued/table/jobs/0001-2-ranks/trials.jsonl")},
+    "machine profile": {1: ("a1bab741", "imported.json")},
+    "saved model": {1: ("a1bab741", "results/table/8ae6359dbc1b/model-final.npz")},
+    "search log": {1: ("a1bab741", "results/search-logs/search/d7c93d24501c.jsonl")},
+    "summary": {1: ("a1bab741", "results/measured/summary.json")},
+    "tuned study": {1: ("a1bab741", "tuned.toml")},
+}
+"""Format -> version -> the commit that wrote a fixture, and the fixture's path."""
+
+_FIRST_RULES = {"malenia": 1, "osgp": 1, "powersgd": 1, "rennala": 1, "swift": 1}
+
+RAISED_RULES = {
+    "cf87a62": _FIRST_RULES,
+    "fbbef06": _FIRST_RULES,
+    "a1bab741": {"powersgd": 1},
+}
+"""Release -> the algorithms whose method has changed since -> the released rule."""
+
+CORRECTED_PRESETS = {"nvlink-efa", "nvlink-infiniband"}
+"""Network presets whose values have changed, which makes their trials new ones."""
 
 
 def unpack(version, folder):
@@ -35,3 +60,11 @@ def unpack(version, folder):
     with tarfile.open(DATA / f"{version}.tar.xz") as archive:
         archive.extractall(folder, filter="data")
     return folder
+
+
+def read_interface(name):
+    """Return the parts ``core`` and ``pytorch`` of a file in `INTERFACES`."""
+    return json.loads((INTERFACES / f"{name}.json").read_text())
+
+
+INTERFACE_NAMES = sorted(path.stem for path in INTERFACES.glob("*.json"))

@@ -3,7 +3,6 @@
 import argparse
 import csv
 import importlib
-import inspect
 import json
 import shutil
 from pathlib import Path
@@ -52,40 +51,6 @@ def resolve(path):
         return getattr(importlib.import_module(module), name)
     except AttributeError:
         return importlib.import_module(f"{module}.{name}")
-
-
-def parameters(function):
-    """Return the parameters: positional ones as ``"0=x"``, all of them by name."""
-    found = []
-    for position, each in enumerate(inspect.signature(function).parameters.values()):
-        if each.kind is each.POSITIONAL_OR_KEYWORD:
-            found.append(f"{position}={each.name}")
-        if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY):
-            found.append(each.name)
-    return [name for name in found if not name.endswith("self")]
-
-
-def interface(value):
-    """Return a function's parameters, or a class's members and their parameters."""
-    if inspect.isfunction(value):
-        return parameters(value)
-    if inspect.ismodule(value):
-        return sorted(
-            name
-            for name, member in inspect.getmembers(value, inspect.isfunction)
-            if name[0] != "_" and member.__module__.startswith("dsgd_bench")
-        )
-    if not inspect.isclass(value) or not value.__module__.startswith("dsgd_bench"):
-        return []
-    own = [base for base in value.__mro__ if base.__module__.startswith("dsgd_bench")]
-    names = {name for base in own for name in (*vars(base), *base.__annotations__)}
-    found = []
-    for name in sorted(name for name in names if name[0] != "_" or name == "__init__"):
-        member = inspect.getattr_static(value, name, None)
-        found.append(name)
-        if inspect.isfunction(member):
-            found += [f"{name}({parameter})" for parameter in parameters(member)]
-    return found
 
 
 def csv_rows(path):

@@ -1,6 +1,5 @@
 """The first promise: every name that a release offered keeps working."""
 
-import inspect
 from pathlib import Path
 
 import pytest
@@ -8,21 +7,20 @@ from msgspec.structs import replace
 
 import dsgd_bench
 from dsgd_bench.cli import dispatch
-from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.report.export.records import records_to_csv
 from dsgd_bench.report.figures.drawing import RenderedFigure
 from tests.integration.compat import released_names
-from tests.integration.compat.released_data import NAMES, RAISED_RULES, RELEASES, unpack
-from tests.support.paths import ROOT
-
-RENAMED_KEYWORDS = (
-    renamed_settings.ALGORITHM_SETTINGS
-    | renamed_settings.FROM_PLUGIN_KEYWORDS
-    | renamed_settings.ADAPTIVE_COMPENSATE_KEYWORDS
+from tests.integration.compat.released_data import (
+    CORRECTED_PRESETS,
+    NAMES,
+    RAISED_RULES,
+    RELEASES,
+    unpack,
 )
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.parametrize("release", RELEASES)
 
@@ -45,9 +43,9 @@ def write_data(plan, formats):
     return RenderedFigure(plan.path, (path,), plan.caption, "<svg></svg>")
 
 
-def released_id(trial):
+def released_id(trial, release):
     """Return the id of a trial with the rule of its algorithm that was released."""
-    rule = RAISED_RULES.get(trial.algorithm.kind, trial.algorithm.rule)
+    rule = RAISED_RULES[release].get(trial.algorithm.kind, trial.algorithm.rule)
     settings = dict(trial.algorithm.settings)
     if settings.get("by_layer", False) is None:  # rule 2 changed only this default
         settings["by_layer"] = False
@@ -55,17 +53,23 @@ def released_id(trial):
     return trial_id(replace(trial, algorithm=algorithm))
 
 
-def changed_ids(recorded, read):
+def changed_ids(release, section, read):
     """Return the studies that are rejected, or whose trial ids have changed."""
     breaks = {}
-    for name, ids in recorded.items():
+    for name, ids in NAMES[release][section].items():
         try:
-            current = sorted(map(released_id, read(name).trials))
+            trials = read(name).trials
         except DsgdError as error:
             breaks[name] = str(error)
             continue
+        current = [
+            released_id(trial, release)
+            for trial in trials
+            if not (trial.network and trial.network.name in CORRECTED_PRESETS)
+        ]
+        is_kept = len(trials) == len(ids) and not missing(current, ids)
         # The id of a trial with an input file includes the hash of that file.
-        if ids and ids != current and "edges.txt" not in name:
+        if ids and not is_kept and "edges.txt" not in name:
             breaks[name] = f"ids {missing(ids, current)} are gone"
     return breaks
 
@@ -80,7 +84,7 @@ def test_study_keys_and_kinds_give_the_same_trials(release):
     def read(overrides):
         return read_study("base.toml", overrides.split("; "))
 
-    assert changed_ids(NAMES[release]["study overrides"], read) == {}
+    assert changed_ids(release, "study overrides", read) == {}
 
 
 @pytest.mark.usefixtures("stored")
@@ -88,7 +92,7 @@ def test_the_study_files_of_the_release_give_the_same_trials(release):
     def read(name):
         return read_study(Path("configs", name))
 
-    assert changed_ids(NAMES[release]["trial ids"], read) == {}
+    assert changed_ids(release, "trial ids", read) == {}
 
 
 @pytest.mark.usefixtures("stored")
@@ -104,23 +108,6 @@ def test_shipped_files_are_at_their_paths(release):
     assert [
         path for path in NAMES[release]["files"] if not (ROOT / path).is_file()
     ] == []
-
-
-def test_imports_keep_their_members_and_parameters(release):
-    def lost_members(value, members):
-        if inspect.ismodule(value):  # dir() does not list the old names of a module
-            return [name for name in members if not hasattr(value, name)]
-        current = released_names.interface(value)
-        # A renamed parameter keeps its position; its former keyword is listed itself.
-        for old, new in RENAMED_KEYWORDS.items():
-            current += [member.replace(f"={new}", f"={old}") for member in current]
-        return missing(members, current)
-
-    lost = {
-        path: lost_members(released_names.resolve(path), members)
-        for path, members in NAMES[release]["imports"].items()
-    }
-    assert {path: members for path, members in lost.items() if members} == {}
 
 
 @pytest.mark.usefixtures("stored")

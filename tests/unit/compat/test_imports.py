@@ -49,8 +49,8 @@ def test_unknown_names_fail_as_usual():
 
 def test_current_names_do_not_load_the_tables():
     code = (
-        "import sys, dsgd_bench.trial.run, dsgd_bench.study.runner;"
-        "print('dsgd_bench.compat.moved_names' in sys.modules)"
+        "import dsgd_bench.trial.run, dsgd_bench.study.runner;"
+        "print(bool(dsgd_bench.compat.imports._tables))"
     )
     done = subprocess.run(
         [sys.executable, "-c", code], check=True, capture_output=True, text=True

@@ -2,10 +2,11 @@
 
 import ast
 
-from dsgd_bench.compat.moved_names import MODULES, NAMES
+from dsgd_bench.compat.imports import moved_names
 from tests.support.paths import ROOT
 
 PACKAGE = ROOT / "dsgd_bench"
+MODULES, NAMES = moved_names()
 
 
 def exists(module):

@@ -1,31 +1,35 @@
-"""Expected differences between earlier bundles and current reports."""
+"""Settings that were added after a bundle was written are not differences."""
 
-from dataclasses import replace
-from types import SimpleNamespace
-from typing import Any
+import pytest
 
-from dsgd_bench.report.export.bundle_revisions import (
-    differs_only_in_format,
-    has_new_method,
+from dsgd_bench.report.export.bundle_comparison import ReportComparison
+from dsgd_bench.report.export.bundle_revisions import added_settings
+from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
+
+ADDED = added_settings(
+    [
+        Trial(
+            ranks=2,
+            algorithm=AlgorithmSpec("choco", {"graph": "ring"}),
+            problem=ProblemSpec("quadratic"),
+            budget=BudgetSpec(),
+        )
+    ]
 )
-from tests.support.timed_runs import timed_run
 
 
-def studies(*, legacy) -> Any:
-    row = timed_run("allreduce", 0, 1.0)
-    row = replace(row, target=replace(row.target, legacy=legacy))
-    return [SimpleNamespace(rows=[row])]
-
-
-def test_rule_versions_and_null_are_only_formatting():
-    assert differs_only_in_format("swift", "swift, rule 1")
-    assert differs_only_in_format(float("inf"), None)
-    assert not differs_only_in_format("swift", "sgp")
-    assert not differs_only_in_format(1.5, None)
-
-
-def test_only_statistics_of_legacy_runs_have_a_new_method():
-    assert has_new_method("configuration 1, told", studies(legacy=True))
-    assert not has_new_method("configuration 1, told", studies(legacy=False))
-    assert not has_new_method("configuration 1, loss [1]", studies(legacy=True))
-    assert not has_new_method("points[0].each[0].told", studies(legacy=True))
+@pytest.mark.parametrize(
+    ("column", "stored", "same_code", "differences"),
+    [
+        ("algorithm.density", "", False, 0),
+        ("algorithm.share", "", False, 0),
+        ("problem.dimension", "", False, 0),
+        ("algorithm.density", "2", False, 1),
+        ("algorithm.density", "", True, 1),
+        ("algorithm.graph", "", False, 1),
+    ],
+)
+def test_only_an_added_setting_may_be_empty(column, stored, same_code, differences):
+    comparison = ReportComparison((), same_code, added_settings=ADDED)
+    comparison.add("t.csv", f"a,{column}\n0,{stored}\n", f"a,{column}\n0,1\n")
+    assert len(comparison.differences) == differences

@@ -1,0 +1,237 @@
+"""Every stored format has a version, and the files that a1bab741 wrote open whole."""
+
+import json
+import shutil
+import sqlite3
+import tarfile
+import zipfile
+from contextlib import closing
+from pathlib import Path
+
+import h5py
+import numpy as np
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench import trace
+from dsgd_bench.cli import dispatch
+from dsgd_bench.compat import formats
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.history import archive
+from dsgd_bench.host import environment
+from dsgd_bench.io import input_files
+from dsgd_bench.report.export import bundle, summary_files
+from dsgd_bench.spec import machine_profile
+from dsgd_bench.study import job_snapshot
+from dsgd_bench.tuning.run_log import RunLog
+from tests.integration.compat import additions
+from tests.integration.compat.released_data import (
+    CHECKPOINT_FORMATS,
+    DATA,
+    OTHER_FORMATS,
+    RELEASES,
+    TRACE_FORMATS,
+    unpack,
+)
+from tests.integration.compat.released_names import figures_of_merit
+
+CURRENT_VERSIONS = {
+    "trace": trace.SCHEMA,
+    "checkpoint": trace.checkpoint.SCHEMA,
+    "archive": archive.SCHEMA_VERSION,
+    "machine profile": machine_profile.SCHEMA_VERSION,
+    "summary": summary_files.JSON_SCHEMA_VERSION,
+} | dict(each for each in vars(formats).values() if type(each) is formats.StoredFormat)
+
+FOLDERS = [*additions.STUDIES, "loop"]
+JOB = Path(OTHER_FORMATS["job snapshot"][1][1]).parent
+LOG = Path(OTHER_FORMATS["search log"][1][1])
+NEWER = "has format 99, and this version of dsgd-bench reads up to .*: update"
+
+
+@pytest.fixture(scope="module")
+def unpacked(tmp_path_factory):
+    return unpack("a1bab741", tmp_path_factory.mktemp("a1bab741"))
+
+
+@pytest.fixture
+def stored(unpacked, tmp_path, monkeypatch):
+    """Work in a copy of the data that a1bab741 has written; draw no figures."""
+    monkeypatch.chdir(shutil.copytree(unpacked, tmp_path / "data"))
+    monkeypatch.setattr(
+        "dsgd_bench.report.figures.registry.plan_figures", lambda *_: ()
+    )
+    for name in environment.THREAD_VARIABLES:  # commands set them
+        monkeypatch.setenv(name, "1")
+    yield
+    input_files.redirect({})
+
+
+def test_every_version_of_every_format_has_a_fixture():
+    """A new format or version needs a fixture; see the README beside this file."""
+    recorded = {name: set(fixtures) for name, fixtures in OTHER_FORMATS.items()} | {
+        "trace": set(TRACE_FORMATS.values()),
+        "checkpoint": set(CHECKPOINT_FORMATS.values()),
+    }
+    assert recorded == {
+        name: set(range(1, version + 1)) for name, version in CURRENT_VERSIONS.items()
+    }
+    members = {}
+    for path in DATA.glob("*.tar.xz"):
+        with tarfile.open(path) as file:
+            members[path.name.removesuffix(".tar.xz")] = file.getnames()
+    assert {*TRACE_FORMATS, *RELEASES} <= members.keys()
+    for fixtures in OTHER_FORMATS.values():
+        assert all(path in members[commit] for commit, path in fixtures.values())
+
+
+@pytest.mark.parametrize("version", OTHER_FORMATS["archive"])
+def test_the_archives_have_their_versions(version, tmp_path):
+    commit, path = OTHER_FORMATS["archive"][version]
+    with closing(sqlite3.connect(unpack(commit, tmp_path) / path)) as connection:
+        assert connection.execute("PRAGMA user_version").fetchone() == (version,)
+
+
+@pytest.mark.parametrize("value", [0, -1, "1", 1.0, True, [1], "a\nb"])
+def test_a_version_must_be_a_positive_integer(value):
+    with pytest.raises(db.ConfigError, match=r"\Afile: .* not a version number"):
+        formats.BUNDLE.check(value, "file")
+
+
+@pytest.mark.parametrize("folder", FOLDERS)
+def test_a_trace_with_the_additions_to_format_9_opens_whole(folder, unpacked):
+    path = min(unpacked.glob(f"results/{folder}/*/trace.h5"))
+    opened = db.open_trace(path)
+    with h5py.File(path) as file:
+        assert json.loads(opened.trial.to_json()) == json.loads(
+            file.attrs["dsgd_trial"]
+        )
+        assert trial_id(opened.trial) == file.attrs["dsgd_trial_id"]
+        assert opened.provenance == json.loads(file.attrs["dsgd_provenance"])
+        assert opened.status == file.attrs["dsgd_status"]
+        for name in (name for name in file if not file[name].is_scale):
+            np.testing.assert_array_equal(opened[name], file[name][()], err_msg=name)
+
+
+@pytest.mark.usefixtures("stored")
+@pytest.mark.parametrize("folder", FOLDERS)
+def test_results_with_the_additions_give_the_released_figures(folder, capsys):
+    assert dispatch.main(["report", f"results/{folder}"]) == 0
+    printed = figures_of_merit(capsys.readouterr().out)
+    released = figures_of_merit(Path(f"{folder}.fom").read_text())
+    assert {name: printed.get(name) for name in released} == released
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("stored")
+@pytest.mark.parametrize("study", ["tuned", "table", "groups"])
+def test_trials_with_the_additions_are_not_run_again(study):
+    def traces():
+        return {p: p.read_bytes() for p in Path("results").rglob("trace.h5")}
+
+    before = traces()
+    assert dispatch.main(additions.STUDIES[study]) == 0
+    assert traces() == before
+
+
+@pytest.mark.usefixtures("stored")
+def test_a_tuned_study_keeps_its_search_record():
+    (path,) = Path("results/tuned").glob("*/trace.h5")
+    record = db.open_trace(path).trial.tuning
+    assert record.curve
+    assert [t.tuning for t in db.read_study("tuned.toml").trials] == [record] * 6
+
+
+@pytest.mark.usefixtures("stored")
+def test_a_search_is_taken_from_its_log_and_gives_a_versioned_study():
+    logs = {path: path.read_bytes() for path in Path("results").rglob("*.jsonl")}
+    assert dispatch.main(["tune", "search.toml", "--out", "again.toml"]) == 0
+    assert {p: p.read_bytes() for p in Path("results").rglob("*.jsonl")} == logs
+    before, again = db.read_study("tuned.toml"), db.read_study("again.toml")
+    assert set(map(trial_id, again.trials)) == set(map(trial_id, before.trials))
+    text = Path("again.toml").read_text()
+    line = f"{formats.KEY} = {formats.TUNED_STUDY.version}\n"
+    Path("newer.toml").write_text(text.replace(line, f"{formats.KEY} = 99\n"))
+    with pytest.raises(db.ConfigError, match=f"newer.toml.*tuned study {NEWER}"):
+        db.read_study("newer.toml")
+
+
+@pytest.mark.usefixtures("stored")
+def test_a_newer_search_log_is_rejected():
+    LOG.write_text(LOG.read_text() + json.dumps({formats.KEY: 99}) + "\n")
+    with pytest.raises(db.TraceError, match=f"search log {NEWER}"):
+        RunLog(LOG)
+
+
+@pytest.mark.usefixtures("stored")
+def test_saved_models_keep_their_arrays_and_gain_a_version():
+    (old,) = db.load("results/table").models.values()
+    (new,) = db.simulate("table.toml", results="new", progress=False).models.values()
+    for name in ("target", "final"):
+        with np.load(old[name]) as before, np.load(new[name]) as now:
+            for key in before:
+                if before[key].dtype.kind == "f":
+                    np.testing.assert_allclose(now[key], before[key], 1e-4, 1e-6)
+                else:
+                    np.testing.assert_array_equal(now[key], before[key])
+        with zipfile.ZipFile(new[name]) as file:
+            assert json.loads(file.comment) == {
+                formats.KEY: formats.SAVED_MODEL.version
+            }
+
+
+@pytest.mark.usefixtures("stored")
+def test_a_submitted_job_finds_its_trials_and_copied_inputs():
+    Path("table.csv").unlink()
+    Path("mine.py").unlink()
+    study = job_snapshot.read(JOB / "table.toml", JOB / "trials.txt")
+    listed = [line.split()[0] for line in (JOB / "trials.txt").read_text().splitlines()]
+    assert list(map(trial_id, study.trials)) == listed
+    stored = (JOB / job_snapshot.SNAPSHOT_FILE).read_text().splitlines()
+    assert [trial.to_json() for trial in study.trials] == stored
+
+
+@pytest.mark.usefixtures("stored")
+def test_a_newer_job_snapshot_is_rejected():
+    job_snapshot.write(JOB, [])
+    marker = JOB / job_snapshot.FORMAT_FILE
+    assert int(marker.read_text()) == formats.JOB_SNAPSHOT.version
+    marker.write_text("99\n")
+    with pytest.raises(db.ConfigError, match=f"job snapshot {NEWER}"):
+        job_snapshot.read(JOB / "table.toml", JOB / "trials.txt")
+
+
+def test_a_bundle_with_the_additions_is_verified(unpacked):
+    checked = bundle.check_bundle(unpacked / "additions.tar.gz")
+    assert checked.differences == ()
+    assert len(checked.report.studies) == len(FOLDERS)
+    assert checked.values > 500
+
+
+@pytest.mark.usefixtures("stored")
+def test_a_newer_bundle_is_rejected(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(formats, "BUNDLE", formats.BUNDLE._replace(version=99))
+        bundle.write_bundle([Path("results/table")], Path("newer.tar.gz"))
+    with pytest.raises(db.TraceError, match=f"bundle {NEWER}"):
+        bundle.check_bundle(Path("newer.tar.gz"))
+
+
+@pytest.mark.usefixtures("stored")
+def test_an_archive_holds_the_runs_with_the_additions(capsys):
+    for name in additions.STUDIES:
+        assert dispatch.main(["compare", "archive.db", f"results/{name}"]) == 0
+        printed = figures_of_merit(capsys.readouterr().out).items()
+        ratios = {v for key, (v, _) in printed if key.startswith("after_over_before[")}
+        assert ratios == {1.0}
+
+
+@pytest.mark.usefixtures("stored")
+def test_an_imported_profile_keeps_its_values_and_is_simulated():
+    profile = machine_profile.read_profile(Path("imported.json"))
+    stored = json.loads(Path("imported.json").read_text())
+    assert (profile.ranks, profile.nodes) == (8, 2)
+    assert list(profile.assumptions) == stored["assumptions"]
+    assert profile.provenance == stored["provenance"]
+    options = ["--profile", "imported.json", "--results", "new"]
+    assert dispatch.main(["simulate", "table.toml", *options]) == 0

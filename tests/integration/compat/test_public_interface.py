@@ -1,0 +1,101 @@
+"""The public Python interface: all that its page lists, or a release offered."""
+
+import copy
+import pickle
+import sys
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.spec.network import CodecSpec, LinkSpec, NetworkSpec, UpdateSpec
+from tests.integration.compat import interface
+from tests.integration.compat.released_data import INTERFACE_NAMES, read_interface
+
+
+@pytest.mark.parametrize("name", INTERFACE_NAMES)
+def test_the_public_interface_is_offered(name):
+    assert list(interface.breaks(read_interface(name)["core"])) == []
+
+
+API = """
+from dataclasses import dataclass
+
+@dataclass
+class Row:
+    loss: float
+    def scaled(self, factor, offset=0): ...
+
+class Table:
+    def __init__(self, rows: "list[Row]"):
+        self.rows, self.title = rows, ""
+
+class Other:
+    pass
+
+def load(path, *, lazy=False) -> Table | None: ...
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "lost"),
+    [
+        ("loss: float", "loss: float\n    added: int = 0", []),
+        ("loss: float", "added: int\n    loss: float", []),
+        ("lazy=False", "added=0, lazy=False", []),
+        ("loss: float", "value: float", ["Row(loss=)", "Row.loss"]),
+        ("self.title", "self.name", ["Table.title"]),
+        ("offset=0", "shift=0", ["Row.scaled(offset=)"]),
+        ("lazy=", "eager=", ["load(lazy=)"]),
+        ("load(path", "load(added, path", ["load(path as argument 1)"]),
+        ("-> Table", "-> Other", ["Table through load"]),
+        ("def load", "def read", ["load"]),
+    ],
+)
+def test_removals_are_found_and_additions_are_not(
+    old, new, lost, tmp_path, monkeypatch
+):
+    def install(text):
+        path = tmp_path / "example.py"
+        path.write_text(text)
+        module = type(sys)("dsgd_bench.example")
+        monkeypatch.setitem(sys.modules, module.__name__, module)
+        module.__file__ = str(path)
+        exec(text, vars(module))
+        interface.syntax_tree.cache_clear()
+        interface.namespace.cache_clear()
+
+    install(API)
+    listed = interface.discover(["dsgd_bench.example:load"], set())
+    install(API.replace(old, new))
+    found = interface.breaks(listed)
+    assert [text.replace("dsgd_bench.example:", "") for text in found] == lost
+
+
+def test_settings_are_found_under_their_former_names():
+    study = {
+        "study": {"ranks": 2, "budget": {"steps": 1}},
+        "problem": {"kind": "quadratic"},
+        "algorithm": {"kind": "allreduce-coded", "codec": "top", "share": 0.25},
+        "measure": {"copies": 7},
+    }
+    (original,) = db.read_study(study).trials
+    for trial in (
+        original,
+        copy.deepcopy(original),
+        pickle.loads(pickle.dumps(original)),
+    ):
+        settings, flat = trial.algorithm.settings, trial.flat()
+        assert settings["share"] == settings.get("share") == 0.25
+        assert (flat["algorithm.share"], flat["measure.copies"]) == (0.25, 7)
+        assert settings.get("nothing", 1) == 1
+    with pytest.raises(KeyError, match="nothing"):
+        flat["nothing"]
+    assert UpdateSpec(codecs={"top": CodecSpec(1.0)}).codecs["top"].encode == 1.0
+
+
+def test_structs_accept_former_keywords():
+    network = NetworkSpec(far=LinkSpec(rate=1e9))
+    assert network == NetworkSpec(inter_node=LinkSpec(bandwidth=1e9))
+    assert network.far.rate == 1e9
+    with pytest.raises(db.ConfigError, match="both are given"):
+        LinkSpec(rate=1.0, bandwidth=1.0)

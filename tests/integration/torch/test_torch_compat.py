@@ -1,0 +1,43 @@
+"""The public interface and the stored data of the releases that need PyTorch."""
+
+import runpy
+from pathlib import Path
+
+import pytest
+import torch
+from safetensors import safe_open
+from safetensors.torch import load_file
+
+import dsgd_bench as db
+from dsgd_bench.compat import formats
+from dsgd_bench.problems.pytorch import state_dict
+from tests.integration.compat import interface
+from tests.integration.compat.released_data import (
+    INTERFACE_NAMES,
+    read_interface,
+    unpack,
+)
+
+
+def test_the_public_interface_is_offered():
+    for name in INTERFACE_NAMES:
+        assert list(interface.breaks(read_interface(name)["pytorch"])) == []
+
+
+def test_a_released_model_loads_and_has_its_recorded_loss(tmp_path, monkeypatch):
+    monkeypatch.chdir(unpack("a1bab741", tmp_path))
+    results = db.load("results/workload")
+    ((trial, models),) = results.models.items()
+    workload = runpy.run_path("workload.py")["make"](width=4)
+    workload.model.load_state_dict(load_file(models["final"]))
+    x, y = torch.utils.data.default_collate(list(workload.validation))
+    loss = workload.loss(workload.model.eval()(x), y).item()
+    recorded = results.traces[trial]["validation_loss_of_mean"][-1]
+    assert loss == pytest.approx(recorded, rel=1e-5)
+
+
+def test_a_saved_model_has_a_version(tmp_path):
+    path = Path(tmp_path, "model.safetensors")
+    state_dict.save(torch.nn.Linear(1, 1), path, {})
+    with safe_open(path, "pt") as file:
+        assert int(file.metadata()[formats.KEY]) == formats.SAVED_MODEL.version
