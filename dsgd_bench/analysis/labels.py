@@ -7,7 +7,7 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config import naming
+from dsgd_bench.config import naming, problem_rule
 from dsgd_bench.config.identity import with_algorithm_defaults, with_problem_defaults
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import kind_of
@@ -88,12 +88,16 @@ def config_settings(trial: "Trial") -> dict[str, Any]:
     """
     kept = ("ranks", "algorithm.", *(f"problem.{k}" for k in trial.problem.settings))
     complete = with_algorithm_defaults(with_problem_defaults(trial))
-    return {
-        name: _hashable(value)
-        for name, value in complete.flat().items()
-        if name not in ("seed", "repeat")
-        and (not trial.is_user_loop or name.startswith(kept))
-    } | short_hashes(trial.inputs)
+    return (
+        {
+            name: _hashable(value)
+            for name, value in complete.flat().items()
+            if name not in ("seed", "repeat")
+            and (not trial.is_user_loop or name.startswith(kept))
+        }
+        | short_hashes(trial.inputs)
+        | problem_rule.settings(trial)
+    )
 
 
 def varying_keys(
@@ -120,6 +124,7 @@ def varying_keys(
         and len({config.get(key) for config in configs}) > 1
         and not (key.startswith("network.") and _follows_from_network(key, configs))
         and not (key.endswith(".inputs") and _follows_from_settings(key, configs))
+        and not (key in problem_rule.KEYS and _follows_from_problem(key, configs))
         and not (key.startswith("optimizer.") and _only_control_differs(key, configs))
     ]
 
@@ -157,6 +162,16 @@ def _follows_from_settings(key: str, configs: Sequence[Mapping[str, Any]]) -> bo
         )
         hashes.setdefault(frozenset(settings), set()).add(config.get(key))
     return all(len(values) == 1 for values in hashes.values())
+
+
+def _follows_from_problem(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether the problem and the group size determine a setting."""
+    values: dict[frozenset[tuple[str, Any]], set[Any]] = {}
+    for config in configs:
+        names = [name for name in config if name.startswith("problem.")]
+        problem = ((name, config.get(name)) for name in (*names, GROUP_KEY))
+        values.setdefault(frozenset(problem), set()).add(config.get(key))
+    return all(len(found) == 1 for found in values.values())
 
 
 def _follows_from_network(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:

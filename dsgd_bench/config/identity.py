@@ -18,6 +18,7 @@ from msgspec import Struct, structs
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import renamed_settings
+from dsgd_bench.config import problem_rule
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.input_file import identifying_inputs
 from dsgd_bench.spec.schema import Keys, keys_of
@@ -93,7 +94,7 @@ def to_runnable(trial: Trial) -> Trial:
     An earlier `rule` becomes the current one, with the settings that select the earlier
     method. Without this the current method would run under the earlier label.
     """
-    trial = with_current_settings(trial)
+    trial = problem_rule.with_current(with_current_settings(trial))
     spec = trial.algorithm
     builtin = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
     if builtin is None or spec.rule not in builtin.earlier_rules:

@@ -22,6 +22,7 @@ from dsgd_bench.config import (
     former_settings,
     from_dict,
     groups,
+    problem_rule,
     replaced_settings,
     study_keys,
     sweep,
@@ -455,6 +456,7 @@ def _build_trial(table: Table, seed: int, node_sizes: Sequence[int]) -> Trial:
         network=_read_network(table[NETWORK]) if NETWORK in table else None,
     )
     trial = groups.with_groups(trial, ranks_per_worker, node_sizes)
+    trial = problem_rule.with_current(trial)
     return structs.replace(trial, sources=loader.sources_used_by(trial.flat().values()))
 
 

@@ -5,11 +5,18 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from dsgd_bench.config import problem_rule
 from dsgd_bench.spec.input_file import INPUT_KEYS
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
 
-DERIVED_SETTINGS = ("algorithm.rule", "repeat", "links", *INPUT_KEYS)
+DERIVED_SETTINGS = (
+    "algorithm.rule",
+    *problem_rule.KEYS,
+    "repeat",
+    "links",
+    *INPUT_KEYS,
+)
 """Settings that are derived from the study or the machine and are never written."""
 STUDY_TABLE_SETTINGS = ("ranks", "ranks_per_worker", "seed", "budget")
 """Settings that belong in the ``study`` table."""

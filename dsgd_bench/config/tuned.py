@@ -88,6 +88,7 @@ def fingerprint(trial: Trial) -> str:
             budget=BudgetSpec(),
             measure=MeasureSpec(**targets),
             inputs=(),
+            problem_rule=1,
         )
     )
 

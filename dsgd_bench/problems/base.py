@@ -200,6 +200,13 @@ class Validated(Protocol):
     samples_validation: bool
 
 
+class Stochastic(Protocol):
+    """A problem whose gradients draw random numbers, as dropout does."""
+
+    def set_step(self, rank: int, step: int) -> None:
+        """Select the random numbers of an MPI rank's gradient in one of its steps."""
+
+
 @runtime_checkable
 class OptionalValidation(Protocol):
     """A problem that evaluates its held-out loss only on request, because of the cost.
@@ -216,6 +223,11 @@ class OptionalValidation(Protocol):
 def metric_of(problem: Problem) -> MetricInfo | None:
     """Return the validation metric of a problem, if it has one."""
     return problem.metric if isinstance(problem, Validated) else None
+
+
+def step_setter(problem: Problem) -> Callable[[int, int], None] | None:
+    """Return `Stochastic.set_step` of a problem, if it has one."""
+    return getattr(problem, "set_step", None)
 
 
 def parse_dtype(name: str) -> np.dtype[Any]:

@@ -62,6 +62,14 @@ def user_arguments(spec: ProblemSpec) -> dict[str, Any]:
     return {name: value for name, value in spec.settings.items() if name not in own}
 
 
+def is_separable(spec: ProblemSpec) -> bool:
+    """Return whether a batch's gradient is known to be the mean of its samples'.
+
+    With batch normalization or a mean over tokens it is not.
+    """
+    return spec.kind in list(PROBLEMS) and spec.kind not in ("resnet20", "torch")
+
+
 @cache  # called for each of thousands of trials
 def _settings_of(problem: Callable[..., Problem]) -> Keys:
     keys = settings_of(problem)

@@ -21,6 +21,7 @@ VOLATILE_KEYS = (
     "gpus",  # one entry per rank; the GPU model is under "gpu"
     "held_out_samples",  # a property of the problem
     "metric_name",  # likewise
+    "workload_caveats",  # has its own warning
     "snapshot_budget",  # has its own warning
     "bare_traffic",  # measured before each run
     "links",  # runs on different links are already separate configurations

@@ -151,6 +151,14 @@ def check_legacy_definition(context: WarningContext) -> Iterator[str]:
         )
 
 
+def check_workload(context: WarningContext) -> Iterator[str]:
+    """Repeat the warnings that probing a workload gave, each kind once."""
+    texts = (text for run in context.rows for text in run.origin.workload_caveats)
+    # The figures in a warning differ between seeds.
+    by_opening = {tuple(text.split()[:3]): text for text in texts}
+    yield from map(printable, by_opening.values())
+
+
 def check_diverged(context: WarningContext) -> Iterator[str]:
     """Warn about runs whose loss became infinite or NaN."""
     for config, runs in _runs_with_status(context, "diverged"):
@@ -525,6 +533,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "unreadable": check_unreadable,
     "unfinished": check_unfinished,
     LEGACY_DEFINITION: check_legacy_definition,
+    "workload": check_workload,
     "diverged": check_diverged,
     NO_TRAFFIC: check_no_traffic,
     "unreached": check_target_never_reached,

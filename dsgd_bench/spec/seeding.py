@@ -20,6 +20,14 @@ def seed_global_generators(*entropy: int) -> None:
         torch.default_generator.manual_seed(pytorch)
 
 
+def generator_states() -> tuple[object, ...]:
+    """Return the states of the global generators, PyTorch's last, for comparison."""
+    _, key, *position = np.random.get_state()  # noqa: NPY002
+    torch = sys.modules.get("torch")
+    pytorch = torch.default_generator.get_state().numpy().tobytes() if torch else None
+    return random.getstate(), np.asarray(key).tobytes(), position, pytorch
+
+
 @contextmanager
 def seeded(*entropy: int) -> Iterator[None]:
     """Seed the global generators for a block, and restore their state afterwards."""

@@ -567,7 +567,8 @@ class Trial(
     their properties as data, for analysis. `inputs` lists the files that it reads at
     run time, with their content hashes. `tuning` records the search that chose its
     settings, if there was one; it is not part of the trial's id. `env` holds its values
-    of the environment variables that the machine file sweeps.
+    of the environment variables that the machine file sweeps. `problem_rule` is the
+    version of the way it computes gradients and losses (`config.problem_rule`).
 
     A trial describes the run as its algorithm sees it, with a group of
     `ranks_per_worker` MPI ranks as one participant: `ranks` counts workers and servers,
@@ -592,6 +593,7 @@ class Trial(
     inputs: tuple[InputFile, ...] = ()
     tuning: SearchRecord | None = None
     env: dict[str, str] = {}
+    problem_rule: PositiveInt = 1
 
     @property
     def mpi_ranks(self) -> int:
@@ -644,6 +646,7 @@ class Trial(
         )
         _flatten(without_metadata, "", values)
         del values["plugin_facts"], values["inputs"], values["tuning"]
+        del values["problem_rule"]
         values["ranks"], values["problem.batch"] = self.mpi_ranks, self.rank_batch
         del values["measure.save_models"]  # it must not split repeats in a report
         for metric in TARGET_KEYS:

@@ -15,7 +15,7 @@ import msgspec
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.compat import formats
-from dsgd_bench.config import inputs
+from dsgd_bench.config import inputs, problem_rule
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, input_files, printing
 from dsgd_bench.plugins import loader
@@ -98,6 +98,11 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
 
 
 def _check_rule(trial: Trial, path: Path) -> None:
+    if trial.problem_rule != problem_rule.current(trial):
+        raise ConfigError(
+            f"{path}: the losses and gradients of the problem {trial.problem.kind} "
+            "have changed since the job was submitted: submit the study again"
+        )
     spec = trial.algorithm
     algorithm = ALGORITHMS.get(spec.kind)
     if algorithm is not None and algorithm.rule_for(spec.settings) != spec.rule:

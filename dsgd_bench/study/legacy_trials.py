@@ -75,7 +75,7 @@ def move_to_superseded(
 
 def _id_without_rule(trial: Trial) -> str:
     algorithm = structs.replace(trial.algorithm, rule=1)
-    return trial_id(structs.replace(trial, algorithm=algorithm))
+    return trial_id(structs.replace(trial, algorithm=algorithm, problem_rule=1))
 
 
 def _legacy_trial(folder: TrialFolder) -> Trial | None:

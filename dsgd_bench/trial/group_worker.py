@@ -19,7 +19,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host.cpu_contention import CpuMeter
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
-from dsgd_bench.problems.base import ReadyCallback
+from dsgd_bench.problems.base import ReadyCallback, step_setter
 from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial.worker import TrialWorker
@@ -103,6 +103,7 @@ class GroupGradient:
         """On a member, compute gradients on request; return the leader's `finished`."""
         group, next_step = self.group, -1
         x, g = group.vectors.model, group.vectors.gradient
+        set_step = step_setter(problem)
         while True:
             command, step = map(int, group.exchange(0)[0])
             if command == Command.LEAVE:
@@ -117,6 +118,8 @@ class GroupGradient:
                 # Leaders use the streams up to `trial.ranks`.
                 seed_global_generators(trial.seed, 1 + trial.ranks + rank, step)
             next_step = step + 1
+            if set_step is not None:
+                set_step(rank, step)
             group.share(x)
             in_parts = command == Command.GRADIENT_IN_PARTS
             ready = partial(group.average, g) if in_parts else None

@@ -329,6 +329,8 @@ class TrialRun(Struct, frozen=True):
         validation: dict[str, Any] = {"held_out_samples": held}
         if metric := metric_of(problem):
             validation["metric_name"] = metric.name
+        if caveats := getattr(problem, "caveats", None):
+            validation["workload_caveats"] = caveats
         return trace.TrialMetadata(
             trial=trial,
             study=self.study,

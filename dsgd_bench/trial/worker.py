@@ -17,7 +17,7 @@ from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems import Batches, Problem
-from dsgd_bench.problems.base import ReadyCallback
+from dsgd_bench.problems.base import ReadyCallback, step_setter
 from dsgd_bench.slowdowns import Slowdown, slow_ranks
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import gradient_time
@@ -108,6 +108,8 @@ class TrialWorker:
         )
         self._indices: Callable[[int], NDArray[np.intp]] = self._batches.indices
         self._seed = trial.seed
+        self._set_step = step_setter(problem)
+        self._mpi_rank = self.rank * trial.ranks_per_worker
         # a memoryview is faster to index than the array
         self._gradients = state.keep("gradients", np.zeros(1, np.int64)).data
         self._batcher = shared.batcher if shared else None
@@ -177,7 +179,7 @@ class TrialWorker:
         self._gradients[0] = step + 1
         started = fabric.now()
         if ready is None and self._undelayed:  # fast path, which saves microseconds
-            self.loss = self.problem.gradient(x, self._indices(step), out)
+            self.loss = self._compute(step, x, self._indices(step), out)
             fabric.ledger.training.compute += fabric.now() - started
         else:
             self.loss = self._delayed_gradient(x, out, step, started, ready=ready)
@@ -248,16 +250,29 @@ class TrialWorker:
                 deferred = self._padded or factor != 1.0
                 notifier = ReadyNotifier(fabric, ready, deferred=deferred)
                 with notifier:
-                    loss = self.problem.gradient(x, indices, out, notifier.ready)
+                    loss = self._compute(step, x, indices, out, notifier.ready)
             elif pause is None and self._batcher is not None:
                 pending = self._batcher.start(x, indices, out)
             elif pause is None or fabric.kind == "mpi":
-                loss = self.problem.gradient(x, indices, out)
+                loss = self._compute(step, x, indices, out)
             self._pad(started, began, seconds, factor, notifier, pause=pause)
             if self._batcher is not None and pending is not None:
                 return self._batcher.finish(pending)
         # Arithmetic takes no virtual time, so it is skipped for an abandoned gradient.
-        return self.problem.gradient(x, indices, out) if loss is None else loss
+        return self._compute(step, x, indices, out) if loss is None else loss
+
+    def _compute(
+        self,
+        step: int,
+        x: Array,
+        indices: NDArray[np.intp],
+        out: Array,
+        ready: ReadyCallback | None = None,
+    ) -> float:
+        """Do the arithmetic of a step's gradient, with that step's random numbers."""
+        if self._set_step is not None:
+            self._set_step(self._mpi_rank, step)
+        return self.problem.gradient(x, indices, out, ready)
 
     def _pad(
         self,

@@ -64,6 +64,8 @@ class RunEnvironment(msgspec.Struct, frozen=True):
         Kernel path of each rank; empty in older traces, whose ranks all used NumPy.
     snapshot_budget : SnapshotBudget or None
         Number of snapshots that each rank could keep; None if it is not recorded.
+    workload_caveats : list of str
+        Warnings about the losses, the metric or the data of a PyTorch workload.
     """
 
     oversubscribed: bool = False
@@ -78,6 +80,7 @@ class RunEnvironment(msgspec.Struct, frozen=True):
     known_bugs: list[str] = []
     host_kernels: list[str] = []
     snapshot_budget: SnapshotBudget | None = None
+    workload_caveats: list[str] = []
 
     @property
     def gpu_libraries(self) -> list[GpuCollectives]:

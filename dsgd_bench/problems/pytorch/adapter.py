@@ -6,8 +6,8 @@ Model     x = the trainable parameters in the module's order, as one flat vector
 Start     the module's own initialization, with seeded generators
 Optimum   unknown
 
-Random numbers in the forward pass (dropout) depend only on the trial's seed and the
-batch. Buffers are local to each rank. Running statistics, such as batch norm's, are
+Random numbers (dropout, augmentation) depend only on the trial's seed, the rank and the
+step. Buffers are local to each rank. Running statistics, such as batch norm's, are
 re-estimated from training samples before a model is evaluated, unless they are frozen.
 The module must not change its own trainable parameters. Float32 convolutions use TF32
 only if the study or the module's own code enables it. With bfloat16 precision, the
@@ -16,8 +16,9 @@ module runs under `torch.autocast`.
 PyTorch allocates the activations in every step.
 """
 
+import hashlib
+import math
 import random
-import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -27,7 +28,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, Device, on_gpu
+from dsgd_bench.arrays import Array, Device, on_gpu, to_host
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import ACCURACY, Evaluation, ReadyCallback
@@ -46,11 +47,12 @@ from dsgd_bench.problems.pytorch.memory import (
     allow_tf32,
 )
 from dsgd_bench.problems.pytorch.parameters import ParameterGuard
-from dsgd_bench.problems.pytorch.scoring import Score, score
+from dsgd_bench.problems.pytorch.scoring import Score
 from dsgd_bench.problems.pytorch.task import Batch, Indices, Placement, Task
 from dsgd_bench.problems.pytorch.workload_loader import build_workload
 from dsgd_bench.problems.pytorch.workload_task import WorkloadTask
 from dsgd_bench.problems.sampling import draw_subsample
+from dsgd_bench.spec.seeding import generator_states
 
 SEED_MASK = 2**64 - 1
 """Bit mask that limits a seed to the range that PyTorch accepts."""
@@ -73,9 +75,13 @@ PROBE_BATCHES = (2, 32, 96)
 PROBE_STEP = 1e-3
 """Largest change of a parameter between the models with which a module is probed."""
 
+POOLING_TOLERANCE, LOW_PRECISION_TOLERANCE = 1e-4, 1e-2
+"""Relative change of a loss with its batches that counts as rounding, in float32 and
+with TF32 or bfloat16."""
+
 
 class TorchProblem:
-    """Training of a PyTorch module or workload; see `Problem` and `Validated`.
+    """Training of a PyTorch module or workload; see `Problem` and `Stochastic`.
 
     Parameters
     ----------
@@ -134,6 +140,8 @@ class TorchProblem:
         self._initial_model: Array = flat.numpy()
         self._uses_global_generators = task.lazy  # any sample may draw from them
         self._probe_batch = PROBE_BATCHES[0]
+        self._position = (0, 0)
+        self.caveats: list[str] = []
         self._probe()
 
     def _build_task(
@@ -167,6 +175,10 @@ class TorchProblem:
         """The module, whose parameters view the model that was used last."""
         return self._module
 
+    def set_step(self, rank: int, step: int) -> None:
+        """Select the random numbers of the following gradients."""
+        self._position = rank, step
+
     def gradient(
         self,
         x: Array,
@@ -179,14 +191,32 @@ class TorchProblem:
         `ready` is called in this thread.
         """
         with self._context.on_stream():
-            checksum = zlib.crc32(np.ascontiguousarray(indices, np.int64).data)
-            self._seed_generators(self._seed << 32 | checksum)
+            # A hash, because PyTorch's CPU generator uses only the low 32 bits.
+            key = b"%d %d %d" % (self._seed, *self._position)
+            self._seed_generators(int.from_bytes(hashlib.sha256(key).digest()[:8]))
             batch = self._task.train.batch(indices)
             with self._guard.bound_to(x):
                 self._views.bind_gradient(out)
                 loss = self._loss(batch)
                 self._backward.run(loss, ready)
-            return float(loss.item())  # item() synchronizes the GPU stream
+            value = float(loss.item())  # item() synchronizes the GPU stream
+            if math.isnan(value):
+                self._reject_division_by_zero(x, batch, out)
+            return value
+
+    def _reject_division_by_zero(self, x: Array, batch: Batch, out: Array) -> None:
+        """Reject a NaN gradient that comes from a batch without labels."""
+        task, views = self._task, self._views.views_of
+        if not isinstance(task, WorkloadTask) or not views(x).whole.isfinite().all():
+            return
+        if views(out).whole.isfinite().all():  # as with PyTorch's own losses
+            return
+        with self._guard.bound_to(x), self._buffers.preserved(), torch.no_grad():
+            if task.is_unlabeled(batch):
+                raise task.error(
+                    "divides its loss by 0 for a batch whose labels are all ignored",
+                    "divide by count.clamp(min=1), or remove such samples",
+                )
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Compute each model's training loss, validation loss and metric."""
@@ -201,9 +231,9 @@ class TorchProblem:
     def _evaluate(self, x: Array, training: Indices, validation: Indices) -> Evaluation:
         task, held_out = self._task, Score()
         with self._evaluating(x):
-            trained = score(task, task.train, training, metric=False)
+            trained = self._score(x, training, validation=False)
             if task.validation is not None:
-                held_out = score(task, task.validation, validation, metric=True)
+                held_out = self._score(x, validation, validation=True)
         is_accuracy = self.metric == ACCURACY and 0 <= held_out.metric <= 1
         return Evaluation(
             trained.loss,
@@ -212,6 +242,18 @@ class TorchProblem:
             validation_loss=held_out.loss,
             metric=held_out.metric,
         )
+
+    def _score(self, x: Array, indices: Indices, *, validation: bool) -> Score:
+        """Evaluate the bound model `x`; the initial model cannot have diverged."""
+        task = self._task
+        score = task.score(indices, validation=validation)
+        if (
+            not math.isfinite(score.loss)
+            and isinstance(task, WorkloadTask)
+            and np.array_equal(to_host(x), self._initial_model)
+        ):
+            raise task.undefined_loss_error(indices, validation)
+        return score
 
     def check_savable(self) -> None:
         """Raise `ConfigError` if `save_state_dict` cannot work."""
@@ -284,13 +326,14 @@ class TorchProblem:
         # Use a strided subsample, because files may be sorted by class.
         step = -(-self.samples // MAX_STATISTICS_SAMPLES)
         with self._buffers.averaging():
-            for batch in self._task.train.batches(np.arange(0, self.samples, step)):
+            indices = np.arange(0, self.samples, step)
+            for batch in self._task.train.statistics_batches(indices):
                 self._task.forward(batch)
 
     def _probe(self) -> None:
         """Try the module in both modes, and reject it if it cannot be trained."""
         originals = [parameter.data for parameter in self._views.parameters]
-        generators = _global_generator_states()
+        generators = generator_states()[:-1]
         loss = self._probe_evaluation(validate=True)
         self._buffers = ModuleBuffers(self._module)
         with self._context.on_stream():
@@ -298,8 +341,29 @@ class TorchProblem:
         with self._context.on_stream(), self._buffers.preserved():
             if loss.isfinite():
                 self._reject_stale_views(originals)
-        self._uses_global_generators |= generators != _global_generator_states()
+        self._uses_global_generators |= generators != generator_states()[:-1]
+        if isinstance(self._task, WorkloadTask):
+            self._calibrate(self._task)
         self._views.clear_cache()
+
+    def _calibrate(self, task: WorkloadTask) -> None:
+        """Let a workload find how its loss and metric are pooled over batches."""
+        # With a layer of zeros, all samples would have the same loss.
+        start = self._initial_model.copy()
+        zeros = start == 0
+        start[zeros] = np.random.default_rng(0).uniform(-0.1, 0.1, zeros.sum())
+        is_exact = self._device.precision == "float32"
+        with (
+            self._context.on_stream(),
+            self._buffers.preserved(),
+            self._guard.bound_to(self._device.put(start), isolated=True),
+            torch.no_grad(),
+        ):
+            self._module.eval()
+            self.caveats = task.calibrate(
+                POOLING_TOLERANCE if is_exact else LOW_PRECISION_TOLERANCE
+            )
+            self._module.train()
 
     def _probe_evaluation(self, *, validate: bool = False) -> torch.Tensor:
         """Return the initial model's loss on two samples, on the host.
@@ -313,7 +377,7 @@ class TorchProblem:
                 with torch.no_grad():
                     loss = self._loss(task.train.copy(pair % self.samples)).cpu()
                     if validate and task.lazy and task.validation is not None:
-                        score(task, task.validation, pair[: self.held], metric=True)
+                        task.score(pair[: self.held], validation=True)
             except DsgdError:
                 raise
             except Exception as error:  # it is the user's code
@@ -382,12 +446,6 @@ class TorchProblem:
             with self._context.on_stream():
                 for tensor, value in zip(tensors, values, strict=True):
                     tensor.copy_(value)
-
-
-def _global_generator_states() -> tuple[object, ...]:
-    """Return the states of the global generators of Python and NumPy."""
-    _, key, *position = np.random.get_state()  # noqa: NPY002
-    return random.getstate(), np.asarray(key).tobytes(), position
 
 
 def _torch_dtype(dtype: np.dtype[Any]) -> torch.dtype:

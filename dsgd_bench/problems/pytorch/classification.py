@@ -19,6 +19,7 @@ from dsgd_bench.problems import text
 from dsgd_bench.problems.base import ACCURACY, MetricInfo
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.pytorch.memory import TorchContext, as_tensor
+from dsgd_bench.problems.pytorch.scoring import Score
 from dsgd_bench.problems.pytorch.task import (
     Batch,
     Indices,
@@ -78,6 +79,8 @@ class TensorSamples:
         """Yield copies of the samples, because a module may work in place."""
         return map(self.copy, split_evenly(indices, self._evaluation_batch))
 
+    statistics_batches = batches
+
     def _workspace(self, size: int) -> _Workspace:
         if size not in self._workspaces:
             index_tensor = self._context.index_buffer(size)
@@ -133,7 +136,8 @@ class ClassificationTask:
 
         self.module, self.data_bytes = module, data.nbytes
         self.train = samples(data.inputs, data.labels)
-        self.validation: Samples | None = samples(data.held_inputs, data.held_labels)
+        self._held_out = samples(data.held_inputs, data.held_labels)
+        self.validation: Samples | None = self._held_out
         self.labels: NDArray[np.int64] | None = data.sharding_classes()
         if data.labels.ndim > 1:
             self.labels = text.section_labels(len(data.labels))
@@ -153,6 +157,21 @@ class ClassificationTask:
     def loss(self, output: torch.Tensor, batch: Batch) -> torch.Tensor:
         """Return the mean cross-entropy."""
         return cross_entropy(output.flatten(0, -2), batch.target.flatten().long())
+
+    @np.errstate(over="ignore", invalid="ignore")  # divergence is a valid result
+    def score(self, indices: Indices, *, validation: bool) -> Score:
+        """Return the means; the error is that of `sampling.summarize_losses`."""
+        samples = self._held_out if validation else self.train
+        parts, total, n = [], 0.0, len(indices)
+        for batch in samples.batches(indices):
+            output = self.forward(batch)
+            parts.append(self.group_losses(output, batch))
+            total += self.metric_sum(output, batch) if validation else np.nan
+        losses, error = np.concatenate(parts), 0.0
+        if n < len(samples):
+            variance = losses.var(ddof=1) if n > 1 else np.nan
+            error = float(np.sqrt(variance / n * (1 - n / len(samples))))
+        return Score(float(losses.mean()), error, total / n)
 
     def group_losses(self, output: torch.Tensor, batch: Batch) -> NDArray[np.float64]:
         """Return the cross-entropy of each sample."""

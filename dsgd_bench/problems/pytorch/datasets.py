@@ -14,10 +14,14 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.pytorch.task import Batch, Indices, Placement, split_evenly
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
-from dsgd_bench.spec.seeding import seeded
+from dsgd_bench.problems.pytorch.wrappers import unwrapped
+from dsgd_bench.spec.seeding import generator_states, seed_global_generators, seeded
 
 CACHE_BYTES = 32 * 2**20
 """Size up to which the evaluation batches of a dataset are kept, not read again."""
+
+STATISTICS_BATCH, STATISTICS_BATCH_BYTES = 32, 32 * 2**20
+"""Limits on the samples and bytes of a batch that estimates running statistics."""
 
 
 class DatasetSamples:
@@ -45,28 +49,54 @@ class DatasetSamples:
         self._keywords = _accepted_keywords(workload.model)
         self._cache: dict[bytes, Any] = {}
         self._cached_bytes = 0.0
+        self._is_random = False
+        self.evaluation_batch = workload.evaluation_batch
+        self.is_one_batch = self._length <= workload.evaluation_batch
 
     def __len__(self) -> int:
         return self._length
 
     def batch(self, indices: Indices) -> Batch:
         """Read and collate samples, and move them to the device."""
-        return self._split(self._collate(indices.tolist()), len(indices))
+        numbers = indices.tolist()
+        return self._split(self._collate(numbers, self._read(numbers)), len(indices))
 
     copy = batch
 
     def batches(self, indices: Indices) -> Iterator[Batch]:
         """Yield batches in a fixed random order, because a dataset may be sorted."""
+        return self._batches(indices, self.evaluation_batch)
+
+    def statistics_batches(self, indices: Indices) -> Iterator[Batch]:
+        """Yield batches whose size, unlike ``evaluation_batch``, the data determine."""
+        size = _size_of(self._evaluation_batch(indices[:2])) / len(indices[:2])
+        fitting = STATISTICS_BATCH_BYTES // size if 0 < size < math.inf else math.inf
+        # Nearly equal parts of at most 3 samples never have a single one.
+        return self._batches(indices, int(max(3, min(STATISTICS_BATCH, fitting))))
+
+    def fixed_batch(self, indices: Indices, variant: int = 0) -> Batch:
+        """Return a batch whose random numbers depend only on the arguments."""
+        return self._split(self._collate_seeded(indices, variant), len(indices))
+
+    def is_reproducible(self) -> bool:
+        """Return whether equal seeds give an equal batch, as far as it has tensors."""
+        indices = np.arange(min(2, self._length))
+        first, second = (_tensors(self._collate_seeded(indices)) for _ in range(2))
+        return all(
+            a.shape == b.shape and bool(((a == b) | (a.isnan() & b.isnan())).all())
+            for a, b in zip(first, second, strict=False)
+        )
+
+    def _batches(self, indices: Indices, size: int) -> Iterator[Batch]:
         order = np.random.default_rng(0).permutation(indices)
-        for part in split_evenly(order, self._workload.evaluation_batch):
+        for part in split_evenly(order, size):
             yield self._split(self._evaluation_batch(part), len(part))
 
     def _evaluation_batch(self, indices: Indices) -> Any:
         """Return a collated batch that is the same in every evaluation."""
         key = indices.tobytes()
         if key not in self._cache:
-            with seeded(int(indices[0])):  # the cache must not shift random streams
-                batch = self._collate(indices.tolist())
+            batch = self._collate_seeded(indices)
             total = self._cached_bytes + _size_of(batch)
             if total > CACHE_BYTES:
                 return batch
@@ -74,8 +104,23 @@ class DatasetSamples:
             self._cache[key] = self._place(batch, copy=True)
         return self._place(self._cache[key], copy=True)  # a model may work in place
 
-    def _collate(self, numbers: list[int]) -> Any:
-        samples = self._read(numbers)
+    def _collate_seeded(self, indices: Indices, variant: int = 0) -> Any:
+        """Collate samples whose augmentation does not depend on their batch."""
+        numbers = indices.tolist()
+        with seeded(numbers[0], variant):  # the cache must not shift random streams
+            if not self._is_random:  # seeding takes longer than most samples
+                before = generator_states()
+                samples = self._read(numbers)
+                self._is_random = before != generator_states()
+            if self._is_random:
+                samples = []
+                for number in numbers:
+                    seed_global_generators(number)
+                    samples += self._read([number])
+                seed_global_generators(numbers[0], variant, 1)
+            return self._collate(numbers, samples)
+
+    def _collate(self, numbers: list[int], samples: list[Any]) -> Any:
         with self._code.running(
             lambda: f"collating the {self._part} samples {_abbreviate(numbers)}",
             "give a collate function that builds a batch from these samples",
@@ -137,12 +182,20 @@ class DatasetSamples:
 def _accepted_keywords(model: torch.nn.Module) -> frozenset[str]:
     """Return the argument names of ``forward``; empty if it takes any or is opaque."""
     try:
-        parameters = inspect.signature(model.forward).parameters
+        parameters = inspect.signature(unwrapped(model).forward).parameters
     except (TypeError, ValueError):
         return frozenset()
     if any(p.kind is p.VAR_KEYWORD for p in parameters.values()):
         return frozenset()
     return frozenset(parameters)
+
+
+def _tensors(value: Any) -> Iterator[torch.Tensor]:
+    if isinstance(value, torch.Tensor) and value.layout == torch.strided:
+        yield value
+    elif isinstance(value, dict | tuple | list):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _tensors(item)
 
 
 def _size_of(value: Any) -> float:

@@ -11,6 +11,7 @@ import torch
 
 from dsgd_bench.compat import formats
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.problems.pytorch.wrappers import plain_state_dict
 
 
 def check_savable(module: torch.nn.Module) -> None:
@@ -43,7 +44,7 @@ def save(module: torch.nn.Module, path: Path, preprocessing: Mapping[str, Any]) 
     from safetensors.torch import save_file
 
     tensors, storages = {}, set()
-    for name, value in module.state_dict().items():
+    for name, value in plain_state_dict(module).items():
         tensor = value.cpu().contiguous()
         storage = tensor.untyped_storage()
         # safetensors rejects tensors that share their memory.

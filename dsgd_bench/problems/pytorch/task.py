@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.problems.base import MetricInfo
 from dsgd_bench.problems.pytorch.memory import TorchContext
+from dsgd_bench.problems.pytorch.scoring import Score
 
 Indices = NDArray[np.integer[Any]]
 
@@ -56,6 +57,9 @@ class Samples(Protocol):
     def batches(self, indices: Indices) -> Iterator[Batch]:
         """Yield the samples in batches of bounded size, for evaluation."""
 
+    def statistics_batches(self, indices: Indices) -> Iterator[Batch]:
+        """Yield the samples in the batches that estimate running statistics."""
+
 
 class Task(Protocol):
     """A module with its data and loss.
@@ -73,7 +77,7 @@ class Task(Protocol):
     data_bytes : int
         Size of the data that is known to be in memory.
     metric : MetricInfo or None
-        The metric that `metric_sum` computes.
+        The metric that `score` computes.
     lazy : bool
         Whether the user's code produces the samples on demand.
     """
@@ -93,11 +97,8 @@ class Task(Protocol):
     def loss(self, output: Any, batch: Batch) -> torch.Tensor:
         """Return the mean loss of a batch, as a scalar."""
 
-    def group_losses(self, output: Any, batch: Batch) -> NDArray[np.float64]:
-        """Return the mean losses of equal parts of a batch, which may be one part."""
-
-    def metric_sum(self, output: Any, batch: Batch) -> float:
-        """Return the metric of a batch times the number of its samples."""
+    def score(self, indices: Indices, *, validation: bool) -> Score:
+        """Evaluate training samples, or validation samples with the metric."""
 
     def input_advice(self) -> tuple[str, str]:
         """Return a description of the inputs, and a remedy if the module fails."""

@@ -33,7 +33,7 @@ class Workload:
         Builds a batch from a list of samples; PyTorch's ``default_collate`` by default.
     metric : callable, optional
         ``metric(output, target)`` returns a number for a validation batch. The reported
-        metric is the mean over the batches, weighted by their sizes.
+        loss and metric are the values for all evaluated samples in one batch.
     metric_name : str
         Name of the metric in reports; the name of the function by default.
     higher_is_better : bool

@@ -8,17 +8,30 @@ import torch
 from numpy.typing import NDArray
 from torch.utils.data import Subset, TensorDataset
 
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.base import MetricInfo
 from dsgd_bench.problems.pytorch.datasets import DatasetSamples
+from dsgd_bench.problems.pytorch.measurement import WorkloadMeter
+from dsgd_bench.problems.pytorch.scoring import Score
 from dsgd_bench.problems.pytorch.task import (
     Batch,
+    Indices,
     Placement,
     Samples,
     logits_of,
     output_field,
+    split_evenly,
 )
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
+from dsgd_bench.problems.pytorch.workload_scoring import WorkloadScorer
+
+PRIVATE_RANDOMNESS = (
+    "The workload's samples differ between two readings with the same seeds, so "
+    "algorithms do not see the same data, and a simulation differs from an MPI run. "
+    "Draw from the global generators of torch, numpy.random or random, which are "
+    "seeded for every batch, or seed your own generator from one of them."
+)
 
 
 class WorkloadTask:
@@ -34,10 +47,15 @@ class WorkloadTask:
         self.module: torch.nn.Module = workload.model
         self.labels: NDArray[np.int64] | None = workload.labels
         self.data_bytes = _tensor_bytes([workload.train, workload.validation])
-        self.train: Samples = DatasetSamples(workload, "train", code, placement)
+        self.has_own_loss = workload.loss is None
+        self._meter = WorkloadMeter(self)
+        self._scorer = WorkloadScorer(self._meter, code)
+        self._sets = [DatasetSamples(workload, "train", code, placement)]
+        self.train: Samples = self._sets[0]
         self.validation: Samples | None = None
         if workload.validation is not None:
-            self.validation = DatasetSamples(workload, "validation", code, placement)
+            self._sets.append(DatasetSamples(workload, "validation", code, placement))
+            self.validation = self._sets[1]
         self.metric: MetricInfo | None = None
         if workload.metric is not None:
             self.metric = MetricInfo(workload.metric_name, workload.higher_is_better)
@@ -70,7 +88,7 @@ class WorkloadTask:
                 self._code.running(lambda: "computing the loss"),
                 self._placement.autocast(),
             ):
-                loss = self._workload.loss(self._prediction(output), batch.target)
+                loss = self._workload.loss(self.prediction(output), batch.target)
             source = "has a loss function that returns"
             remedy = "return the mean over the batch as a scalar tensor"
         is_tensor = isinstance(loss, torch.Tensor)
@@ -83,16 +101,51 @@ class WorkloadTask:
             )
         return loss.reshape(())
 
-    def group_losses(self, output: Any, batch: Batch) -> NDArray[np.float64]:
-        """Return the loss of the whole batch."""
-        return np.array([self.loss(output, batch).item()])
+    def score(self, indices: Indices, *, validation: bool) -> Score:
+        """Return the values that the functions would give for one batch."""
+        metric = validation and self.metric is not None
+        return self._scorer.score(self._sets[validation], indices, metric=metric)
 
-    def metric_sum(self, output: Any, batch: Batch) -> float:
-        """Return the metric of a batch times the number of its samples."""
+    def calibrate(self, tolerance: float) -> list[str]:
+        """Find how batches are pooled, in evaluation mode; return any warnings."""
+        caveats = [self._scorer.calibrate("loss", max(self._sets, key=len), tolerance)]
+        if self.metric is not None:
+            caveats.append(self._scorer.calibrate("metric", self._sets[1], tolerance))
+        if not all(samples.is_reproducible() for samples in self._sets):
+            caveats.append(PRIVATE_RANDOMNESS)
+        return list(filter(None, caveats))
+
+    def is_unlabeled(self, batch: Batch) -> bool:
+        """Return whether the loss of a batch is a mean over nothing."""
+        return self._meter.measure(batch, ["loss"])["loss"].value.is_empty
+
+    def undefined_loss_error(self, indices: Indices, validation: bool) -> ConfigError:
+        """Return the error for samples on which the initial loss is not finite."""
+        samples, part = self._sets[validation], ("train", "validation")[validation]
+        for numbers in split_evenly(indices, samples.evaluation_batch):
+            batch = samples.fixed_batch(numbers)
+            loss = self._meter.measure(batch, ["loss"])["loss"].value
+            if not (loss.is_empty or np.isfinite(loss.value)):
+                return self.error(
+                    f"has the loss {loss.value} at the initial model, on the {part} "
+                    f"samples {numbers.tolist()}",
+                    "check these samples for NaN and infinity",
+                )
+        return self.error(
+            f"has no finite loss on {part} at the initial model",
+            "check that its samples have labels that are not ignored",
+        )
+
+    def error(self, fault: str, remedy: str) -> ConfigError:
+        """Return an error that names the workload."""
+        return self._code.error(fault, remedy)
+
+    def metric_value(self, output: Any, batch: Batch) -> float:
+        """Return the metric of a batch."""
         if self._workload.metric is None:
             return np.nan
         with self._code.running(lambda: "computing the metric"):
-            value = self._workload.metric(self._prediction(output), batch.target)
+            value = self._workload.metric(self.prediction(output), batch.target)
         if isinstance(value, torch.Tensor | np.ndarray) and set(value.shape) <= {1}:
             value = value.item()
         if not isinstance(value, Real):
@@ -100,13 +153,13 @@ class WorkloadTask:
                 f"has a metric that returns {_describe(value)}",
                 "return one number, the mean over the batch",
             )
-        return float(value) * batch.size
+        return float(value)
 
     def input_advice(self) -> tuple[str, str]:
         """Return a description of the inputs, and a remedy if the model fails."""
         return "its samples", "make the model accept these inputs"
 
-    def _prediction(self, output: Any) -> Any:
+    def prediction(self, output: Any) -> Any:
         """Return the logits or the output; a tensor gets the model's element type."""
         value = logits_of(output)
         if isinstance(value, torch.Tensor) and value.is_floating_point():

@@ -244,12 +244,6 @@ def test_a_large_dataset_is_read_only_where_needed(source):
     assert 0.3 < result.error / (losses.std() / 16) < 3
 
 
-def test_random_augmentation_depends_only_on_the_batch(source):
-    problem = build(source, "form", name="augmented")
-    first, other, again = (gradient(problem, b)[0] for b in ([1, 2], [2, 1], [1, 2]))
-    assert first == again != other
-
-
 @pytest.mark.parametrize("name", ["augmented", "in place"])
 def test_every_evaluation_sees_the_same_batches(source, name):
     problem = build(source, "form", name=name)

@@ -5,6 +5,7 @@ import tomllib
 import numpy as np
 import pytest
 
+import dsgd_bench
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.metrics.node_traffic import inter_node_bytes
 from dsgd_bench.analysis.verification.invariants import verify_trace
@@ -179,3 +180,20 @@ def test_each_group_size_is_tuned_and_compared_with_flat_allreduce(tmp_path):
     assert grouped.group.tuning
     assert grouped.algorithm == "allreduce, groups of 2"
     assert grouped.reference is flat.group
+
+
+@pytest.mark.slow
+def test_a_group_normalizes_the_batch_of_each_rank(tmp_path):
+    study = {
+        "study": {"ranks": 2, "ranks_per_worker": [1, 2], "budget": {"steps": 2}},
+        "problem": {"kind": "resnet20", "data": "digits", "batch": 2},
+        "algorithm": {"kind": "allreduce"},
+        "compute": {"mode": "emulated", "seconds": 0.01},
+        "measure": {"snapshots": 3, "sample": 64},
+    }
+    results = dsgd_bench.simulate(study, results=tmp_path, progress=False)
+    assert results.trials["loss"][0] == pytest.approx(results.trials["loss"][1], 1e-3)
+    (report,) = read_report(tmp_path).studies
+    grouped = next(c for c in report.configs if "groups" in c.algorithm)
+    assert grouped.algorithm == "allreduce, groups of 2"
+    assert grouped.reference.first.trial.ranks_per_worker == 1

@@ -1,0 +1,43 @@
+"""The problem rule: the version of the way a trial computes gradients and losses.
+
+It is part of the trial id, like an algorithm's `rule`, so that results of different
+versions are never mixed. Version 2 seeds PyTorch's random numbers by rank and step,
+pools a workload's losses by their own denominators, and computes one gradient per rank
+of a simulated group. Trials to which none of this applies stay at version 1.
+"""
+
+from msgspec import structs
+
+from dsgd_bench.problems import registry
+from dsgd_bench.spec.trial import Trial
+
+KEYS = ("problem_rule", "ranks_per_worker_rule")
+"""Names of the rule among a trial's settings in reports; see `settings`."""
+
+
+def current(trial: Trial) -> int:
+    """Return the problem rule by which this version runs a trial."""
+    problem = trial.problem
+    is_users = problem.kind == "torch" and (
+        problem.settings.get("workload")
+        or problem.settings.get("module", "mlp") not in ("mlp", "lenet", "resnet20")
+    )
+    is_sliced = trial.ranks_per_worker > 1 and not registry.is_separable(problem)
+    return 2 if is_users or is_sliced else 1
+
+
+def with_current(trial: Trial) -> Trial:
+    """Return a trial with the problem rule of this version."""
+    return structs.replace(trial, problem_rule=current(trial))
+
+
+def settings(trial: Trial) -> dict[str, int]:
+    """Return the rule as a setting for reports, unless it is the first.
+
+    A rule that only groups have is named after them, so that grouped and flat trials
+    still count as one condition.
+    """
+    if trial.problem_rule == 1:
+        return {}
+    is_of_groups = current(structs.replace(trial, ranks_per_worker=1)) == 1
+    return {KEYS[is_of_groups]: trial.problem_rule}
