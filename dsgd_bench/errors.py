@@ -17,6 +17,10 @@ class HangError(LaunchError):
     """The launched ranks have stopped responding."""
 
 
+class StoppedError(LaunchError):
+    """A search cannot go on now, and resumes if the command is repeated later."""
+
+
 class FabricError(DsgdError):
     """The communication layer failed, or was used in a way that MPI forbids."""
 

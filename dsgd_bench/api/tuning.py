@@ -65,6 +65,8 @@ def tune(  # noqa: PLR0913 (mirrors the command-line options)
         If the study is invalid, or `out` exists and was not written by this function.
     TraceError
         If the results folder or `out` cannot be written.
+    LaunchError
+        If a search on MPI was stopped because its batch job ends; nothing is written.
 
     Examples
     --------
@@ -121,6 +123,7 @@ def tune_to_file(
         _check_output(path)
         tuned = study_tuning.tune_study(study, setup)
         _check_output(path)  # it may have been edited during the search
+        _keep_better_study(path, tuned, setup)
         files.write_text(path, tuned.text)
     except OSError as error:
         raise TraceError(
@@ -128,6 +131,20 @@ def tune_to_file(
             "output file or results folder"
         ) from None
     return tuned, path
+
+
+def _keep_better_study(path: Path, tuned: "TunedStudy", setup: "TuningSetup") -> None:
+    """Copy an earlier tuned study before one with failed searches replaces it."""
+    from dsgd_bench.tuning.study_file import count_searches
+
+    if not (path.exists() and any(outcome.error for outcome in tuned.outcomes)):
+        return
+    earlier = files.read_text(path)
+    if count_searches(earlier) > count_searches(tuned.text):
+        copy = path.with_name(f"{path.stem}-previous{path.suffix}")
+        _check_output(copy)
+        files.write_text(copy, earlier)
+        setup.announce(f"some searches failed: the earlier tuned study is now {copy}")
 
 
 def _check_output(path: Path) -> None:

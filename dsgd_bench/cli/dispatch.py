@@ -9,8 +9,8 @@ from typing import NoReturn
 
 from dsgd_bench import __version__
 from dsgd_bench.cli.arguments import Subparsers, format_section
-from dsgd_bench.cli.exit_codes import FAILED, INTERRUPTED, USAGE_ERROR
-from dsgd_bench.errors import DsgdError
+from dsgd_bench.cli.exit_codes import FAILED, INTERRUPTED, STOPPED, USAGE_ERROR
+from dsgd_bench.errors import DsgdError, StoppedError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.escape import printable
@@ -127,7 +127,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return status
     except DsgdError as error:
         printing.print_stderr(f"dsgd-bench: {error}")
-        return USAGE_ERROR
+        return STOPPED if isinstance(error, StoppedError) else USAGE_ERROR
     except KeyboardInterrupt:
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # ignore a second Ctrl-C
         printing.print_stderr("dsgd-bench: interrupted; finished trials are kept")

@@ -32,7 +32,6 @@ from dsgd_bench.config import (
 from dsgd_bench.config.checks import check_trial
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.config.inputs import with_inputs
-from dsgd_bench.config.machine import load_toml
 from dsgd_bench.config.pinning import pin_references
 from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
 from dsgd_bench.config.shipped import study_file
@@ -156,7 +155,7 @@ def read_study(
         tables = _apply_overrides(written, changes, path.parent)
         former = any(map(former_names.are_used, (written, sweep.override({}, changes))))
         kept, excluded, seed = _expand_trials(tables, node_sizes)
-        trials = with_inputs(kept)
+        trials = tuned.with_current_records(with_inputs(kept), path)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
     order = rng.generator(seed, "order").permutation(len(trials))
@@ -188,7 +187,7 @@ def _load_tables(source: str | PathLike[str] | Mapping[str, Any] | Study) -> Tab
     return (
         from_dict.to_tables(source)
         if isinstance(source, Mapping)
-        else load_toml(Path(source))
+        else tuned.load_study_file(Path(source))
     )
 
 

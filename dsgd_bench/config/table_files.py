@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_table, user_text
@@ -13,6 +14,9 @@ LAYOUTS = {
     ("topology", "cables"): table_layouts.LINKS,
 }
 """The last two parts of a key -> the layout of its table."""
+
+_files: dict[tuple[str, ...], tuple[Path, int]] = {}
+"""The rows of each table file that was read -> its path and modification time."""
 
 
 def resolve(value: str, folder: Path | None, key: str) -> str | list[str]:
@@ -41,9 +45,27 @@ def resolve(value: str, folder: Path | None, key: str) -> str | list[str]:
             _reject_timestamp(value, key)
         return value
     try:
-        return user_table.read(path, layout)
+        rows = user_table.read(path, layout)
     except ConfigError as error:
         raise ConfigError(f"{key}: {value} {error}") from None
+    if path.is_file():  # a pipe cannot be read again
+        _files[tuple(rows)] = path.absolute(), path.stat().st_mtime_ns
+    return rows
+
+
+def with_file_names(value: Any) -> Any:
+    """Return a table or value with the rows of unchanged files replaced by paths."""
+    if isinstance(value, dict):
+        return {key: with_file_names(item) for key, item in value.items()}
+    if not isinstance(value, list):
+        return value
+    if not value or not all(isinstance(item, str) for item in value):
+        return [with_file_names(item) for item in value]
+    with suppress(KeyError, OSError):
+        path, modified = _files[tuple(value)]
+        if path.stat().st_mtime_ns == modified:
+            return str(path)
+    return value
 
 
 def _reject_timestamp(row: str, key: str) -> None:

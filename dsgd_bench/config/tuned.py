@@ -6,8 +6,10 @@ per algorithm and condition: its key ``when`` selects the condition, and its key
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -17,13 +19,24 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import formats, renamed_settings
 from dsgd_bench.config import study_keys, sweep
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.machine import load_toml
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import printing, user_text
 from dsgd_bench.spec import schema
+from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, MeasureSpec, Trial
 from dsgd_bench.spec.tuning import SearchRecord, TuneSpec
 
 TUNE, SEARCH, WHEN = "tune", "search", "when"
+
+CHECKSUM = "# checksum "
+"""Start of the last line, by which a later search recognizes an unedited file."""
+
+MAX_TUNED_BYTES = 32 * 2**20
+"""Size limit of a tuned study, which has a table and a record for every search."""
+
+INPUT_HASH_DIGITS = 16
 
 MAX_CONDITIONS = 100
 """Number of conditions among which a `when` may select one and count as one."""
@@ -74,6 +87,7 @@ def fingerprint(trial: Trial) -> str:
 
     The machine (network, device and gradient time) and the budget are left out, so that
     a study that was tuned in the simulator still counts as tuned when it runs on MPI.
+    Input files are compared separately, by `with_current_records`.
     """
     targets: dict[str, Any] = {
         f"target_{key}": value for key, value in trial.measure.targets.items()
@@ -91,6 +105,70 @@ def fingerprint(trial: Trial) -> str:
             problem_rule=1,
         )
     )
+
+
+def input_hashes(trial: Trial) -> tuple[str, ...]:
+    """Return the hashes of the input files on which a trial's best settings depend."""
+    return tuple(file.sha256[:INPUT_HASH_DIGITS] for file in _tuned_inputs(trial))
+
+
+def with_current_records(trials: Sequence[Trial], path: Path) -> tuple[Trial, ...]:
+    """Drop, with a warning, the records of searches that read other input files."""
+    changed: set[str] = set()
+    unknown: set[str] = set()
+
+    def checked(trial: Trial) -> Trial:
+        record = trial.tuning
+        if record is None or record.inputs == input_hashes(trial):
+            return trial
+        paths = [file.path for file in _tuned_inputs(trial)]
+        if not record.inputs:  # the first release with tuning stored no hashes
+            unknown.update(paths)
+            return trial
+        pairs = zip(paths, input_hashes(trial), strict=True)
+        changed.update(
+            [name for name, hash_ in pairs if hash_ not in record.inputs]
+            or ["an input file"]
+        )
+        return structs.replace(trial, tuning=None)
+
+    trials = tuple(map(checked, trials))
+    if changed:
+        printing.print_stderr(
+            f"dsgd-bench: warning: {path}: {', '.join(sorted(changed))} changed after "
+            "the search, so the trials count as untuned: tune the study again"
+        )
+    if unknown:
+        printing.print_stderr(
+            f"dsgd-bench: warning: {path}: the search recorded no hash of "
+            f"{', '.join(sorted(unknown))}, and is assumed to have read the current "
+            "content: tune the study again to record it"
+        )
+    return trials
+
+
+def _tuned_inputs(trial: Trial) -> list[InputFile]:
+    return [file for file in trial.inputs if file.section != "compute"]
+
+
+def load_study_file(path: Path) -> Table:
+    """Return the tables of a study file; one that was tuned may be larger than others.
+
+    Raises
+    ------
+    ConfigError
+        If the file cannot be read or is not valid TOML.
+    """
+    text = ""
+    with suppress(OSError, ValueError, ConfigError):  # `load_toml` reports these
+        if path.stat().st_size > user_text.MAX_FILE_BYTES:
+            text = user_text.read(path, limit=MAX_TUNED_BYTES)
+    if f"\n{CHECKSUM}" not in text and f"\n[{SEARCH}" not in text:
+        return load_toml(path)
+    try:
+        return user_text.parse_toml(text)
+    except ConfigError as error:
+        raise ConfigError(f"the file {error}") from None
 
 
 def tune_options(tables: Table) -> TuneSpec:

@@ -13,6 +13,7 @@ from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import Evaluation, Problem, ReadyCallback, parse_dtype
+from dsgd_bench.problems.divergence import is_divergence
 from dsgd_bench.spec.seeding import seeded
 
 EVALUATION_SAMPLES = 1024
@@ -185,7 +186,12 @@ class PluginProblem:
         ready: ReadyCallback | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
-        returned = self._instance.gradient(x, indices, out)
+        try:
+            returned = self._instance.gradient(x, indices, out)
+        except Exception as error:
+            if not self._has_diverged(error, x, "gradient", indices, out):
+                raise
+            returned = out[:] = np.nan
         loss = None if returned is out else _as_number(returned)
         if loss is None:
             remedy = "write the gradient into out[:] and return the mean loss, a number"
@@ -194,6 +200,17 @@ class PluginProblem:
             ready(slice(0, self.dimension))
         return loss
 
+    def _has_diverged(
+        self, error: Exception, x: Array, method: str, *arguments: object
+    ) -> bool:
+        return is_divergence(
+            error,
+            is_finite=bool(np.isfinite(x).all()),
+            at_start=lambda: getattr(self._instance, method)(
+                self.initial(), *arguments
+            ),
+        )
+
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Call the plug-in's ``evaluate``, or else average the loss of all samples."""
         del sample  # always exact
@@ -201,7 +218,13 @@ class PluginProblem:
 
     def _evaluate_model(self, x: Array) -> Evaluation:
         if self.has_evaluate:
-            return self._as_evaluation(self._instance.evaluate(x))
+            try:
+                returned = self._instance.evaluate(x)
+            except Exception as error:
+                if not self._has_diverged(error, x, "evaluate"):
+                    raise
+                returned = np.nan
+            return self._as_evaluation(returned)
         out, total = np.empty_like(x), 0.0
         for start in range(0, self.samples, EVALUATION_SAMPLES):
             indices = np.arange(start, min(start + EVALUATION_SAMPLES, self.samples))

@@ -119,6 +119,8 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
         Sensitivity to the learning rate, in ascending order.
     compared : bool
         Whether `tuned_seconds` and `default_seconds` were measured.
+    inputs : tuple of str
+        Content hashes of the files that the problem and the algorithm read.
     """
 
     fingerprint: str
@@ -136,6 +138,7 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
     at_edge: tuple[str, ...] = ()
     curve: tuple[LrPoint, ...] = ()
     compared: bool = True
+    inputs: tuple[str, ...] = ()
 
     @property
     def near_best(self) -> tuple[float, float] | None:

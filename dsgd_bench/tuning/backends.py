@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench import problems
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.errors import LaunchError
+from dsgd_bench.errors import LaunchError, StoppedError
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.target_margins import average_margins
@@ -104,9 +104,19 @@ class MpiBackend:
         """
         study = Study("run", self.folder, (trial,))
         outcome = runner.run_study(study, self.machine, self.folder, SilentDisplay())
-        if not outcome.finished and not outcome.skipped:
-            reason = outcome.failed[0][1] if outcome.failed else "it was stopped"
+        if outcome.failed:
+            reason = outcome.failed[0][1]
             raise LaunchError(f"a run of the search did not finish: {reason}")
+        if outcome.locked:
+            raise StoppedError(
+                f"another process is running the same search in {self.folder}: repeat "
+                "the command when it has ended"
+            )
+        if not outcome.finished and not outcome.skipped:
+            raise StoppedError(
+                "the search was stopped because the batch job is ending, and its "
+                "finished runs are kept: repeat the command to resume it"
+            )
         folder = TrialFolder(outcome.folder / trial_id(trial))
         yield open_trace(folder.trace)
         shutil.rmtree(folder.path)

@@ -1,6 +1,7 @@
 """The conditions of a study: everything in a trial but its algorithm and its seed."""
 
-from collections.abc import Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 
 from dsgd_bench.config import naming
@@ -60,6 +61,11 @@ def _assignment(trial: Trial, key: str) -> str:
     return f"{key} = {trial.flat().get(key)}"[:MAX_LABEL_CHARACTERS]
 
 
+def _values(condition: Mapping[str, Any], keys: Sequence[str]) -> Hashable:
+    values = map(condition.get, keys)
+    return tuple(v if isinstance(v, int | float) else repr(v) for v in values)
+
+
 def distinguishing_keys(conditions: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return few keys whose values select each condition and no other.
 
@@ -71,12 +77,15 @@ def distinguishing_keys(conditions: Sequence[Mapping[str, Any]]) -> list[str]:
     distinct = list({repr(condition): condition for condition in conditions}.values())
 
     def suffice(keys: Sequence[str]) -> bool:
-        return not any(
-            all(one.get(key) in (None, other.get(key)) for key in keys)
-            for one in distinct
-            for other in distinct
-            if one is not other
-        )
+        # A `when` has only the keys that its condition sets.
+        selectors = defaultdict(list)
+        for one in distinct:
+            selectors[tuple(k for k in keys if one.get(k) is not None)].append(one)
+        for given, selected in selectors.items():
+            matches = Counter(_values(other, given) for other in distinct)
+            if any(matches[_values(one, given)] > 1 for one in selected):
+                return False
+        return True
 
     varying = {
         key for one in distinct for key in one if one[key] != distinct[0].get(key)

@@ -8,8 +8,10 @@ from typing import Any
 import msgspec
 
 from dsgd_bench.compat import formats
-from dsgd_bench.config import identity, sweep, to_toml, tuned
+from dsgd_bench.config import identity, sweep, table_files, to_toml, tuned
 from dsgd_bench.config.sweep import Table
+from dsgd_bench.config.tuned import CHECKSUM
+from dsgd_bench.io import user_text
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.tuning.conditions import condition_of, distinguishing_keys
@@ -22,9 +24,6 @@ HEADER = """\
 # The [search] tables at the end record the searches for the report. An algorithm whose
 # settings or condition are changed afterwards is reported as untuned.
 """
-
-CHECKSUM = "# checksum "
-"""Start of the last line, by which a later search recognizes an unedited file."""
 
 
 def tuned_tables(
@@ -86,7 +85,10 @@ def _excludes_repeats(exclusion: Table) -> bool:
 
 
 def text(name: str, tables: Table, header: str = HEADER) -> str:
-    """Return the content of the tuned study file."""
+    """Return the content of the tuned study file.
+
+    It contains the rows of the study's table files, unless they make it too large.
+    """
     records = tables[tuned.SEARCH]
     sections = {key: table for key, table in tables.items() if key != tuned.SEARCH}
     if records:
@@ -95,6 +97,9 @@ def text(name: str, tables: Table, header: str = HEADER) -> str:
         sections[f"{tuned.SEARCH}.{to_toml.format_key(key)}"] = record
     header = header.format(name=" ".join(name.split()))
     body = f"{header}\n{to_toml.format_tables(sections)}\n"
+    if len(body.encode()) > user_text.MAX_FILE_BYTES:
+        named = table_files.with_file_names(sections)
+        body = f"{header}\n{to_toml.format_tables(named)}\n"
     return f"{body}{CHECKSUM}{_checksum(body)}\n"
 
 
@@ -102,6 +107,11 @@ def is_unedited(content: str) -> bool:
     """Return whether a file is empty, or exactly as `text` returned it."""
     body, _, checksum = content.rpartition(CHECKSUM)
     return not content or checksum.strip() == _checksum(body)
+
+
+def count_searches(content: str) -> int:
+    """Return the number of search records in a text that `text` returned."""
+    return content.count(f"\n[{tuned.SEARCH}.")
 
 
 def _checksum(body: str) -> str:

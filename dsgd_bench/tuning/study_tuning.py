@@ -5,6 +5,7 @@ import math
 import time
 import tomllib
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -47,6 +48,9 @@ MAX_CHECKED_SEEDS = 5
 
 TARGET_AT = 0.5
 """Default of ``tune.target_at`` for a study without a target."""
+
+RECORD_BYTES, POINT_BYTES = 2000, 50
+"""Upper bounds on the size of a search's record, and of each point of its curve."""
 
 
 @dataclass(frozen=True)
@@ -119,6 +123,8 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
         If the study or its ``[tune]`` table is invalid, or no target can be derived.
     TraceError
         If the logs cannot be written.
+    StoppedError
+        If a search on MPI was stopped.
     """
     started = time.monotonic()
     if not study.tables:
@@ -134,7 +140,7 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
     if options.target_at or not all(t.measure.has_target for t in study.trials):
         study = _with_relative_target(study, tuner, setup)
     tasks = search_tasks(study, options)
-    _check_tuned_file(study, tasks, repeats)
+    _check_tuned_file(study, tasks, repeats, options.trials)
     outcomes = run_searches(tasks, tuner, setup)
     text = study_file.text(
         study.name, study_file.tuned_tables(study, outcomes, repeats)
@@ -155,12 +161,22 @@ def relative_target(study: Study, setup: TuningSetup) -> float | None:
     return _with_relative_target(study, tuner, setup).trials[0].measure.target_loss
 
 
-def _check_tuned_file(study: Study, tasks: Sequence[SearchTask], repeats: int) -> None:
+def _check_tuned_file(
+    study: Study, tasks: Sequence[SearchTask], repeats: int, candidates: int
+) -> None:
     """Fail before the searches if their results would not form a valid study."""
     unsearched = [SearchOutcome(task, task.trial) for task in tasks]
     tables = study_file.tuned_tables(study, unsearched, repeats)
+    text = study_file.text(study.name, tables)
+    size = len(text.encode()) + len(tasks) * (RECORD_BYTES + POINT_BYTES * candidates)
+    if size > tuned.MAX_TUNED_BYTES:
+        raise ConfigError(
+            f"{study.path}: the tuned study of {len(tasks)} searches could exceed "
+            f"{tuned.MAX_TUNED_BYTES // 2**20} MiB: split the study, or move long "
+            "tables of rows into files"
+        )
     try:
-        written = tomllib.loads(study_file.text(study.name, tables))
+        written = tomllib.loads(text)
         read_study(written, node_sizes=study.node_sizes)
     except ConfigError as error:
         raise ConfigError(
@@ -252,10 +268,11 @@ def stand_in_for(trial: Trial, tuner: Tuner, setup: TuningSetup) -> Trial:
     """Return a trial as the backend runs it; the simulator needs emulated times."""
     if tuner.backend.name == "mpi" or trial.network is not None:
         return trial
+    network = networks.network_for(trial, setup.profile, trial.ranks_per_worker)
+    trial = structs.replace(trial, network=network)
     if trial.compute.mode == "measured":
         trial = backends.emulated(trial, _gradient_seconds(trial, tuner.folder))
-    network = networks.network_for(trial, setup.profile, trial.ranks_per_worker)
-    return structs.replace(trial, network=network)
+    return trial
 
 
 def _gradient_seconds(trial: Trial, folder: Path) -> float:
@@ -264,7 +281,15 @@ def _gradient_seconds(trial: Trial, folder: Path) -> float:
     problem_only = Trial(
         ranks=1, algorithm=_reference(), problem=problem, budget=BudgetSpec()
     )
-    path = folder / f"gradient-seconds-{trial_id(problem_only)}.txt"
+    data = tuple(file for file in trial.inputs if file.section == "problem")
+    unhashed, path = (
+        folder / f"gradient-seconds-{trial_id(each)}.txt"
+        for each in (problem_only, structs.replace(problem_only, inputs=data))
+    )
+    if not path.exists() and unhashed.exists():
+        # The first release with tuning named the file without the data's hashes.
+        with suppress(OSError):
+            unhashed.rename(path)
     try:
         seconds = float(files.read_text(path))
     except (OSError, ValueError):

@@ -1,7 +1,7 @@
 """The searches of a study: one per algorithm and condition, each with its ranges."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -99,11 +99,32 @@ def search_tasks(study: Study, options: TuneSpec) -> list[SearchTask]:
         sweeps[trial_id(neutral)].append(trial)
     defaults = [_median(trials) for trials in sweeps.values()]
     _check_keys(options, defaults)
+    swept = _varying([(_family(trial), trial.flat()) for trial in defaults])
     tasks = [
-        replace(search_task(trial, options, _swept(trial, defaults)), condition=label)
-        for trial, label in zip(defaults, condition_labels(defaults), strict=True)
+        replace(search_task(trial, options, _of("algorithm", keys)), condition=label)
+        for trial, keys, label in zip(
+            defaults, swept, condition_labels(defaults), strict=True
+        )
     ]
-    return [replace(task, variant=_variant(task, tasks)) for task in tasks]
+    twins = [((t.condition, repr(t.trial.algorithm)), t.trial.flat()) for t in tasks]
+    return [
+        replace(task, variant=_variant(task, _of("optimizer", keys)))
+        for task, keys in zip(tasks, _varying(twins), strict=True)
+    ]
+
+
+def _varying(members: Sequence[tuple[Hashable, Settings]]) -> list[set[str]]:
+    """For each (group, values), return the keys that vary within the group."""
+    first: dict[Hashable, Settings] = {}
+    keys: dict[Hashable, set[str]] = defaultdict(set)
+    for group, values in members:
+        other = first.setdefault(group, values)
+        keys[group].update(k for k in values | other if values.get(k) != other.get(k))
+    return [keys[group] for group, _ in members]
+
+
+def _of(table: str, keys: Iterable[str]) -> set[str]:
+    return {key for key in keys if key.startswith(f"{table}.")}
 
 
 def _untuned(trial: Trial) -> Trial:
@@ -114,19 +135,12 @@ def _untuned(trial: Trial) -> Trial:
     return with_settings(trial, {key: record.default.get(key) for key in record.chosen})
 
 
-def _variant(task: SearchTask, tasks: Sequence[SearchTask]) -> tuple[str, ...]:
+def _variant(task: SearchTask, differing: set[str]) -> tuple[str, ...]:
     """Return the optimizer settings in which searches with the same label differ."""
-    twins = [
-        other.trial.flat()
-        for other in tasks
-        if (other.condition, other.trial.algorithm)
-        == (task.condition, task.trial.algorithm)
-    ]
     return tuple(
         f"{key.removeprefix('optimizer.')} {value}".removeprefix("kind ")
         for key, value in task.trial.flat().items()
-        if key.startswith("optimizer.") and key not in task.ranges
-        if any(twin.get(key) != value for twin in twins)
+        if key in differing and key not in task.ranges
     )
 
 
@@ -152,28 +166,13 @@ def _median(trials: Sequence[Trial]) -> Trial:
     return variants[(len(variants) - 1) // 2]
 
 
-def _swept(trial: Trial, defaults: Sequence[Trial]) -> set[str]:
-    """Return the algorithm keys that have several values under a trial's condition.
+def _family(trial: Trial) -> Hashable:
+    """Return a key that is equal for trials among which a setting counts as swept.
 
-    Only tables that agree in all non-numeric settings, such as the codec, count.
+    They share the condition and all non-numeric settings, such as the codec.
     """
-
-    def family(other: Trial) -> tuple[Any, ...]:
-        settings = other.algorithm.settings.items()
-        names = [item for item in settings if isinstance(item[1], str)]
-        return names, condition_of(other)
-
-    relatives = [
-        other.algorithm.settings
-        for other in defaults
-        if other.algorithm.kind == trial.algorithm.kind
-        and family(other) == family(trial)
-    ]
-    return {
-        f"algorithm.{name}"
-        for name, value in trial.algorithm.settings.items()
-        if any(settings[name] != value for settings in relatives)
-    }
+    names = [i for i in trial.algorithm.settings.items() if isinstance(i[1], str)]
+    return trial.algorithm.kind, *names, repr(condition_of(trial))
 
 
 def search_task(

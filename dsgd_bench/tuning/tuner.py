@@ -12,7 +12,13 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import tuned
 from dsgd_bench.config.checks import check_trial
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
+from dsgd_bench.errors import (
+    ConfigError,
+    DsgdError,
+    LaunchError,
+    StoppedError,
+    TraceError,
+)
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.spec.tuning import LrPoint, SearchRecord, TuneSpec
@@ -50,6 +56,8 @@ class SearchOutcome:
         The best candidate's mean time to target on the search's seeds.
     has_reached : bool
         Whether the best candidate reached the target on any seed of the search.
+    raised : str
+        The first exception of a run, which the search counted as divergence.
     """
 
     task: SearchTask
@@ -59,6 +67,7 @@ class SearchOutcome:
     gap: float | None = None
     seconds: float | None = None
     has_reached: bool = False
+    raised: str = ""
 
     @property
     def warning(self) -> str:
@@ -88,7 +97,10 @@ class SearchOutcome:
                 f"{label} is best at the edge of the range of "
                 f"{' and '.join(record.at_edge)}: give a wider range in tune.ranges"
             )
-        return ""
+        return self.raised and (
+            f"{label} raised an exception with some settings, which count as diverged "
+            f"({self.raised}): if they are valid, fix the error and tune again"
+        )
 
     @property
     def _is_control(self) -> bool:
@@ -128,6 +140,8 @@ class Tuner:
         ------
         TraceError
             If the log cannot be read or written.
+        StoppedError
+            If a run on MPI was stopped.
         """
         loader.trust(stand_in.sources)
         runs = _Runs(self, stand_in, task.starts[0])
@@ -136,17 +150,13 @@ class Tuner:
         )
         try:
             best = search.run(task.starts)
+            runs.check_any_ran()
             tuned_seconds = runs.median_seconds(best.settings)
             default_seconds = runs.median_seconds(task.starts[0])
-        except TraceError:
+        except (TraceError, StoppedError):
             raise
         except Exception as error:  # noqa: BLE001 (other searches do not depend on it)
-            reason = (
-                str(error)
-                if isinstance(error, DsgdError)
-                else loader.describe_exception(error)
-            )
-            return SearchOutcome(task, task.trial, error=reason)
+            return SearchOutcome(task, task.trial, error=_reason(error))
         trial = with_settings(task.trial, best.settings)
         record = SearchRecord(
             fingerprint=tuned.fingerprint(trial),
@@ -164,10 +174,13 @@ class Tuner:
             at_edge=tuple(search.at_edge),
             curve=tuple(sorted(_curve(search.tried, best), key=lambda p: p.lr)),
             compared=bool(self.study_seeds),
+            inputs=tuned.input_hashes(trial),
         )
         gap = best.miss.gap if best.miss else None
         seconds = None if best.miss else statistics.mean(best.times)
-        return SearchOutcome(task, trial, record, "", gap, seconds, bool(best.times))
+        raised = _reason(runs.error) if runs.error else ""
+        reached = bool(best.times)
+        return SearchOutcome(task, trial, record, "", gap, seconds, reached, raised)
 
     def lowest_losses(self, trial: Trial, settings: Settings) -> list[float | None]:
         """Return the lowest loss of a trial without a target, on every seed.
@@ -189,12 +202,20 @@ class _Runs:
     ----------
     results : list of RunResult
         The results on the search's seeds, including those from the log.
+    error : Exception or None
+        The first exception that a run raised.
     """
 
     def __init__(self, tuner: Tuner, trial: Trial, default: Settings) -> None:
         self._tuner, self._trial, self._default = tuner, trial, default
         self._log = RunLog[RunResult](tuner.folder / f"{trial_id(trial)}.jsonl")
         self.results: list[RunResult] = []
+        self.error: Exception | None = None
+
+    def check_any_ran(self) -> None:
+        """Raise the first exception of a run if no settings could avoid failing."""
+        if self.error is not None and all(result.diverged for result in self.results):
+            raise self.error
 
     def train(self, settings: Settings, index: int, limit: float) -> RunResult:
         """Run a candidate on one of the search's seeds; see `search.Train`."""
@@ -216,17 +237,26 @@ class _Runs:
         return _rounded(statistics.median(times)) if times else None
 
     def run(self, settings: Settings, seed: int, limit: float) -> RunResult:
-        """Run a candidate; an invalid one other than the default counts as diverged."""
+        """Run a candidate; one that is invalid or raises counts as diverged."""
         trial = structs.replace(with_settings(self._trial, settings), seed=seed)
         try:
             check_trial(trial)
-            return self._log.result(trial, limit, settings, self._tuner.backend.run)
-        except (TraceError, LaunchError):
-            raise
         except (DsgdError, ArithmeticError, ValueError):
             if settings == self._default:
                 raise
             return FAILED_RUN
+        try:
+            return self._log.result(trial, limit, settings, self._tuner.backend.run)
+        except (TraceError, LaunchError, MemoryError):
+            raise
+        except Exception as error:  # noqa: BLE001 (`check_any_ran` raises it)
+            self.error = self.error or error
+            return FAILED_RUN
+
+
+def _reason(error: Exception) -> str:
+    is_ours = isinstance(error, DsgdError)
+    return str(error) if is_ours else loader.describe_exception(error)
 
 
 def _curve(tried: Sequence[Candidate], best: Candidate) -> Iterator[LrPoint]:

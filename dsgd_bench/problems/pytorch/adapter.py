@@ -19,7 +19,8 @@ PyTorch allocates the activations in every step.
 import hashlib
 import math
 import random
-from collections.abc import Iterator, Mapping, Sequence
+import zlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,7 @@ from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import ACCURACY, Evaluation, ReadyCallback
 from dsgd_bench.problems.data import LabeledData
+from dsgd_bench.problems.divergence import is_divergence
 from dsgd_bench.problems.pytorch.buffers import ModuleBuffers
 from dsgd_bench.problems.pytorch.classification import (
     ClassificationTask,
@@ -140,7 +142,7 @@ class TorchProblem:
         self._initial_model: Array = flat.numpy()
         self._uses_global_generators = task.lazy  # any sample may draw from them
         self._probe_batch = PROBE_BATCHES[0]
-        self._position = (0, 0)
+        self._position: tuple[int, int] | None = None
         self.caveats: list[str] = []
         self._probe()
 
@@ -191,18 +193,56 @@ class TorchProblem:
         `ready` is called in this thread.
         """
         with self._context.on_stream():
-            # A hash, because PyTorch's CPU generator uses only the low 32 bits.
-            key = b"%d %d %d" % (self._seed, *self._position)
-            self._seed_generators(int.from_bytes(hashlib.sha256(key).digest()[:8]))
+            self._seed_generators(self._gradient_seed(indices))
             batch = self._task.train.batch(indices)
-            with self._guard.bound_to(x):
-                self._views.bind_gradient(out)
-                loss = self._loss(batch)
-                self._backward.run(loss, ready)
+            loss = None
+            try:
+                with self._guard.bound_to(x):
+                    self._views.bind_gradient(out)
+                    loss = self._loss(batch)
+                    self._backward.run(loss, ready)
+            except Exception as error:
+                if loss is not None or not self._has_diverged(
+                    error, x, lambda: self._try_at_start(indices)
+                ):
+                    raise
+                return self._undefined_gradient(out, ready)
             value = float(loss.item())  # item() synchronizes the GPU stream
             if math.isnan(value):
                 self._reject_division_by_zero(x, batch, out)
             return value
+
+    def _gradient_seed(self, indices: Indices) -> int:
+        """Return the seed of a step or, outside a trial, of a batch."""
+        if self._position is None:
+            checksum = zlib.crc32(np.ascontiguousarray(indices, np.int64).data)
+            return self._seed << 32 | checksum
+        # A hash, because PyTorch's CPU generator uses only the low 32 bits.
+        key = b"%d %d %d" % (self._seed, *self._position)
+        return int.from_bytes(hashlib.sha256(key).digest()[:8])
+
+    def _has_diverged(
+        self, error: Exception, x: Array, at_start: Callable[[], object]
+    ) -> bool:
+        is_finite = bool(np.isfinite(to_host(x)).all())
+        return is_divergence(error, is_finite=is_finite, at_start=at_start)
+
+    def _try_at_start(self, indices: Indices) -> None:
+        """Compute the initial model's loss on a batch, in training mode."""
+        with (
+            self._buffers.preserved(),
+            self._guard.bound_to(self.initial()),
+            torch.no_grad(),
+        ):
+            self._loss(self._task.train.copy(indices))
+
+    def _undefined_gradient(self, out: Array, ready: ReadyCallback | None) -> float:
+        """Write NaN as the gradient, report all its parts, and return NaN."""
+        loss = float(self._views.views_of(out).whole.fill_(math.nan)[0].item())
+        if ready is not None:
+            for part in reversed(self._views.slices):
+                ready(part)
+        return loss
 
     def _reject_division_by_zero(self, x: Array, batch: Batch, out: Array) -> None:
         """Reject a NaN gradient that comes from a batch without labels."""
@@ -222,7 +262,20 @@ class TorchProblem:
         """Compute each model's training loss, validation loss and metric."""
         training = self._subsample(self.samples, sample)
         validation = self._subsample(self.held or 0, sample * self.samples_validation)
-        return [self._evaluate(x, training, validation) for x in models]
+
+        def evaluate(x: Array) -> Evaluation:
+            try:
+                return self._evaluate(x, training, validation)
+            except Exception as error:
+                if not self._has_diverged(
+                    error,
+                    x,
+                    lambda: self._evaluate(self.initial(), training, validation),
+                ):
+                    raise
+                return Evaluation(math.nan, math.nan, math.nan)
+
+        return [evaluate(x) for x in models]
 
     def _subsample(self, samples: int, size: int) -> Indices:
         subsample = draw_subsample(samples, size, self._seed)

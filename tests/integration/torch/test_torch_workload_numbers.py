@@ -22,6 +22,7 @@ from types import SimpleNamespace
 import numpy as np
 import torch
 from torch import nn
+from torch.distributions import Normal
 from torch.nn import functional as F
 from torch.nn.utils.rnn import pad_sequence
 
@@ -121,6 +122,9 @@ POINTS = {
     "root": dict(loss=lambda out, y: F.mse_loss(out[:, 0], y.to(out.dtype)).sqrt()),
     "spread": dict(loss=lambda out, y: tokens(out, y) + out.var(unbiased=False)),
     "normalized": dict(model=normalized),
+    "gaussian": dict(
+        loss=lambda out, y: -Normal(out[:, 0], out[:, 1].exp()).log_prob(y).mean()
+    ),
     "dropout": dict(model=lambda: nn.Sequential(normalized(), nn.Dropout())),
 }
 
@@ -363,3 +367,15 @@ def make(evaluated: int):
     rows = [torch.randint(16, (2 + n,)) for n in range(16)]
     return dict(model=model, train=rows, collate=pad, evaluation_batch=evaluated)
 """
+
+
+@pytest.mark.parametrize("value", [np.nan, -1e4])
+def test_an_exception_of_a_diverged_model_is_divergence(source, value):
+    problem, parts = build(source, name="gaussian"), []
+    x, out = np.full_like(problem.initial(), value), problem.initial()
+    assert np.isnan(problem.gradient(x, np.arange(2), out, parts.append))
+    assert np.isnan(out).all()
+    assert parts == [slice(0, 36)]
+    diverged, healthy = problem.evaluate([x, problem.initial()])
+    assert np.isnan(diverged.loss)
+    assert np.isfinite(healthy.loss)
