@@ -318,8 +318,16 @@ class TorchProblem:
         """Write the module with the parameters `x`, as evaluated, to safetensors."""
         from dsgd_bench.problems.pytorch import state_dict
 
-        with self._evaluating(x):
-            state_dict.save(self._module, path, self.preprocessing)
+        if on_gpu(x) != (self._device.kind == "cuda"):
+            x = self._device.put(x)
+        try:
+            with self._evaluating(x):
+                state_dict.save(self._module, path, self.preprocessing)
+        except Exception as error:
+            if not self._has_diverged(error, x, self._probe_evaluation):
+                raise
+            with self._context.on_stream(), self._guard.bound_to(x):
+                state_dict.save(self._module, path, self.preprocessing)
 
     @contextmanager
     def _evaluating(self, x: Array) -> Iterator[None]:

@@ -79,7 +79,7 @@ def observing() -> Iterator[Denominators]:
         yield observed
 
 
-class _Observer(TorchFunctionMode):
+class _Observer(TorchFunctionMode):  # type: ignore[misc]
     def __init__(self, observed: Denominators) -> None:
         super().__init__()
         self._observed = observed
@@ -117,7 +117,7 @@ class _Observer(TorchFunctionMode):
             observed.means.append((result.detach().clone(), count))
 
 
-def _is_scalar(value: object) -> bool:
+def _is_scalar(value: Any) -> bool:
     """Return whether a value is a real tensor of one element, with its own memory."""
     return (
         type(value) is torch.Tensor

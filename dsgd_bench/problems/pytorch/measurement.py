@@ -91,7 +91,7 @@ class WorkloadMeter:
         batch = Batch(len(target), target)
         if measurements[0].quantity == "metric":
             return self._functions.metric_value(output, batch)
-        return self._functions.loss(output, batch).item()
+        return float(self._functions.loss(output, batch).item())
 
 
 def _batch_value(

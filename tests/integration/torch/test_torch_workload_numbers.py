@@ -83,6 +83,12 @@ class Noisy(nn.Embedding):
         return super().forward(x) + 0.1 * torch.randn(*x.shape, 6)
 
 
+class Gaussian(nn.Embedding):
+    def forward(self, x, y):
+        out = super().forward(x)
+        return -Normal(out[:, 0], out[:, 1].exp(), True).log_prob(y.double()).mean()
+
+
 def normalized():
     return nn.Sequential(nn.Embedding(6, 6), nn.BatchNorm1d(6), nn.Linear(6, 6))
 
@@ -122,9 +128,7 @@ POINTS = {
     "root": dict(loss=lambda out, y: F.mse_loss(out[:, 0], y.to(out.dtype)).sqrt()),
     "spread": dict(loss=lambda out, y: tokens(out, y) + out.var(unbiased=False)),
     "normalized": dict(model=normalized),
-    "gaussian": dict(
-        loss=lambda out, y: -Normal(out[:, 0], out[:, 1].exp()).log_prob(y).mean()
-    ),
+    "gaussian": dict(model=lambda: Gaussian(6, 6), loss=None),
     "dropout": dict(model=lambda: nn.Sequential(normalized(), nn.Dropout())),
 }
 
@@ -370,7 +374,7 @@ def make(evaluated: int):
 
 
 @pytest.mark.parametrize("value", [np.nan, -1e4])
-def test_an_exception_of_a_diverged_model_is_divergence(source, value):
+def test_an_exception_of_a_diverged_model_is_divergence(source, tmp_path, value):
     problem, parts = build(source, name="gaussian"), []
     x, out = np.full_like(problem.initial(), value), problem.initial()
     assert np.isnan(problem.gradient(x, np.arange(2), out, parts.append))
@@ -379,3 +383,4 @@ def test_an_exception_of_a_diverged_model_is_divergence(source, value):
     diverged, healthy = problem.evaluate([x, problem.initial()])
     assert np.isnan(diverged.loss)
     assert np.isfinite(healthy.loss)
+    problem.save_state_dict(x, tmp_path / "diverged.safetensors")
