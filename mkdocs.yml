@@ -25,6 +25,7 @@ nav:
       - Workers of several ranks: docs/how-to/groups.md
       - Emulated clusters: jobs/emulate/README.md
       - Simulation, probe and replay: docs/how-to/simulation.md
+      - Sample efficiency: docs/how-to/efficiency.md
       - Choosing an algorithm: docs/how-to/recommend.md
       - Regression tracking: docs/how-to/regression-tracking.md
       - Sharing results: docs/how-to/sharing.md

@@ -4,10 +4,11 @@
 >>> results = db.simulate("smoke")  # doctest: +SKIP
 
 `run` runs a study on MPI and `simulate` runs it in the simulator. `tune` searches
-the best settings of its algorithms. `recommend` ranks algorithms for a machine and a
-workload by simulation. `load` reads existing results, `read_study` reads a study from a
-file or dictionary, and `open_trace` opens the trace of one trial. These names are
-imported on first use, from `dsgd_bench.api` and `dsgd_bench.recommender`.
+the best settings of its algorithms, and `efficiency` measures the samples that they
+need. `recommend` ranks algorithms for a machine and a workload by simulation. `load`
+reads existing results, `read_study` reads a study from a file or dictionary, and
+`open_trace` opens the trace of one trial. These names are imported on first use, from
+`dsgd_bench.api` and `dsgd_bench.recommender`.
 """
 
 from dsgd_bench.compat import imports as _old_imports
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
         run,
         simulate,
     )
+    from dsgd_bench.api.sample_factors import efficiency
     from dsgd_bench.api.tuning import tune
     from dsgd_bench.recommender.api import Recommendation, recommend
 
@@ -45,6 +47,7 @@ __all__ = [
     "Results",
     "Study",
     "TraceError",
+    "efficiency",
     "load",
     "open_trace",
     "read_study",
@@ -62,6 +65,10 @@ if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled names
             from dsgd_bench.recommender import api
 
             return getattr(api, name)
+        if name == "efficiency":
+            from dsgd_bench.api import sample_factors
+
+            return sample_factors.efficiency
         if name == "tune":
             from dsgd_bench.api import tuning
 

@@ -26,6 +26,7 @@ COMMANDS = Registry[Callable[[Subparsers], None]](
         "timeline": "timeline.add_parser",
         "plan": "plan.add_parser",
         "tune": "tune.add_parser",
+        "efficiency": "efficiency.add_parser",
         "submit": "submit.add_parser",
         "status": "status.add_parser",
         "report": "report.add_parser",
@@ -61,6 +62,7 @@ HELP_SECTIONS = {
     "simulate and predict": {
         "simulate": "run a study in the discrete-event simulator",
         "recommend": "predict the fastest algorithm for a machine and workload",
+        "efficiency": "measure how many samples each algorithm needs",
         "replay": "attribute a run's time to stragglers and the network",
         "probe": "measure a machine profile for the simulator",
     },

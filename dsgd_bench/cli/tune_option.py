@@ -5,12 +5,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from dsgd_bench.cli.arguments import add_machine_option
 from dsgd_bench.cli.study_input import declared_node_sizes
 from dsgd_bench.io import printing
+from dsgd_bench.spec import argument_types
+from dsgd_bench.spec.network import DEFAULT_PRESET
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
-    from dsgd_bench.tuning.study_tuning import TunedStudy
+    from dsgd_bench.tuning.study_tuning import TunedStudy, TuningSetup
 
 DRY_RUN_NOTE = (
     "--dry-run does not tune, so this is the untuned study: for the tuned one, run "
@@ -25,6 +28,45 @@ def add_tune_option(command: argparse.ArgumentParser) -> None:
         action="store_true",
         help="first tune every algorithm, as dsgd-bench tune does, and use the tuned "
         "study",
+    )
+
+
+def add_search_options(command: argparse.ArgumentParser) -> None:
+    """Add the options that say where searches run."""
+    command.add_argument(
+        "--profile",
+        metavar="P",
+        help="network of the search, for a study without a [network] table: a preset "
+        "name or a machine profile (default: profile.json if it exists, or else "
+        f"{DEFAULT_PRESET})",
+    )
+    command.add_argument(
+        "-j",
+        type=argument_types.parse_count,
+        metavar="N",
+        help="number of searches to run in parallel; it does not affect the result "
+        "(default: the number of cores)",
+    )
+    add_machine_option(command)
+
+
+def search_setup(
+    study: "Study", arguments: argparse.Namespace, profile: str | None, jobs: int | None
+) -> "TuningSetup":
+    """Return the setup of a command's searches."""
+    from dsgd_bench import config
+    from dsgd_bench.api.tuning import search_profile
+    from dsgd_bench.host import provenance
+    from dsgd_bench.spec.machine import Machine
+    from dsgd_bench.tuning.study_tuning import TuningSetup
+
+    machine_file = getattr(arguments, "machine", None)
+    return TuningSetup(
+        arguments.results,
+        search_profile(study, profile),
+        config.read_machine(machine_file) if machine_file else Machine(),
+        jobs or max(1, int(provenance.usable_cores())),
+        announce=printing.print_stderr,
     )
 
 
@@ -65,20 +107,9 @@ def tune_and_print(
     """Tune a study, write the tuned study file, and print the chosen settings."""
     from threadpoolctl import threadpool_limits
 
-    from dsgd_bench import config
-    from dsgd_bench.api.tuning import search_profile, tune_to_file
-    from dsgd_bench.host import provenance
-    from dsgd_bench.spec.machine import Machine
-    from dsgd_bench.tuning.study_tuning import TuningSetup
+    from dsgd_bench.api.tuning import tune_to_file
 
-    machine_file = getattr(arguments, "machine", None)
-    setup = TuningSetup(
-        arguments.results,
-        search_profile(study, profile),
-        config.read_machine(machine_file) if machine_file else Machine(),
-        jobs or max(1, int(provenance.usable_cores())),
-        announce=printing.print_stderr,
-    )
+    setup = search_setup(study, arguments, profile, jobs)
     with threadpool_limits(1):
         tuned, path = tune_to_file(study, setup, out)
     _print_choices(tuned)

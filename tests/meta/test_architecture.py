@@ -23,7 +23,7 @@ algorithms < config < trace < trial < study
 trace < analysis < report
 report < history
 study < tuning
-tuning report < bench < probe replay testing < cli
+tuning report < sample_factors < bench < probe replay testing < cli
 bench < api < recommender < cli
 history < cli
 study < pytorch < bench

@@ -8,15 +8,12 @@ from dsgd_bench.cli import exit_codes, tune_option
 from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
-    add_machine_option,
     add_results_option,
     add_study_arguments,
 )
 from dsgd_bench.cli.study_input import declared_node_sizes
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
-from dsgd_bench.spec import argument_types
-from dsgd_bench.spec.network import DEFAULT_PRESET
 
 DESCRIPTION = """\
 Search the learning rate, momentum and own settings of every algorithm under
@@ -40,21 +37,7 @@ def add_parser(subparsers: Subparsers) -> None:
         metavar="FILE",
         help="study file to write (default: NAME-tuned.toml in the results folder)",
     )
-    command.add_argument(
-        "--profile",
-        metavar="P",
-        help="network of the search, for a study without a [network] table: a preset "
-        "name or a machine profile (default: profile.json if it exists, or else "
-        f"{DEFAULT_PRESET})",
-    )
-    command.add_argument(
-        "-j",
-        type=argument_types.parse_count,
-        metavar="N",
-        help="number of searches to run in parallel; it does not affect the result "
-        "(default: the number of cores)",
-    )
-    add_machine_option(command)
+    tune_option.add_search_options(command)
     add_results_option(command)
     command.set_defaults(handler=execute)
 

@@ -41,7 +41,8 @@ def test_import_loads_only_the_import_hook():
 
 
 def test_all_public_names_are_available():
-    names = {*functions.__all__, *recommender.__all__, "tune", "__version__"}
+    names = {*functions.__all__, *recommender.__all__, "__version__"}
+    names |= {"tune", "efficiency"}
     assert {*dir(db)} == names
     assert db.tune is tuning.tune
     for module in (functions, recommender):

@@ -1,0 +1,1 @@
+"""Statistical efficiency: the samples that an algorithm needs for a validation loss."""
