@@ -35,7 +35,7 @@ SUITE_SUFFIX := $(if $(SAMPLE),-sample)
 .PHONY: help install smoke test test-all test-slow test-ranks test-torch test-kernels
 .PHONY: test-gpu show-gpu test-slurm test-hosts test-simgrid test-page test-wheel test-numpy
 .PHONY: fuzz chaos check docs reference leaderboard accuracy release coverage format clean
-.PHONY: test-nccl
+.PHONY: test-nccl install-tools
 .DEFAULT_GOAL := help
 
 help: ## print this list
@@ -43,6 +43,10 @@ help: ## print this list
 	@sed -n 's/^\([a-z-]*\):.*## /    \1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
 install: $(VENV)/compiled ## create the virtual environment for the selected MPI library
+
+# Everything that .ci/run needs in addition, so that no test runs during an installation.
+install-tools: $(addprefix $(VENV)/,checked docs kernels torch-tests cupy-only nccl-only)
+
 smoke: install ## run a small study on 4 ranks and print its table
 	$(BIN)/dsgd-bench run configs/smoke.toml
 

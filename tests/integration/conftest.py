@@ -1,5 +1,7 @@
 """Fixture that runs the CLI in a temporary folder."""
 
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -8,5 +10,6 @@ from tests.integration.cli.command_line import CommandRunner
 
 
 @pytest.fixture
-def dsgd_bench(tmp_path: Path) -> CommandRunner:
-    return CommandRunner(tmp_path)
+def dsgd_bench(tmp_path: Path) -> Iterator[CommandRunner]:
+    with closing(CommandRunner(tmp_path)) as runner:
+        yield runner

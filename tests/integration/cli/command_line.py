@@ -6,7 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -28,6 +28,7 @@ class CommandRunner:
     """Runner of ``dsgd-bench`` in its own folder."""
 
     folder: Path
+    started: list[subprocess.Popen[str]] = field(default_factory=list)
 
     def study(self, name: str = "tiny", text: str = "") -> Path:
         path = self.folder / f"{name}.toml"
@@ -51,7 +52,7 @@ class CommandRunner:
         return {**os.environ, "COLUMNS": "200", **variables}
 
     def start(self, *args: object, **variables: str) -> subprocess.Popen[str]:
-        return subprocess.Popen(
+        process = subprocess.Popen(
             self.argv(*args),
             cwd=self.folder,
             env=self.environment(**variables),
@@ -63,6 +64,17 @@ class CommandRunner:
             # safe because pytest has no other thread here that could hold a lock.
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
         )
+        self.started.append(process)
+        return process
+
+    def close(self) -> None:
+        """Kill the commands that a failed test left, before they fail another test."""
+        for process in self.started:
+            with process:
+                if process.poll() is None:
+                    process.kill()
+                    ranks = [pid for pid, _ in launched_by(process.pid)]
+                    process_table.send(signal.SIGKILL, ranks)
 
     def __call__(
         self, *args: object, **variables: str

@@ -15,6 +15,7 @@ from dsgd_bench.io.trial_folder import READY, STOPPED
 from dsgd_bench.study import stopping
 from dsgd_bench.trace import reader
 from tests.integration.cli.command_line import TIMEOUT_SECONDS, launched_by, wait_until
+from tests.support import process_table
 from tests.support.small_study import small_study
 
 
@@ -76,8 +77,12 @@ def test_a_killed_launcher_leaves_no_orphan_and_no_trial_behind(dsgd_bench):
     victim = dsgd_bench.start("run", study, *change)
     results = dsgd_bench.folder / "results" / "tiny"
     wait_until(has_started(results))
+    # Suspend the victim, or it could finish all trials before the other run starts.
+    suspended = [victim.pid, *(pid for pid, _ in launched_by(victim.pid))]
+    process_table.send(signal.SIGSTOP, suspended)
     other = dsgd_bench.start("run", study, *change)
     wait_until(lambda: len(list(launched_by(other.pid))) > 2)
+    process_table.send(signal.SIGCONT, suspended[1:])
     os.kill(victim.pid, signal.SIGKILL)
     victim.communicate(timeout=TIMEOUT_SECONDS)
     wait_until(lambda: not list(launched_by(victim.pid)))
