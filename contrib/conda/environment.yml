@@ -19,9 +19,9 @@ dependencies:
   - numpy>=2.0
   - greenlet>=3.0
   - jinja2>=3.1
-  - msgspec>=0.20
+  - msgspec>=0.21
   - rich>=13.7
-  - threadpoolctl>=3.2
+  - threadpoolctl>=3.5
   - matplotlib-base>=3.9
   - pandas>=2.2.2
   - xarray>=2024.6

@@ -28,9 +28,9 @@ class PyDsgdBench(PythonPackage):
         depends_on("py-h5py@3.11:")
         depends_on("py-greenlet@3:")
         depends_on("py-jinja2@3.1:")
-        depends_on("py-msgspec@0.20:")
+        depends_on("py-msgspec@0.21:")
         depends_on("py-rich@13.7:")
-        depends_on("py-threadpoolctl@3.2:")
+        depends_on("py-threadpoolctl@3.5:")
 
     with when("+report"), default_args(type="run"):
         depends_on("py-matplotlib@3.9:")

@@ -9,16 +9,16 @@ class PyMsgspec(PythonPackage):
     """Typed records with JSON and MessagePack encoding and validation."""
 
     homepage = "https://github.com/jcrist/msgspec"
-    pypi = "msgspec/msgspec-0.20.0.tar.gz"
+    pypi = "msgspec/msgspec-0.21.0.tar.gz"
 
     license("BSD-3-Clause")
 
     version(
-        "0.20.0",
-        sha256="692349e588fde322875f8d3025ac01689fead5901e7fb18d6870a44519d62a29",
+        "0.21.0",
+        sha256="9a37c1fb022f895bb24dfac597e449e19eb0cbe62447a832601cb19bb480b51d",
     )
 
     depends_on("c", type="build")
     depends_on("py-setuptools@80:", type="build")
     depends_on("py-setuptools-scm@8:", type="build")
-    depends_on("python@3.9:", type=("build", "link", "run"))
+    depends_on("python@3.10:", type=("build", "link", "run"))

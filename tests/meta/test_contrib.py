@@ -209,7 +209,7 @@ def spack_directives(load, name):
 
 def test_the_spack_recipe_of_msgspec_has_a_version_that_setup_accepts(load):
     asked, versions = spack_directives(load, "py_msgspec.py")
-    assert {"c", "py-setuptools"} <= set(asked)
+    assert {"c", "py-setuptools"} <= {spec.partition("@")[0] for spec in asked}
     least = [int(part) for part in required()["msgspec"].split(".")]
     assert versions
     for number, source in versions.items():

@@ -15,19 +15,32 @@ import pytest
 from tests.support.c_compiler import needs_compiler
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.skipif(
-    sys.version_info >= (3, 13),
-    reason="the oldest NumPy and h5py allowed have no wheels for this Python",
-)
+pytestmark = [
+    pytest.mark.skipif(
+        sys.version_info >= (3, 13),
+        reason="the oldest NumPy and h5py allowed have no wheels for this Python",
+    ),
+    pytest.mark.timeout(2400),
+]
 
 OLDEST = re.compile(r"([\w-]+)>=([\d.]+)")
 """A requirement in setup.cfg."""
+
+TIMEOUT_SECONDS = 1200  # for a slow package index and a busy machine
 
 SHORT = (
     "--set=slowdown.factor=1",
     "--set=study.budget={steps=200}",
     "--set=algorithm.kind=['allreduce', 'adpsgd']",
 )
+
+TEST_TOOLS = ("pytest", "pytest-mpi", "pytest-timeout", "pytest-xdist", "pyyaml")
+READERS = [
+    ROOT / "tests" / "unit" / name
+    for name in ("host", "io", "problems", "spec", "study", "trace")
+]
+"""Tests of the code that reads files, damaged ones included, or queries libraries."""
+OTHERS = sorted({*ROOT.glob("tests/unit/[a-z]*/")} - {*READERS})
 
 
 class Elsewhere:
@@ -57,7 +70,7 @@ class Elsewhere:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=300,
+            timeout=TIMEOUT_SECONDS,
         )
         assert done.returncode == 0, f"{program} {words}: {done.stdout}"
         return done.stdout
@@ -77,7 +90,7 @@ def wheel(tmp_path_factory):
         [sys.executable, "-m", "build", "--outdir", folder, ROOT],
         check=True,
         stdout=subprocess.DEVNULL,
-        timeout=300,
+        timeout=TIMEOUT_SECONDS,
     )
     assert len([*folder.glob("*.tar.gz")]) == 1
     (made,) = folder.glob("*.whl")
@@ -91,7 +104,6 @@ def elsewhere(tmp_path_factory, wheel):
     return place
 
 
-@pytest.mark.timeout(600)
 def test_a_study_runs_by_its_name_with_what_is_required_only(elsewhere):
     said = elsewhere.dsgd_bench("run", "smoke", *SHORT)
     assert "DSGD_BENCH_RESULT OK" in said
@@ -111,7 +123,6 @@ def test_a_study_runs_by_its_name_with_what_is_required_only(elsewhere):
     assert said.endswith("10\n")
 
 
-@pytest.mark.timeout(600)
 def test_extras_draw_figures_and_open_traces(elsewhere, wheel):
     elsewhere.install(f"{wheel}[report,data]")
     elsewhere.dsgd_bench("report", "results/smoke")
@@ -128,8 +139,22 @@ def test_extras_draw_figures_and_open_traces(elsewhere, wheel):
     assert "4 ranks" in elsewhere.dsgd_bench("plan", "smoke", *file)
 
 
+@pytest.mark.parametrize(
+    "selection",
+    [
+        pytest.param(READERS, marks=pytest.mark.ci, id="readers"),
+        pytest.param(["--sample", *OTHERS], id="others"),
+    ],
+)
+def test_unit_tests_pass_with_the_oldest_dependencies(elsewhere, wheel, selection):
+    elsewhere.install(f"{wheel}[report,data]", *TEST_TOOLS)
+    options = ["-q", "--tb=short", "-p", "no:cacheprovider", "-m", "not slow"]
+    options += ["-W", "ignore::DeprecationWarning"]  # old libraries call newer ones
+    python = elsewhere.environment / "bin" / "python"
+    elsewhere.run(python, "-m", "pytest", *options, *selection)
+
+
 @needs_compiler
-@pytest.mark.timeout(600)
 def test_the_wheel_has_compiled_kernels(elsewhere, wheel):
     platform = re.sub(r"[-.]", "_", sysconfig.get_platform())
     assert wheel.name.endswith(f"-cp311-abi3-{platform}.whl")
@@ -139,7 +164,6 @@ def test_the_wheel_has_compiled_kernels(elsewhere, wheel):
     assert said == "None\n"
 
 
-@pytest.mark.timeout(600)
 def test_the_sdist_runs_on_numpy_without_a_compiler(tmp_path, wheel, monkeypatch):
     (sdist,) = wheel.parent.glob("*.tar.gz")
     monkeypatch.setenv("CC", "/bin/false")

@@ -134,7 +134,7 @@ def test_connection_error_gives_manual_instructions(
     message = capsys.readouterr().err
     assert f"{nowhere}{next(iter(archives))} could not be downloaded (" in message
     assert f"download {', '.join(archives)} from {nowhere} into data/mnist" in message
-    assert message.count("\n") == 1
+    assert "\n" not in message.strip()  # older versions of rich print a blank line
     assert not list(Path("data/mnist").iterdir())
 
 
