@@ -94,7 +94,11 @@ NEEDS: dict[str, dict[str, Any]] = {
     },
     "optimizer.schedule.length": {"optimizer.schedule.kind": "cosine"},
     "optimizer.schedule.warmup": {"optimizer.schedule.kind": "warmup-step"},
-    "optimizer.schedule.decay_fraction": {"optimizer.schedule.kind": "wsd"},
+    "optimizer.schedule.decay_fraction": {
+        "optimizer.schedule.kind": "wsd",
+        "study.budget.steps": 10,
+    },
+    "optimizer.schedule.warmup_fraction": {"study.budget.steps": 10},
     "study.budget.tokens": {"problem.tokens_per_sample": 4},
 }
 """Key -> other settings that a study needs for the key to take effect."""
