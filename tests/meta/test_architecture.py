@@ -15,7 +15,7 @@ from tests.support.paths import ROOT
 PACKAGE = ROOT / "dsgd_bench"
 FILES = sorted(PACKAGE.rglob("*.py"))
 
-DIRECTION = """
+LAYERS = """
 errors < compat io < spec < plugins < batch < arrays host
 arrays host < graphs problems slowdowns fabric
 graphs problems slowdowns fabric < exchanges < algorithms
@@ -30,16 +30,16 @@ study < pytorch < bench
 """
 """Packages may import from earlier layers, but not from others in the same layer."""
 
-PUBLIC = {"__init__", "__main__"}
+ENTRY_POINTS = {"__init__", "__main__"}
 """Top-level files above all packages: the import and command entry points."""
 
-APART = {
+FORBIDDEN_IMPORTS = {
     "fabric": {"problems"},
     "algorithms": {"problems"},
 }
 """Package -> packages that it must not import, although the layering allows it."""
 
-DOORS = {
+ADAPTERS = {
     "mpi4py": {"fabric/mpi"},
     "greenlet": {
         "fabric/virtual/message_matching.py",
@@ -81,7 +81,7 @@ DOORS = {
 }
 """Third-party library -> the only files or folders that may import it."""
 
-LIGHT = (
+LIGHTWEIGHT_MODULES = (
     "dsgd_bench",
     "dsgd_bench.algorithms",
     "dsgd_bench.cli",
@@ -92,20 +92,20 @@ LIGHT = (
 )
 """Modules that must be cheap to import."""
 
-MAX_BODY = 40
+MAX_BODY_LINES = 40
 
 
-def name_of(path: Path) -> str:
+def relative_name(path: Path) -> str:
     return path.relative_to(PACKAGE).as_posix()
 
 
-def room_of(path: Path) -> str:
+def package_name(path: Path) -> str:
     return path.relative_to(PACKAGE).parts[0].removesuffix(".py")
 
 
 @cache
-def tree_of(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(), filename=name_of(path))
+def parse_file(path: Path) -> ast.Module:
+    return ast.parse(path.read_text(), filename=relative_name(path))
 
 
 @cache
@@ -115,7 +115,7 @@ def imports(path: Path) -> tuple[str, ...]:
 
 
 def _imports(path: Path) -> Iterator[str]:
-    for node in ast.walk(tree_of(path)):
+    for node in ast.walk(parse_file(path)):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -125,18 +125,18 @@ def _imports(path: Path) -> Iterator[str]:
             yield from (".".join([*base, alias.name]) for alias in node.names)
 
 
-def module_of(path: Path) -> str:
+def module_name(path: Path) -> str:
     words = ("dsgd_bench", *path.relative_to(PACKAGE).with_suffix("").parts)
     return ".".join(words).removesuffix(".__init__")
 
 
-MODULES = {module_of(path): path for path in FILES}
-EXTENSIONS = {module_of(path) for path in PACKAGE.rglob("*.pyi")}
+MODULES = {module_name(path): path for path in FILES}
+EXTENSIONS = {module_name(path) for path in PACKAGE.rglob("*.pyi")}
 """Compiled modules, which import nothing."""
 
 
 @cache
-def files_imported(path: Path) -> set[str]:
+def imported_modules(path: Path) -> set[str]:
     """Return the project modules that a file imports, including type-only imports."""
     found = set()
     for imported in imports(path):
@@ -144,10 +144,10 @@ def files_imported(path: Path) -> set[str]:
         while words and ".".join(words) not in MODULES:
             words.pop()
         found.add(".".join(words))
-    return found - {"", module_of(path)}
+    return found - {"", module_name(path)}
 
 
-def circles(arrows: dict[str, set[str]]) -> list[list[str]]:
+def find_cycles(edges: dict[str, set[str]]) -> list[list[str]]:
     """Return the strongly connected components (Tarjan's algorithm)."""
     order: dict[str, int] = {}
     lowest: dict[str, int] = {}
@@ -157,7 +157,7 @@ def circles(arrows: dict[str, set[str]]) -> list[list[str]]:
     def visit(node: str) -> None:
         order[node] = lowest[node] = len(order)
         stack.append(node)
-        for other in sorted(arrows[node]):
+        for other in sorted(edges[node]):
             if other not in order:
                 visit(other)
             if other in stack:
@@ -167,133 +167,143 @@ def circles(arrows: dict[str, set[str]]) -> list[list[str]]:
             found.append(sorted(stack[start:]))
             del stack[start:]
 
-    for node in arrows:
+    for node in edges:
         if node not in order:
             visit(node)
     return [group for group in found if len(group) > 1]
 
 
-def rooms_imported(path: Path) -> set[str]:
-    ours = (name.split(".") for name in imports(path))
-    rooms = {words[1] for words in ours if words[0] == "dsgd_bench" and words[1:]}
-    return rooms & ROOMS - {
-        room_of(path)
-    }  # `from dsgd_bench import __version__` is always allowed
+def imported_packages(path: Path) -> set[str]:
+    dotted_names = (name.split(".") for name in imports(path))
+    packages = {
+        words[1] for words in dotted_names if words[0] == "dsgd_bench" and words[1:]
+    }
+    # The intersection drops names such as `__version__`, which are always allowed.
+    return packages & PACKAGES - {package_name(path)}
 
 
-def before() -> dict[str, set[str]]:
-    """Return the packages that each package may import according to `DIRECTION`."""
+def lower_packages() -> dict[str, set[str]]:
+    """Return the packages that each package may import according to `LAYERS`."""
     found: dict[str, set[str]] = {}
-    for line in DIRECTION.strip().splitlines():
+    for line in LAYERS.strip().splitlines():
         earlier: set[str] = set()
         for group in line.split("<"):
-            for room in group.split():
-                found[room] = found.get(room, set()) | earlier
+            for package in group.split():
+                found[package] = found.get(package, set()) | earlier
             earlier |= set(group.split())
-            earlier |= set().union(*(found[room] for room in group.split()))
+            earlier |= set().union(*(found[package] for package in group.split()))
     return found
 
 
-BEFORE = before()
-ROOMS = set(BEFORE)
+LOWER_PACKAGES = lower_packages()
+PACKAGES = set(LOWER_PACKAGES)
 
 
-def test_every_file_has_its_place_in_the_direction():
-    assert {room_of(path) for path in FILES} - PUBLIC == ROOMS
+def test_every_package_belongs_to_a_layer():
+    assert {package_name(path) for path in FILES} - ENTRY_POINTS == PACKAGES
 
 
-def may_import(room: str) -> set[str]:
-    allowed = ROOMS if room in PUBLIC else BEFORE.get(room, set())
-    return allowed - APART.get(room, set())
+def allowed_imports(package: str) -> set[str]:
+    allowed = (
+        PACKAGES if package in ENTRY_POINTS else LOWER_PACKAGES.get(package, set())
+    )
+    return allowed - FORBIDDEN_IMPORTS.get(package, set())
 
 
-def test_no_files_import_each_other_in_a_circle():
-    assert not circles({module_of(path): files_imported(path) for path in FILES})
+def test_there_are_no_import_cycles():
+    assert not find_cycles(
+        {module_name(path): imported_modules(path) for path in FILES}
+    )
 
 
-def test_a_circle_is_found_however_long_it_is():
-    arrows = {"a": {"b"}, "b": {"c", "d"}, "c": {"a"}, "d": {"e"}, "e": set()}
-    assert circles(arrows) == [["a", "b", "c"]]
+def test_detects_a_cycle_through_several_modules():
+    edges = {"a": {"b"}, "b": {"c", "d"}, "c": {"a"}, "d": {"e"}, "e": set()}
+    assert find_cycles(edges) == [["a", "b", "c"]]
 
 
-def test_imports_run_one_way():
-    against = {
-        name_of(path): sorted(rooms_imported(path) - may_import(room_of(path)))
+def test_imports_follow_the_layers():
+    violations = {
+        relative_name(path): sorted(
+            imported_packages(path) - allowed_imports(package_name(path))
+        )
         for path in FILES
     }
-    assert {name: rooms for name, rooms in against.items() if rooms} == {}
+    assert {name: packages for name, packages in violations.items() if packages} == {}
 
 
 @pytest.mark.parametrize("file", ["updates.py", "layers.py"])
-def test_every_operation_on_vectors_is_used_by_more_than_benchmarks(file):
+def test_every_vector_operation_is_used_outside_benchmarks(file):
     """A kernel that only its test and its benchmark call is dead code."""
-    offered = {
+    defined = {
         node.name
-        for node in tree_of(PACKAGE / "arrays" / file).body
+        for node in parse_file(PACKAGE / "arrays" / file).body
         if isinstance(node, ast.FunctionDef) and not node.name.startswith("_")
     }
     used = {
         getattr(node, "attr", getattr(node, "id", ""))
         for path in FILES
-        if room_of(path) not in {"arrays", "bench"}
-        for node in ast.walk(tree_of(path))
+        if package_name(path) not in {"arrays", "bench"}
+        for node in ast.walk(parse_file(path))
     }
-    assert not offered - used
+    assert not defined - used
 
 
-def test_a_foreign_library_has_one_door():
-    past = []
+def test_only_adapter_modules_import_third_party_libraries():
+    violations = []
     for path in FILES:
-        user = name_of(path)
-        libraries = {name.split(".")[0] for name in imports(path)} & DOORS.keys()
-        past += [
+        user = relative_name(path)
+        libraries = {name.split(".")[0] for name in imports(path)} & ADAPTERS.keys()
+        violations += [
             (user, library)
             for library in sorted(libraries)
-            if not DOORS[library] & {user, *parents(user)}
+            if not ADAPTERS[library] & {user, *parents(user)}
         ]
-    assert past == []
+    assert violations == []
 
 
 def parents(name: str) -> set[str]:
     return {parent.as_posix() for parent in Path(name).parents}
 
 
-def test_variables_of_a_batch_system_are_named_in_its_room_only():
+def test_only_the_slurm_package_names_slurm_variables():
     """Other code must query the enclosing batch job through `batch.job_env`."""
     assert [
-        name_of(path)
+        relative_name(path)
         for path in FILES
-        if "SLURM" in path.read_text() and "batch/slurm" not in parents(name_of(path))
+        if "SLURM" in path.read_text()
+        and "batch/slurm" not in parents(relative_name(path))
     ] == []
 
 
-def body_of(function: ast.FunctionDef) -> int:
+def count_body_lines(function: ast.FunctionDef) -> int:
     """Return the lines of a function after its docstring."""
     own = function.body[1:] if ast.get_docstring(function) else function.body
     return (own[-1].end_lineno or 0) - own[0].lineno + 1 if own else 0
 
 
-def test_no_body_is_too_long_to_read():
+def test_functions_respect_the_length_limit():
     bodies = {
-        f"{name_of(path)}: {node.name}": body_of(node)
+        f"{relative_name(path)}: {node.name}": count_body_lines(node)
         for path in FILES
-        for node in ast.walk(tree_of(path))
+        for node in ast.walk(parse_file(path))
         if isinstance(node, ast.FunctionDef)
     }
-    assert {name: lines for name, lines in bodies.items() if lines > MAX_BODY} == {}
+    assert {
+        name: lines for name, lines in bodies.items() if lines > MAX_BODY_LINES
+    } == {}
 
 
 def test_the_package_never_asserts():
     """Asserts are removed under -O; use the exceptions in dsgd_bench.errors."""
     assert [
-        f"{name_of(path)}:{node.lineno}"
+        f"{relative_name(path)}:{node.lineno}"
         for path in FILES
-        for node in ast.walk(tree_of(path))
+        for node in ast.walk(parse_file(path))
         if isinstance(node, ast.Assert)
     ] == []
 
 
-def is_one_sentence(node: ast.expr) -> bool:
+def is_single_line_message(node: ast.expr) -> bool:
     """Return whether a text is a single line without a final period."""
     parts = node.values if isinstance(node, ast.JoinedStr) else [node]
     texts = [
@@ -302,19 +312,21 @@ def is_one_sentence(node: ast.expr) -> bool:
     return not any("\n" in text for text in texts) and not texts[-1].endswith(".")
 
 
-def test_errors_are_one_line_without_a_full_stop():
+def test_error_messages_are_one_line_without_a_final_period():
     assert [
-        f"{name_of(path)}:{node.lineno}"
+        f"{relative_name(path)}:{node.lineno}"
         for path in FILES
-        for node in ast.walk(tree_of(path))
+        for node in ast.walk(parse_file(path))
         if isinstance(node, ast.Raise) and isinstance(node.exc, ast.Call)
-        if not all(map(is_one_sentence, node.exc.args[:1]))
+        if not all(map(is_single_line_message, node.exc.args[:1]))
     ] == []
 
 
-def test_two_lines_and_a_full_stop_are_no_error_of_ours():
+def test_detects_multiline_messages_and_final_periods():
     texts = "'one'", "f'{x}. two'", "'a\\nb'", "f'{x} is wrong.'"
-    found = [is_one_sentence(ast.parse(text, mode="eval").body) for text in texts]
+    found = [
+        is_single_line_message(ast.parse(text, mode="eval").body) for text in texts
+    ]
     assert found == [True, True, False, False]
 
 
@@ -332,17 +344,17 @@ def stops_early(call: ast.Call) -> bool:
     return ast.unparse(call.func) in {"any", "all", "next"} and bool(WALKS & inside)
 
 
-def test_walks_through_folders_go_to_their_ends():
+def test_directory_walks_are_consumed_completely():
     """An abandoned walk keeps its directory open until garbage collection."""
     assert [
-        f"{name_of(path)}:{node.lineno}"
+        f"{relative_name(path)}:{node.lineno}"
         for path in FILES
-        for node in ast.walk(tree_of(path))
+        for node in ast.walk(parse_file(path))
         if isinstance(node, ast.Call) and stops_early(node)
     ] == []
 
 
-def test_a_walk_that_stops_early_is_found():
+def test_detects_an_abandoned_directory_walk():
     texts = "any(x.glob('*'))", "next(one for one in os.scandir(x))", "list(x.glob(y))"
     trees = [ast.walk(ast.parse(text)) for text in texts]
     calls = [next(n for n in tree if isinstance(n, ast.Call)) for tree in trees]
@@ -353,56 +365,60 @@ SKIPS = {"skip", "mark.skip", "mark.skipif", "mark.xfail", "importorskip"}
 
 
 def test_a_skipped_test_gives_its_reason():
-    silent = []
+    unexplained = []
     for path in sorted((ROOT / "tests").rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text())):
             if not isinstance(node, ast.Call):
                 continue
             name = ast.unparse(node.func).removeprefix("pytest.")
-            told = any(word.arg == "reason" for word in node.keywords)
-            if name in SKIPS and not told and not (name == "skip" and node.args):
-                silent.append(f"{path.name}:{node.lineno}")
-    assert silent == []
+            has_reason = any(word.arg == "reason" for word in node.keywords)
+            if name in SKIPS and not has_reason and not (name == "skip" and node.args):
+                unexplained.append(f"{path.name}:{node.lineno}")
+    assert unexplained == []
 
 
-NAMES = re.compile(r"trace\.h5|log\.txt|job\.json|rank-.*\.h5|\.claim$|\.lock$")
-WHOLE_NAMES = {"READY", "ERROR", "STOPPED", "checkpoint"}
+TRIAL_FILE_PATTERN = re.compile(
+    r"trace\.h5|log\.txt|job\.json|rank-.*\.h5|\.claim$|\.lock$"
+)
+EXACT_TRIAL_FILE_NAMES = {"READY", "ERROR", "STOPPED", "checkpoint"}
 """Names in a trial folder that match only whole strings, as they are also words."""
 
-OTHER_WORDS = {
+UNRELATED_LITERALS = {
     ("batch/slurm/states.py", "STOPPED"),
     ("trace/__init__.py", "checkpoint"),
 }
 """Exceptions: a Slurm job state, and names of modules and constants."""
 
 
-def texts(path: Path) -> Iterator[str]:
+def string_literals(path: Path) -> Iterator[str]:
     """Yield the string literals of a file, except docstrings of any kind."""
-    tree = tree_of(path)
+    tree = parse_file(path)
     nodes = list(ast.walk(tree))
-    bare = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
+    docstrings = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
     for node in nodes:
-        if isinstance(node, ast.Constant) and id(node) not in bare:
+        if isinstance(node, ast.Constant) and id(node) not in docstrings:
             yield from [node.value] if isinstance(node.value, str) else []
 
 
-def test_names_in_a_trials_folder_are_spelled_in_one_file():
+def test_trial_file_names_are_defined_in_one_module():
     assert [
-        f"{name_of(path)}: {text}"
+        f"{relative_name(path)}: {text}"
         for path in FILES
-        if name_of(path) != "io/trial_folder.py"
-        for text in texts(path)
-        if NAMES.search(text) or text in WHOLE_NAMES
-        if (name_of(path), text) not in OTHER_WORDS
+        if relative_name(path) != "io/trial_folder.py"
+        for text in string_literals(path)
+        if TRIAL_FILE_PATTERN.search(text) or text in EXACT_TRIAL_FILE_NAMES
+        if (relative_name(path), text) not in UNRELATED_LITERALS
     ] == []
-    declared = list(texts(PACKAGE / "io" / "trial_folder.py"))
-    assert {"trace.h5", "job.json", "rank-*.h5", *WHOLE_NAMES} <= set(declared)
+    declared = list(string_literals(PACKAGE / "io" / "trial_folder.py"))
+    assert {"trace.h5", "job.json", "rank-*.h5", *EXACT_TRIAL_FILE_NAMES} <= set(
+        declared
+    )
 
 
 Definition = ast.FunctionDef | ast.ClassDef
 
 
-def public(node: ast.Module | ast.ClassDef) -> list[Definition]:
+def public_definitions(node: ast.Module | ast.ClassDef) -> list[Definition]:
     """Return the public functions, classes or methods, except property setters."""
     return [
         each
@@ -416,7 +432,7 @@ def public(node: ast.Module | ast.ClassDef) -> list[Definition]:
 @cache
 def classes() -> dict[str, ast.ClassDef]:
     """Return all classes by their names."""
-    bodies = (tree_of(path).body for path in FILES)
+    bodies = (parse_file(path).body for path in FILES)
     return {
         node.name: node
         for body in bodies
@@ -425,7 +441,7 @@ def classes() -> dict[str, ast.ClassDef]:
     }
 
 
-def promised(node: ast.ClassDef) -> set[str]:
+def inherited_documented_methods(node: ast.ClassDef) -> set[str]:
     """Return the methods for which a class inherits documentation.
 
     They come from its base classes and from the protocol named at the start of its
@@ -439,37 +455,45 @@ def promised(node: ast.ClassDef) -> set[str]:
     for base in bases:
         known = classes().get(base.rpartition(".")[2])
         if known is not None and known is not node:
-            found |= promised(known)
-            found |= {each.name for each in public(known) if ast.get_docstring(each)}
+            found |= inherited_documented_methods(known)
+            found |= {
+                each.name
+                for each in public_definitions(known)
+                if ast.get_docstring(each)
+            }
     return found
 
 
-def bare(path: Path) -> Iterator[str]:
+def undocumented(path: Path) -> Iterator[str]:
     """Yield a file's public definitions that lack an own or inherited docstring."""
-    tree = tree_of(path)
+    tree = parse_file(path)
     if tree.body and not ast.get_docstring(tree):
         yield "the module"
-    for node in public(tree):
+    for node in public_definitions(tree):
         if not ast.get_docstring(node):
             yield node.name
         if isinstance(node, ast.ClassDef):
-            inherited = promised(node)
-            for method in public(node):
+            inherited = inherited_documented_methods(node)
+            for method in public_definitions(node):
                 if not ast.get_docstring(method) and method.name not in inherited:
                     yield f"{node.name}.{method.name}"
 
 
 def test_everything_public_has_a_docstring():
-    assert [f"{name_of(path)}: {name}" for path in FILES for name in bare(path)] == []
+    assert [
+        f"{relative_name(path)}: {name}"
+        for path in FILES
+        for name in undocumented(path)
+    ] == []
 
 
-@pytest.mark.parametrize("module", LIGHT)
+@pytest.mark.parametrize("module", LIGHTWEIGHT_MODULES)
 def test_importing_does_not_load_heavy_libraries(module):
     heavy = {"mpi4py", "h5py", "matplotlib", "scipy", "sklearn", "rich", "greenlet"}
     heavy |= {"pooch", "pyarrow", "requests", "torch"}
     code = f"""if True:
         import sys
-        before = {{*sys.modules}}  # a tool that measures may have loaded some
+        before = {{*sys.modules}}  # coverage may have loaded some
         import {module}
         print(*({heavy} & (sys.modules.keys() - before)))"""
     done = subprocess.run(
@@ -478,7 +502,7 @@ def test_importing_does_not_load_heavy_libraries(module):
     assert (done.stdout.split(), done.stderr) == ([], "")
 
 
-def test_the_bare_package_needs_nothing_but_numpy():
+def test_importing_the_package_does_not_need_msgspec():
     code = "import sys; sys.modules['msgspec'] = None; import dsgd_bench"
     done = subprocess.run(
         [sys.executable, "-c", code], check=False, capture_output=True, text=True
@@ -486,18 +510,18 @@ def test_the_bare_package_needs_nothing_but_numpy():
     assert done.stderr == ""
 
 
-SHARED = {"base", "facts", "bounds"}
+SUPPORT_MODULES = {"base", "facts", "bounds"}
 """Support modules of the algorithms, which contain no update rule from a paper."""
 
 ALGORITHM_FILES = [
     path
     for path in FILES
-    if path.parent.name == "algorithms" and path.stem not in SHARED
+    if path.parent.name == "algorithms" and path.stem not in SUPPORT_MODULES
 ]
 
 
-KEPT_ELSEWHERE = {"now", "ledger", "traffic", "time", "perf_counter", "sleep"}
-FOREIGN = {
+MEASUREMENT_NAMES = {"now", "ledger", "traffic", "time", "perf_counter", "sleep"}
+ALLOWED_LIBRARIES = {
     "numpy",
     "msgspec",
     "typing",
@@ -510,18 +534,21 @@ FOREIGN = {
 
 def test_an_algorithm_is_short():
     lengths = {
-        name_of(path): len(path.read_text().splitlines()) for path in ALGORITHM_FILES
+        relative_name(path): len(path.read_text().splitlines())
+        for path in ALGORITHM_FILES
     }
     assert {name: lines for name, lines in lengths.items() if lines > 175} == {}
 
 
-def test_an_algorithm_is_its_papers_rule_and_nothing_else():
+def test_algorithms_contain_only_their_update_rules():
     """Clocks, time accounting and message passing belong in the fabric."""
-    beyond = {}
+    violations = {}
     for path in ALGORITHM_FILES:
-        nodes = list(ast.walk(tree_of(path)))
+        nodes = list(ast.walk(parse_file(path)))
         used = {node.id for node in nodes if isinstance(node, ast.Name)}
         used |= {node.attr for node in nodes if isinstance(node, ast.Attribute)}
-        foreign = {name.partition(".")[0] for name in imports(path)} - {"dsgd_bench"}
-        beyond[name_of(path)] = used & KEPT_ELSEWHERE | foreign - FOREIGN
-    assert {name: words for name, words in beyond.items() if words} == {}
+        libraries = {name.partition(".")[0] for name in imports(path)} - {"dsgd_bench"}
+        violations[relative_name(path)] = (
+            used & MEASUREMENT_NAMES | libraries - ALLOWED_LIBRARIES
+        )
+    assert {name: words for name, words in violations.items() if words} == {}
