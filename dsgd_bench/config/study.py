@@ -388,7 +388,7 @@ def _combinations(
     sources = [*names[:8], *["..."][: len(names) > 8], f"study.repeats = {repeats}"]
     sweep.check_count(count * repeats, ", ".join(sources))
     for choice, dimensions in zip(choices, columns, strict=True):
-        yield from sweep.expand(choice, dimensions)
+        yield from sweep.expand(choice, tuned.narrowed(choice, dimensions))
 
 
 def _key_path(name: str) -> sweep.KeyPath:

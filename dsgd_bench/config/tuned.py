@@ -226,6 +226,29 @@ def fewest_selected(tables: Table, configurations: int) -> int:
     return math.ceil(configurations / MAX_CONDITIONS)
 
 
+def narrowed(
+    tables: Table, dimensions: Sequence[sweep.Dimension]
+) -> list[sweep.Dimension]:
+    """Return the dimensions of a sweep without the values that `when` rules out.
+
+    Otherwise every algorithm table would build a trial for every condition. A key that
+    `when` spells differently is left to `Scope.includes`.
+    """
+    algorithm = tables["algorithm"]
+    scope = algorithm.get(_SCOPE) if isinstance(algorithm, dict) else None
+    result = list(dimensions)
+    for key, wanted in scope.when.items() if scope else ():
+        paths = tuple(key.split(".")), ("study", *key.split("."))
+        value = list(wanted) if isinstance(wanted, tuple) else wanted
+        pairs = [(path, value) for path in paths]
+        result = [
+            [entry for entry in dimension if any(pair in entry for pair in pairs)]
+            or dimension
+            for dimension in result
+        ]
+    return result
+
+
 def pop_scope(tables: Table) -> Scope:
     """Remove the scope from the tables of one configuration, and return it."""
     algorithm = tables["algorithm"]

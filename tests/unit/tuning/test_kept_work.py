@@ -161,3 +161,13 @@ def test_listing_searches_takes_linear_work(monkeypatch):
         return len(calls)
 
     assert work(20) <= 2 * work(10)
+
+
+def test_reading_a_tuned_study_builds_each_trial_once(runs, tmp_path, monkeypatch):
+    slowdown = {"kind": "constant", "factor": [2, 3, 4]}
+    text = tune(make_study(study={"ranks": [2, 3]}, slowdown=slowdown), tmp_path).text
+    built, includes = [], tuned.Scope.includes
+    monkeypatch.setattr(
+        tuned.Scope, "includes", lambda *pair: built.append(0) or includes(*pair)
+    )
+    assert len(read_back(text, tmp_path).trials) == 2 * len(built) == 12
