@@ -28,6 +28,7 @@ def test_a_released_model_loads_and_has_its_recorded_loss(tmp_path, monkeypatch)
     monkeypatch.chdir(unpack("a1bab741", tmp_path))
     results = db.load("results/workload")
     ((trial, models),) = results.models.items()
+    torch.manual_seed(results.traces[trial].trial.seed)  # the data are random
     workload = runpy.run_path("workload.py")["make"](width=4)
     workload.model.load_state_dict(load_file(models["final"]))
     x, y = torch.utils.data.default_collate(list(workload.validation))

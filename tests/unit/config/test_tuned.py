@@ -68,7 +68,7 @@ def test_record_is_stored_with_a_trial_but_is_not_part_of_its_id(tmp_path, text)
         (r"curve = .*", "curve = [[1]]", "curve"),
         (r"\[search\.allreduce-1\]", "[search.x]", r"allreduce-1, which is missing"),
         (r"(?s)\[search\..*", "", r"allreduce-1, which is missing"),
-        (r"(?s)\[search\..*", "[[search]]", "search must be a table"),
+        (r"(?s)\n\[search\b.*", "[[search]]", "search must be a table"),
         (r'search = "allreduce-1"', "search = [1]", "which is missing"),
     ],
 )
