@@ -8,10 +8,11 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
@@ -19,7 +20,7 @@ from dsgd_bench.io import input_files, printing
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.registry import user_arguments
 from dsgd_bench.spec.input_file import InputFile
-from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.trial import ProblemSpec, Trial
 
 OUTPUT_WORDS = frozenset(("out", "output", "log", "cache", "save", "tmp", "scratch"))
 """A plug-in setting with one of these words in its name is not an input."""
@@ -66,7 +67,8 @@ def with_inputs(trials: Iterable[Trial]) -> tuple[Trial, ...]:
         for section, setting, text in candidate_paths(trial):
             path = resolve(text, trial)
             if path and _is_input(setting, text, path) and hash_once(path):
-                yield InputFile(section, text, hash_once(path))
+                file = InputFile(section, text, hash_once(path))
+                yield structs.replace(file, reading=_reading(trial, file, path) or 0)
 
     return tuple(
         structs.replace(trial, inputs=tuple(dict.fromkeys(inputs_of(trial))))
@@ -113,7 +115,8 @@ def verify(trial: Trial, store: Path) -> dict[str, str]:
     copies = {}
     for file in trial.inputs:
         path, copy = resolve(file.path, trial), copy_path(store, file)
-        if _has_hash(path, file.sha256):
+        if path and _has_hash(path, file.sha256):
+            _check_reading(trial, file, path)
             continue
         if not _has_hash(copy, file.sha256):
             change = "has changed" if path else "was removed"
@@ -121,8 +124,34 @@ def verify(trial: Trial, store: Path) -> dict[str, str]:
                 f"the input file {file.path} {change} after the study was read: "
                 "restore it, or run or submit the study again to use the new content"
             )
+        _check_reading(trial, file, copy)
         copies[file.path] = str(copy.absolute())
     return copies
+
+
+def _check_reading(trial: Trial, file: InputFile, path: Path) -> None:
+    if _reading(trial, file, path) not in (None, file.reading):
+        raise ConfigError(
+            f"the data file {file.path} is read differently by this version than when "
+            "the trial was created: run or submit the study again"
+        )
+
+
+def _reading(trial: Trial, file: InputFile, path: Path) -> int | None:
+    """Return the revision of an input's reading; None if it cannot be read."""
+    if file.section != "problem" or file.path != trial.problem.settings.get("file"):
+        return 0
+    return _revision(msgspec.json.encode(trial.problem), path, file.sha256)
+
+
+@lru_cache  # the trials of a study share few problems
+def _revision(problem: bytes, path: Path, _sha256: str) -> int | None:
+    from dsgd_bench.problems.datafiles import of_problem  # rarely needed
+
+    spec = msgspec.json.decode(problem, type=ProblemSpec)
+    with suppress(ConfigError):  # it is reported when the problem is built
+        return of_problem.revision(spec, path) if of_problem.data_file(spec) else 0
+    return None
 
 
 def _has_hash(path: Path | None, sha256: str) -> bool:

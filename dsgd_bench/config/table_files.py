@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import user_table, user_text
+from dsgd_bench.io import table_layout, user_table, user_text
 from dsgd_bench.spec import table_layouts
 
 LAYOUTS = {
@@ -76,6 +76,6 @@ def _reject_timestamp(row: str, key: str) -> None:
             > table_layouts.MAX_TIME_SECONDS
         ):
             raise ConfigError(
-                f'{key} has "{row[: user_table.MAX_QUOTED_CHARACTERS]}": write '
+                f'{key} has "{row[: table_layout.MAX_QUOTED_CHARACTERS]}": write '
                 f"{table_layouts.SECONDS.expected}"
             )

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph
-from dsgd_bench.io import user_table, user_text
+from dsgd_bench.io import table_layout, user_table, user_text
 from dsgd_bench.io.user_numbers import ERROR_VALUES, is_number
 from dsgd_bench.io.user_table import InputColumn, InputLayout, InputRow
 
@@ -101,10 +101,10 @@ def _read_edges(lines: list[str], name: str) -> list[InputRow]:
 def _parse_headerless(lines: Sequence[str], name: str) -> Iterator[InputRow]:
     for number, line in enumerate(lines, start=1):
         text = _strip_comment(line)
-        if user_table.is_blank(text) or text.lower().startswith("sep="):
+        if table_layout.is_blank(text) or text.lower().startswith("sep="):
             continue
         ends, brace, attributes = text.partition("{")
-        cells = user_table.split_cells(ends.strip(), _detect_separator(ends))
+        cells = table_layout.split_cells(ends.strip(), _detect_separator(ends))
         while cells and not cells[-1]:
             cells.pop()
         if brace:
@@ -124,7 +124,9 @@ def _strip_comment(line: str) -> str:
     before, comment = line[:start].strip(), line[start:]
     word = comment.replace(",", " ").replace(";", " ").split()[0].rstrip('"')
     in_cell = before.endswith((",", ";")) or not before
-    is_row = in_cell and not user_table.is_comment(comment, _detect_separator(comment))
+    is_row = in_cell and not table_layout.is_comment(
+        comment, _detect_separator(comment)
+    )
     return line.strip() if is_row or word in ERROR_VALUES else before
 
 

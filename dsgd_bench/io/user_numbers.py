@@ -1,6 +1,7 @@
 """Numbers in table cells: decimal commas, digit grouping and spreadsheet errors."""
 
 import math
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -11,10 +12,20 @@ ERROR_VALUES = frozenset(
 )
 """Spreadsheet error values that are recognized wherever they occur."""
 
+MISSING_VALUES = frozenset(("", "na", "n/a", "nan", "null", "none", "?", "-", "<na>"))
+"""Spellings of a missing number, in lower case."""
+
+AMBIGUOUS = re.compile(r"[-+]?[1-9][0-9]{0,2}[.,][0-9]{3}")
+"""A number whose only mark may be a decimal mark or a thousands separator."""
+
+SPREADSHEET_SEPARATORS = (";", "\t")
+"""Cell separators that spreadsheets use where the decimal mark is a comma."""
+
 _SEPARATOR_TRANSLATION = str.maketrans(
-    dict.fromkeys("\xa0\u2009\u202f\u2019\u066c'", " ") | {"\u066b": ".", "\uff0e": "."}
+    dict.fromkeys("\xa0\u2009\u202f\u2019\u066c'", " ")
+    | {"\u066b": ".", "\uff0e": ".", "\N{MINUS SIGN}": "-"}
 )
-"""Thousands separators that are never a decimal mark, and other decimal points."""
+"""Thousands separators that are never a decimal mark, other points and signs."""
 
 
 def is_error_value(cell: str) -> bool:
@@ -30,6 +41,22 @@ def is_number(cell: str) -> bool:
     return any(_without_grouping(cell, decimal) for decimal in ".,")
 
 
+def is_missing(cell: str) -> bool:
+    """Return whether a cell is one of the spellings of a missing number."""
+    return cell.lower() in MISSING_VALUES
+
+
+def to_float(cell: str) -> float:
+    """Return the value of a number with either decimal mark, preferring the point."""
+    return float(_without_grouping(cell, ".") or _without_grouping(cell, ","))
+
+
+def is_grouped(cell: str, decimal: str) -> bool:
+    """Return whether a number with this decimal mark has thousands separators."""
+    whole = cell.translate(_SEPARATOR_TRANSLATION).partition(decimal)[0]
+    return _other_mark(decimal) in whole or " " in whole.strip("+- ")
+
+
 @dataclass(frozen=True)
 class NumberFormat:
     """The number format of one file.
@@ -39,15 +66,18 @@ class NumberFormat:
     decimal : str
         The decimal mark; empty if no cell determines it.
     grouped : bool
-        Whether some cell proves that the other mark separates thousands.
+        Whether the other mark is known to separate thousands.
+    assumes_point : bool
+        Whether a point is the decimal mark if no cell determines the mark.
     """
 
     decimal: str = ""
     grouped: bool = False
+    assumes_point: bool = True
 
     @classmethod
-    def infer(cls, cells: Iterable[str]) -> "NumberFormat":
-        """Return the notation inferred from the first unambiguous cells."""
+    def infer(cls, cells: Iterable[str], separator: str = ",") -> "NumberFormat":
+        """Return the notation that the first unambiguous cells of a table show."""
         decimal, grouped = "", False
         for cell in cells:
             if "," not in cell and "." not in cell:
@@ -56,7 +86,7 @@ class NumberFormat:
             if len(marks) == 1 and decimal in ("", marks[0]):
                 decimal = marks[0]
                 grouped = grouped or _other_mark(decimal) in cell
-        return cls(decimal, grouped)
+        return cls(decimal, grouped, separator not in SPREADSHEET_SEPARATORS)
 
     def normalize(self, cell: str) -> str:
         """Return a cell as the text of a finite number that `float` can parse.
@@ -68,6 +98,9 @@ class NumberFormat:
         """
         decimal = self.decimal or "."
         text = _without_grouping(cell, decimal)
+        if not (self.decimal or self.assumes_point) and AMBIGUOUS.fullmatch(cell):
+            text = cell.replace(".", "").replace(",", "")
+            raise ValueError(f"is ambiguous: write {text} or {int(text) / 1000:.4f}")
         if text and (self.grouped or _other_mark(decimal) not in cell):
             return text
         if text:
@@ -94,7 +127,8 @@ def _without_grouping(cell: str, decimal: str) -> str:
         return ""
     first, *groups = whole.replace(_other_mark(decimal), " ").split() or [""]
     if _other_mark(decimal) in whole or (groups and groups[0].isdecimal()):
-        leading = first.isdecimal() and len(first) <= 3 and int(first) > 0
+        digits = first[1:] if first.startswith(("-", "+")) else first
+        leading = digits.isdecimal() and len(digits) <= 3 and int(digits) > 0
         # Indian grouping has two digits in all groups but the last.
         sizes = groups and len(groups[-1]) == 3 and {*map(len, groups)} <= {2, 3}
         if not (leading and sizes and "".join(groups).isdecimal()):

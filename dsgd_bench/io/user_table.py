@@ -14,25 +14,22 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import user_text
-from dsgd_bench.io.user_numbers import (
-    ERROR_VALUES,
-    NumberFormat,
-    is_error_value,
-    is_number,
+from dsgd_bench.io import table_layout, user_text
+from dsgd_bench.io.table_layout import (
+    MAX_QUOTED_CHARACTERS,
+    SAMPLE_ROWS,
+    NamedHeader,
+    is_blank,
+    is_comment,
+    split_cells,
 )
+from dsgd_bench.io.user_numbers import NumberFormat, is_error_value, is_number
 
 SEPARATORS = ",;\t"
-"""Cell separators other than runs of spaces."""
-
-MAX_TITLE_LINES = 50
-"""Number of leading lines, excluding comments, that are searched for the header."""
+"""The cell separators that spreadsheets write."""
 
 MAX_CELL_LINES = 20
 """Maximum number of lines that a quoted cell may span."""
-
-MAX_QUOTED_CHARACTERS = 40
-"""Maximum number of characters of a line or cell quoted in an error message."""
 
 
 @dataclass(frozen=True)
@@ -100,14 +97,6 @@ class InputRow(NamedTuple):
     cells: list[str]
 
 
-class InputHeader(NamedTuple):
-    """A header: the index of its line, its separator, and its names in lower case."""
-
-    line_index: int
-    separator: str
-    names: list[str]
-
-
 def read(path: Path, layout: InputLayout) -> list[str]:
     """Return the rows of a table file as comma-separated cells in Python's notation.
 
@@ -147,87 +136,23 @@ def _parse_table(text: str, layout: InputLayout) -> list[str]:
         raise ConfigError(
             f'has no rows below its header: add lines such as "{layout.example}"'
         )
-    return [
-        ",".join(record.cells).rstrip(",") for record in normalize(table_rows, layout)
-    ]
+    records = normalize(table_rows, layout, header.separator)
+    return [",".join(record.cells).rstrip(",") for record in records]
 
 
-def split_cells(line: str, separator: str) -> list[str]:
-    """Return the stripped cells of a line; the separator " " is any white space.
-
-    Raises
-    ------
-    ConfigError
-        If the `csv` module rejects the line.
-    """
-    if separator == " ":
-        line = " ".join(line.split())
-    try:
-        cells = next(csv.reader([line], delimiter=separator, skipinitialspace=True))
-    except csv.Error as error:
-        raise ConfigError(
-            f'has "{line[:MAX_QUOTED_CHARACTERS]}" ({error}): save it as CSV'
-        ) from None
-    return [cell.strip() for cell in cells]
-
-
-def is_blank(line: str) -> bool:
-    """Return whether a line has only empty cells, or is a Markdown code fence."""
-    return not line.strip(f' \xa0"{SEPARATORS}') or line.startswith("```")
-
-
-def is_comment(line: str, separator: str) -> bool:
-    """Return whether a line begins with ``#`` and not with a spreadsheet error."""
-    if not line.lstrip().startswith("#"):
-        return False
-    if separator == " " and "\t" in line:
-        separator = "\t"
-    first, *others = (cell.strip() for cell in line.strip().split(separator))
-    if first in ERROR_VALUES:
-        return False
-    # "####" and "#NOTE!" also begin comments, but a row has separators and a number.
-    is_row = separator != " " and any(is_number(cell.strip('"')) for cell in others)
-    return not (is_row and is_error_value(first))
-
-
-def find_header(lines: Sequence[str], layout: InputLayout) -> InputHeader | None:
+def find_header(lines: Sequence[str], layout: InputLayout) -> NamedHeader | None:
     """Return the header below any title rows, or else the one in a leading comment."""
-    commented, seen = None, 0
-    for line_index, line in enumerate(lines):
-        if is_blank(line):
-            continue
-        if not line.lstrip().startswith("#"):
-            if header := _parse_header(line_index, line, layout):
-                return header
-            seen += 1
-            if seen == MAX_TITLE_LINES:
-                break
-        elif not seen:  # numpy.savetxt writes its header as a comment
-            commented = (
-                _parse_header(line_index, line.lstrip("# "), layout) or commented
-            )
-    return commented
 
+    def recognize(names: list[str], separator: str) -> bool:
+        indices = _column_indices(names, layout)
+        pairs = zip(layout.columns, indices, strict=True)
+        complete = all(index is not None or column.optional for column, index in pairs)
+        known = len(indices) - indices.count(None)
+        # A title such as "cables from A to B" also matches if split at spaces.
+        plausible = separator != " " or None not in indices or len(names) == known
+        return complete and known > 1 and plausible
 
-def _parse_header(
-    line_index: int, line: str, layout: InputLayout
-) -> InputHeader | None:
-    for separator in (*sorted(SEPARATORS, key=line.count, reverse=True), " "):
-        names = [name.replace(" ", "") for name in split_cells(line.lower(), separator)]
-        indices = list(zip(layout.columns, _column_indices(names, layout), strict=True))
-        if all(index is not None or column.optional for column, index in indices):
-            known = sum(index is not None for _, index in indices)
-            # A title such as "cables from A to B" also matches if split at spaces.
-            if known > 1 and (separator != " " or _has_plausible_names(names, layout)):
-                while not names[-1]:
-                    names.pop()
-                return InputHeader(line_index, separator, names)
-    return None
-
-
-def _has_plausible_names(names: Sequence[str], layout: InputLayout) -> bool:
-    indices = _column_indices(names, layout)
-    return None not in indices or len(names) == len(indices) - indices.count(None)
+    return table_layout.find_named_header(lines, recognize)
 
 
 def _column_indices(names: Sequence[str], layout: InputLayout) -> list[int | None]:
@@ -247,7 +172,7 @@ def _missing_header_error(lines: Sequence[str], layout: InputLayout) -> ConfigEr
     )
     if not first:
         return ConfigError(f"is empty: {fix}")
-    text = "\n".join(lines[:MAX_TITLE_LINES]).lower()
+    text = "\n".join(lines[:SAMPLE_ROWS]).lower()
     required = [column.names for column in layout.columns if not column.optional]
     absent = [names[0] for names in required if not any(n in text for n in names)]
     cause = f"no column {absent[0]}" if 0 < len(absent) < len(required) else "no header"
@@ -257,7 +182,7 @@ def _missing_header_error(lines: Sequence[str], layout: InputLayout) -> ConfigEr
 
 
 def data_rows(
-    lines: Sequence[str], header: InputHeader, layout: InputLayout
+    lines: Sequence[str], header: NamedHeader, layout: InputLayout
 ) -> list[InputRow]:
     """Return the data rows below a header, with their cells as they are written.
 
@@ -289,7 +214,7 @@ def data_rows(
 
 
 def _check_header(
-    lines: Sequence[str], header: InputHeader, indices: Sequence[int | None]
+    lines: Sequence[str], header: NamedHeader, indices: Sequence[int | None]
 ) -> None:
     for name in (header.names[index] for index in indices if index is not None):
         if header.names.count(name) > 1:
@@ -310,7 +235,7 @@ def _check_header(
 
 def _check_unused(
     table_rows: Sequence[InputRow],
-    header: InputHeader,
+    header: NamedHeader,
     indices: Sequence[int | None],
     missing: InputColumn,
 ) -> None:
@@ -331,7 +256,7 @@ def _check_unused(
 
 
 def _split_rows(
-    lines: Sequence[str], header: InputHeader, needed: int
+    lines: Sequence[str], header: NamedHeader, needed: int
 ) -> Iterator[InputRow]:
     """Yield rows, but not comments or the repeated header of an appended file."""
     separator, line_index = header.separator, header.line_index + 1
@@ -362,24 +287,21 @@ def _row_line_count(lines: Sequence[str], separator: str, needed: int) -> int:
     return 1 if complete > 1 else len(row_lines)
 
 
-def _has_row_names(table_rows: Sequence[InputRow], header: InputHeader) -> bool:
+def _has_row_names(table_rows: Sequence[InputRow], header: NamedHeader) -> bool:
     """Return whether rows begin with a name that has no header, as in R's tables."""
     if not all(len(row.cells) == len(header.names) + 1 for row in table_rows):
         return False
     if not any(row.cells[-1] for row in table_rows):
         return False
-    if all(
-        row.text.startswith('"') and not row.text.endswith('"') for row in table_rows
-    ):
-        return True
-    names = [row.cells[0] for row in table_rows]
-    numbers = [str(number) for number in range(len(table_rows) + 1)]
-    numbered = len(table_rows) > 1 and names in (numbers[1:], numbers[:-1])
-    return numbered and header.separator != ","
+    return table_layout.has_row_names(
+        [row.cells[0] for row in table_rows],
+        quoted=all(row.text[0] == '"' != row.text[-1] for row in table_rows),
+        numbered=header.separator != ",",  # or the extra cell is from a decimal comma
+    )
 
 
 def normalize(
-    table_rows: Sequence[InputRow], layout: InputLayout
+    table_rows: Sequence[InputRow], layout: InputLayout, separator: str = ","
 ) -> Iterator[InputRow]:
     """Yield rows with checked cells in Python's notation.
 
@@ -393,7 +315,7 @@ def normalize(
     """
     numeric = [k for k, column in enumerate(layout.columns) if column.kind != "label"]
     number_format = NumberFormat.infer(
-        row.cells[k] for row in table_rows for k in numeric
+        (row.cells[k] for row in table_rows for k in numeric), separator
     )
     for line, text, cells in table_rows:
         normalized = []

@@ -17,6 +17,7 @@ from dsgd_bench.problems.base import check_at_least, check_data_size
 from dsgd_bench.problems.datafiles.settings import (
     DEFAULT_FILE_SETTINGS,
     FileSettings,
+    Reading,
 )
 
 DIGITS_FILE = Path(__file__).with_name("digits.npy")
@@ -72,6 +73,8 @@ class LabeledData:
     preprocessing : mapping of str to array
         Names and scaling of the features and labels of a data file, otherwise empty;
         see `dsgd_bench.problems.datafiles.settings.Preprocessing`.
+    reading : Reading, optional
+        How a data file was read.
     """
 
     inputs: Array
@@ -80,6 +83,7 @@ class LabeledData:
     held_labels: NDArray[Any]
     classes: int
     preprocessing: Mapping[str, NDArray[Any]] = field(default_factory=dict)
+    reading: Reading | None = None
 
     @property
     def regression(self) -> bool:
@@ -166,8 +170,9 @@ def reject_unused_settings(
         )
     if settings != DEFAULT_FILE_SETTINGS and not file:
         raise ConfigError(
-            "problem settings label, drop, task and scaling apply only to a file of "
-            "labeled samples; remove them, or set file"
+            "problem settings label, drop, task, scaling, separator, decimal, header "
+            "and categorical apply only to a file of labeled samples; remove them, or "
+            "set file"
         )
     if size != GeneratedSize() and (file or name != "generated"):
         raise ConfigError(
@@ -226,7 +231,9 @@ def load_file(
     ConfigError
         If the file is missing or invalid.
     """
-    return _cached_file(path, None, settings, dtype, input_files.change_key(path))
+    # The type is part of the key because header = true and header = 1 compare equal.
+    version = *input_files.change_key(path), isinstance(settings.header, bool)
+    return _cached_file(path, None, settings, dtype, version)
 
 
 def load_libsvm(path: Path, dtype: np.dtype[Any]) -> LabeledData:
@@ -246,7 +253,7 @@ def _cached_file(
     from dsgd_bench.problems.datafiles import detection, reader  # rarely needed
 
     try:
-        (inputs, labels, preprocessing), n = reader.read_samples(
+        (inputs, labels, preprocessing), n, reading = reader.read_samples(
             path,
             kind or detection.detect_format(path),
             settings,
@@ -268,6 +275,7 @@ def _cached_file(
         labels[n:],
         classes,
         preprocessing.to_arrays(),
+        reading,
     )
 
 

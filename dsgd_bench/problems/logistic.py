@@ -27,7 +27,14 @@ from dsgd_bench.problems.base import (
 )
 from dsgd_bench.problems.classifier import EVALUATION_SAMPLES
 from dsgd_bench.problems.data import GeneratedSize, LabeledData, load
-from dsgd_bench.problems.datafiles.settings import ColumnNames, FileSettings, Scaling
+from dsgd_bench.problems.datafiles.settings import (
+    ColumnNames,
+    DecimalMark,
+    FileSettings,
+    Header,
+    Scaling,
+    Separator,
+)
 from dsgd_bench.problems.sampling import draw_subsample, summarize_losses
 from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt
 
@@ -57,6 +64,14 @@ class Logistic:
     scaling : str
         ``"standard"`` (mean 0 and variance 1), ``"none"``, or ``"auto"`` to standardize
         the numbers of `file` unless it is a LIBSVM file.
+    separator : str
+        Character between the cells of a CSV `file`. The default is to detect it.
+    decimal : str
+        Decimal mark of `file`: ``"."``, ``","``, or ``"auto"`` to detect it.
+    header : bool, int or str
+        Whether a CSV `file` has a header, the number of its row, or ``"auto"``.
+    categorical : tuple of str
+        Names of columns of `file` that hold categories, such as numeric codes.
     data : str
         Data set used without `file`: ``"digits"`` (even vs. odd) or ``"generated"``;
         see `dsgd_bench.problems.data`.
@@ -86,6 +101,10 @@ class Logistic:
         label: str = "",
         drop: ColumnNames = (),
         scaling: Scaling = "auto",
+        separator: Separator = "",
+        decimal: DecimalMark = "auto",
+        header: Header = "auto",
+        categorical: ColumnNames = (),
         data: str = "digits",
         regularization: NonNegativeFloat = 1e-4,
         samples: PositiveInt = GeneratedSize.samples,
@@ -103,7 +122,16 @@ class Logistic:
         self.dtype = parse_dtype(dtype)
         classes = 2 if data == "generated" else GeneratedSize.classes
         size = GeneratedSize(samples, features, classes)
-        settings = FileSettings(label, tuple(drop), scaling=scaling)
+        settings = FileSettings(
+            label,
+            tuple(drop),
+            "auto",
+            scaling,
+            separator,
+            decimal,
+            header,
+            tuple(categorical),
+        )
         dataset = load(
             data, size, seed=seed, dtype=self.dtype, file=file, settings=settings
         )

@@ -24,8 +24,11 @@ from dsgd_bench.problems.classifier import (
 from dsgd_bench.problems.data import GeneratedSize, load
 from dsgd_bench.problems.datafiles.settings import (
     ColumnNames,
+    DecimalMark,
     FileSettings,
+    Header,
     Scaling,
+    Separator,
     Task,
 )
 from dsgd_bench.problems.layers import Dense, NetworkBuilder, SequentialNetwork, stacked
@@ -61,6 +64,14 @@ class MLP(Classifier):
     scaling : str
         ``"standard"`` (mean 0 and variance 1), ``"none"``, or ``"auto"`` to standardize
         the numbers of `file` unless it is a LIBSVM file.
+    separator : str
+        Character between the cells of a CSV `file`. The default is to detect it.
+    decimal : str
+        Decimal mark of `file`: ``"."``, ``","``, or ``"auto"`` to detect it.
+    header : bool, int or str
+        Whether a CSV `file` has a header, the number of its row, or ``"auto"``.
+    categorical : tuple of str
+        Names of columns of `file` that hold categories, such as numeric codes.
     hidden : tuple of int
         Widths of the hidden layers, first to last. May be empty.
     regularization : float
@@ -99,6 +110,10 @@ class MLP(Classifier):
         drop: ColumnNames = (),
         task: Task = "auto",
         scaling: Scaling = "auto",
+        separator: Separator = "",
+        decimal: DecimalMark = "auto",
+        header: Header = "auto",
+        categorical: ColumnNames = (),
         hidden: LayerWidths = (64,),
         regularization: NonNegativeFloat = 1e-4,
         samples: PositiveInt = GeneratedSize.samples,
@@ -121,7 +136,16 @@ class MLP(Classifier):
             dtype=parse_dtype(dtype),
             folder=folder,
             file=file,
-            settings=FileSettings(label, tuple(drop), task, scaling),
+            settings=FileSettings(
+                label,
+                tuple(drop),
+                task,
+                scaling,
+                separator,
+                decimal,
+                header,
+                tuple(categorical),
+            ),
         )
         self._widths = [dataset.inputs.shape[1], *hidden, dataset.classes]
         super().__init__(dataset, setup)

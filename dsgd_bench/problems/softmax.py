@@ -14,7 +14,14 @@ import numpy as np
 from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.problems.catalog import DEFAULT_FOLDER
 from dsgd_bench.problems.data import GeneratedSize
-from dsgd_bench.problems.datafiles.settings import ColumnNames, Scaling, Task
+from dsgd_bench.problems.datafiles.settings import (
+    ColumnNames,
+    DecimalMark,
+    Header,
+    Scaling,
+    Separator,
+    Task,
+)
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.spec.ranges import ClassCount, NonNegativeFloat, PositiveInt
 
@@ -41,6 +48,14 @@ class Softmax(MLP):
     scaling : str
         ``"standard"`` (mean 0 and variance 1), ``"none"``, or ``"auto"`` to standardize
         the numbers of `file` unless it is a LIBSVM file.
+    separator : str
+        Character between the cells of a CSV `file`. The default is to detect it.
+    decimal : str
+        Decimal mark of `file`: ``"."``, ``","``, or ``"auto"`` to detect it.
+    header : bool, int or str
+        Whether a CSV `file` has a header, the number of its row, or ``"auto"``.
+    categorical : tuple of str
+        Names of columns of `file` that hold categories, such as numeric codes.
     regularization : float
         L2 regularization coefficient c, applied to weights and biases.
     samples : int
@@ -74,6 +89,10 @@ class Softmax(MLP):
         drop: ColumnNames = (),
         task: Task = "auto",
         scaling: Scaling = "auto",
+        separator: Separator = "",
+        decimal: DecimalMark = "auto",
+        header: Header = "auto",
+        categorical: ColumnNames = (),
         regularization: NonNegativeFloat = 1e-4,
         samples: PositiveInt = GeneratedSize.samples,
         features: PositiveInt = GeneratedSize.features,
@@ -91,6 +110,10 @@ class Softmax(MLP):
             drop=drop,
             task=task,
             scaling=scaling,
+            separator=separator,
+            decimal=decimal,
+            header=header,
+            categorical=categorical,
             hidden=(),
             regularization=regularization,
             samples=samples,

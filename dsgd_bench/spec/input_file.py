@@ -24,12 +24,16 @@ class InputFile(Struct, frozen=True, forbid_unknown_fields=True):
     assumed : bool
         Whether results that recorded no hash are assumed to come from this content. The
         hash is then left out of the trial id, so that those results are found.
+    reading : int
+        Revision of the way in which a data file is read. It is above 0 only if an
+        earlier release may have made other samples of the same content.
     """
 
     section: str
     path: str
     sha256: str
     assumed: bool = False
+    reading: int = 0
 
 
 def identifying_inputs(inputs: Iterable[InputFile]) -> tuple[InputFile, ...]:
@@ -42,5 +46,6 @@ def short_hashes(inputs: Iterable[InputFile]) -> dict[str, str]:
     hashes: dict[str, list[str]] = {}
     for file in identifying_inputs(inputs):
         key = f"{file.section}.inputs"
-        hashes.setdefault(key, []).append(file.sha256[:SHORT_HASH_DIGITS])
+        revision = f".{file.reading}" if file.reading else ""
+        hashes.setdefault(key, []).append(file.sha256[:SHORT_HASH_DIGITS] + revision)
     return {key: "+".join(values) for key, values in hashes.items()}

@@ -19,11 +19,12 @@ from dsgd_bench.graphs import Graph
 from dsgd_bench.host import environment
 from dsgd_bench.problems import model_files
 from dsgd_bench.problems.classifier import Classifier
-from dsgd_bench.problems.datafiles.settings import describe_task
+from dsgd_bench.problems.datafiles import of_problem
+from dsgd_bench.problems.datafiles.settings import Reading, describe_task
 from dsgd_bench.slowdowns.facts import slowed_workers
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.memory import MemoryDemand, SnapshotBudget
+from dsgd_bench.spec.memory import MemoryDemand, SnapshotBudget, format_gib
 from dsgd_bench.spec.trial import ProblemSpec, Study, Trial
 from dsgd_bench.study import capacity, memory
 from dsgd_bench.study.plugin_checks import check_plugins
@@ -103,6 +104,8 @@ class TrialCost:
         Number of snapshots that a rank keeps; None in a simulation.
     task : str
         The learning task that was read from a data file; empty for other data.
+    reading : Reading or None
+        How that file was read.
     """
 
     trial: Trial
@@ -119,6 +122,7 @@ class TrialCost:
     seconds: float | None
     snapshots: SnapshotBudget | None = None
     task: str = ""
+    reading: Reading | None = None
 
 
 def estimate_cost(
@@ -175,6 +179,7 @@ def estimate_cost(
         seconds=_estimate_seconds(trial, problem.samples, algorithm, gradient_seconds),
         snapshots=snapshots,
         task=describe_task(getattr(problem, "preprocessing", {})),
+        reading=_reading(trial),
     )
 
 
@@ -231,7 +236,24 @@ def _process_bytes(trial: Trial, problem: problems.Problem) -> int:
     kind = "torch" if trial.optimizer.uses_torch else trial.problem.kind
     libraries = INTERPRETER_BYTES + LIBRARY_BYTES.get(kind, 0)
     batch = trial.problem.batch if trial.network else trial.rank_batch
-    return libraries + _work_bytes(problem, batch)
+    reader = reading.library_bytes if (reading := _reading(trial)) else 0
+    return libraries + reader + _work_bytes(problem, batch)
+
+
+def _reading(trial: Trial) -> Reading | None:
+    return _describe_data_file(msgspec.json.encode(trial.problem), trial.inputs)
+
+
+@lru_cache(maxsize=1)
+def _describe_data_file(spec: bytes, inputs: Hashable) -> Reading | None:
+    del inputs  # part of the cache key, as in `_build_problem`
+    return of_problem.describe(msgspec.json.decode(spec, type=ProblemSpec))
+
+
+def _peak_bytes(trial: Trial, problem: problems.Problem, training: int) -> int:
+    """Return the peak of a process that reads its data, then allocates `training`."""
+    peak = reading.peak_bytes if (reading := _reading(trial)) else 0
+    return _process_bytes(trial, problem) + max(peak, problem.data_bytes + training)
 
 
 def _snapshot_budget(
@@ -249,7 +271,14 @@ def _snapshot_budget(
     per_rank = available // trial.ranks
     budget = sizes.budget(demand, per_rank - _process_bytes(trial, problem))
     # Ranks share the pages of their libraries, so these are no reason to reject.
-    if shortage := sizes.shortage(budget, per_rank, "this machine"):
+    shortage = sizes.shortage(budget, per_rank, "this machine")
+    if (reading := _reading(trial)) and reading.peak_bytes > per_rank and not shortage:
+        shortage = (
+            f"needs {format_gib(reading.peak_bytes)} on each rank to read "
+            f"problem.file, but only {format_gib(per_rank)} per rank is available: "
+            "use fewer ranks or less data"
+        )
+    if shortage:
         raise ConfigError(
             f"{naming.describe_trial(trial)} {shortage}; for a cluster, name its "
             "machine file with --machine"
@@ -273,8 +302,7 @@ def _rank_bytes(
         snapshots = min(snapshots, math.ceil(steps) + 1)
     vectors = demand.vectors + demand.server_vectors / max(servers, 1) + snapshots
     vector_bytes = problem.dimension * problem.dtype.itemsize
-    process_bytes = _process_bytes(trial, problem) + problem.data_bytes
-    return int(vectors * vector_bytes) + process_bytes
+    return _peak_bytes(trial, problem, int(vectors * vector_bytes))
 
 
 def _simulation_bytes(
@@ -294,8 +322,8 @@ def _simulation_bytes(
     rank_bytes += int(RECORD_BYTES * steps + TRACE_BYTES * max(steps, server_steps))
     server_bytes = demand.server_vectors * vector_bytes
     server_bytes += int(RECORD_BYTES * server_steps * setup.servers)
-    process_bytes = _process_bytes(trial, problem) + problem.data_bytes
-    return rank_bytes, trial.ranks * rank_bytes + server_bytes + process_bytes
+    training = trial.ranks * rank_bytes + server_bytes
+    return rank_bytes, _peak_bytes(trial, problem, training)
 
 
 def _max_server_steps(

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import groupby
 from typing import TYPE_CHECKING
 
 from dsgd_bench.analysis import labels
@@ -73,6 +74,35 @@ NUMERIC_COLUMNS = (
 """Headings of the numeric columns."""
 
 
+MAX_COLUMN_LINES = 60
+"""Above this number of columns, runs of numeric columns share one line."""
+
+
+def _describe_data(cost: plan.TrialCost) -> tuple[str, ...]:
+    """Describe the task, the dialect and every column of a data file."""
+    reading, lines = cost.reading, [f"data: {cost.task}"]
+    if reading:
+        peak = format_size(reading.peak_bytes)
+        lines.append(f"  {reading.summary}; reading takes {peak}")
+        columns = [(repr(name), use) for name, use in reading.columns]
+        if len(columns) > MAX_COLUMN_LINES:
+            columns = list(_merge_numeric_columns(columns))
+        width = max(len(name) for name, _ in columns)
+        lines += (f"  {name:{min(width, 30)}}  {use}" for name, use in columns)
+    return tuple(lines)
+
+
+def _merge_numeric_columns(columns: list[tuple[str, str]]) -> Iterator[tuple[str, str]]:
+    def is_plain(column: tuple[str, str]) -> bool:
+        return column[1].startswith("numbers") and ";" not in column[1]
+
+    for plain, group in groupby(columns, is_plain):
+        run = list(group)
+        if plain and len(run) > 2:
+            run = [(f"{run[0][0]} to {run[-1][0]}", f"{len(run):,} columns of numbers")]
+        yield from run
+
+
 def print_plan(study: Study, machine: Machine | None = None) -> None:
     """Print the estimated cost of a study's trials, and the total."""
     costs = plan.estimate_costs(study, machine)
@@ -84,9 +114,11 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
         )
     warnings = [message for cost in costs for message in _recording_warnings(cost)]
     warnings += filter(None, map(_describe_snapshots, costs))
-    tasks = [f"data: {cost.task}" for cost in costs if cost.task]
+    for lines in dict.fromkeys(_describe_data(cost) for cost in costs if cost.task):
+        for line in lines:
+            console.print(line, soft_wrap=True)
     for message in dict.fromkeys(
-        [*tasks, *_describe_groups(study), *map(_describe_evaluation, costs), *warnings]
+        [*_describe_groups(study), *map(_describe_evaluation, costs), *warnings]
     ):
         console.print(message, soft_wrap=True)
     largest = max((cost.memory or 0 for cost in costs), default=0)

@@ -1,8 +1,15 @@
-"""CSV and Parquet readers: the adapter for PyArrow."""
+"""CSV and Parquet readers: the adapter for PyArrow.
+
+Both read a block of rows at a time into one array per column, so the text of a file is
+never in memory as a whole.
+"""
 
 import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import numpy as np
 import pyarrow as pa
@@ -10,99 +17,189 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import user_table, user_text
-from dsgd_bench.io.user_numbers import NumberFormat
-from dsgd_bench.problems.datafiles import table
-from dsgd_bench.problems.datafiles.csv_layout import PADDING, CsvLayout, detect_layout
+from dsgd_bench.io import table_layout
+from dsgd_bench.io.table_layout import PADDING, SAMPLE_ROWS, TableLayout, quote
+from dsgd_bench.io.user_numbers import AMBIGUOUS
+from dsgd_bench.problems.datafiles import csv_names, former_layout, notation, table
+from dsgd_bench.problems.datafiles.notation import MarkSurvey, Notation
 from dsgd_bench.problems.datafiles.settings import FileSettings
-from dsgd_bench.problems.datafiles.table import (
-    Column,
-    NumberColumn,
-    Table,
-    TextColumn,
-    quote,
-)
+from dsgd_bench.problems.datafiles.table import Column, NumberColumn, Table, TextColumn
+from dsgd_bench.problems.datafiles.text_stream import TextFile
+
+BLOCK_CHARACTERS = 2**19
+"""Minimum number of characters of a CSV file that are parsed at a time."""
+
+BLOCK_CHARACTERS_PER_COLUMN = 2**12
+"""Wide files have larger blocks, because each column of a block has a fixed cost."""
+
+MAX_BLOCK_CHARACTERS = 2**23
+"""Maximum number of characters that are parsed at a time, unless a row is longer."""
+
+BLOCK_COPIES = 12
+"""Approximate memory for parsing a block, in multiples of its size."""
+
+BATCH_ROWS = 2**14
+"""Number of rows of a Parquet column that are read at a time."""
+
+MAX_TEXTS = 5000
+"""Maximum number of distinct cells of a CSV column that are kept as text."""
+
+END_OF_BLOCK = "\0"
+"""A line that is appended to a block, and is a row unless a quote is open."""
+
+Block = tuple[int, list[Any]]
+"""The index of a block's first row among the samples, and its cells by column."""
 
 
 def read_csv(path: Path, settings: FileSettings) -> Table:
-    """Read a CSV file. The label column is returned as text.
+    """Read a CSV file.
 
     Raises
     ------
     ConfigError
-        If the file cannot be read, is too large, or has rows of different widths.
+        If the file cannot be read, is too large, is ambiguous, or has an invalid row.
     """
-    text = user_text.read_export(path, limit=table.MAX_FILE_BYTES)
-    text = text.replace("\r\n", "\n").replace("\r", "\n")
-    layout = detect_layout(text)
-    names = layout.names
+    rows = _CsvRows(TextFile.scan(path), settings)
+    names = table.without_index(rows.names, settings)
     features, label = table.select_columns(names, settings)
-    cells, row_numbers = _parse_rows(text[layout.sample[0].start :], layout)
-    number_format = NumberFormat.infer(
-        cell
-        for k in (*features, label)
-        for cell in cells[k][: len(layout.sample)].to_pylist()
-    )
+    used = [*features, label]
+    forced = {k for k in used if names[k] in settings.categorical}
+    if settings.decimal == "auto":
+        marks = _survey_marks(rows, [k for k in used if k not in forced])
+    else:
+        marks = notation.declared_notation(settings.decimal)
+    readers = {
+        k: _ColumnReader(names[k], rows, marks, as_text=k == label or k in forced)
+        for k in used
+    }
+    pending = used
+    while pending:  # a second pass reads the columns that changed their kind
+        for start, cells in rows.blocks():
+            for k in pending:
+                readers[k].add(start, cells[k])
+        pending = [k for k in pending if readers[k].restart(numbers=k not in forced)]
+    pa.default_memory_pool().release_unused()
+    columns = [readers[k].finish() for k in used]
+    stored = ["column1" if rows.has_index else rows.names[0], *rows.names[1:]]
     return Table(
-        [_parse_numbers(names[k], cells[k], number_format) for k in features],
-        _text_column(names[label], cells[label]),
-        lambda index: f"row {row_numbers[index]}",
-        number_format,
+        columns[:-1],
+        columns[-1],
+        rows.locate,
+        marks,
+        origin=table.Origin(
+            rows.describe(),
+            table.ignored_columns(stored, names, settings),
+            BLOCK_COPIES * rows.block_characters,
+            rows.revised or names != rows.names,
+        ),
     )
 
 
-def _parse_rows(body: str, layout: CsvLayout) -> tuple[list[Any], NDArray[np.intp]]:
-    """Return the stripped cells by column, and the number of each row in the file."""
-    if layout.separator == " ":
-        body = re.sub(r"(?m)^ +| +$| +(?= )", "", body)
-    columns, row_numbers = _split_cells(body, layout)
-    last = columns[-1][-1].as_py()
-    if "\n" in last and not body.rstrip().endswith('"'):
-        raise ConfigError(
-            f"has a quote at row {row_numbers[-1]} that is never closed: close or "
-            "remove it"
+class _CsvRows:
+    """The samples of a CSV file, without blank rows, comments and repeated headers."""
+
+    def __init__(self, file: TextFile, settings: FileSettings) -> None:
+        with file.open() as text:
+            head = text.read_lines(table_layout.SAMPLE_CHARACTERS)
+        header = None if isinstance(settings.header, str) else settings.header
+        self.file, self.count = file, 0
+        self.layout = table_layout.detect_layout(head, settings.separator, header)
+        self.revised = former_layout.differs(self.layout, head)
+        self.names = csv_names.column_names(self.layout)
+        first_cells = (row.cells[0] for row in self.layout.sample)
+        self.has_index = not self.names[0] and any(first_cells)
+        wide = min(BLOCK_CHARACTERS_PER_COLUMN * len(self.names), MAX_BLOCK_CHARACTERS)
+        self.block_characters = max(BLOCK_CHARACTERS, wide)
+        self._drops_headers = csv_names.is_header_distinct(self.layout)
+        self._skipped: list[NDArray[np.intp]] = []
+        self._repeated_headers = 0
+
+    def describe(self) -> str:
+        """Describe the dialect."""
+        layout, repeats = self.layout, self._repeated_headers
+        header = "header in a comment" if layout.header else "no header"
+        if layout.header_row:
+            header = f"header in row {layout.header_row}"
+        header += f" and {repeats} more" * (repeats > 0)
+        return (
+            f"CSV in {self.file.encoding}, separator {quote(layout.separator)}, "
+            f"{header}, samples from row {layout.sample[0].number}"
         )
-    columns = [pc.utf8_trim(column, PADDING) for column in columns]
-    filled = [_to_numpy(pc.binary_length(column), np.int32) > 0 for column in columns]
-    keep = np.logical_or.reduce(filled)
-    for k in range(1, len(columns)):
-        if not (layout.names[k] or layout.header[k : k + 1] > [""]) and filled[k].any():
-            raise ConfigError(
-                f"has a value at row {row_numbers[filled[k].argmax()]} in column "
-                f"{k + 1}, which has no name: name the column or remove the value"
-            )
-    if layout.header:  # concatenated files repeat their header
-        repeated = keep.copy()
-        for column, name in zip(columns, layout.header, strict=False):
+
+    def locate(self, index: int) -> str:
+        """Describe the row of a sample that has been read."""
+        skipped = np.concatenate(self._skipped)
+        before = np.searchsorted(skipped - np.arange(len(skipped)), index, "right")
+        return f"row {self.layout.sample[0].number + index + before}"
+
+    def blocks(self) -> Iterator[Block]:
+        """Read the file from its beginning, and yield the stripped cells."""
+        self.count, self._skipped, self._repeated_headers = 0, [], 0
+        position, skip = 0, self.layout.sample[0].start
+        with self.file.open() as stream:
+            text = stream.read_lines(skip)
+            while len(text) <= skip and (more := stream.read_lines(0)):
+                text += more
+            text = text[skip:]
+            while text := text + stream.read_lines(self.block_characters):
+                first = self.layout.sample[0].number + position
+                while (parsed := _split_cells(text, self, first)) is None:
+                    if not (more := stream.read_lines(len(text))):
+                        raise _open_quote_error(text, self.layout, first)
+                    text += more
+                text, (columns, kept) = "", self._select_samples(*parsed, first)
+                self._skipped.append(position + np.flatnonzero(~kept))
+                start, position = self.count, position + len(kept)
+                self.count += len(columns[0])
+                if self.count > start:
+                    yield start, columns
+
+    def _select_samples(
+        self, columns: list[Any], kept: NDArray[np.bool_], first: int
+    ) -> tuple[list[Any], NDArray[np.bool_]]:
+        """Remove blank rows and headers; `kept` marks the rows that `columns` hold."""
+        header = self.layout.header
+        columns = [pc.utf8_trim(column, PADDING) for column in columns]
+        keep = np.zeros(len(columns[0]), bool)
+        for k, column in enumerate(columns):
+            unnamed = k and not (self.names[k] or header[k : k + 1] > [""])
+            if keep.all() and not unnamed:
+                continue
+            keep |= (filled := _to_numpy(pc.binary_length(column), np.int32) > 0)
+            if unnamed and filled.any():
+                row = first + np.flatnonzero(kept)[filled.argmax()]
+                raise ConfigError(
+                    f"has a value at row {row} in column {k + 1}, which has no name: "
+                    "name the column or remove the value"
+                )
+        repeated = keep & self._drops_headers
+        for column, name in zip(columns, header, strict=False):
             if repeated.any():
-                texts = _text_column("", column)
-                repeated &= np.array([text == name for text in texts.texts])[
-                    texts.codes
-                ]
-        keep &= ~repeated
-    if not keep.all():
-        bits = pa.py_buffer(np.packbits(keep, bitorder="little"))
-        mask = pa.Array.from_buffers(pa.bool_(), len(keep), [None, bits])
-        columns = [column.filter(mask) for column in columns]
-    return columns, row_numbers[keep]
+                repeated &= _matches(column, f"^{re.escape(name)}$")
+        self._repeated_headers += int(repeated.sum())
+        kept[kept.copy()] = keep = keep & ~repeated
+        if not keep.all():
+            bits = pa.py_buffer(np.packbits(keep, bitorder="little"))
+            mask = pa.Array.from_buffers(pa.bool_(), len(keep), [None, bits])
+            columns = [column.filter(mask) for column in columns]
+        return columns, kept
 
 
-def _split_cells(body: str, layout: CsvLayout) -> tuple[list[Any], NDArray[np.intp]]:
-    """Split the rows into columns of text, skipping comments."""
+def _split_cells(
+    text: str, rows: _CsvRows, first: int
+) -> tuple[list[Any], NDArray[np.bool_]] | None:
+    """Return columns of text, and which rows they hold; None if a quote is open."""
     from pyarrow import csv
 
-    first, names = layout.sample[0].number, table.default_names(len(layout.names))
-    skipped, ragged = list[int](), list[Any]()
+    separator, names = rows.layout.separator, table.default_names(len(rows.names))
+    if separator == " ":
+        text = re.sub(r"(?m)^ +| +$| +(?= )", "", text)
+    content, others = (text + END_OF_BLOCK).encode(), list[Any]()
 
-    def handle_other_width(row: Any) -> str:
-        text = row.text
-        if user_table.is_blank(text) or user_table.is_comment(text, layout.separator):
-            skipped.append(row.number - 1)
-            return "skip"
-        ragged.append(row)
-        return "error"
+    def skip_other_width(row: Any) -> str:
+        others.append(row)
+        return "skip"
 
-    content = body.encode()
     try:
         parsed = csv.read_csv(
             pa.BufferReader(content),
@@ -110,24 +207,40 @@ def _split_cells(body: str, layout: CsvLayout) -> tuple[list[Any], NDArray[np.in
                 column_names=names, use_threads=False, block_size=len(content) + 1
             ),
             csv.ParseOptions(
-                delimiter=layout.separator,
+                delimiter=separator,
                 newlines_in_values=True,
                 ignore_empty_lines=False,
-                invalid_row_handler=handle_other_width,
+                invalid_row_handler=skip_other_width,
             ),
             csv.ConvertOptions(column_types=dict.fromkeys(names, pa.string())),
         )
     except (pa.ArrowException, OverflowError) as error:
-        raise _ragged_error(ragged[0], first) if ragged else _damaged(error) from None
-    row_numbers = np.delete(np.arange(len(parsed) + len(skipped)), skipped) + first
-    return [column.combine_chunks() for column in parsed.columns], row_numbers
+        raise _damaged(error) from None
+    if not others or others.pop().text != END_OF_BLOCK:
+        return None
+    kept = np.ones(len(parsed) + len(others), bool)
+    for row in others:
+        line, kept[row.number - 1] = row.text, False
+        if not (
+            table_layout.is_blank(line) or table_layout.is_comment(line, separator)
+        ):
+            raise _ragged_error(row, first, separator)
+    return [column.combine_chunks() for column in parsed.columns], kept
 
 
-def _ragged_error(row: Any, first: int) -> ConfigError:
+def _ragged_error(row: Any, first: int, separator: str) -> ConfigError:
     return ConfigError(
         f"has {row.actual_columns} cell{'s' * (row.actual_columns > 1)} at row "
         f"{first + row.number - 1} ({quote(row.text)}), but {row.expected_columns} "
-        "columns: write one value per column, and quote text with a separator"
+        f"columns: write one value per column and quote text with {quote(separator)}, "
+        "or set problem.separator, or problem.header to the row of the header"
+    )
+
+
+def _open_quote_error(text: str, layout: TableLayout, first: int) -> ConfigError:
+    row = first + table_layout.count_rows(text, layout.separator) - 1
+    return ConfigError(
+        f"has a quote at row {row} that is never closed: close or remove it"
     )
 
 
@@ -136,23 +249,149 @@ def _damaged(error: Exception) -> ConfigError:
     return ConfigError(f"cannot be read ({cause}): export or copy it again")
 
 
-def _parse_numbers(name: str, cells: Any, number_format: NumberFormat) -> Column:
-    """Convert a column of plain numbers; return any other column as text."""
-    plain = cells
-    if number_format.decimal == ",":
-        if pc.any(pc.match_substring(cells, ".")).as_py():
-            return _text_column(name, cells)
-        plain = pc.replace_substring(cells, ",", ".")
-    try:
-        return NumberColumn(name, _to_numpy(plain.cast(pa.float64()), np.float64))
-    except pa.ArrowInvalid:
-        return _text_column(name, cells)
+def _survey_marks(rows: _CsvRows, columns: Sequence[int]) -> Notation:
+    """Read on until a number shows the decimal mark, usually in the first rows."""
+    survey = MarkSurvey(rows.layout.separator)
+    ambiguous, integer = f"^(?:{AMBIGUOUS.pattern})$", "^[-+]?[0-9]+$"
+    for start, block in rows.blocks():
+        for k in columns:
+            cells = block[k]
+            if survey.format.grouped or not _has_marks(cells):
+                if not survey.format.decimal and _matches(cells[:1], integer)[0]:
+                    survey.add(rows.names[k], ["0"], str)
+                continue
+            if notation.holds_numbers(cells[:SAMPLE_ROWS].to_pylist()):
+                kinds = _matches(cells, ambiguous) + 2 * _matches(cells, integer)
+                # One ambiguous cell and one integer stand for all the others.
+                picked = np.concatenate(
+                    [np.flatnonzero(kinds == 0)[:SAMPLE_ROWS]]
+                    + [np.flatnonzero(kinds == kind)[:1] for kind in (1, 2)]
+                )
+                texts = [cells[int(index)].as_py() for index in picked]
+                survey.add(rows.names[k], texts, partial(_locate, rows, start + picked))
+        if survey.format.decimal:
+            break
+    return survey.conclude()
 
 
-def _text_column(name: str, cells: Any) -> TextColumn:
-    encoded = pc.dictionary_encode(cells)
-    texts = encoded.dictionary.to_pylist()
-    return TextColumn(name, texts, _to_numpy(encoded.indices, np.int32))
+def _locate(rows: _CsvRows, indices: NDArray[np.intp], k: int) -> str:
+    return rows.locate(int(indices[k]))
+
+
+def _has_marks(cells: Any, marks: bytes = b".,") -> bool:
+    """Return whether any cell of an unsliced array has one of these characters."""
+    content = (cells.buffers()[2] or pa.py_buffer(b"")).to_pybytes()
+    end = np.frombuffer(cells.buffers()[1], np.int32)[len(cells)]
+    return any(content.find(mark, 0, end) >= 0 for mark in marks)
+
+
+def _matches(cells: Any, pattern: str) -> NDArray[np.bool_]:
+    found = pc.match_substring_regex(cells, pattern).cast(pa.uint8())
+    return _to_numpy(found, np.uint8).view(bool)
+
+
+class _Texts:
+    """The distinct texts of a column, numbered in the order of their appearance."""
+
+    def __init__(self) -> None:
+        self.codes: dict[str, int] = {}
+
+    def encode(self, cells: Any) -> NDArray[np.int32]:
+        """Return the codes of the cells of a text or dictionary array."""
+        encoded = (
+            cells if pa.types.is_dictionary(cells.type) else cells.dictionary_encode()
+        )
+        indices = _to_numpy(encoded.indices.cast(pa.int32()), np.int32)
+        known = np.zeros(len(encoded.dictionary), np.int32)
+        for index in np.unique(indices).tolist():
+            text = encoded.dictionary[index].as_py()
+            known[index] = self.codes.setdefault(text, len(self.codes))
+        return known.take(indices)
+
+
+class _ColumnReader:
+    """Collects the blocks of a CSV column as numbers, or as text if some are not.
+
+    A column of text with more than `MAX_TEXTS` values is of use only as numbers. If a
+    column turns out to be of the other kind after its first block, it is read again.
+    """
+
+    def __init__(
+        self, name: str, rows: _CsvRows, marks: Notation, *, as_text: bool
+    ) -> None:
+        self._name, self._rows, self._marks = name, rows, marks
+        self._not_numbers: ConfigError | None = None
+        self._too_many_texts = self._failed = False
+        self._begin(as_text=as_text)
+
+    def _begin(self, *, as_text: bool) -> None:
+        self._texts, self._failed = _Texts() if as_text else None, False
+        dtype = np.int16 if as_text else np.float64
+        self._values = table.allocate(self._rows.file.max_lines, dtype)
+
+    def add(self, start: int, cells: Any) -> None:
+        """Store the cells of the samples from index `start` on."""
+        if self._failed:
+            return
+        try:
+            values = (
+                self._texts.encode(cells)
+                if self._texts
+                else self._convert(start, cells)
+            )
+        except ConfigError as error:
+            is_text = not notation.holds_numbers(cells[: 10 * SAMPLE_ROWS].to_pylist())
+            if self._too_many_texts:
+                raise (self._count_error() if is_text else error) from None
+            self._not_numbers, self._failed = error, True
+            if is_text:
+                self._not_numbers = self._count_error()
+            if not start and self.restart(numbers=False):
+                self.add(start, cells)
+            return
+        self._values[start : start + len(values)] = values
+        if self._texts and len(self._texts.codes) > MAX_TEXTS:
+            if self._not_numbers:
+                raise self._not_numbers
+            self._too_many_texts = self._failed = True
+
+    def restart(self, *, numbers: bool) -> bool:
+        """Change the kind after a failed pass; `numbers` allows that kind."""
+        if not self._failed:
+            return False
+        if self._texts and not numbers:
+            raise self._count_error()
+        self._begin(as_text=not self._texts)
+        return True
+
+    def finish(self) -> Column:
+        """Return the column, which then owns the array."""
+        values = self._values[: self._rows.count]
+        if self._texts:
+            return TextColumn(self._name, [*self._texts.codes], values)
+        return NumberColumn(self._name, values)
+
+    def _count_error(self) -> ConfigError:
+        return ConfigError(
+            f"has more than {MAX_TEXTS} distinct values in column {quote(self._name)}, "
+            "too many for categories: add it to problem.drop, or convert it to numbers"
+        )
+
+    def _convert(self, start: int, cells: Any) -> NDArray[np.float64]:
+        plain, comma = cells, self._marks.format.decimal == ","
+        if not (comma and _has_marks(cells, b".")):
+            if comma:
+                plain = pc.replace_substring(cells, ",", ".")
+            with suppress(pa.ArrowInvalid):
+                return _to_numpy(plain.cast(pa.float64()), np.float64)
+        encoded = cells.dictionary_encode()
+        codes = _to_numpy(encoded.indices, np.int32)
+
+        def locate(code: int) -> str:
+            return self._rows.locate(start + int((codes == code).argmax()))
+
+        texts = encoded.dictionary.to_pylist()
+        return self._marks.convert(self._name, texts, locate).take(codes)
 
 
 def _to_numpy(array: Any, dtype: type[np.generic]) -> NDArray[Any]:
@@ -161,7 +400,7 @@ def _to_numpy(array: Any, dtype: type[np.generic]) -> NDArray[Any]:
     return values[array.offset :]
 
 
-def read_parquet(content: bytes, settings: FileSettings) -> Table:
+def read_parquet(stream: BinaryIO, settings: FileSettings) -> Table:
     """Read a Parquet file, without the index that pandas may have stored in it.
 
     Raises
@@ -172,51 +411,60 @@ def read_parquet(content: bytes, settings: FileSettings) -> Table:
     from pyarrow import parquet
 
     try:
-        metadata = parquet.read_metadata(pa.BufferReader(content))
+        metadata = parquet.read_metadata(stream)
         schema = metadata.schema.to_arrow_schema()
         index = (schema.pandas_metadata or {}).get("index_columns", [])
-        wanted = settings.label, *settings.drop
-        names = ["" if n in index and n not in wanted else n for n in schema.names]
+        wanted = settings.label, *settings.drop, *settings.categorical
+        stored = ["" if n in index and n not in wanted else n for n in schema.names]
+        names = table.without_index(stored, settings)
         features, label = table.select_columns(names, settings)
         used = [names[k] for k in (*features, label)]
-        groups = map(metadata.row_group, range(metadata.num_row_groups))
+        groups = [*map(metadata.row_group, range(metadata.num_row_groups))]
         table.check_unpacked_size(sum(group.total_byte_size for group in groups))
         # Run-length encoding hides the size of the values.
         table.check_unpacked_size(4 * metadata.num_rows * len(used))
-        # As dictionaries, repeated texts take no more memory than in the file.
-        texts = [name for name in used if _is_text(schema.field(name).type)]
-        file = parquet.ParquetFile(pa.BufferReader(content), read_dictionary=texts)
-        parsed = file.read(used, use_threads=False).unify_dictionaries()
-        columns = [_typed_column(name, parsed[name].combine_chunks()) for name in used]
+        chunks = [group.column(k) for group in groups for k in range(group.num_columns)]
+        # As dictionaries, repeated texts take no more memory than in the file, but
+        # PyArrow cannot read the delta encodings that way.
+        delta = {c.path_in_schema for c in chunks if "DELTA" in " ".join(c.encodings)}
+        texts = [n for n in used if _is_text(schema.field(n).type) and n not in delta]
+        file = parquet.ParquetFile(stream, read_dictionary=texts, buffer_size=2**20)
+        columns = [_read_column(file, name) for name in used]
     except (pa.ArrowException, OSError, ValueError, KeyError) as error:
         raise _damaged(error) from None
-    return Table(columns[:-1], columns[-1])
+    pa.default_memory_pool().release_unused()
+    ignored = table.ignored_columns(schema.names, names, settings)
+    origin = table.Origin("Parquet", ignored, BLOCK_COPIES * 2**20, names != stored)
+    return Table(columns[:-1], columns[-1], origin=origin)
 
 
 def _is_text(kind: Any) -> bool:
     return str(kind) in ("string", "large_string", "string_view")
 
 
-def _typed_column(name: str, cells: Any) -> Column:
-    if cells.null_count:
-        row = int(_to_numpy(cells.is_null().cast(pa.uint8()), np.uint8).argmax())
-        raise table.missing_value_error(name, table.counted_row(row))
-    types = pa.types
-    if types.is_dictionary(cells.type):
-        if _is_text(cells.type.value_type):
-            indices = _to_numpy(cells.indices.cast(pa.int32()), np.int32)
-            used, codes = np.unique(indices, return_inverse=True)
-            texts = cells.dictionary.to_pylist()
-            return TextColumn(name, [texts[index] for index in used], codes)
-        cells = cells.dictionary_decode()
-    kind = cells.type
+def _read_column(file: Any, name: str) -> Column:
+    kind, types = file.schema_arrow.field(name).type, pa.types
+    kind = kind.value_type if types.is_dictionary(kind) else kind
     numeric = types.is_integer, types.is_floating, types.is_decimal, types.is_boolean
-    if any(test(kind) for test in numeric):
-        values = _to_numpy(cells.cast(pa.float64(), safe=False), np.float64)
-        return NumberColumn(name, values)
-    if _is_text(kind):
-        return _text_column(name, cells.cast(pa.large_string()))
-    raise ConfigError(
-        f"has the type {quote(str(kind))} in column {quote(name)}: convert the column "
-        "to numbers or text, or add it to problem.drop"
-    )
+    if not (_is_text(kind) or types.is_null(kind) or any(t(kind) for t in numeric)):
+        raise ConfigError(
+            f"has the type {quote(str(kind))} in column {quote(name)}: convert the "
+            "column to numbers or text, or add it to problem.drop"
+        )
+    texts, end = _Texts() if _is_text(kind) else None, 0
+    values = table.allocate(file.metadata.num_rows, np.int32 if texts else np.float64)
+    for batch in file.iter_batches(BATCH_ROWS, columns=[name], use_threads=False):
+        cells = batch.column(name)
+        if cells.null_count:
+            row = int(_to_numpy(cells.is_null().cast(pa.uint8()), np.uint8).argmax())
+            raise notation.missing_value_error(name, table.counted_row(end + row))
+        part = values[end : (end := end + len(cells))]
+        if not texts:
+            part[:] = _to_numpy(cells.cast(pa.float64(), safe=False), np.float64)
+        elif types.is_dictionary(cells.type):
+            part[:] = texts.encode(cells)
+        else:
+            part[:] = texts.encode(cells.cast(pa.large_string()))
+    if texts:
+        return TextColumn(name, [*texts.codes], values[:end])
+    return NumberColumn(name, values[:end])

@@ -5,21 +5,23 @@ import unicodedata
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io.user_numbers import is_error_value, is_number
-from dsgd_bench.problems.datafiles.settings import Task
+from dsgd_bench.io.table_layout import quote
+from dsgd_bench.io.user_numbers import is_error_value, is_missing, is_number
+from dsgd_bench.problems.datafiles import notation
+from dsgd_bench.problems.datafiles.notation import Notation, missing_value_error
+from dsgd_bench.problems.datafiles.settings import FileSettings
 from dsgd_bench.problems.datafiles.table import (
-    MISSING_VALUES,
     Column,
     NumberColumn,
     Table,
     TextColumn,
-    missing_value_error,
-    quote,
+    counts_rows,
 )
 
 MAX_CATEGORIES = 1000
@@ -34,11 +36,26 @@ SAMPLE_CELLS = 1000
 CODE = re.compile(r"0\d+")
 """A label with leading zeros, which is a name rather than a number."""
 
-AMOUNT = re.compile(r"[-+(]?[$€£¥] ?-?[\d.,]+\)?|[-+]?[\d.,]+\s?[%$€£¥]|\([\d.,]+\)")
-"""A percentage or an amount of money, which must not be mistaken for a category."""
+
+def find_notation(table: Table, settings: FileSettings) -> Notation:
+    """Return the notation of numbers that a binary file stores as text.
+
+    Raises
+    ------
+    ConfigError
+        If the decimal mark is ambiguous.
+    """
+    if settings.decimal != "auto":
+        return notation.declared_notation(settings.decimal)
+    survey = notation.MarkSurvey()
+    for column in (*table.features, table.label):
+        forced = column.name in settings.categorical
+        if isinstance(column, TextColumn) and not forced and _holds_numbers(column):
+            survey.add(column.name, column.texts, partial(_locate, table, column))
+    return survey.conclude()
 
 
-def parse_feature(table: Table, column: Column) -> Column:
+def parse_feature(table: Table, column: Column, settings: FileSettings) -> Column:
     """Return a feature as finite numbers, or as sorted categories.
 
     Raises
@@ -46,14 +63,16 @@ def parse_feature(table: Table, column: Column) -> Column:
     ConfigError
         If a cell is missing or invalid, or there are too many categories.
     """
+    fix = "add it to problem.drop, or convert it to numbers"
+    if column.name in settings.categorical:
+        return _declared_categories(table, column)
     if isinstance(column, NumberColumn) or _holds_numbers(column):
         return _numbers(table, column)
-    return _categories(
-        table, column, "add it to problem.drop, or convert it to numbers"
-    )
+    _check_count(column.name, len(column.texts), len(column.codes), fix)
+    return _categories(table, column)
 
 
-def parse_label(table: Table, task: Task) -> Column:
+def parse_label(table: Table, settings: FileSettings) -> Column:
     """Return the labels as sorted classes, or as numbers for regression.
 
     Raises
@@ -61,31 +80,66 @@ def parse_label(table: Table, task: Task) -> Column:
     ConfigError
         If a cell is missing or invalid, or the number of classes is unusable.
     """
-    column, fix = table.label, "set problem.label to the column with the classes"
+    column, task = table.label, settings.task
+    fix = "set problem.label to the column with the classes"
+    if column.name in settings.categorical:
+        if task == "regression":
+            raise ConfigError(
+                f"has its regression target in column {quote(column.name)}: remove "
+                "that name from problem.categorical"
+            )
+        return _check_classes(_declared_categories(table, column))
     if isinstance(column, TextColumn) and task != "regression":
-        forced = task == "classification" and not all(map(_is_number, column.texts))
+        forced = task == "classification" and not all(map(is_number, column.texts))
         if (
             forced
             or any(map(CODE.fullmatch, column.texts))
             or not _holds_numbers(column)
         ):
-            classes = _check_classes(_categories(table, column, fix))
+            _check_count(column.name, len(column.texts), len(column.codes), fix)
+            classes = _check_classes(_categories(table, column))
             if task == "auto":
                 _check_spellings(table, classes)
             return classes
-    numbers = _numbers(table, column)
-    values, codes = np.unique(numbers.values.astype(np.float64), return_inverse=True)
-    if task == "regression" or (task == "auto" and _is_continuous(values, len(codes))):
+    return _numeric_label(_numbers(table, column), settings, fix)
+
+
+def _numeric_label(numbers: NumberColumn, settings: FileSettings, fix: str) -> Column:
+    name, task, rows = numbers.name, settings.task, len(numbers.values)
+    if not settings.label and task == "auto" and counts_rows(numbers):
+        raise ConfigError(
+            f"has row numbers in its last column, {quote(name)}: add it to "
+            "problem.drop, or set problem.label"
+        )
+    values = np.unique(numbers.values).astype(np.float64, copy=False)
+    if task == "regression" or (task == "auto" and _is_continuous(values, rows)):
         if len(values) == 1:
             raise ConfigError(
-                f"has the same target in every row of column {quote(column.name)}: set "
+                f"has the same target in every row of column {quote(name)}: set "
                 "problem.label to another column"
             )
         return numbers
-    _check_count(
-        column.name, len(values), len(codes), f"{fix}, or problem.task to 'regression'"
-    )
-    return _check_classes(TextColumn(column.name, class_names(values), codes))
+    _check_count(name, len(values), rows, f"{fix}, or problem.task to 'regression'")
+    return _check_classes(_numeric_categories(numbers))
+
+
+def _numeric_categories(column: NumberColumn) -> TextColumn:
+    values = np.unique(column.values)
+    codes = np.searchsorted(values, column.values).astype(np.int32)
+    return TextColumn(column.name, class_names(values.astype(np.float64)), codes)
+
+
+def _declared_categories(table: Table, column: Column) -> TextColumn:
+    """Return a column in ``problem.categorical``, whose values need not repeat."""
+    if isinstance(column, NumberColumn):
+        column = _numeric_categories(_numbers(table, column))
+    if len(column.texts) > MAX_CATEGORIES:
+        raise ConfigError(
+            f"has {len(column.texts)} distinct values in column {quote(column.name)}, "
+            f"and the limit for categories is {MAX_CATEGORIES}: remove it from "
+            "problem.categorical"
+        )
+    return _categories(table, column)
 
 
 def class_names(values: NDArray[np.float64]) -> list[str]:
@@ -101,19 +155,12 @@ def _is_continuous(values: NDArray[np.float64], rows: int) -> bool:
     return len(values) > FEW_VALUES and not (numbered and 2 * len(values) <= rows)
 
 
-def _is_number(text: str) -> bool:
-    return is_number(text.replace("\N{MINUS SIGN}", "-"))
-
-
 def _holds_numbers(column: TextColumn) -> bool:
-    """Return whether at least half of the cells that are not missing are numbers."""
     codes = column.codes[:: 1 + len(column.codes) // SAMPLE_CELLS]
     cells = [column.texts[code] for code in codes.tolist()]
-    present = [cell for cell in cells if cell.lower() not in MISSING_VALUES]
-    numbers = sum(_is_number(cell) or bool(AMOUNT.fullmatch(cell)) for cell in present)
-    if not numbers and len(present) < len(cells):
-        return all(_is_number(t) or t.lower() in MISSING_VALUES for t in column.texts)
-    return 2 * numbers >= len(present)
+    if all(map(is_missing, cells)):  # a rare word makes "none" a category
+        return all(is_number(text) or is_missing(text) for text in column.texts)
+    return notation.holds_numbers(cells)
 
 
 def _numbers(table: Table, column: Column) -> NumberColumn:
@@ -132,30 +179,20 @@ def _numbers(table: Table, column: Column) -> NumberColumn:
 
 def _convert(table: Table, column: TextColumn) -> NumberColumn:
     """Convert each distinct text once."""
-    if table.number_format.decimal != ",":
+    marks = table.notation or Notation()
+    if marks.format.decimal != ",":
         with suppress(ValueError):  # ten times as fast, if all numbers are plain
             values = np.array([*map(float, column.texts)])
             return NumberColumn(column.name, values[column.codes])
-    values = np.empty(len(column.texts))
-    for code, text in enumerate(column.texts):
-        try:
-            cell = text.replace("\N{MINUS SIGN}", "-")
-            values[code] = float(table.number_format.normalize(cell))
-        except ValueError as error:
-            row = _first_row(column, code)
-            if text.lower() in MISSING_VALUES:
-                raise missing_value_error(
-                    column.name, table.locate(row), text
-                ) from None
-            fault = str(error)
-            if column is table.label and not _is_number(text):
-                fault += ", or set problem.task = 'classification' if it is a class"
-            raise table.cell_error(column.name, row, text, fault) from None
+    values = marks.convert(column.name, column.texts, partial(_locate, table, column))
     return NumberColumn(column.name, values[column.codes])
 
 
-def _categories(table: Table, column: TextColumn, fix: str) -> TextColumn:
-    _check_count(column.name, len(column.texts), len(column.codes), fix)
+def _locate(table: Table, column: TextColumn, code: int) -> str:
+    return table.locate(_first_row(column, code))
+
+
+def _categories(table: Table, column: TextColumn) -> TextColumn:
     texts = [" ".join(unicodedata.normalize("NFC", t).split()) for t in column.texts]
     for code, text in enumerate(column.texts):
         if not text.strip():
@@ -164,7 +201,7 @@ def _categories(table: Table, column: TextColumn, fix: str) -> TextColumn:
         if fault := _category_fault(text):
             raise table.cell_error(column.name, _first_row(column, code), text, fault)
     names: Sequence[str] = sorted(set(texts))
-    order = np.array([names.index(text) for text in texts])
+    order = np.array([names.index(text) for text in texts], np.int16)
     return replace(column, texts=names, codes=order[column.codes])
 
 

@@ -1,18 +1,18 @@
 """Readers of NumPy's .npy and .npz files. Pickled objects are never loaded."""
 
-import io
 import lzma
 import zipfile
 import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from tokenize import TokenError
-from typing import Any
+from typing import Any, BinaryIO
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.table_layout import quote
 from dsgd_bench.problems.datafiles import table
 from dsgd_bench.problems.datafiles.settings import FileSettings
 from dsgd_bench.problems.datafiles.table import (
@@ -20,7 +20,6 @@ from dsgd_bench.problems.datafiles.table import (
     NumberColumn,
     Table,
     TextColumn,
-    quote,
 )
 
 INPUT_NAMES = ("x", "inputs", "features", "data", "images", "arr_0")
@@ -36,7 +35,7 @@ TEST_SPLITS = ("test", "val", "valid", "validation")
 """Prefixes or suffixes of the held-out arrays, in order of preference."""
 
 
-def read_npy(content: bytes, settings: FileSettings) -> Table:
+def read_npy(stream: BinaryIO, settings: FileSettings) -> Table:
     """Read a matrix or a structured array as a table.
 
     Raises
@@ -45,11 +44,11 @@ def read_npy(content: bytes, settings: FileSettings) -> Table:
         If the file is damaged, or the array is not a table.
     """
     with _reading():
-        array = np.load(io.BytesIO(content), allow_pickle=False)
+        array = np.load(stream, allow_pickle=False)
     return _matrix_table(array, settings)
 
 
-def read_npz(content: bytes, settings: FileSettings) -> Table:
+def read_npz(stream: BinaryIO, settings: FileSettings) -> Table:
     """Read the inputs and labels of an archive, or its only array as a table.
 
     Raises
@@ -58,7 +57,7 @@ def read_npz(content: bytes, settings: FileSettings) -> Table:
         If the file is damaged or too large, or the arrays are missing or do not match.
     """
     with _reading():
-        archive = np.load(io.BytesIO(content), allow_pickle=False)
+        archive = np.load(stream, allow_pickle=False)
         members = archive.zip.infolist()
     table.check_unpacked_size(sum(member.file_size for member in members))
     if len(archive.files) == 1:
@@ -175,6 +174,7 @@ def _matrix_table(array: NDArray[Any], settings: FileSettings) -> Table:
         [_column(names[k], columns[k]) for k in features],
         _column(names[label], columns[label]),
         lambda row: f"index {row}",
+        origin=table.Origin(ignored=table.ignored_columns(names, names, settings)),
     )
 
 

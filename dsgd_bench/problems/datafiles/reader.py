@@ -1,24 +1,25 @@
 """Reading of a data file of any format into training and held-out samples."""
 
+import io
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import numpy as np
 
 from dsgd_bench.arrays import rng
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import user_text
 from dsgd_bench.problems import formats
-from dsgd_bench.problems.datafiles import columns, samples, table
+from dsgd_bench.problems.datafiles import columns, reading, samples, table, text_stream
 from dsgd_bench.problems.datafiles.detection import Format
-from dsgd_bench.problems.datafiles.settings import FileSettings
+from dsgd_bench.problems.datafiles.settings import FileSettings, Reading
 from dsgd_bench.problems.datafiles.table import Column, NumberColumn, Table, TextColumn
 
 
 def read_samples(
     path: Path, kind: Format, settings: FileSettings, dtype: np.dtype[Any], divisor: int
-) -> tuple[samples.Samples, int]:
-    """Return the samples of a file, and the number of training samples among them.
+) -> tuple[samples.Samples, int, Reading]:
+    """Return the samples of a file, how many are for training, and how they were read.
 
     Unless the file has a test set, one in `divisor` rows is held out. The choice is
     random but always the same, so the file may be sorted by label.
@@ -30,27 +31,47 @@ def read_samples(
     FormatError
         If a LIBSVM file is invalid.
     """
-    if kind == "libsvm":
-        content = _read_libsvm(path, settings, dtype)
-        features, label = content.features, content.label
-    else:
-        content = _read_table(path, kind, settings)
-        if content.rows < 2:
-            raise ConfigError("has fewer than two samples: add one row for each sample")
-        label = columns.parse_label(content, settings.task)
-        features = [columns.parse_feature(content, each) for each in content.features]
-    rows = content.rows
+    content = _read_columns(path, kind, settings, dtype)
+    parsed, origin = [*content.features, content.label], content.origin
+    summary = reading.summarize(content, kind)
+    described = reading.describe_columns(content)
+    revised = origin.revised or (content.notation and content.notation.signed_groups)
+    rows, held_out = content.rows, content.test_rows or content.rows // divisor or 1
     if content.test_rows:
-        training, held_out = np.split(np.arange(rows), [rows - content.test_rows])
+        order = np.arange(rows)
     else:
-        order = rng.generator(0, "held out").permutation(rows)
-        held_out, training = np.split(order, [rows // divisor or 1])
+        order = np.roll(rng.generator(0, "held out").permutation(rows), -held_out)
+    del content  # so that `encode` can free the columns
+    source_bytes = reading.column_bytes(parsed)
     standardize = settings.scaling == "standard" or (
         settings.scaling == "auto" and kind != "libsvm"
     )
-    split = training, held_out
-    encoded = samples.encode(features, label, split, dtype, standardize=standardize)
-    return encoded, len(training)
+    training = rows - held_out
+    encoded = samples.encode(parsed, order, training, dtype, standardize=standardize)
+    peak = reading.peak_bytes(kind, source_bytes, encoded) + origin.buffer_bytes
+    libraries = reading.LIBRARY_BYTES.get(kind, 0)
+    record = Reading(summary, described, peak, libraries, int(bool(revised)))
+    return encoded, training, record
+
+
+def _read_columns(
+    path: Path, kind: Format, settings: FileSettings, dtype: np.dtype[Any]
+) -> Table:
+    """Return a table whose columns are finite numbers or sorted categories."""
+    if kind != "csv" and (settings.separator or settings.header != "auto"):
+        raise ConfigError(
+            "is not a CSV file: remove problem.separator and problem.header"
+        )
+    if kind == "libsvm":
+        return _read_libsvm(path, settings, dtype)
+    content = _read_table(path, kind, settings)
+    if content.rows < 2:
+        raise ConfigError("has fewer than two samples: add one row for each sample")
+    if content.notation is None:
+        content = replace(content, notation=columns.find_notation(content, settings))
+    label = columns.parse_label(content, settings)
+    features = [columns.parse_feature(content, c, settings) for c in content.features]
+    return replace(content, features=features, label=label)
 
 
 def _read_table(path: Path, kind: Format, settings: FileSettings) -> Table:
@@ -58,13 +79,15 @@ def _read_table(path: Path, kind: Format, settings: FileSettings) -> Table:
         from dsgd_bench.problems.datafiles import numpy_files
 
         read = numpy_files.read_npy if kind == "npy" else numpy_files.read_npz
-        return read(_read_binary(path), settings)
+        with text_stream.open_binary(path) as stream:
+            return read(_seekable(stream), settings)
     try:
         from dsgd_bench.problems.datafiles import arrow
 
         if kind == "csv":
             return arrow.read_csv(path, settings)
-        return arrow.read_parquet(_read_binary(path), settings)
+        with text_stream.open_binary(path) as stream:
+            return arrow.read_parquet(_seekable(stream), settings)
     except ImportError as error:
         raise ConfigError(
             f"is read with PyArrow, which cannot be loaded ({error}): pip install "
@@ -72,17 +95,26 @@ def _read_table(path: Path, kind: Format, settings: FileSettings) -> Table:
         ) from None
 
 
-def _read_binary(path: Path) -> bytes:
-    content = user_text.read_decompressed(path, table.MAX_FILE_BYTES)
-    if not content:
+def _seekable(stream: BinaryIO) -> BinaryIO:
+    """Return a file as it is, or in memory if it is compressed and so slow to seek."""
+    if not isinstance(stream, io.BufferedReader):
+        unpacked = io.BytesIO()
+        unpacked.writelines(text_stream.read_chunks(stream))
+        stream = unpacked
+    if not stream.seek(0, io.SEEK_END):
         raise ConfigError("is empty: save or copy it again")
-    return content
+    stream.seek(0)
+    return stream
 
 
 def _read_libsvm(path: Path, settings: FileSettings, dtype: np.dtype[Any]) -> Table:
     """Read a LIBSVM file, in which any number of integer labels are classes."""
     rows, targets = formats.read_libsvm_rows(path, dtype)
     table.reject_column_settings(settings, "a LIBSVM file")
+    if settings.decimal == ",":
+        raise ConfigError(
+            "is a LIBSVM file, with decimal points: remove problem.decimal"
+        )
     values, codes = np.unique(targets, return_inverse=True)
     if len(values) < 2:
         raise formats.FormatError(

@@ -1,7 +1,7 @@
 """Conversion of a table into samples: the split, one-hot encoding and scaling."""
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -9,9 +9,15 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.table_layout import quote
 from dsgd_bench.problems import formats
 from dsgd_bench.problems.datafiles.settings import Preprocessing
-from dsgd_bench.problems.datafiles.table import Column, NumberColumn, TextColumn, quote
+from dsgd_bench.problems.datafiles.table import (
+    Column,
+    NumberColumn,
+    TextColumn,
+    allocate,
+)
 
 CHUNK_VALUES = 2**20
 """Number of values that are converted to float64 at a time."""
@@ -29,9 +35,9 @@ class Samples(NamedTuple):
 
 
 def encode(
-    features: Sequence[Column],
-    label: Column,
-    split: tuple[Rows, Rows],
+    columns: list[Column],
+    order: Rows,
+    training: int,
     dtype: np.dtype[Any],
     *,
     standardize: bool,
@@ -40,10 +46,13 @@ def encode(
 
     Parameters
     ----------
-    features, label : sequence of Column, Column
-        Finite numbers, or categories. A numeric label is a regression target.
-    split : tuple of array
-        Indices of the training rows and of the held-out rows.
+    columns : list of Column
+        The features and then the label, as finite numbers or categories. A numeric
+        label is a regression target. The list is emptied, to free each column early.
+    order : array
+        Indices of the training rows, followed by those of the held-out rows.
+    training : int
+        Number of training rows.
     dtype : numpy.dtype
         Element type of the inputs and of regression targets.
     standardize : bool
@@ -54,30 +63,59 @@ def encode(
     ConfigError
         If the inputs are too large, or a number does not fit in `dtype`.
     """
-    order, widths = np.concatenate(split), [_width(column) for column in features]
-    _check_size(len(order), sum(widths), dtype)
-    inputs: Array = np.zeros((len(order), sum(widths)), dtype)
-    mean, scale, start = np.zeros(sum(widths)), np.ones(sum(widths)), 0
-    for column, width in zip(features, widths, strict=True):
-        part = slice(start, start := start + width)
-        if isinstance(column, TextColumn):
-            inputs[np.arange(len(order)), part.start + column.codes[order]] = 1
-            continue
-        if standardize:
-            mean[part], scale[part] = _moments(column, split[0])
-        _write_scaled(column, order, mean[part], scale[part], inputs[:, part])
-    names = tuple(name for column in features for name in _feature_names(column))
-    if isinstance(label, TextColumn):
-        record = Preprocessing(names, mean, scale, label.name, tuple(label.texts))
-        return Samples(inputs, label.codes[order].astype(np.int64), record)
-    moments = _moments(label, split[0]) if standardize else (np.zeros(1), np.ones(1))
-    targets: Array = np.empty(len(order), dtype)
-    _write_scaled(label, order, *moments, targets[:, None])
-    target_mean, target_scale = (float(moment[0]) for moment in moments)
-    record = Preprocessing(
-        names, mean, scale, label.name, (), target_mean, target_scale
-    )
-    return Samples(inputs, targets, record)
+    names = tuple(name for column in columns[:-1] for name in _feature_names(column))
+    _check_size(len(order), len(names), dtype)
+    scaled_rows = order[:training] if standardize else None
+    label_name, classes = columns[-1].name, tuple(getattr(columns[-1], "texts", ()))
+    parts = []
+    while columns:
+        parts.append(_convert(columns.pop(0), order, scaled_rows, dtype))
+    label = parts.pop()
+    mean = np.concatenate([part.mean for part in parts])
+    scale = np.concatenate([part.scale for part in parts])
+    moments = () if classes else (float(label.mean[0]), float(label.scale[0]))
+    record = Preprocessing(names, mean, scale, label_name, classes, *moments)
+    labels = label.values.astype(np.int64) if classes else label.values[:, 0]
+    return Samples(_assemble(parts, dtype), labels, record)
+
+
+class _Part(NamedTuple):
+    """A column in its final order: a matrix of scaled numbers, or a vector of codes."""
+
+    values: NDArray[Any]
+    mean: Floats
+    scale: Floats
+
+
+def _convert(
+    column: Column, order: Rows, scaled_rows: Rows | None, dtype: np.dtype[Any]
+) -> _Part:
+    width = _width(column)
+    mean, scale = np.zeros(width), np.ones(width)
+    if isinstance(column, TextColumn):
+        return _Part(column.codes[order], mean, scale)
+    if scaled_rows is not None:
+        mean, scale = _moments(column, scaled_rows)
+    shape = len(order), width
+    out = np.empty(shape, dtype) if width > 1 else allocate(len(order), dtype)[:, None]
+    _write_scaled(column, order, mean, scale, out)
+    return _Part(out, mean, scale)
+
+
+def _assemble(parts: list[_Part], dtype: np.dtype[Any]) -> Array:
+    """Return the parts side by side, with categories one-hot encoded."""
+    rows, width = len(parts[0].values), sum(len(part.mean) for part in parts)
+    if parts[0].values.shape == (rows, width):
+        return parts[0].values
+    inputs: Array = np.zeros((rows, width), dtype)
+    end = 0
+    for part in parts:
+        out = inputs[:, end : (end := end + len(part.mean))]
+        if part.values.ndim == 1:
+            np.put_along_axis(out, part.values[:, None], 1, axis=1)
+        else:
+            out[:] = part.values
+    return inputs
 
 
 def _width(column: Column) -> int:
@@ -104,10 +142,12 @@ def _check_size(rows: int, features: int, dtype: np.dtype[Any]) -> None:
         )
 
 
-def _chunks(column: NumberColumn, rows: Rows) -> Iterator[tuple[slice, Floats]]:
+def _chunks(
+    column: NumberColumn, rows: Rows, size: int = CHUNK_VALUES
+) -> Iterator[tuple[slice, Floats]]:
     """Yield consecutive parts of `rows` with their values, as matrices."""
     width = _width(column)
-    step = max(1, CHUNK_VALUES // width)
+    step = max(1, size // width)
     for start in range(0, len(rows), step):
         part = slice(start, start + step)
         yield part, column.values[rows[part]].reshape(-1, width).astype(np.float64)
@@ -134,7 +174,7 @@ def _moments(column: NumberColumn, rows: Rows) -> tuple[Floats, Floats]:
 def _write_scaled(
     column: NumberColumn, rows: Rows, mean: Floats, scale: Floats, out: Array
 ) -> None:
-    for part, values in _chunks(column, rows):
+    for part, values in _chunks(column, rows, CHUNK_VALUES // 16):
         scaled = ((values - mean) / scale).astype(out.dtype)
         if not np.isfinite(scaled).all():
             raise _overflow_error(column)

@@ -17,6 +17,15 @@ Scaling = Literal["auto", "standard", "none"]
 ColumnNames = Annotated[tuple[str, ...], Meta(max_length=10_000)]
 """Names of columns of a table."""
 
+Separator = Annotated[str, Meta(max_length=1)]
+"""The character between the cells of a text table; detected if empty."""
+
+DecimalMark = Literal["auto", ".", ","]
+"""The decimal mark of numbers that are stored as text."""
+
+Header = Literal["auto"] | bool | Annotated[int, Meta(ge=1, le=10_000)]
+"""Whether a text table has a header, or the number of the header's row."""
+
 
 @dataclass(frozen=True)
 class FileSettings:
@@ -32,16 +41,50 @@ class FileSettings:
         See `Task`.
     scaling : str
         See `Scaling`.
+    separator, decimal, header
+        See `Separator`, `DecimalMark` and `Header`.
+    categorical : tuple of str
+        Names of columns whose values are categories, even if they look like numbers.
     """
 
     label: str = ""
     drop: tuple[str, ...] = ()
     task: Task = "auto"
     scaling: Scaling = "auto"
+    separator: str = ""
+    decimal: DecimalMark = "auto"
+    header: Header = "auto"
+    categorical: tuple[str, ...] = ()
 
 
 DEFAULT_FILE_SETTINGS = FileSettings()
 """The settings of a study that sets none of them."""
+
+
+@dataclass(frozen=True)
+class Reading:
+    """How a data file was read.
+
+    Attributes
+    ----------
+    summary : str
+        The format, the number of rows and the dialect.
+    columns : tuple of (str, str)
+        The name of each column, and a description of its use.
+    peak_bytes : int
+        Estimated peak memory of the reading, including the arrays that it returns.
+    library_bytes : int
+        Approximate memory of the libraries that it loads.
+    revision : int
+        0 if release a1bab741 gave the same samples, or none. Other values become part
+        of the trial id, so a change that alters the samples of a file must raise it.
+    """
+
+    summary: str
+    columns: tuple[tuple[str, str], ...]
+    peak_bytes: int
+    library_bytes: int
+    revision: int
 
 
 @dataclass(frozen=True)

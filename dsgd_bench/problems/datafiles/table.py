@@ -1,26 +1,33 @@
 """Columns and tables as the readers return them, and the selection of columns."""
 
+import mmap
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io.user_numbers import NumberFormat
+from dsgd_bench.io.table_layout import quote
+from dsgd_bench.problems.datafiles.notation import Notation
 from dsgd_bench.problems.datafiles.settings import FileSettings
 
 MAX_FILE_BYTES = 2**30
 """Maximum size of a CSV, Parquet or NumPy file, both before and after decompression."""
 
-MAX_QUOTED_CHARACTERS = 40
-"""Maximum number of characters of a cell or name quoted in an error message."""
-
 MAX_LISTED_NAMES = 8
 """Maximum number of names listed in an error message."""
 
-MISSING_VALUES = frozenset(("", "na", "n/a", "nan", "null", "none", "?", "-", "<na>"))
-"""Spellings of a missing number, in lower case."""
+INDEX_NAME = re.compile(r"__index_level_\d+__|Unnamed: 0(\.\d+)*")
+"""Names under which the index of a pandas table survives in other libraries."""
+
+MIN_COUNTED_ROWS = 20
+"""Consecutive integers are taken for row numbers only if there are more of them."""
+
+MIN_MAPPED_BYTES = 2**15
+"""Size from which a column has its own memory mapping."""
 
 
 @dataclass(frozen=True)
@@ -43,6 +50,49 @@ class TextColumn:
 Column = NumberColumn | TextColumn
 
 
+def allocate(rows: int, dtype: Any) -> NDArray[Any]:
+    """Return an array whose memory goes back to the system as soon as it is freed.
+
+    The C library keeps freed blocks of a column's size for later use.
+    """
+    nbytes = rows * np.dtype(dtype).itemsize
+    if nbytes < MIN_MAPPED_BYTES:
+        return np.empty(rows, dtype)
+    return np.frombuffer(mmap.mmap(-1, nbytes, mmap.MAP_PRIVATE), dtype)
+
+
+def counts_rows(column: NumberColumn) -> bool:
+    """Return whether a column numbers the rows from 0 or 1."""
+    values = column.values
+    if values.ndim > 1 or len(values) <= MIN_COUNTED_ROWS or values[0] not in (0, 1):
+        return False
+    return bool(values[-1] == int(values[0]) + len(values) - 1) and bool(
+        (np.diff(values) == 1).all()
+    )
+
+
+@dataclass(frozen=True)
+class Origin:
+    """What a reader reports about a file, besides the selected columns.
+
+    Attributes
+    ----------
+    dialect : str
+        Description of the format.
+    ignored : tuple of (str, str)
+        The name of each unused column, and the reason.
+    buffer_bytes : int
+        Approximate memory of the reader's buffers.
+    revised : bool
+        Whether release a1bab741 may have selected other rows or columns.
+    """
+
+    dialect: str = ""
+    ignored: tuple[tuple[str, str], ...] = ()
+    buffer_bytes: int = 0
+    revised: bool = False
+
+
 def counted_row(index: int) -> str:
     """Describe the position of a row, counting from 1."""
     return f"row {index + 1}"
@@ -60,17 +110,20 @@ class Table:
         The label column.
     locate : callable
         Describes the position in the file of the row with a given index.
-    number_format : NumberFormat
-        Notation of the numbers in text columns.
+    notation : Notation, optional
+        Notation of the numbers in text columns, if the reader has determined it.
     test_rows : int
         Number of final rows that the file provides as a test set.
+    origin : Origin
+        The reader's report.
     """
 
     features: Sequence[Column]
     label: Column
     locate: Callable[[int], str] = counted_row
-    number_format: NumberFormat = NumberFormat()  # noqa: RUF009 (immutable)
+    notation: Notation | None = None
     test_rows: int = 0
+    origin: Origin = Origin()
 
     @property
     def rows(self) -> int:
@@ -86,18 +139,26 @@ class Table:
         )
 
 
-def missing_value_error(name: str, position: str, cell: str = "") -> ConfigError:
-    """Return the error for a missing value, which may be spelled as `cell`."""
-    spelling = f" ({quote(cell)})" if cell else ""
-    return ConfigError(
-        f"has a missing value{spelling} at {position} in column {quote(name)}: fill it "
-        "in, delete the row, or add the column to problem.drop"
-    )
-
-
 def default_names(count: int) -> list[str]:
     """Return the column names of a table without a header."""
     return [f"column{number}" for number in range(1, count + 1)]
+
+
+def without_index(names: Sequence[str], settings: FileSettings) -> list[str]:
+    """Return the names with "" for a leftover pandas index that no setting names."""
+    wanted = settings.label, *settings.drop, *settings.categorical
+    return ["" if INDEX_NAME.fullmatch(n) and n not in wanted else n for n in names]
+
+
+def ignored_columns(
+    stored: Sequence[str], names: Sequence[str], settings: FileSettings
+) -> tuple[tuple[str, str], ...]:
+    """Describe the unused columns, given the names in the file and those in use."""
+    return tuple(
+        (original, "ignored, in problem.drop" if name else "ignored, a row index")
+        for original, name in zip(stored, names, strict=True)
+        if original and (not name or name in settings.drop)
+    )
 
 
 def select_columns(
@@ -112,7 +173,11 @@ def select_columns(
     ConfigError
         If a setting names no single column, or no feature remains.
     """
-    for key, wanted in ("label", [settings.label]), ("drop", settings.drop):
+    for key, wanted in (
+        ("label", [settings.label]),
+        ("drop", settings.drop),
+        ("categorical", settings.categorical),
+    ):
         for name in filter(None, wanted):
             if name not in names:
                 raise ConfigError(
@@ -136,11 +201,11 @@ def select_columns(
 
 
 def reject_column_settings(settings: FileSettings, kind: str) -> None:
-    """Reject `label` and `drop` for a kind of file that has no named columns."""
-    if settings.label or settings.drop:
+    """Reject the names of columns for a kind of file that has no named columns."""
+    if settings.label or settings.drop or settings.categorical:
         raise ConfigError(
-            f"is {kind}, which has no named columns: remove problem.label and "
-            "problem.drop"
+            f"is {kind}, which has no named columns: remove problem.label, "
+            "problem.drop and problem.categorical"
         )
 
 
@@ -152,15 +217,9 @@ def check_unpacked_size(nbytes: int) -> None:
         )
 
 
-def quote(text: str) -> str:
-    """Return the beginning of a text in quotes, on one line."""
-    shown = text[:MAX_QUOTED_CHARACTERS] + "..." * (len(text) > MAX_QUOTED_CHARACTERS)
-    return f'"{repr(shown)[1:-1]}"'
-
-
-def list_names(names: Sequence[str]) -> str:
+def list_names(names: Sequence[str], limit: int = MAX_LISTED_NAMES) -> str:
     """Return quoted names, without the middle of a long list."""
     quoted = [quote(name) for name in names if name]
-    if len(quoted) > MAX_LISTED_NAMES:
-        quoted[MAX_LISTED_NAMES - 2 : -2] = ["..."]
+    if len(quoted) > limit:
+        quoted[limit - 2 : -2] = ["..."]
     return ", ".join(quoted)

@@ -16,8 +16,11 @@ from dsgd_bench.problems.catalog import DEFAULT_FOLDER
 from dsgd_bench.problems.data import GeneratedSize, load, reject_unused_settings
 from dsgd_bench.problems.datafiles.settings import (
     ColumnNames,
+    DecimalMark,
     FileSettings,
+    Header,
     Scaling,
+    Separator,
     Task,
 )
 from dsgd_bench.spec.ranges import (
@@ -44,6 +47,10 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
     drop: ColumnNames = (),
     task: Task = "auto",
     scaling: Scaling = "auto",
+    separator: Separator = "",
+    decimal: DecimalMark = "auto",
+    header: Header = "auto",
+    categorical: ColumnNames = (),
     length: SmallPositiveInt = DEFAULT_LENGTH,
     samples: PositiveInt = GeneratedSize.samples,
     features: PositiveInt = GeneratedSize.features,
@@ -88,6 +95,14 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
     scaling : str
         ``"standard"`` (mean 0 and variance 1), ``"none"``, or ``"auto"`` to standardize
         the numbers of `file` unless it is a LIBSVM file.
+    separator : str
+        Character between the cells of a CSV `file`. The default is to detect it.
+    decimal : str
+        Decimal mark of `file`: ``"."``, ``","``, or ``"auto"`` to detect it.
+    header : bool, int or str
+        Whether a CSV `file` has a header, the number of its row, or ``"auto"``.
+    categorical : tuple of str
+        Names of columns of `file` that hold categories, such as numeric codes.
     length : int
         Sequence length of text samples, in bytes.
     samples : int
@@ -127,7 +142,16 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
     if workload:
         return build(workload, None)
     size = GeneratedSize(samples, features, classes)
-    settings = FileSettings(label, tuple(drop), task, scaling)
+    settings = FileSettings(
+        label,
+        tuple(drop),
+        task,
+        scaling,
+        separator,
+        decimal,
+        header,
+        tuple(categorical),
+    )
     if data == "text":
         reject_unused_settings(data, size, folder, "", settings)
         dataset = text.load(file, length)

@@ -164,6 +164,7 @@ def test_spreadsheet_error_cell_is_not_a_comment(tmp_path, error, separator, col
         ("seconds,rank,factor\n0,3,1,5\n1,3,2,5", 'has "0,3,1,5" at line 2'),
         ("seconds;rank;factor\n0;3;1,500", 'has "1,500" at line 2.* 1500 or 1.5'),
         ("seconds;rank;factor\n1.200;3;1,5", 'has "1.200" at line 2.* 1200 or 1.2'),
+        ("seconds;rank;factor\n1.200;3;2", 'has "1.200" at line 2.* 1200 or 1.2'),
         ("seconds;rank;factor\n0.5;3;1,5", 'has "1,5" at line 2.* decimal mark'),
         (f"{PLAIN}1766700000,1,4", 'has "1766700000" at line 4.* Unix timestamps'),
         (f"{PLAIN}1.77E+12,1,4", 'has "1.77E.12" at line 4.* Unix timestamps'),

@@ -95,7 +95,9 @@ FORMS = {
 
 @pytest.mark.parametrize("form", FORMS)
 def test_every_form_gives_the_same_samples(load, form):
-    assert_is_the_sample(load(FORMS[form]))
+    dataset = load(FORMS[form])
+    assert_is_the_sample(dataset)
+    assert dataset.reading.revision == 0  # release a1bab741 read them all
 
 
 @pytest.mark.slow
@@ -111,6 +113,22 @@ def test_parquet_is_read_without_its_index(load):
         load(parquet(a=[[1], [2]], y=[0, 1]))
     with pytest.raises(ConfigError, match="cannot be read"):
         load(parquet(a=[1, 2], y=[0, 1])[:-20])
+
+
+@pytest.mark.parametrize(
+    "encoding", ["PLAIN", "DELTA_BYTE_ARRAY", "DELTA_LENGTH_BYTE_ARRAY"]
+)
+def test_parquet_text_in_any_encoding_beside_a_leftover_index(load, encoding):
+    import pyarrow as pa
+    from pyarrow import parquet
+
+    columns = {"a": X[:, 0], "b": X[:, 1], "kind": Y, "__index_level_0__": CODES * 7}
+    options = {"use_dictionary": False, "column_encoding": {"kind": encoding}}
+    buffer = io.BytesIO()
+    parquet.write_table(pa.table(columns), buffer, row_group_size=5, **options)
+    dataset = load(buffer.getvalue())
+    assert_is_the_sample(dataset)
+    assert dataset.reading.revision == 1
 
 
 def test_a_matrix_is_a_table_without_a_header(load):

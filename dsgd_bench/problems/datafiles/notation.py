@@ -1,0 +1,180 @@
+"""The decimal mark of a data file, and the conversion of its cells to numbers."""
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.table_layout import quote
+from dsgd_bench.io.user_numbers import (
+    AMBIGUOUS,
+    SPREADSHEET_SEPARATORS,
+    NumberFormat,
+    is_error_value,
+    is_grouped,
+    is_missing,
+    is_number,
+)
+
+AMOUNT = re.compile(
+    r"[-+(]?(?:[$€£¥₹]|CHF|EUR|USD|Rs\.?)\s?-?\d[\d.,'\u2019\s]*\)?"
+    r"|[-+]?[\d.,][\d.,'\u2019\s]*(?:[%$€£¥₹]|CHF|EUR|USD)"
+    r"|\([\d.,]+\)|[\d.,]+[.,]\d+-"
+)
+"""A percentage or an amount of money, which must not be mistaken for a category."""
+
+MARK_NAMES = {".": "point", ",": "comma"}
+"""Decimal mark -> its name."""
+
+Locate = Callable[[int], str]
+"""Describes the position in the file of the cell with a given index."""
+
+
+def holds_numbers(cells: Sequence[str]) -> bool:
+    """Return whether cells are measurements, even if some are missing or faulty.
+
+    They are if half of them are numbers, or if a few words such as "n.a." are
+    outnumbered by the distinct numbers, some of which have a fraction.
+    """
+    present = [cell for cell in cells if not is_missing(cell)]
+    numbers = {c for c in set(present) if is_number(c) or AMOUNT.fullmatch(c)}
+    if 2 * sum(cell in numbers for cell in present) >= len(present):
+        return True
+    fractions = any(mark in cell for cell in numbers for mark in MARK_NAMES)
+    return fractions and 3 * len(numbers) > 2 * len(set(present))
+
+
+@dataclass
+class Notation:
+    """The notation of the numbers of one file.
+
+    Attributes
+    ----------
+    format : NumberFormat
+        The decimal mark, and whether the other mark is known to separate thousands.
+    signed_groups : bool
+        Whether a converted number had both a sign and thousands separators, which
+        release a1bab741 took for text.
+    """
+
+    format: NumberFormat = NumberFormat()  # noqa: RUF009 (immutable)
+    signed_groups: bool = False
+
+    def convert(
+        self, name: str, texts: Sequence[str], locate: Locate
+    ) -> NDArray[np.float64]:
+        """Return the values of distinct cells of the column `name`.
+
+        Raises
+        ------
+        ConfigError
+            If a cell is missing, is not a number, or is ambiguous.
+        """
+        number_format, decimal = self._column_format(texts), self.format.decimal or "."
+        values = np.empty(len(texts))
+        for index, text in enumerate(texts):
+            try:
+                values[index] = float(number_format.normalize(text))
+            except ValueError:
+                raise self._error(name, text, locate(index)) from None
+            if text[0] in "-+\N{MINUS SIGN}" and is_grouped(text, decimal):
+                self.signed_groups = True
+        return values
+
+    def _column_format(self, texts: Sequence[str]) -> NumberFormat:
+        """Accept ``1.250`` beside decimal commas if its column is written that way."""
+        known = self.format
+        if known.grouped or not known.decimal:
+            return known
+        shown = NumberFormat.infer(texts)
+        plain = (text.lstrip("-+") for text in texts if not AMBIGUOUS.fullmatch(text))
+        integers = all(len(text) <= 3 and text.isdecimal() for text in plain)
+        integers = integers and not any(known.decimal in text for text in texts)
+        proven = shown.grouped and shown.decimal == known.decimal
+        return replace(known, grouped=proven or integers)
+
+    def _error(self, name: str, text: str, position: str) -> ConfigError:
+        if is_missing(text):
+            return missing_value_error(name, position, text)
+        decimal = self.format.decimal
+        if AMBIGUOUS.fullmatch(text):
+            return ambiguous_number_error(name, text, position)
+        if is_error_value(text):
+            fault = "is a spreadsheet error: fix the cell or delete the row"
+        elif is_number(text) and decimal:
+            fault = (
+                f"does not have the decimal {MARK_NAMES[decimal]} of the file: write "
+                "all numbers with one decimal mark, or correct problem.decimal"
+            )
+        else:
+            fault = (
+                "is not a finite number: write a number without a unit, or add the "
+                "column to problem.categorical or problem.drop"
+            )
+        return ConfigError(
+            f"has {quote(text)} at {position} in column {quote(name)}, which {fault}"
+        )
+
+
+def missing_value_error(name: str, position: str, cell: str = "") -> ConfigError:
+    """Return the error for a missing value, which may be spelled as `cell`."""
+    spelling = f" ({quote(cell)})" if cell else ""
+    return ConfigError(
+        f"has a missing value{spelling} at {position} in column {quote(name)}: fill it "
+        "in, delete the row, or add the column to problem.drop"
+    )
+
+
+def ambiguous_number_error(name: str, text: str, position: str) -> ConfigError:
+    """Return the error for a number such as ``1.250``."""
+    mark, other = (".", ",") if "." in text else (",", ".")
+    return ConfigError(
+        f"has {quote(text)} at {position} in column {quote(name)}, which is ambiguous: "
+        f'set problem.decimal = "{mark}" if it is {float(text.replace(",", ".")):g}, '
+        f'or "{other}" if the {MARK_NAMES[mark]} separates thousands '
+        f"({text.replace(mark, '')})"
+    )
+
+
+class MarkSurvey:
+    """The search for a cell that shows the decimal mark of a file.
+
+    Only ``1.250`` and the like can be read in two ways. If all marks are of that kind,
+    a point is accepted as the decimal mark only where a spreadsheet with decimal commas
+    cannot have written it.
+    """
+
+    def __init__(self, separator: str = ",") -> None:
+        self._spreadsheet = separator in SPREADSHEET_SEPARATORS
+        self._ambiguous: dict[str, tuple[str, str]] = {}
+        self._with_integers: set[str] = set()
+        self.format = NumberFormat()
+
+    def add(self, name: str, texts: Iterable[str], locate: Locate) -> None:
+        """Examine distinct cells of a column of numbers."""
+        for index, text in enumerate(texts):
+            if AMBIGUOUS.fullmatch(text):
+                if name not in self._ambiguous:
+                    self._ambiguous[name] = text, locate(index)
+            elif text.lstrip("-+").isdecimal():
+                self._with_integers.add(name)
+            elif not self.format.grouped:
+                shown = NumberFormat.infer([text])
+                if self.format.decimal in ("", shown.decimal):
+                    self.format = shown
+
+    def conclude(self) -> Notation:
+        """Return the notation, or raise `ConfigError` if it is ambiguous."""
+        for name, (text, position) in self._ambiguous.items():
+            doubt = self._spreadsheet or "," in text or name in self._with_integers
+            if doubt and not self.format.decimal:
+                raise ambiguous_number_error(name, text, position)
+        return Notation(self.format)
+
+
+def declared_notation(decimal: str) -> Notation:
+    """Return the notation for a value of ``problem.decimal`` other than "auto"."""
+    return Notation(NumberFormat(decimal, grouped=True))

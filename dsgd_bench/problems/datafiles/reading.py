@@ -1,0 +1,71 @@
+"""The record of how a data file was read, which `plan` shows."""
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from dsgd_bench.problems.datafiles.detection import Format
+from dsgd_bench.problems.datafiles.notation import MARK_NAMES
+from dsgd_bench.problems.datafiles.samples import Samples
+from dsgd_bench.problems.datafiles.table import (
+    Column,
+    NumberColumn,
+    Table,
+    TextColumn,
+    counts_rows,
+    list_names,
+)
+
+LIBRARY_BYTES = {"csv": 50 * 2**20, "parquet": 60 * 2**20, "libsvm": 130 * 2**20}
+"""Format -> approximate memory of the library that reads it."""
+
+ROW_BYTES = 16
+"""Memory per row for the split and for the column that is being converted."""
+
+MAX_LISTED_VALUES = 4
+"""Maximum number of categories that the description of a column lists."""
+
+
+def describe_columns(table: Table) -> tuple[tuple[str, str], ...]:
+    """Return the name and a description of every column."""
+    label = table.label
+    role = "label, " if isinstance(label, TextColumn) else "target, "
+    return (
+        *((column.name, _describe(column)) for column in table.features),
+        (label.name, role + _describe(label).replace("categories", "classes", 1)),
+        *table.origin.ignored,
+    )
+
+
+def _describe(column: Column) -> str:
+    if isinstance(column, TextColumn):
+        listed = list_names(column.texts, MAX_LISTED_VALUES)
+        return f"{len(column.texts):,} categories: {listed}"
+    values = column.values
+    count = f"{values[0].size:,} " if values.ndim > 1 else ""
+    text = f"{count}numbers from {float(values.min()):.7g} to {float(values.max()):.7g}"
+    return text + "; it counts the rows, so consider problem.drop" * counts_rows(column)
+
+
+def column_bytes(columns: Sequence[Column]) -> int:
+    """Return the memory of the arrays of columns."""
+    arrays = (c.values if isinstance(c, NumberColumn) else c.codes for c in columns)
+    return sum(np.asarray(array).nbytes for array in arrays)
+
+
+def summarize(table: Table, kind: Format) -> str:
+    """Return the number of rows, the format and the dialect of a file."""
+    mark = MARK_NAMES.get(table.notation.format.decimal if table.notation else "")
+    name = {"libsvm": "LIBSVM", "npy": "NumPy", "npz": "NumPy"}.get(kind)
+    text = f"{table.rows:,} rows, {table.origin.dialect or name}"
+    return text + f", decimal {mark}" * bool(mark)
+
+
+def peak_bytes(kind: Format, source_bytes: int, samples: Samples) -> int:
+    """Estimate the peak memory of reading, from the size of the parsed columns."""
+    arrays = samples.inputs.nbytes + samples.labels.nbytes
+    if kind in ("csv", "parquet"):  # each column is freed when it has been converted
+        peak = max(source_bytes, arrays + min(arrays, source_bytes))
+    else:  # sparse rows, or the two splits, are held beside the dense array
+        peak = source_bytes + max(arrays, source_bytes * (kind != "npy"))
+    return peak + ROW_BYTES * len(samples.labels)

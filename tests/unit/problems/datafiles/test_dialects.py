@@ -1,0 +1,222 @@
+"""A table in any dialect is read exactly, or rejected with the key that settles it."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+from msgspec import structs
+
+from dsgd_bench.arrays import rng
+from dsgd_bench.cli.commands.plan import print_plan
+from dsgd_bench.config import inputs
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.study import load_study
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.problems import data
+from dsgd_bench.problems.datafiles import arrow
+from dsgd_bench.problems.datafiles.settings import FileSettings
+from dsgd_bench.spec.input_file import short_hashes
+from dsgd_bench.study import plan
+from tests.support.table_dialects import random_example
+
+STUDY = """
+study = { ranks = 1, budget = { steps = 4 } }
+algorithm = { kind = "allreduce" }
+[problem]
+kind = "softmax"
+file = "t.csv"
+batch = 1
+"""
+
+
+def read_following_advice(path, keys):
+    """Read a file, and set only the keys that the error messages name."""
+    chosen = {}
+    while True:
+        settings = FileSettings(scaling="none", **chosen)
+        try:
+            return data.load_file(path, np.dtype(float), settings), chosen
+        except ConfigError as error:
+            named = [
+                k for k in keys if f"problem.{k}" in str(error) and k not in chosen
+            ]
+            if not named:
+                raise
+            chosen |= {key: keys[key] for key in named}
+
+
+def recover_columns(dataset):
+    """Return the values of each column by its name, in the order of the file."""
+    record = dataset.preprocessing
+    features = np.concatenate([dataset.held_inputs, dataset.inputs])
+    labels = np.concatenate([dataset.held_labels, dataset.labels])
+    order = rng.generator(0, "held out").permutation(len(features)).argsort()
+    columns = {}
+    for feature, values in zip(record["feature_names"], features[order].T, strict=True):
+        name, _, category = str(feature).partition("=")
+        column = columns.setdefault(name, values.tolist())
+        for row in np.flatnonzero(values) if category else ():
+            column[row] = category
+    labels = labels if dataset.regression else record["class_names"][labels]
+    return columns | {str(record["label_name"]): labels[order].tolist()}
+
+
+def check(seed, path):
+    example = random_example(seed)
+    path.write_bytes(example.content)
+    dataset, chosen = read_following_advice(path, example.keys)
+    columns = recover_columns(dataset)
+    if not isinstance(example.columns[-1][0], str):  # classes are named by numbers
+        label = [*columns][-1]
+        columns[label] = [*map(float, columns[label])]
+    assert columns == dict(zip(example.names, example.columns, strict=True)), seed
+    return chosen
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("block", [arrow.BLOCK_CHARACTERS, 300])
+def test_random_tables_are_read_exactly(tmp_path, monkeypatch, block):
+    monkeypatch.setattr(arrow, "BLOCK_CHARACTERS", block)
+    monkeypatch.setattr(arrow, "BLOCK_CHARACTERS_PER_COLUMN", 1)
+    seeds = range(block, block + 200)
+    needed = [check(seed, tmp_path / "table.csv") for seed in seeds]
+    assert sum(map(bool, needed)) < len(seeds) / 3  # asking is the exception
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(text, **keys):
+        (tmp_path / "t.csv").write_text(text, encoding="utf-8")
+        settings = FileSettings(scaling="none", **keys)
+        return data.load_file(tmp_path / "t.csv", np.dtype(float), settings)
+
+    return read
+
+
+WEATHER = "rain,windy,yes\nrain,calm,no\nsunny,calm,yes\n" * 4
+
+
+@pytest.mark.parametrize(
+    ("text", "first", "revision"),
+    [
+        ("q;n;y\n0,14;20.630;a\n0,5;980;b\n", {"q": 0.14, "n": 20630}, 0),
+        ('q,n,y\n0.14,"20,111",a\n0.5,980,b\n', {"q": 0.14, "n": 20111}, 0),
+        ("n,y\n1.250,a\n2.125,b\n", {"n": 1.25}, 0),
+        ('n,y\n"-1,029.88",a\n5.5,b\n', {"n": -1029.88}, 1),
+        ('n,y\n1,"-1,029.88"\n2,"-2,000.50"\n', {"y": -1029.88}, 1),
+        ("\N{MINUS SIGN}1.5,a\n2,b\n3,a\n", {"column1": -1.5}, 1),
+        ("n,via,y\n38,mail;web,a\n21,web;shop,b\n", {"via": "mail;web"}, 1),
+        ("Title,,,,\nn,m,y,,\n2.8,51,a,,\n2.0,49,b,,\n", {"n": 2.8, "y": "a"}, 1),
+        ("n,y,__index_level_0__\n5,a,1\n6,b,3\n", {"n": 5, "y": "a"}, 1),
+        ("Unnamed: 0,n,y\n0,5,a\n1,6,b\n", {"n": 5}, 0),
+        ("sep=;\nn;y\n5;a\n6;b\n", {"n": 5}, 0),
+    ],
+)
+def test_unambiguous_files_need_no_key(read, text, first, revision):
+    dataset = read(text)
+    columns = recover_columns(dataset)
+    assert {name: columns[name][0] for name in first} == first
+    assert not any("_" in name or ":" in name for name in columns)
+    assert dataset.reading.revision == revision
+
+
+@pytest.mark.parametrize(
+    ("text", "keys", "expected"),
+    [
+        ("n;y\n1.250;a\n980;b\n", {"decimal": ","}, [1250, 980]),
+        ("n\ty\n1.250\ta\n2.125\tb\n", {"decimal": "."}, [1.25, 2.125]),
+        ("n,y\n1.250,a\n980,b\n", {"decimal": ","}, [1250, 980]),
+        ('n,y\n"-1,250",a\n980,b\n', {"decimal": "."}, [-1250, 980]),
+        ('n,y\n0.5,a\n"1,250",b\n', {"decimal": "."}, [0.5, 1250]),
+        (WEATHER, {"header": False}, ["rain", "rain", "sunny"] * 4),
+        ("0,1,2\n4,5,0\n6,7,1\n", {"header": False}, [0, 4, 6]),
+        ("Source,UCI\nn,y\n4,a\n5,b\n6,a\n", {"header": 2}, [4, 5, 6]),
+        ("n:y\n4:a\n5:b\n", {"separator": ":"}, [4, 5]),
+        ("n,y\n1,2;3\n4,5;6\n", {"separator": ","}, [1, 4]),
+        ("n,y\n2,0\n4,1\n5more,0\n", {"categorical": ("n",)}, ["2", "4", "5more"]),
+    ],
+)
+def test_an_ambiguous_file_names_the_key_that_settles_it(read, text, keys, expected):
+    with pytest.raises(ConfigError, match=rf"problem\.{next(iter(keys))}"):
+        read(text)
+    assert next(iter(recover_columns(read(text, **keys)).values())) == expected
+
+
+def test_samples_that_equal_the_header_are_kept(read):
+    assert len(recover_columns(read(WEATHER, header=True))["yes"]) == 11
+
+
+def test_late_rows_decide_like_early_ones(read, monkeypatch):
+    monkeypatch.setattr(arrow, "BLOCK_CHARACTERS", 50)
+    monkeypatch.setattr(arrow, "BLOCK_CHARACTERS_PER_COLUMN", 1)
+    monkeypatch.setattr(arrow, "MAX_TEXTS", 30)
+    rows = [f'1.250;{0 if k < 40 else "w"};"a\n\nb";{k + 100}\n' for k in range(150)]
+    text = "n;kind;note;y\n" + "".join(rows) + "\n# c\n"
+    columns = recover_columns(read(text + "1.000,5;w;;7\n", drop=("note",)))
+    assert columns["n"] == [1250] * 150 + [1000.5]
+    assert columns["kind"] == ["0"] * 40 + ["w"] * 111
+    assert columns["y"] == [*range(100, 250), 7]
+    with pytest.raises(ConfigError, match='missing value at row 154 in column "y"'):
+        read(text + "1.000,5;w;;\n", drop=("note",))
+
+
+def test_a_changed_reading_changes_the_trial_id(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "s.toml").write_text(STUDY)
+    for value, reading in ('"1,029.88"', 0), ('"-1,029.88"', 1):
+        (tmp_path / "t.csv").write_text(f"n,y\n{value},a\n5.5,b\n")
+        (trial,) = load_study(Path("s.toml")).trials
+        (file,) = trial.inputs
+        earlier = structs.replace(trial, inputs=(structs.replace(file, reading=0),))
+        assert (trial_id(trial) != trial_id(earlier)) == bool(reading)
+    assert short_hashes(trial.inputs) != short_hashes(earlier.inputs)
+    with pytest.raises(ConfigError, match="read differently"):  # a queued job
+        inputs.verify(earlier, tmp_path)
+
+
+def test_plan_shows_every_column_and_the_memory(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    keys = 'drop = ["id"]\ncategorical = ["zip"]\nheader = true\ndecimal = ","\n'
+    (tmp_path / "s.toml").write_text(STUDY + keys)
+    rows = "".join(f"{k};u{k};1.{k:03};{k % 2};{'ab'[k % 2]}\n" for k in range(30))
+    (tmp_path / "t.csv").write_text(";id;[n];zip;y\n" + rows)
+    study = load_study(Path("s.toml"))
+    print_plan(study)
+    shown = " ".join(capsys.readouterr().out.split())
+    assert 'separator ";", header in row 1, samples from row 2, decimal comma' in shown
+    assert (
+        "'[n]' numbers from 1000 to 1029 'zip' 2 categories: \"0\", \"1\" "
+        "'y' label, 2 classes: \"a\", \"b\" 'column1' ignored, a row index "
+        "'id' ignored, in problem.drop"
+    ) in shown
+    (cost,) = plan.estimate_costs(study)
+    assert cost.memory_per_rank > plan.INTERPRETER_BYTES + cost.reading.peak_bytes
+
+
+MEASURE = """
+import pathlib, sys, numpy as np
+from dsgd_bench.problems import data
+def status(key):
+    text = pathlib.Path("/proc/self/status").read_text()
+    return 1024 * int(text.partition(key + ":")[2].split()[0])
+data.load_file(pathlib.Path(sys.argv[1]), np.dtype("float32"))
+before = status("VmRSS")
+samples = data.load_file(pathlib.Path(sys.argv[2]), np.dtype("float32"))
+print(status("VmHWM") - before, samples.nbytes, samples.reading.peak_bytes)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="the peak is read from /proc")
+def test_reading_takes_three_times_the_arrays_at_most(tmp_path):
+    rows = "".join(f"{k / 8}," * 20 + f"{k % 2}\n" for k in range(1, 101))
+    paths = tmp_path / "small.csv", tmp_path / "large.csv"
+    paths[0].write_text(rows)
+    paths[1].write_text(rows * 5000)
+    command = [sys.executable, "-c", MEASURE, *paths]
+    output = subprocess.run(command, check=True, capture_output=True, timeout=300)
+    peak, arrays, predicted = map(int, output.stdout.split())
+    assert peak <= 3 * arrays
+    assert predicted == pytest.approx(peak, rel=0.3)
