@@ -12,7 +12,7 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.cli.commands.plan import print_plan
 from dsgd_bench.config import inputs
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.config.study import load_study
+from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import data
 from dsgd_bench.problems.datafiles import arrow
@@ -167,7 +167,7 @@ def test_a_changed_reading_changes_the_trial_id(tmp_path, monkeypatch):
     (tmp_path / "s.toml").write_text(STUDY)
     for value, reading in ('"1,029.88"', 0), ('"-1,029.88"', 1):
         (tmp_path / "t.csv").write_text(f"n,y\n{value},a\n5.5,b\n")
-        (trial,) = load_study(Path("s.toml")).trials
+        (trial,) = read_study(Path("s.toml")).trials
         (file,) = trial.inputs
         earlier = structs.replace(trial, inputs=(structs.replace(file, reading=0),))
         assert (trial_id(trial) != trial_id(earlier)) == bool(reading)
@@ -182,7 +182,7 @@ def test_plan_shows_every_column_and_the_memory(tmp_path, monkeypatch, capsys):
     (tmp_path / "s.toml").write_text(STUDY + keys)
     rows = "".join(f"{k};u{k};1.{k:03};{k % 2};{'ab'[k % 2]}\n" for k in range(30))
     (tmp_path / "t.csv").write_text(";id;[n];zip;y\n" + rows)
-    study = load_study(Path("s.toml"))
+    study = read_study(Path("s.toml"))
     print_plan(study)
     shown = " ".join(capsys.readouterr().out.split())
     assert 'separator ";", header in row 1, samples from row 2, decimal comma' in shown
