@@ -81,12 +81,16 @@ def _occurs_once(cell: str, text: str) -> bool:
 def _are_new_words(cells: Cells, columns: Sequence[Cells]) -> bool:
     """Return whether a sample would hardly have so many values that never recur."""
     pairs = zip(cells, columns, strict=True)
-    new = [Counter(column) for cell, column in pairs if cell not in column]
+    new = [
+        Counter(column)
+        for cell, column in pairs
+        if _is_word(cell) and cell not in column
+    ]
     # The Good-Turing estimate of the probability of a value that has not been seen.
     chance = math.prod(
         ([*counts.values()].count(1) + 1) / (counts.total() + 1) for counts in new
     )
-    return 2 * len(new) > len(cells) and chance < MAX_CHANCE
+    return 2 * len(new) > sum(map(bool, cells)) and chance < MAX_CHANCE
 
 
 def _are_ordered(numbers: Sequence[tuple[str, Cells]]) -> bool:

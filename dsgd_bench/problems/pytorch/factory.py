@@ -4,7 +4,7 @@ PyTorch is imported only when the problem is built, so reading studies and runni
 other problems do not require it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
@@ -125,15 +125,8 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
         data are invalid as in `dsgd_bench.problems.mlp`.
     """
     numpy_dtype = parse_dtype(dtype)
-    try:
-        from dsgd_bench.problems.pytorch import adapter
-    except (ImportError, OSError) as error:  # OSError: a shared library is missing
-        raise ConfigError(
-            "problem.kind = 'torch' needs PyTorch, which cannot be loaded "
-            f"({error}): pip install 'dsgd-bench[torch]', or choose another problem"
-        ) from None
     build = partial(
-        adapter.TorchProblem,
+        _import_problem(),
         seed=seed,
         dtype=numpy_dtype,
         device=device,
@@ -171,3 +164,14 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
             settings=settings,
         )
     return build(module, dataset, shape=shape)
+
+
+def _import_problem() -> Callable[..., Problem]:
+    try:
+        from dsgd_bench.problems.pytorch import adapter
+    except (ImportError, OSError) as error:  # OSError: a shared library is missing
+        raise ConfigError(
+            "problem.kind = 'torch' needs PyTorch, which cannot be loaded "
+            f"({error}): pip install 'dsgd-bench[torch]', or choose another problem"
+        ) from None
+    return adapter.TorchProblem
