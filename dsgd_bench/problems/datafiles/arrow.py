@@ -99,7 +99,7 @@ class _CsvRows:
     """The samples of a CSV file, without blank rows, comments and repeated headers."""
 
     def __init__(self, file: TextFile, settings: FileSettings) -> None:
-        with file.open() as text:
+        with file.reader() as text:
             head = text.read_lines(table_layout.SAMPLE_CHARACTERS)
         header = None if isinstance(settings.header, str) else settings.header
         self.file, self.count = file, 0
@@ -136,7 +136,7 @@ class _CsvRows:
         """Read the file from its beginning, and yield the stripped cells."""
         self.count, self._skipped, self._repeated_headers = 0, [], 0
         position, skip = 0, self.layout.sample[0].start
-        with self.file.open() as stream:
+        with self.file.reader() as stream:
             text = stream.read_lines(skip)
             while len(text) <= skip and (more := stream.read_lines(0)):
                 text += more

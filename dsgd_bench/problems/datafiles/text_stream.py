@@ -90,7 +90,7 @@ class TextFile:
         return cls(path, encoding or "UTF-8", lines)
 
     @contextmanager
-    def open(self) -> Iterator["TextReader"]:
+    def reader(self) -> Iterator["TextReader"]:
         """Open the file at its beginning."""
         with open_binary(self.path) as stream:
             if stream.read(len(codecs.BOM_UTF8)) != codecs.BOM_UTF8:
