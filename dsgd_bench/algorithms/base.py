@@ -80,6 +80,10 @@ class Worker(Protocol):
         """Current learning rate; see the class docstring."""
 
     @property
+    def learning_rates(self) -> Sequence[tuple[slice, float]]:
+        """Parts of the model, each with its `lr`; several for parameter groups."""
+
+    @property
     def optimizer(self) -> "UntimedOptimizer":
         """Untimed optimizer, for a helper thread that records its own time."""
 

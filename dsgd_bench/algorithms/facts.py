@@ -277,6 +277,9 @@ class Facts:
         Whether workers update full local models in addition to the servers' model.
     loses_messages : bool
         Whether messages may be lost unread, so that no receiver counts them.
+    needs_every_worker : bool
+        Whether an asynchronous algorithm stalls once a worker has stopped. In a user's
+        loop such a worker keeps taking steps without a gradient, as under push-sum.
     changing_graphs : bool
         Whether an algorithm with the trait ``undirected`` accepts time-varying graphs.
         Algorithms without that trait always do.
@@ -354,6 +357,7 @@ class Facts:
     search_space: SearchSpace | Callable[[Setup], SearchSpace] = field(
         default_factory=SearchSpace
     )
+    needs_every_worker: bool = False
 
     def __post_init__(self) -> None:
         for name, values, valid in (

@@ -18,8 +18,6 @@ def optimizer_use(worker: Worker) -> OptimizerUse:
     """Return the properties of a worker's optimizer; plain SGD if it declares none."""
     optimizer: Any = worker.optimizer
     use: OptimizerUse = getattr(optimizer, "use", OptimizerUse("SGD", sgd=True))
-    if not hasattr(optimizer, "use") and hasattr(optimizer, "flat"):
-        use = optimizer.flat.use.with_clip(optimizer._clip)  # in a training loop
     return use
 
 

@@ -98,4 +98,5 @@ def qgm(
                 x_before -= mixer.x
                 m *= mu
                 # a schedule may end at lr = 0; the change is then only from averaging
-                axpy((1 - mu) / (worker.lr or inf), x_before, m, scratch)
+                for part, lr in worker.learning_rates:
+                    axpy((1 - mu) / (lr or inf), x_before[part], m[part], scratch)

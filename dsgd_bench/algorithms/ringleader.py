@@ -41,6 +41,7 @@ from dsgd_bench.spec.ranges import ServerCount
         vectors=3,
         server_vectors=lambda setup: 6 + 2 * setup.workers,
         waits_for="servers",
+        needs_every_worker=True,
         models_sent=1,
         traffic="server",
         staleness="versions",

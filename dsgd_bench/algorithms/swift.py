@@ -62,6 +62,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
         staleness="steps",
         bound=bounds.compute_only,
         loses_messages=True,
+        needs_every_worker=True,
         rule=2,
         earlier_rules={1: {"send_first": True}},
         search_space=SearchSpace({"every": Log(1, 16)}),

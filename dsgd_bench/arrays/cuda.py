@@ -102,6 +102,10 @@ class Gpu(Device):
         _, total = cupy.cuda.runtime.memGetInfo()
         cupy.get_default_memory_pool().set_limit(size=int(share * total / ranks))
 
+    def free_unused_memory(self) -> None:
+        """Return the unused blocks of CuPy's memory pool to the GPU."""
+        cupy.get_default_memory_pool().free_all_blocks()
+
     def _check_precision(self) -> None:
         if self.precision not in PRECISIONS:
             raise ConfigError(

@@ -100,6 +100,9 @@ class Device:
         """Return a copy of host `values` on this device."""
         return np.array(values)
 
+    def free_unused_memory(self) -> None:
+        """Return cached memory to the device, for other libraries; a no-op on a CPU."""
+
     def use(self) -> None:
         """Make this the calling thread's current device."""
 

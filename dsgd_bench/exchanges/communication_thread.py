@@ -95,7 +95,7 @@ class _OverlapContext:
         self._overlapped.begin(self._work)
 
     def __exit__(self, exc_type: object, exc: object, traceback: object) -> None:
-        if exc_type is None:  # after an exception, do not wait for the thread
+        if exc_type in (None, GeneratorExit):  # after an error, the thread may not end
             started = self._overlapped.now()
             self._overlapped.join()
             self._record_wait(started)

@@ -2,8 +2,8 @@
 
 `DistributedOptimizer` wraps a model and its optimizer. `get_rank`, `get_world_size` and
 `get_local_rank` describe the MPI job, and `optimizer_settings` reads a tuned learning
-rate. `Workload` describes a model and its data to a study. These names are imported on
-first use.
+rate. `average_metric` and `broadcast_value` let the ranks agree. `Workload` describes a
+model and its data to a study. These names are imported on first use.
 """
 
 from importlib import import_module
@@ -13,11 +13,14 @@ if TYPE_CHECKING:
     from dsgd_bench.problems.pytorch.workload import Workload
     from dsgd_bench.pytorch.optimizer import DistributedOptimizer
     from dsgd_bench.pytorch.settings import optimizer_settings
+    from dsgd_bench.pytorch.values import average_metric, broadcast_value
     from dsgd_bench.pytorch.world import get_local_rank, get_rank, get_world_size
 
 _EXPORTS = {
     "DistributedOptimizer": "dsgd_bench.pytorch.optimizer",
     "Workload": "dsgd_bench.problems.pytorch.workload",
+    "average_metric": "dsgd_bench.pytorch.values",
+    "broadcast_value": "dsgd_bench.pytorch.values",
     "get_local_rank": "dsgd_bench.pytorch.world",
     "get_rank": "dsgd_bench.pytorch.world",
     "get_world_size": "dsgd_bench.pytorch.world",
@@ -28,6 +31,8 @@ _EXPORTS = {
 __all__ = [
     "DistributedOptimizer",
     "Workload",
+    "average_metric",
+    "broadcast_value",
     "get_local_rank",
     "get_rank",
     "get_world_size",

@@ -1,8 +1,7 @@
-"""Collective operations on whole modules: comparison, broadcast and averaging."""
+"""Collective operations on whole modules: comparison and broadcast."""
 
 import pickle
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -69,47 +68,3 @@ def broadcast_module(world: "MpiFabric", module: torch.nn.Module) -> None:
             world.broadcast(host.view(-1).view(torch.uint8).numpy(), 0)
             if world.rank and not torch.equal(host, tensor.detach().cpu()):
                 tensor.detach().copy_(host)
-
-
-def mean_buffers(
-    world: "MpiFabric", module: torch.nn.Module, workers: int
-) -> dict[str, torch.Tensor]:
-    """Return the workers' mean of each floating-point buffer.
-
-    Buffers that differ in shape between the ranks, such as caches, are left out.
-    """
-    buffers = {
-        name: buffer
-        for name, buffer in module.named_buffers()
-        if buffer.is_floating_point() and buffer.layout == torch.strided
-    }
-    shapes = world.gather({name: tuple(b.shape) for name, b in buffers.items()})
-    means = {}
-    for name, shape in shapes[0].items():
-        if all(other.get(name) == shape for other in shapes):
-            total = torch.zeros(shape, dtype=torch.float64, device="cpu")
-            if world.rank < workers:
-                total.copy_(buffers[name].detach())
-            world.sum(total.view(-1).numpy())
-            means[name] = total.div_(workers)
-    return means
-
-
-def assign_buffers(module: torch.nn.Module, values: Mapping[str, torch.Tensor]) -> None:
-    """Copy `values` into the module's buffers of the same names and shapes."""
-    for name, buffer in module.named_buffers():
-        if name in values and values[name].shape == buffer.shape:
-            buffer.data.copy_(values[name])
-
-
-@contextmanager
-def buffers_replaced(
-    module: torch.nn.Module, values: Mapping[str, torch.Tensor]
-) -> Iterator[None]:
-    """Give the module's buffers the `values` within this context."""
-    own = {name: buffer.clone() for name, buffer in module.named_buffers()}
-    assign_buffers(module, values)
-    try:
-        yield
-    finally:
-        assign_buffers(module, {name: own[name] for name in values})

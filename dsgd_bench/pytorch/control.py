@@ -52,17 +52,17 @@ class StepCounts:
         """Return whether all workers have reached this rank's pause."""
         return self._words.read(0, ALL_PAUSES) >= self._pauses * self._workers
 
-    def is_overtaken(self) -> bool:
-        """Wait until the next worker pauses or is ahead; return whether it is ahead."""
+    def is_next_ahead(self) -> bool:
+        """Return whether the next worker has begun more steps than this one."""
+        return self._words.read(self.next_rank, STEPS) > self._steps
 
-        def is_ahead() -> bool:
-            return self._words.read(self.next_rank, STEPS) > self._steps
+    def has_next_paused(self) -> bool:
+        """Return whether the next worker has reached this rank's last pause."""
+        return self._words.read(self.next_rank, PAUSES) >= self._pauses
 
-        def has_paused() -> bool:
-            return self._words.read(self.next_rank, PAUSES) >= self._pauses
-
-        self._fabric.until(lambda: has_paused() or is_ahead())
-        return is_ahead()
+    def is_next_waiting(self) -> bool:
+        """Return whether the next worker is in a pause that this rank is not in."""
+        return self._words.read(self.next_rank, PAUSES) > self._pauses
 
     def close(self) -> None:
         """Free the window; collective."""

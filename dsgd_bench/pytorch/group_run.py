@@ -1,28 +1,31 @@
 """A training loop in which several ranks form one worker.
 
 All ranks run the user's loop. The group's leader runs the algorithm, and its members
-contribute their gradients and receive its model at each training forward pass. The
-ranks of a group meet in every call, so a rank that makes another call is detected.
+contribute their gradients and receive its model at the end of each call. The ranks of a
+group meet in every call, so a rank that makes another call is detected.
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from enum import Enum
-from typing import cast
+from typing import Any, cast
 
 import torch
 
-from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import LoopError
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.group import RankGroup
-from dsgd_bench.pytorch import collectives
-from dsgd_bench.pytorch.model import LocalModel
-from dsgd_bench.pytorch.run import DistributedRun, check_same_setup
-from dsgd_bench.pytorch.settings import LoopSettings
+from dsgd_bench.pytorch import averaging, collectives, world
+from dsgd_bench.pytorch.behavior import Behavior
+from dsgd_bench.pytorch.forward_hook import TrainingForwardHook
+from dsgd_bench.pytorch.mirror import ParameterMirror
+from dsgd_bench.pytorch.model import LocalModel, host_copy
+from dsgd_bench.pytorch.run import DistributedRun
+from dsgd_bench.pytorch.settings import TRANSPORTS, LoopSettings
 from dsgd_bench.pytorch.state import RankState
-from dsgd_bench.pytorch.world import abort_at_exit
+from dsgd_bench.pytorch.strided_step import load_optimizer_states
+from dsgd_bench.pytorch.world import Contribution
 from dsgd_bench.trial import devices
 
 
@@ -31,8 +34,10 @@ class Call(Enum):
 
     FORWARD = "began a training forward pass"
     STEP = "called step()"
+    SCALED_STEP = "called step() through a GradScaler"
     AVERAGE = "entered averaged()"
     RETURN = "left averaged()"
+    EXCHANGE = "called average_metric() or broadcast_value()"
     SAVE = "called state_dict()"
     LOAD = "called load_state_dict()"
     FINISH = "left the DistributedOptimizer block"
@@ -40,10 +45,12 @@ class Call(Enum):
 
 CALLS = tuple(Call)
 
+_OPEN: list["GroupLink"] = []
+
 
 def create_group_run(
-    world: MpiFabric,
-    module: torch.nn.Module,
+    fabric: MpiFabric,
+    model: LocalModel,
     optimizers: Sequence[torch.optim.Optimizer],
     settings: LoopSettings,
 ) -> "LeaderRun | MemberRun":
@@ -52,63 +59,83 @@ def create_group_run(
     Raises
     ------
     ConfigError
-        On all ranks, if their models or settings differ, or a group spans nodes.
+        On all ranks, if a group spans nodes.
     """
-    check_same_setup(world, LocalModel(module), settings)
-    link = GroupLink(world, RankGroup(world, settings.ranks_per_worker))
+    link = GroupLink(fabric, RankGroup(fabric, settings.ranks_per_worker), model)
     if link.group.leaders is None:
-        return MemberRun(link, module, optimizers)
+        return MemberRun(link, model, optimizers, settings)
     try:
-        return LeaderRun(link, module, optimizers, settings)
+        return LeaderRun(link, model, optimizers, settings)
     except BaseException as error:  # the members would wait for their leader
-        abort_at_exit(world, error)
+        world.abort_at_exit(error)
         raise
 
 
 class GroupLink:
     """The communication between a leader and its members; all of it is collective."""
 
-    def __init__(self, world: MpiFabric, group: RankGroup) -> None:
-        self.world, self.group = world, group
+    def __init__(self, fabric: MpiFabric, group: RankGroup, model: LocalModel) -> None:
+        self._fabric, self.group, self._model = fabric, group, model
 
-    def connect(self, model: LocalModel) -> None:
+    def connect(self, settings: LoopSettings) -> None:
         """Give all ranks rank 0's module, and allocate the group's vectors."""
-        collectives.broadcast_module(self.world, model.module)
-        x = model.flatten()
+        model = self._model
+        collectives.broadcast_module(self._fabric, model.module)
+        x, is_on_host = model.host_vector(), settings.transport in TRANSPORTS["cpu"]
+        transport = settings.transport if is_on_host else "auto"
         self.group.vectors = devices.group_vectors(
-            self.group, model.device(), x.size, x.dtype
+            self.group, model.device(), x.size, x.dtype, transport, settings.gpu
         )
+        _OPEN.append(self)
 
-    def meet(self, call: Call, loss: float = 0.0) -> float:
-        """Return the group's mean `loss`; raise `LoopError` if its calls differ."""
-        with self.group.timed():
-            codes, losses = zip(
-                *self.group.exchange(CALLS.index(call), loss), strict=True
-            )
-        leader = self.world.rank - self.group.index
-        for index, code in enumerate(codes):
-            if code != codes[0]:
-                raise LoopError(
-                    f"rank {leader} {CALLS[int(codes[0])].value}, but rank "
-                    f"{leader + index} of the same worker {CALLS[int(code)].value}: "
-                    "give the ranks of a worker equally many batches, and make the "
-                    "same calls on all of them"
+    def meet(self, call: Call, loss: float = 0.0, written: str = "") -> float:
+        """Return the group's mean `loss`; raise `LoopError` if its calls differ.
+
+        `written` names a parameter that a member has written to. All open blocks meet
+        in the same place, so that no rank waits for one that is in another block.
+        """
+        place = _OPEN.index(self) * len(CALLS) + CALLS.index(call)
+        with self.group.timed(), world.reported_if_overdue(call.value):
+            met = _OPEN[0].group.exchange(2 * place + bool(written), loss)
+        places = [int(code) // 2 for code, _ in met]
+        leader = self._fabric.rank - self.group.index
+        for index, other in enumerate(places):
+            if other != places[0]:
+                first, second = (
+                    CALLS[each % len(CALLS)] for each in (places[0], other)
                 )
-        return float(sum(losses)) / len(losses)
+                where = " in another block" * (first is second)
+                raise LoopError(
+                    f"rank {leader} {first.value}, but rank {leader + index} of the "
+                    f"same worker {second.value}{where}: give the ranks of a worker "
+                    "equally many batches, and make the same calls on all of them"
+                )
+        if any(code % 2 for code, _ in met):
+            self._check_same_writes(written, leader)
+        return float(sum(each for _, each in met)) / len(met)
+
+    def _check_same_writes(self, written: str, leader: int) -> None:
+        own = averaging.checksum(self._model.values)
+        if self.leader_count(own) != own and written:
+            raise LoopError(
+                f"parameter {written} was written to on rank {self._fabric.rank}, but "
+                f"not alike on rank {leader} of the same worker: make the same change "
+                "on all ranks of a worker"
+            )
 
     def leader_count(self, count: int = 0) -> int:
         """Return the leader's `count`."""
         return int(self.group.exchange(count)[0][0])
 
-    def leader_buffers(self, module: torch.nn.Module) -> dict[str, torch.Tensor]:
-        """Return host copies of the floating-point buffers of the leader's module."""
-        buffers = {
-            name: buffer.detach().to("cpu", copy=True)
-            for name, buffer in module.named_buffers()
-            if buffer.is_floating_point() and buffer.layout == torch.strided
-        }
-        shared = collectives.broadcast_object(self.group.fabric, buffers, 0)
-        return cast(dict[str, torch.Tensor], shared)
+    def leader_value(self, value: object = None) -> Any:
+        """Return the leader's picklable `value`."""
+        return collectives.broadcast_object(self.group.fabric, value, 0)
+
+    def close(self) -> None:
+        """Free the group's vectors."""
+        _OPEN.remove(self)
+        self._model.forget_vectors()
+        self.group.close()
 
 
 class LeaderRun(DistributedRun):
@@ -117,16 +144,14 @@ class LeaderRun(DistributedRun):
     def __init__(
         self,
         link: GroupLink,
-        module: torch.nn.Module,
+        model: LocalModel,
         optimizers: Sequence[torch.optim.Optimizer],
         settings: LoopSettings,
     ) -> None:
         self._link, self._group = link, link.group
-        super().__init__(
-            cast(MpiFabric, link.group.leaders), module, optimizers, settings
-        )
-        self._job = link.world
-        self._is_model_shared = False
+        leaders = cast(MpiFabric, link.group.leaders)
+        super().__init__(leaders, model, optimizers, settings)
+        self._has_met_for_forward = False
 
     @property
     def global_steps(self) -> int:
@@ -135,89 +160,104 @@ class LeaderRun(DistributedRun):
 
     def start(self, state: RankState) -> None:
         """Start the algorithm, and give the members the first model; collective."""
-        self._link.connect(self._model)
+        self._link.connect(self._settings)
         super().start(state)
-        self._share_current()
+        self._share()
         self._group.ledger = self._ledger
 
-    def _share_current(self) -> None:
-        """End a call: the members need a new model before their next gradient."""
-        self._group.share(self._segment.current)
-        self._link.leader_count(self.global_steps)
-        self._is_model_shared = False
+    def _share(self, x: Array | None = None) -> None:
+        """Give the members `x`, or else the parameters.
 
-    def _share_module(self) -> None:
-        """Give the members the parameters and buffers that the module has now."""
-        self._group.share(self._device.put(self._model.flatten()))
-        self._link.leader_buffers(self._model.module)
+        They wait for the count on the CPU, where unlike in NCCL there is no time limit.
+        """
+        if x is None:
+            x = self._device.put(self._model.flatten())
         self._link.leader_count(self.global_steps)
+        self._group.share(x)
+        self._has_met_for_forward = False
+
+    def _share_after_step(self) -> None:
+        with self._in_library(), self._group.timed():
+            is_exact = not self._stepper.has_pending_writes
+            self._share(self._mirror.source if is_exact else None)
+
+    def _share_module(self, frozen: Sequence[str] = ()) -> None:
+        self._share()
+        tensors = averaging.untrained_tensors(self._model.module, frozen)
+        if self._settings.buffers == "local":
+            tensors = {}
+        self._link.leader_value({name: host_copy(t) for name, t in tensors.items()})
 
     def _meet(self, call: Call, loss: float = 0.0) -> float:
-        self._model.synchronize()
         self._count_compute()
-        loss = self._link.meet(call, loss)
-        self._returned_at = self._fabric.now()
-        return loss
+        with self._in_library():
+            return self._link.meet(call, loss)
 
-    def _begin_step(self) -> None:
-        if self._is_model_shared or self._is_averaged or self._serves:
-            return
-        self._meet(Call.FORWARD)
-        super()._begin_step()
-        x = self._segment.begin_step().x
-        with self._group.timed():
-            self._group.share(x)
-        self._is_model_shared, self._returned_at = True, self._fabric.now()
+    def _before_forward(self) -> None:
+        if not (self._has_met_for_forward or self._view):
+            self._meet(Call.FORWARD)
+            super()._before_forward()
+            self._share()
+            self._has_met_for_forward = True
 
     def _reduce(self, g: Array) -> None:
         with self._group.timed():
             self._group.average(g)
 
+    def agree_on_overflow(self, has_overflow: bool) -> bool:
+        """Return whether any rank that steps together with this one has overflowed."""
+        in_group = self._meet(Call.SCALED_STEP, has_overflow) > 0
+        return bool(self._link.leader_count(super().agree_on_overflow(in_group)))
+
     def step(self, loss: float) -> None:
         """Pass the group's mean gradient to the algorithm, and complete its step."""
-        super().step(self._meet(Call.STEP, loss))
-        with self._group.timed():
-            if self._is_model_shared:
-                self._link.leader_count(self.global_steps)
-            else:  # the loop bypasses the module's forward pass
-                self._share_current()
-        self._is_model_shared, self._returned_at = False, self._fabric.now()
+        loss = self._meet(Call.STEP, loss)
+        with self._in_library():
+            super().step(loss)
+        self._share_after_step()
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
         """Give the group the averaged model within this context; collective."""
         self._meet(Call.AVERAGE)
-        self._is_model_shared = False
         with super().averaged():
             self._share_module()
             yield
-        self._meet(Call.RETURN)
-        self._share_current()
+            self._returned_at = self._fabric.now()
+            self._meet(Call.RETURN)
+        self._share()
+
+    def exchange(self, *values: Contribution) -> list[Contribution]:
+        """Return the values of all ranks that make this call; collective."""
+        self._meet(Call.EXCHANGE)
+        gathered = super().exchange(*self._group.fabric.gather(*values))
+        self._link.leader_value(gathered)
+        return gathered
 
     def save(self) -> RankState:
         """Return this rank's state; collective."""
         self._meet(Call.SAVE)
         state = super().save()
-        self._share_current()
+        self._share()
         return state
 
     def load(self, state: RankState) -> None:
         """Continue from a saved state; collective."""
         self._meet(Call.LOAD)
         super().load(state)
-        self._share_current()
+        self._share()
 
     def finish(self) -> RankState:
         """Leave the averaged model on the whole group, and return the last state."""
         self._meet(Call.FINISH)
         state = super().finish()
-        self._share_module()
-        self._group.close()
+        self._share_module(self._model.frozen_names)
+        self._link.close()
         return state
 
 
 class MemberRun:
-    """The run of a member, whose module views the model that its leader shares.
+    """The run of a member, whose module mirrors the model that its leader shares.
 
     Attributes
     ----------
@@ -225,56 +265,68 @@ class MemberRun:
         Steps of this rank, and of all ranks together as far as its leader knows.
     """
 
+    is_damaged = True
+    """After any exception in a call, the member is out of step with its leader."""
+
+    has_arrays = False
+
     def __init__(
         self,
         link: GroupLink,
-        module: torch.nn.Module,
+        model: LocalModel,
         optimizers: Sequence[torch.optim.Optimizer],
+        settings: LoopSettings,
     ) -> None:
         self._link, self._group, self._optimizers = link, link.group, optimizers
-        self._model, self._hook = LocalModel(module), ExitStack()
-        self._has_model = self._is_averaged = False
+        self._model, self._settings = model, settings
+        self._hook: TrainingForwardHook | None = None
+        self._has_met_for_forward = self._is_averaged = False
         self.steps = self.global_steps = 0
 
     def start(self, state: RankState) -> None:
         """Resume from `state`, and receive the first model; collective."""
-        self._link.connect(self._model)
+        settings, size = self._settings, world.get_world_size()
+        self._link.connect(settings)
+        self._mirror = ParameterMirror(self._model, self._group.vectors.model)
         self._restore(state)
-        self._receive_current()
-        self._model.bind(self._group.vectors.model)
-        self._hook.enter_context(self._model.before_training_forward(self._begin_step))
+        self._receive()
+        groups = size // self._group.size
+        servers = settings.algorithm.servers(settings.spec.settings, groups)
+        serves = world.get_rank() >= size - servers * self._group.size
+        if Behavior.of(settings).needs_hook and not serves:
+            self._hook = TrainingForwardHook(self._model.module, self._before_forward)
 
     def _restore(self, state: RankState) -> None:
-        """Load all of a state but the parameters, which are the leader's."""
-        collectives.assign_buffers(self._model.module, state.model)
-        for optimizer, saved in zip(self._optimizers, state.optimizers, strict=False):
-            optimizer.load_state_dict(saved)
+        """Load a state, whose parameters the leader's are about to replace."""
+        averaging.assign_tensors(self._model.module, state.model)
+        load_optimizer_states(self._optimizers, state.optimizers)
         self.steps = state.steps
 
     def _meet(self, call: Call, loss: float = 0.0) -> None:
-        self._model.check_bound()
-        self._model.synchronize()
-        self._link.meet(call, loss)
+        self._model.check_unchanged()
+        written = [self._model.names[i] for i in self._mirror.find_writes().changes]
+        self._link.meet(call, loss, written[0] if written else "")
 
     def _receive(self) -> None:
-        self._group.share(self._group.vectors.model)
-        arrays.finish(self._group.vectors.model)
-
-    def _receive_current(self) -> None:
-        self._receive()
-        self.global_steps, self._has_model = self._link.leader_count(), False
-
-    def _receive_module(self) -> dict[str, torch.Tensor]:
-        self._receive()
-        buffers = self._link.leader_buffers(self._model.module)
         self.global_steps = self._link.leader_count()
-        return buffers
+        self._group.share(self._group.vectors.model)
+        self._mirror.show(self._group.vectors.model)
+        self._has_met_for_forward = False
 
-    def _begin_step(self) -> None:
-        if not (self._has_model or self._is_averaged):
+    def _receive_module(self) -> averaging.Tensors:
+        self._receive()
+        return cast(averaging.Tensors, self._link.leader_value())
+
+    def _before_forward(self) -> None:
+        if not (self._has_met_for_forward or self._is_averaged):
             self._meet(Call.FORWARD)
             self._receive()
-            self._has_model = True
+            self._has_met_for_forward = True
+
+    def agree_on_overflow(self, has_overflow: bool) -> bool:
+        """Return whether any rank that steps together with this one has overflowed."""
+        self._meet(Call.SCALED_STEP, has_overflow)
+        return bool(self._link.leader_count())
 
     def step(self, loss: float) -> None:
         """Pass the module's gradient to the leader, and wait for its step."""
@@ -282,11 +334,11 @@ class MemberRun:
         self._model.copy_gradient(gradient)
         self._meet(Call.STEP, loss)
         self._group.average(gradient)
-        if self._has_model:
-            self.global_steps, self._has_model = self._link.leader_count(), False
-        else:
-            self._receive_current()
+        self._receive()
+        self._model.mark_updated()
         self.steps += 1
+        if self._hook:
+            self._hook.note_step()
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
@@ -294,37 +346,45 @@ class MemberRun:
         self._meet(Call.AVERAGE)
         buffers, self._is_averaged = self._receive_module(), True
         try:
-            with collectives.buffers_replaced(self._model.module, buffers):
+            with averaging.buffers_replaced(self._model.module, buffers):
                 yield
         finally:
-            self._is_averaged = self._has_model = False
+            self._is_averaged = False
         self._meet(Call.RETURN)
-        self._receive_current()
+        self._receive()
+
+    def exchange(self, value: Contribution) -> list[Contribution]:
+        """Return the values of all ranks that make this call; collective."""
+        self._meet(Call.EXCHANGE)
+        self._group.fabric.gather(value)
+        return cast(list[Contribution], self._link.leader_value())
 
     def save(self) -> RankState:
         """Return this rank's state; collective."""
         self._meet(Call.SAVE)
-        self._receive_current()
+        self._receive()
         return RankState(self.steps, self.steps, self._model.snapshot())
 
     def load(self, state: RankState) -> None:
         """Continue from a saved state; collective."""
         self._meet(Call.LOAD)
         self._restore(state)
-        self._receive_current()
+        self._receive()
 
     def finish(self) -> RankState:
         """Wait for all ranks, leave the averaged model, and return the last state."""
         self._meet(Call.FINISH)
         state = RankState(self.steps, self.steps, self._model.snapshot())
-        collectives.assign_buffers(self._model.module, self._receive_module())
-        self._hook.close()
-        self._model.release()
-        self._group.close()
+        averaging.assign_tensors(self._model.module, self._receive_module())
+        self._remove_hook()
+        self._link.close()
         return state
 
     def fail(self, error: BaseException) -> None:
         """Leave the last model in the module, and have the job aborted."""
-        abort_at_exit(self._link.world, error, self)
-        self._hook.close()
-        self._model.release()
+        world.abort_at_exit(error, self)
+        self._remove_hook()
+
+    def _remove_hook(self) -> None:
+        if self._hook:
+            self._hook.remove()

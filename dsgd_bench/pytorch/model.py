@@ -1,7 +1,10 @@
-"""A rank's PyTorch module as a flat model vector and a flat gradient."""
+"""A rank's PyTorch module, and copies between it and an algorithm's flat vectors.
 
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+The parameters keep the memory that the user gave them. They are never bound to a
+vector, because an algorithm swaps its vectors and frees them with their MPI windows.
+"""
+
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -19,40 +22,42 @@ NO_GRADIENT = -0.0
 all-reduce only if no rank used the parameter, which the optimizer then skips."""
 
 
-class LocalModel:
-    """Binds a module's trainable parameters to the vectors of an algorithm.
+def copy_tensors(
+    targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]
+) -> None:
+    """Copy each source into its target, in one call that releases the GIL once."""
+    if targets:
+        torch._foreach_copy_(list(targets), list(sources))
 
-    Parameters
-    ----------
-    module : torch.nn.Module
-        The user's model.
+
+class LocalModel:
+    """The trainable parameters of a module, in their order in the flat model.
 
     Attributes
     ----------
     module : torch.nn.Module
-        As above.
-    parameters : list of torch.nn.Parameter
-        The trainable parameters, in their order in the flat model; tied ones once.
+        The user's model.
+    names, parameters : list
+        The trainable parameters and their names; tied ones once.
     """
 
     def __init__(self, module: torch.nn.Module) -> None:
         self.module = module
         named = dict(module.named_parameters())
         self._named = {name: p for name, p in named.items() if p.requires_grad}
-        self._frozen = {name: p for name, p in named.items() if not p.requires_grad}
+        self.names: list[str] = list(self._named)
         self.parameters = list(self._named.values())
         if not self.parameters:
             raise ConfigError("the model has no parameter with requires_grad: add one")
-        self._slots = [
-            (f"{prefix}.{key}".lstrip("."), owner._parameters, key, parameter)
-            for prefix, owner in module.named_modules()
-            for key, parameter in owner._parameters.items()
-            if parameter is not None and parameter.requires_grad
-        ]
-        self._layouts = [torch.empty_like(p, device="meta") for p in self.parameters]
+        for name, parameter in named.items():
+            if torch.nn.parameter.is_lazy(parameter):
+                raise ConfigError(
+                    f"parameter {name} is uninitialized: call the model once before "
+                    "creating its optimizer"
+                )
+        self._forms = [_form(parameter) for parameter in self.parameters]
+        self._record_structure()
         self._views = ParameterViews(self.parameters)
-        self._parts: list[torch.Tensor] = []
-        self._trains_in_eval_mode = not module.training
         slices = self._views.slices
         self._nonempty = [i for i, part in enumerate(slices) if part.stop > part.start]
         self._starts = np.array([slices[i].start for i in self._nonempty], np.intp)
@@ -61,6 +66,16 @@ class LocalModel:
     def shapes(self) -> list[tuple[int, ...]]:
         """Shapes of the trainable parameters."""
         return [tuple(parameter.shape) for parameter in self.parameters]
+
+    @property
+    def frozen_names(self) -> list[str]:
+        """Names of the parameters that are not trained."""
+        return list(self._frozen)
+
+    @property
+    def values(self) -> list[torch.Tensor]:
+        """The parameters' values, through which a write is invisible to autograd."""
+        return [parameter.data for parameter in self.parameters]
 
     def layout_error(self) -> str:
         """Return why the parameters do not fit in one vector; empty if they do."""
@@ -86,53 +101,86 @@ class LocalModel:
         device = self.parameters[0].device
         return arrays.get_device(device.type, device.index or 0)
 
+    def host_vector(self) -> Array:
+        """Return a host vector of zeros, which takes no memory until it is written."""
+        return np.zeros(self._views.slices[-1].stop, DTYPES[self.parameters[0].dtype])
+
     def flatten(self) -> Array:
         """Return a copy of the trainable parameters as one host vector."""
-        slices = self._views.slices
-        x: Array = np.empty(slices[-1].stop, DTYPES[self.parameters[0].dtype])
-        for parameter, part in zip(self.parameters, slices, strict=True):
-            torch.from_numpy(x[part]).view(parameter.shape).copy_(parameter.detach())
+        x = self.host_vector()
+        self.copy_to(x)
+        self.forget_vectors()
         return x
 
-    def bind(self, x: Array) -> None:
-        """Make the parameters views of `x`."""
+    def parts(self, x: Array) -> list[torch.Tensor]:
+        """Return each parameter's view of a vector, which must not reach the user."""
         arrays.finish(x)
-        self._parts = self._views.bind_model(x)
+        return self._views.views_of(x).parts
+
+    def copy_to(self, x: Array) -> None:
+        """Copy the parameters into `x`."""
+        copy_tensors(self.parts(x), self.values)
+        self.synchronize()
+
+    def copy_from(self, x: Array) -> None:
+        """Copy `x` into the parameters."""
+        copy_tensors(self.values, self.parts(x))
+        self.synchronize()
+
+    def mark_updated(self) -> None:
+        """Let autograd reject a backward pass through the parameters' old values."""
+        for parameter in self.parameters:
+            torch.autograd.graph.increment_version(parameter)
 
     def forget_vectors(self) -> None:
         """Drop the cached views of vectors, so that their memory can be freed."""
         self._views.clear_cache()
 
-    def release(self) -> None:
-        """Give every bound parameter memory of its own, in its original layout."""
-        bound = zip(self.parameters, self._parts, self._layouts, strict=False)
-        for parameter, part, layout in bound:
-            if parameter.data_ptr() == part.data_ptr():
-                own = torch.empty_like(layout, device=part.device)
-                parameter.data = own.copy_(part)
-        self._parts = []
-        self.forget_vectors()
+    def _record_structure(self) -> None:
+        modules = list(self.module.modules())
+        self._tables: list[Mapping[str, Any]] = [m._parameters for m in modules]
+        self._tables += [m._modules for m in modules]
+        self._members = [each for table in self._tables for each in table.values()]
+        self._member_ids = list(map(id, self._members))
+        trained = set(map(id, self.parameters))
+        self._frozen = {
+            name: p
+            for name, p in self.module.named_parameters()
+            if id(p) not in trained
+        }
 
-    def check_bound(self) -> None:
-        """Raise `LoopError` if the module no longer trains the algorithm's vector."""
-        for (name, parameter), part in zip(
-            self._named.items(), self._parts, strict=True
-        ):
-            if parameter.data_ptr() != part.data_ptr():
+    def check_unchanged(self) -> None:
+        """Raise `LoopError` unless the module has the same trainable parameters."""
+        ids = [id(each) for table in self._tables for each in table.values()]
+        if ids != self._member_ids:
+            self._check_members()
+            self._record_structure()
+        for name, p, form in zip(self.names, self.parameters, self._forms, strict=True):
+            if _form(p) != form:
                 raise LoopError(
                     f"parameter {name} was moved or converted inside the "
                     "DistributedOptimizer block: call model.to() before the block"
-                )
-        for name, registered, key, parameter in self._slots:
-            if registered.get(key) is not parameter:
-                raise LoopError(
-                    f"parameter {name} was replaced inside the DistributedOptimizer "
-                    "block: finish building the model before creating its optimizer"
                 )
         for name, parameter in self._frozen.items():
             if parameter.requires_grad:
                 raise LoopError(
                     f"parameter {name} was unfrozen inside the DistributedOptimizer "
+                    "block: leave the block, and wrap the optimizer again"
+                )
+
+    def _check_members(self) -> None:
+        current = {id(p): (name, p) for name, p in self.module.named_parameters()}
+        for name, parameter in self._named.items():
+            if id(parameter) not in current:
+                raise LoopError(
+                    f"parameter {name} was replaced inside the DistributedOptimizer "
+                    "block: finish building the model before creating its optimizer"
+                )
+        known = set(map(id, [*self.parameters, *self._frozen.values()]))
+        for key, (name, parameter) in current.items():
+            if key not in known and parameter.requires_grad:
+                raise LoopError(
+                    f"parameter {name} was added inside the DistributedOptimizer "
                     "block: leave the block, and wrap the optimizer again"
                 )
 
@@ -142,13 +190,20 @@ class LocalModel:
         Gradients that were views of `out` would have to be zeroed and then accumulated,
         which costs more than one copy, and ``zero_grad`` would detach them.
         """
-        self._trains_in_eval_mode = not self.module.training
-        parts = self._views.views_of(out).parts
-        for parameter, part in zip(self.parameters, parts, strict=True):
-            if parameter.grad is None:
+        parts, gradients = [], []
+        for parameter, part in zip(self.parameters, self.parts(out), strict=True):
+            if (gradient := parameter.grad) is None:
                 part.fill_(NO_GRADIENT)
             else:
-                part.copy_(parameter.grad.detach().to_dense())
+                parts.append(part)
+                gradients.append(gradient.detach().to_dense())
+        copy_tensors(parts, gradients)
+        self.synchronize()
+
+    def mark_without_gradient(self, out: Array) -> None:
+        """Fill `out` with `NO_GRADIENT`, whose sign CuPy's own ``fill`` would drop."""
+        arrays.finish(out)
+        self._views.views_of(out).whole.fill_(NO_GRADIENT)
         self.synchronize()
 
     def without_gradient(self, g: Array) -> list[int]:
@@ -168,10 +223,7 @@ class LocalModel:
 
     def snapshot(self) -> dict[str, torch.Tensor]:
         """Return host copies of the trainable parameters and the persistent buffers."""
-        return {
-            name: tensor.detach().to("cpu", copy=True)
-            for name, tensor in self._changing().items()
-        }
+        return {name: host_copy(tensor) for name, tensor in self._changing().items()}
 
     def check_snapshot(self, snapshot: Mapping[str, torch.Tensor]) -> None:
         """Raise `ConfigError` if `snapshot` is from a different model."""
@@ -190,38 +242,21 @@ class LocalModel:
         self.synchronize()
 
     def _changing(self) -> dict[str, torch.Tensor]:
-        persistent = self.module.state_dict(keep_vars=True)
+        persistent = set(map(id, self.module.state_dict(keep_vars=True).values()))
         buffers = self.module.named_buffers()
-        return self._named | {name: b for name, b in buffers if name in persistent}
+        return self._named | {name: b for name, b in buffers if id(b) in persistent}
 
-    @contextmanager
-    def before_training_forward(self, callback: Callable[[], None]) -> Iterator[None]:
-        """Call `callback` before each forward pass that can yield a training step."""
 
-        def call_if_training() -> None:
-            if self.module.training or self._trains_in_eval_mode:
-                callback()
+def host_copy(tensor: torch.Tensor) -> torch.Tensor:
+    """Return a copy of a tensor's values in host memory."""
+    return tensor.detach().to("cpu", copy=True)
 
-        hook = _ForwardHook(torch.compiler.disable(call_if_training))
-        with self.module.register_forward_pre_hook(hook, prepend=True):
-            yield
+
+def _form(parameter: torch.Tensor) -> tuple[object, ...]:
+    return parameter.dtype, parameter.device, parameter.shape
 
 
 def _is_marked(part: Array) -> bool:
     """Return whether all elements are negative zeros, without a temporary array."""
     bits = part.view(f"i{part.itemsize}")
     return bool(bits.max() == np.iinfo(bits.dtype).min)
-
-
-class _ForwardHook:
-    """A forward pre-hook that is inert in copies and pickles of the module."""
-
-    def __init__(self, callback: Callable[[], None] | None = None) -> None:
-        self._callback = callback
-
-    def __call__(self, *_: object) -> None:
-        if self._callback is not None and torch.is_grad_enabled():
-            self._callback()
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _ForwardHook, ()

@@ -2,6 +2,7 @@
 
 import math
 import os
+import sys
 import warnings
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -12,23 +13,30 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias
 
 import torch
-from torch.optim import Optimizer
+from torch.optim import Optimizer, SparseAdam
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.optimizers import check_optimizer
 from dsgd_bench.config import groups
 from dsgd_bench.errors import ConfigError, LoopError
-from dsgd_bench.pytorch import world
+from dsgd_bench.pytorch import scaling, world
+from dsgd_bench.pytorch.failure import PeerInterrupt
+from dsgd_bench.pytorch.guards import DDP_MESSAGE, Guards
 from dsgd_bench.pytorch.model import LocalModel
-from dsgd_bench.pytorch.run import DistributedRun
+from dsgd_bench.pytorch.run import DistributedRun, check_same_setup
 from dsgd_bench.pytorch.settings import (
     AlgorithmArgument,
+    BufferRule,
+    Collectives,
     StudyPath,
+    Transport,
     is_supported,
-    read_settings,
+    read_with_options,
 )
 from dsgd_bench.pytorch.single import SingleRun
 from dsgd_bench.pytorch.state import RankState
+from dsgd_bench.pytorch.strided_step import load_optimizer_states
+from dsgd_bench.pytorch.world import Contribution
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.ranges import NonNegativeFloat, NonNegativeInt
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
@@ -43,7 +51,8 @@ class DistributedOptimizer(Optimizer):
     """Trains a model on all ranks of an MPI job, inside a ``with`` block.
 
     Entering the block broadcasts rank 0's model. Leaving it waits for all ranks and
-    leaves the averaged model on each. A single process trains as plain PyTorch.
+    leaves the averaged model on each. `start` and `finish` do the same without
+    ``with``. A single process trains as plain PyTorch.
 
     Parameters
     ----------
@@ -67,6 +76,17 @@ class DistributedOptimizer(Optimizer):
     ranks_per_worker : int or "node"
         Number of consecutive ranks that average their gradients and act as one worker
         of the algorithm. They must be on one node, and take equally many steps.
+    buffers : "average", "rank0" or "local", optional
+        The buffers in `averaged` and after the block: the ranks' mean, those of rank 0,
+        or each rank's own. The default is the mean, with a warning for buffers other
+        than the statistics of normalization layers.
+    transport : str
+        How vectors travel: ``shared`` or ``mpi`` on the CPU, and ``staged``,
+        ``gpu-aware`` or ``ipc`` on a GPU. ``auto`` picks the best that passes a test.
+    collectives : "auto", "nccl" or "mpi"
+        The library for collectives on a GPU.
+    timeout : float
+        Seconds for which a rank waits for the others in NCCL.
     **settings
         The algorithm's settings, as in a study file. They override those of `study`.
 
@@ -102,6 +122,10 @@ class DistributedOptimizer(Optimizer):
         max_grad_norm: float = 0.0,
         steps_per_epoch: int = 0,
         ranks_per_worker: int | Literal["node"] = 1,
+        buffers: BufferRule | None = None,
+        transport: Transport | None = None,
+        collectives: Collectives | None = None,
+        timeout: float | None = None,
         **settings: Any,
     ) -> None:
         self._module, self.optimizers = model, _as_list(model, optimizer)
@@ -110,8 +134,10 @@ class DistributedOptimizer(Optimizer):
         group = groups.group_size(
             ranks_per_worker, self.size, world.node_sizes(), "ranks_per_worker"
         )
+        options: dict[str, object] = {"buffers": buffers, "transport": transport}
+        options |= {"collectives": collectives, "timeout": timeout}
         self._settings = chosen = replace(
-            read_settings(algorithm, study, settings, self.size, group),
+            read_with_options(algorithm, study, settings, (self.size, group), options),
             trace=_as_folder(trace),
             max_grad_norm=schema.read_value(
                 max_grad_norm, NonNegativeFloat, "max_grad_norm"
@@ -121,18 +147,26 @@ class DistributedOptimizer(Optimizer):
             ),
         )
         chosen.check(self.size // group)
-        use = FlatOptimizer(LocalModel(model).parameters, self.optimizers).use
-        supported = (name for name in ALGORITHMS if is_supported(ALGORITHMS[name]))
-        check_optimizer(chosen.algorithm, use, supported)
+        self._check_optimizers()
         servers = chosen.algorithm.servers(chosen.spec.settings, self.size // group)
         self.workers = self.size - servers * group
         self.serves = self.rank >= self.workers
         self._run: Run | None = None
         self._saved, self._global_steps = RankState(), 0
-        self._may_enter = True
+        self._may_enter, self._lacks_arrays = True, False
         # Unlike the base constructor, this leaves the groups with the inner optimizers.
-        self.__setstate__({"defaults": dict(self.optimizers[0].defaults)})
+        self.__setstate__({"defaults": _common_defaults(self.optimizers)})
         self._warn_of_untuned_lr(study)
+
+    def _check_optimizers(self) -> None:
+        use = FlatOptimizer(LocalModel(self._module).parameters, self.optimizers).use
+        supported = (name for name in ALGORITHMS if is_supported(ALGORITHMS[name]))
+        check_optimizer(self._settings.algorithm, use, supported)
+        if self.size > 1 and any(isinstance(x, SparseAdam) for x in self.optimizers):
+            raise ConfigError(
+                "SparseAdam needs sparse gradients, but the algorithms exchange dense "
+                "ones: use Adam"
+            )
 
     def _warn_of_untuned_lr(self, study: StudyPath | None) -> None:
         tuned, group = self._settings.tuned, self.param_groups[0]
@@ -165,16 +199,18 @@ class DistributedOptimizer(Optimizer):
         """Steps of all ranks together; it may lag under an asynchronous algorithm."""
         return self._global_steps if self._run is None else self._run.global_steps
 
-    def __enter__(self) -> Self:
-        if self._world.broken or not self._may_enter:
+    def start(self) -> Self:
+        """Begin the block without ``with``; collective. `finish` ends it."""
+        world.check_peers()
+        if not self._may_enter or self._run is not None:
             raise LoopError(
-                "this job cannot train again after an exception in a "
-                "DistributedOptimizer block: restart it"
-                if self._world.broken
-                else "a DistributedOptimizer block can be entered only once: put all "
-                "epochs inside one block"
+                "a DistributedOptimizer block can be entered only once: put all epochs "
+                "inside one block"
             )
-        run = self._create_run()
+        model = LocalModel(self._module)
+        self._guards = Guards(model, self.optimizers, is_alone=self.size == 1)
+        self._guards.check_start()
+        run = self._create_run(model)
         self._may_enter = False
         try:
             run.start(self._saved)
@@ -182,15 +218,58 @@ class DistributedOptimizer(Optimizer):
             run.fail(error)
             raise
         self._run, self._saved = run, RankState()
+        self._guards.install()
+        world.open_blocks().append(self._block)
         return self
 
-    def _create_run(self) -> Run:
-        arguments = self._world, self._module, self.optimizers, self._settings
+    @property
+    def _block(self) -> world.OpenBlock:
+        has_server = self.workers < self.size
+        group = self._settings.ranks_per_worker
+        return world.OpenBlock(self._exchange, self._fail, group, has_server)
+
+    def _create_run(self, model: LocalModel) -> Run:
+        arguments = self._world, model, self.optimizers, self._settings
+        if self.size == 1:
+            return SingleRun(*arguments)
+        for other in world.open_blocks():
+            self._block.check_beside(other)
+        world.meet(world.ENTER)
+        check_same_setup(self._world, model, self._settings)
         if self._settings.ranks_per_worker > 1:
             from dsgd_bench.pytorch.group_run import create_group_run  # it loads MPI
 
             return create_group_run(*arguments)
-        return (SingleRun if self.size == 1 else DistributedRun)(*arguments)
+        return DistributedRun(*arguments)
+
+    def finish(self) -> None:
+        """End the block: wait for all ranks, and leave the averaged model on each."""
+        run = self._running("finish()")
+        try:
+            self._guards.check_finish()
+            saved = run.finish()
+        except BaseException as error:
+            self._fail(error)
+            raise
+        self._close(saved)
+        self._global_steps, device = run.global_steps, self._guards.model.device
+        del run, self._guards
+        if self.size > 1:
+            device().free_unused_memory()
+
+    def _close(self, saved: RankState) -> None:
+        self._run, self._saved = None, saved
+        self._guards.remove()
+        world.open_blocks().remove(self._block)
+
+    def _fail(self, error: BaseException) -> None:
+        if (run := self._run) is not None:
+            self._close(RankState(run.steps, run.steps))
+            self._lacks_arrays = run.has_arrays
+            run.fail(error)
+
+    def __enter__(self) -> Self:
+        return self.start()
 
     def __exit__(
         self,
@@ -198,25 +277,35 @@ class DistributedOptimizer(Optimizer):
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        run, self._run = self._running("__exit__()"), None
         if exc is not None and not (isinstance(exc, SystemExit) and not exc.code):
-            self._saved = RankState(run.steps, run.steps)
-            run.fail(exc)
-            return
-        try:
-            self._saved = run.finish()
-        except BaseException as error:
-            run.fail(error)
-            raise
-        self._global_steps = run.global_steps
+            self._fail(exc)
+        elif self._run is not None:
+            self.finish()
 
     def _running(self, call: str) -> Run:
         if self._run is None:
+            world.check_peers()
             raise LoopError(
-                f"{call} is called outside the block: train inside "
-                "`with DistributedOptimizer(...) as optimizer:`"
+                f"{call} is called outside the block: train inside `with "
+                "DistributedOptimizer(...) as optimizer:`, or after optimizer.start()"
             )
         return self._run
+
+    @contextmanager
+    def _calling(self, call: str) -> Iterator[Run]:
+        """Provide the run, and end the block if an exception leaves it unusable."""
+        run = self._running(call)
+        try:
+            world.check_peers()
+            yield run
+        except BaseException as error:
+            if run.is_damaged or self._world.broken:
+                self._fail(error)
+            raise
+
+    def _exchange(self, value: Contribution) -> list[Contribution]:
+        with self._calling(value[1]) as run:
+            return run.exchange(value)
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         """Reset the gradients of all wrapped optimizers."""
@@ -241,39 +330,37 @@ class DistributedOptimizer(Optimizer):
         Raises
         ------
         LoopError
-            Outside the block, or if the model's parameters were moved or replaced.
+            Outside the block, or if the model was changed in a way that the algorithm
+            cannot follow.
         """
-        run, result = self._running("step()"), None
+        args: Any = (self,) if closure is None else (self, closure)
+        kwargs: Any = {} if loss is None else {"loss": loss}
+        for pre_hook in self._optimizer_step_pre_hooks.values():
+            args, kwargs = pre_hook(self, args, kwargs) or (args, kwargs)
+        result = self._step(*args[1:], **kwargs)
+        for post_hook in self._optimizer_step_post_hooks.values():
+            post_hook(self, args, kwargs)
+        return result
+
+    # Otherwise PyTorch would run the global step hooks here and in the inner optimizer.
+    step.hooked = True  # type: ignore[attr-defined]
+
+    def _step(self, closure: Callable[[], Any] | None = None, loss: Any = None) -> Any:
+        self._running("step()")
+        result = None
         if closure is not None:
             with torch.enable_grad():
                 loss = result = closure()
-        if self._unscale_gradients():
+        with self._calling("step()") as run:
+            self._guards.check_step()
+            found_inf = getattr(self, "found_inf", None)
+            if found_inf is not None and run.agree_on_overflow(bool(found_inf)):
+                scaling.report_overflow(self)
+                return result
+            scaling.unscale_gradients(self)
             value = loss.item() if isinstance(loss, torch.Tensor) else loss
             run.step(math.nan if value is None else float(value))
         return result
-
-    def _unscale_gradients(self) -> bool:
-        """Apply the scale of a `GradScaler`; return False to skip the step."""
-        if getattr(self, "found_inf", False):
-            is_grouped = self._settings.ranks_per_worker > 1
-            if is_grouped or (
-                self.workers > 1 and self._settings.algorithm.end_together
-            ):
-                del vars(self)["found_inf"], vars(self)["grad_scale"]
-                subject = "its worker" if is_grouped else self._settings.spec.kind
-                raise LoopError(
-                    f"GradScaler skips step {self.steps + 1} on rank {self.rank} after "
-                    f"an overflow, but {subject} needs every step of "
-                    "every rank: use bfloat16 autocast without a GradScaler"
-                )
-            return False
-        if (scale := getattr(self, "grad_scale", None)) is not None:
-            inverse = scale.double().reciprocal().float()
-            for group in self.param_groups:
-                for parameter in group["params"]:
-                    if parameter.grad is not None:
-                        parameter.grad.mul_(inverse)
-        return True
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
@@ -282,7 +369,7 @@ class DistributedOptimizer(Optimizer):
         Entering is collective: it waits until every rank has entered too, or has left
         the training block. Training continues from each rank's own model afterwards.
         """
-        with self._running("averaged()").averaged():
+        with self._calling("averaged()") as run, run.averaged():
             yield
 
     def state_dict(self) -> dict[str, Any]:
@@ -291,14 +378,36 @@ class DistributedOptimizer(Optimizer):
         Inside the block the call is collective, like `averaged`. After the block it
         returns the state from before the final average. Every rank saves its own.
         """
-        state = self._saved if self._run is None else self._run.save()
+        for pre_hook in self._optimizer_state_dict_pre_hooks.values():
+            pre_hook(self)
+        state = self._current_state()
         if not state.optimizers:
             states = [each.state_dict() for each in self.optimizers]
             model = state.model
             if state.steps and not model:
                 model = LocalModel(self._module).snapshot()
             state = replace(state, model=model, optimizers=states)
-        return state.to_dict(self._owner())
+        saved = state.to_dict(self._owner())
+        for post_hook in self._optimizer_state_dict_post_hooks.values():
+            result = post_hook(self, saved)
+            saved = saved if result is None else result
+        return saved
+
+    def _current_state(self) -> RankState:
+        is_in_handler = sys.exception() is not None
+        if self._run is not None:
+            try:
+                with self._calling("state_dict()") as run:
+                    return run.save()
+            except (LoopError, PeerInterrupt):  # a handler must be able to save
+                if self._run is not None or not is_in_handler:
+                    raise
+        if self._lacks_arrays:
+            world.warn_once(
+                "after an exception, state_dict() has the model and the optimizers but "
+                f"not the arrays of {self._settings.spec.kind}, so it cannot be resumed"
+            )
+        return self._saved
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Resume from this rank's `state_dict`; collective inside the block.
@@ -308,16 +417,29 @@ class DistributedOptimizer(Optimizer):
         ConfigError
             If the state is from another rank, algorithm, model or number of ranks.
         """
-        state = RankState.from_dict(state_dict, self._owner())
+        for pre_hook in self._optimizer_load_state_dict_pre_hooks.values():
+            state_dict = dict(state_dict)
+            result = pre_hook(self, state_dict)
+            state_dict = state_dict if result is None else result
+        self._load(RankState.from_dict(state_dict, self._owner()))
+        for post_hook in self._optimizer_load_state_dict_post_hooks.values():
+            post_hook(self)
+
+    def _load(self, state: RankState) -> None:
         if state.model:
             LocalModel(self._module).check_snapshot(state.model)
         if self._run is not None:
-            self._run.load(state)
+            with self._calling("load_state_dict()") as run:
+                run.load(state)
             return
-        for optimizer, saved in zip(self.optimizers, state.optimizers, strict=True):
-            optimizer.load_state_dict(saved)
+        load_optimizer_states(self.optimizers, state.optimizers)
         self._saved, self._may_enter = replace(state, optimizers=[]), True
         self._global_steps = state.steps * self.workers
+
+    def __getstate__(self) -> dict[str, Any]:
+        raise LoopError(
+            "a DistributedOptimizer cannot be copied or pickled: save its state_dict()"
+        )
 
     def _owner(self) -> dict[str, Any]:
         group = self._settings.ranks_per_worker
@@ -335,6 +457,12 @@ class DistributedOptimizer(Optimizer):
                 "add_param_group() is called inside the block: call it before the block"
             )
         self.optimizers[0].add_param_group(param_group)
+
+
+def _common_defaults(optimizers: Sequence[Optimizer]) -> dict[str, Any]:
+    """Return the options that all optimizers have, which a scheduler may set in all."""
+    defaults = optimizers[0].defaults.items()
+    return {k: v for k, v in defaults if all(k in x.defaults for x in optimizers)}
 
 
 def _as_folder(trace: object) -> Path | None:
@@ -356,8 +484,5 @@ def _as_list(model: object, optimizer: object) -> list[Optimizer]:
             "torch.optim.Optimizer or a list of them"
         )
     if isinstance(model, torch.nn.parallel.DistributedDataParallel):
-        raise ConfigError(
-            "the model is wrapped in DistributedDataParallel, which would average the "
-            "gradients too: pass the plain model"
-        )
+        raise ConfigError(DDP_MESSAGE)
     return optimizers

@@ -1,16 +1,15 @@
 """One rank's run of an algorithm in the user's training loop.
 
-Ranks meet only in a *pause*: to average, to save or load their state, or to finish. The
-algorithm is closed there, which drains its exchanges, and is then resumed as from a
-checkpoint. A rank that has finished takes part in pauses until all ranks have finished,
-and a server serves between them.
+Ranks meet only in a *pause*: to average, to exchange values, to save or load their
+state, or to finish. Where exchanges may be in flight, the algorithm is closed, which
+drains them, and is then resumed as from a checkpoint. A rank that has finished takes
+part in pauses until all ranks have finished, and a server serves between them.
 """
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from copy import deepcopy
-from dataclasses import dataclass
-from enum import Enum
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, cast
 
 import numpy as np
@@ -22,29 +21,26 @@ from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.wrapped import WrappedFabric
-from dsgd_bench.pytorch import collectives
-from dsgd_bench.pytorch.control import StepCounts
-from dsgd_bench.pytorch.model import LocalModel
+from dsgd_bench.pytorch import averaging, collectives, world
+from dsgd_bench.pytorch.averaged_view import AveragedView
+from dsgd_bench.pytorch.behavior import Behavior
+from dsgd_bench.pytorch.forward_hook import TrainingForwardHook
+from dsgd_bench.pytorch.meeting import Meeting, Purpose, Vote
+from dsgd_bench.pytorch.mirror import DirectParameters, ParameterMirror, Writes
+from dsgd_bench.pytorch.model import LocalModel, host_copy
 from dsgd_bench.pytorch.segment import Segment
 from dsgd_bench.pytorch.settings import LoopSettings
 from dsgd_bench.pytorch.state import RankState
+from dsgd_bench.pytorch.steps import Stepper
+from dsgd_bench.pytorch.strided_step import load_optimizer_states
 from dsgd_bench.pytorch.tracing import create_trace
-from dsgd_bench.pytorch.worker import LoopOptimizer, LoopWorker
-from dsgd_bench.pytorch.world import abort_at_exit, require_all_ranks
+from dsgd_bench.pytorch.worker import NEIGHBOR_DRAWS, LoopOptimizer, LoopWorker
+from dsgd_bench.pytorch.world import Contribution
 from dsgd_bench.trial import devices
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
-
-
-class Purpose(Enum):
-    """A rank's reason for a pause; the value completes an error message."""
-
-    AVERAGE = "entered averaged()"
-    SAVE = "called state_dict()"
-    LOAD = "called load_state_dict()"
-    FINISH = "left the DistributedOptimizer block"
 
 
 @dataclass
@@ -53,17 +49,32 @@ class Pause:
 
     Attributes
     ----------
-    is_last : bool
-        Whether all ranks have finished.
+    votes : list of Vote
+        The votes of the ranks that have met.
     mean : tuple or None
         The averaged model as a host vector, and its buffers, if any rank needs them.
     state : RankState or None
         This rank's state, if any rank needs its own.
     """
 
-    is_last: bool = False
-    mean: tuple[Array, dict[str, torch.Tensor]] | None = None
+    votes: list[Vote] = field(default_factory=list)
+    mean: tuple[Array, averaging.Tensors] | None = None
     state: RankState | None = None
+
+    @property
+    def purposes(self) -> set[Purpose]:
+        """The purposes of the ranks that have not finished."""
+        return {vote.purpose for vote in self.votes} - {Purpose.FINISH}
+
+    @property
+    def is_last(self) -> bool:
+        """Whether all ranks have finished."""
+        return not self.purposes
+
+    @property
+    def needs_mean(self) -> bool:
+        """Whether any rank needs the averaged model."""
+        return self.is_last or Purpose.AVERAGE in self.purposes
 
 
 _PREFLIGHT_RESULTS: dict[int, preflight.PreflightResult] = {}
@@ -80,19 +91,25 @@ def _preflight(fabric: "MpiFabric") -> preflight.PreflightResult:
 
 
 def check_same_setup(
-    world: "MpiFabric", model: LocalModel, settings: LoopSettings
+    fabric: "MpiFabric", model: LocalModel, settings: LoopSettings
 ) -> None:
     """Raise `ConfigError` on all ranks if their models or settings differ."""
-    require_all_ranks(world)
     description = {"the algorithm": settings.spec.kind}
     description |= {
         f"the setting {key}": repr(value)
         for key, value in settings.spec.settings.items()
     }
-    description["ranks_per_worker"] = str(settings.ranks_per_worker)
-    description["tracing"] = "off" if settings.trace is None else "on"
+    description |= {
+        "ranks_per_worker": str(settings.ranks_per_worker),
+        "tracing": "off" if settings.trace is None else "on",
+        "buffers": settings.buffers or "average",
+        "transport": settings.transport,
+        "collectives": settings.gpu.collectives,
+    }
     description |= collectives.describe_module(model.module)
-    collectives.check_ranks_agree(world, description, model.layout_error())
+    device = model.parameters[0].device.type
+    error = model.layout_error() or settings.device_error(device)
+    collectives.check_ranks_agree(fabric, description, error)
 
 
 class DistributedRun:
@@ -100,9 +117,9 @@ class DistributedRun:
 
     Parameters
     ----------
-    world : MpiFabric
-        The fabric of all ranks.
-    module : torch.nn.Module
+    fabric : MpiFabric
+        The fabric of all ranks that run the algorithm.
+    model : LocalModel
         The user's model.
     optimizers : sequence of torch.optim.Optimizer
         The user's optimizers.
@@ -113,31 +130,28 @@ class DistributedRun:
     ----------
     steps : int
         Steps that this rank has taken.
-
-    Raises
-    ------
-    ConfigError
-        On all ranks, if their models or settings differ or cannot be trained.
+    is_damaged : bool
+        Whether an exception has cut a step or a pause short, so that the run must fail.
+    has_arrays : bool
+        Whether the algorithm has a state of its own.
     """
 
     def __init__(
         self,
-        world: "MpiFabric",
-        module: torch.nn.Module,
+        fabric: "MpiFabric",
+        model: LocalModel,
         optimizers: Sequence[torch.optim.Optimizer],
         settings: LoopSettings,
     ) -> None:
-        self._world, self._optimizers, self._settings = world, optimizers, settings
-        self._job, self._model = world, LocalModel(module)
-        check_same_setup(world, self._model, settings)
-        self._trace = create_trace(world, self._model, optimizers, settings)
-        self._lockstep = settings.algorithm.end_together
-        self._servers = settings.algorithm.servers(settings.spec.settings, world.size)
-        self._workers = world.size - self._servers
-        self._serves = world.rank >= self._workers
-        self._hook = ExitStack()
-        self._is_averaged = False
-        self.steps = 0
+        self._ranks, self._optimizers, self._settings = fabric, optimizers, settings
+        self._model, self._behavior = model, Behavior.of(settings)
+        self._trace = create_trace(fabric, model, optimizers, settings)
+        self._servers = settings.algorithm.servers(settings.spec.settings, fabric.size)
+        self._workers = fabric.size - self._servers
+        self._serves = fabric.rank >= self._workers
+        self._hook: TrainingForwardHook | None = None
+        self._view: AveragedView | None = None
+        self.steps, self.is_damaged, self.has_arrays = 0, False, False
 
     @property
     def global_steps(self) -> int:
@@ -146,51 +160,88 @@ class DistributedRun:
 
     def start(self, state: RankState) -> None:
         """Broadcast rank 0's model, resume from `state` if it has one; collective."""
-        collectives.broadcast_module(self._world, self._model.module)
-        self._device = self._model.device()
-        self._x = self._device.put(self._model.flatten())
-        self._model.bind(self._x)
+        model = self._model
+        collectives.broadcast_module(self._ranks, model.module)
+        self._device = model.device()
+        x = model.host_vector()
+        if self._device.kind != "cpu":
+            torch.cuda.empty_cache()  # CuPy cannot use the blocks that PyTorch caches
+            x = self._device.put(x)
+        mirror_type = DirectParameters if self._behavior.is_direct else ParameterMirror
+        self._x, self._mirror = x, mirror_type(model, x)
         self._connect()
-        self._resume(self._restore(state))
+        self._stepper = Stepper(self._settings, model, self._mirror, self._optimizer)
+        self._check_all_or_none_resume(state)
+        self._load(state)
         if self._trace:
             transport = devices.describe(self._fabric, self._device)
             self._trace.create_shard(self._mpi, transport, self._progress)
         self._fabric.barrier()
-        ledger = self._ledger
-        ledger.open(ledger.steps)
+        self._ledger.open(self._ledger.steps)
         if self._trace:
             self._trace.start()
-        self._hook.enter_context(self._model.before_training_forward(self._begin_step))
+        if self._behavior.needs_hook and not self._serves:
+            self._hook = TrainingForwardHook(model.module, self._before_forward)
         self._returned_at = self._fabric.now()
 
     def _connect(self) -> None:
         """Create this run's fabrics and the parts of its worker; collective."""
-        world, model, device = self._world, self._model, self._device
-        self._mpi = cast("MpiFabric", world.split(range(world.size)))
-        self._mpi.inherit_cores(world)
+        ranks, device, settings = self._ranks, self._device, self._settings
+        self._mpi = cast("MpiFabric", ranks.split(range(ranks.size)))
+        self._mpi.inherit_cores(ranks)
         self._progress = _preflight(self._mpi)
-        self._team = self._mpi.split(range(self._workers))
-        fabric = devices.with_transport(self._mpi, device, "auto", self._x.nbytes)
+        fabric = devices.with_transport(
+            self._mpi, device, settings.transport, self._x.nbytes, settings.gpu
+        )
         self._fabric, self._ledger = fabric, fabric.ledger
-        self._counts = StepCounts(fabric, self._workers)
-        flat = FlatOptimizer(model.parameters, self._optimizers, device)
-        self._optimizer = LoopOptimizer(flat, model, self._settings, fabric)
+        self._meeting = Meeting(self._mpi, fabric, self._workers, settings)
+        flat = FlatOptimizer(self._model.parameters, self._optimizers, device)
+        self._optimizer = LoopOptimizer(flat, self._model, settings, fabric)
 
-    def _restore(self, state: RankState) -> RankState:
-        """Load a state into the module and optimizers, and return it; collective."""
+    def _check_all_or_none_resume(self, state: RankState) -> None:
+        has_model = self._mpi.gather(bool(state.model))[: self._workers]
+        if any(has_model) and not all(has_model):
+            rank = has_model.index(False) * self._settings.ranks_per_worker
+            raise ConfigError(
+                f"some ranks resume, but rank {rank} does not: call load_state_dict() "
+                "on every rank, with that rank's own state"
+            )
+
+    def _load(self, state: RankState) -> None:
+        """Load a state into the module and the optimizers, and resume; collective."""
         if self._servers:
             server = collectives.broadcast_object(self._mpi, state.server, 0)
             state = RankState(**server) if self._serves and server else state
         if state.model:
             self._model.restore(state.model)
-        for optimizer, saved in zip(self._optimizers, state.optimizers, strict=False):
-            optimizer.load_state_dict(saved)
-        return state
+        load_optimizer_states(self._optimizers, state.optimizers)
+        mirror = self._mirror
+        mirror.rebuild(state.before_writes, out=self._x)
+        mirror.follow(self._x)
+        writes = mirror.find_writes()
+        keeps_parameters = not (self._is_in_sync or state.algorithm_model is None)
+        if keeps_parameters:
+            mirror.detach()
+        mirror.rebuild(state.algorithm_model or {}, out=self._x)
+        self._resume(state)
+        mirror.show(mirror.source if keeps_parameters else self._segment.point, writes)
+        is_bare = bool(state.steps) and not state.arrays.keys() - {NEIGHBOR_DRAWS}
+        if self._mpi.agree(is_bare and self.has_arrays, any):
+            raise ConfigError(
+                f"the state lacks the arrays of {self._settings.spec.kind}, since "
+                "state_dict() was called after an exception: load an earlier state, or "
+                'start anew after model.load_state_dict(state["model"], strict=False)'
+            )
+
+    @property
+    def _is_in_sync(self) -> bool:
+        """Whether the parameters follow the algorithm's model through a pause."""
+        return self._behavior.in_lockstep or self._serves
 
     def _resume(self, state: RankState) -> None:
         """Start the algorithm from the model vector and `state`; collective."""
         counts = self._mpi.gather(state.steps)[: self._workers]
-        if self._lockstep and len(set(counts)) > 1:
+        if self._behavior.in_lockstep and len(set(counts)) > 1:
             raise ConfigError(
                 f"the ranks resume from steps {min(counts)} to {max(counts)}: call "
                 "load_state_dict() on every rank, with states from the same step"
@@ -201,82 +252,133 @@ class DistributedRun:
         model, total = self._model, sum(counts)
         worker = LoopWorker(self._fabric, self._optimizer, model.shapes, checkpoint)
         self._segment = Segment(self._settings, worker, model, self._x, total)
+        self.has_arrays = bool(self._segment.kept_names)
 
-    def _begin_step(self) -> None:
-        if not (self._segment.in_step or self._is_averaged or self._serves):
-            self._model.check_bound()
-            self._model.synchronize()
+    @contextmanager
+    def _in_library(self) -> Iterator[None]:
+        """Mark the run as damaged if an exception ends this context."""
+        try:
+            with torch.inference_mode(False):
+                yield
+        except BaseException:
+            self.is_damaged = True
+            raise
+        self._returned_at = self._fabric.now()
+
+    def _count_compute(self) -> None:
+        """Attribute the time since control returned to the user's code to compute."""
+        self._model.synchronize()
+        now = self._fabric.now()
+        self._ledger.training.compute += now - self._returned_at
+        self._returned_at = now
+
+    def _before_forward(self) -> None:
+        if not (self._segment.in_step or self._view):
+            self._model.check_unchanged()
             self._count_compute()
-            self._segment.begin_step()
-            self._returned_at = self._fabric.now()
+            with self._in_library():
+                self._stepper.begin_step(self._segment)
+
+    def _require_own_model(self, call: str) -> None:
+        if self._view:
+            raise LoopError(f"{call} is called inside averaged(): call it afterwards")
+        self._model.check_unchanged()
+
+    def _require_worker(self) -> None:
+        self._require_own_model("step()")
+        if self._serves:
+            raise LoopError(
+                f"rank {world.get_rank()} is the server of {self._settings.spec.kind} "
+                "and takes no steps: put the loop under `if not optimizer.serves:`"
+            )
+
+    def agree_on_overflow(self, has_overflow: bool) -> bool:
+        """Return whether any rank that steps together with this one has overflowed."""
+        self._require_worker()
+        if not self._behavior.in_lockstep:
+            return has_overflow
+        self._count_compute()
+        with self._in_library():
+            self._meeting.counts.count_step()
+            return any(self._meeting.gather(has_overflow))
 
     def step(self, loss: float) -> None:
         """Pass the module's gradient to the algorithm, and complete its step."""
-        self._require_local_model("step()")
-        if self._serves:
-            raise LoopError(
-                f"rank {self._job.rank} is the server of {self._settings.spec.kind} "
-                "and takes no steps: put the loop under `if not optimizer.serves:`"
-            )
-        self._counts.count_step()
+        self._require_worker()
+        writes = self._stepper.find_writes(is_first=not self.steps)
         self._count_compute()
-        self._segment.finish_step(loss, self._reduce)
+        with self._in_library():
+            self._meeting.counts.count_step()
+            if not self.steps:
+                writes = self._start_from_common_write(writes)
+            self._stepper.finish_step(self._segment, writes, loss, self._reduce)
         self.steps += 1
+        if self._hook:
+            self._hook.note_step()
         if not self._trace:
             self._ledger.rows.clear()
-        self._returned_at = self._fabric.now()
 
     def _reduce(self, g: Array) -> None:
         """Average `g` over the worker's ranks, of which this class has only one."""
 
-    def _count_compute(self) -> None:
-        """Attribute the time since control returned to the user's code to compute."""
-        self._ledger.training.compute += self._fabric.now() - self._returned_at
+    def _start_from_common_write(self, writes: Writes) -> Writes:
+        """Restart if all ranks have loaded the same weights; return the writes left.
 
-    def _require_local_model(self, call: str) -> None:
-        if self._is_averaged:
-            raise LoopError(f"{call} is called inside averaged(): call it afterwards")
-        self._model.check_bound()
+        An outer optimizer would otherwise take the jump for a pseudo-gradient.
+        """
+        behavior = self._behavior
+        is_copied = not (behavior.is_direct or behavior.is_plugin or self._servers)
+        if not (behavior.in_lockstep and is_copied and self.has_arrays):
+            return writes
+        own = averaging.checksum(self._model.values) if writes else None
+        if set(self._meeting.gather(own)) != {own} or own is None:
+            return writes
+        self._segment.drain()
+        self._model.copy_to(self._x)
+        self._resume(RankState())
+        return Writes()
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
-        """Bind the module to the averaged model within this context; collective."""
-        self._require_local_model("averaged()")
+        """Give the module the averaged model within this context; collective."""
+        self._require_own_model("averaged()")
         mean, buffers = self._pause(Purpose.AVERAGE).mean or (self._x, {})
-        self._model.bind(self._device.put(mean))
-        self._is_averaged = True
+        on_device = mean if self._device.kind == "cpu" else self._device.put(mean)
+        self._view = AveragedView(self._model, on_device)
         try:
-            with collectives.buffers_replaced(self._model.module, buffers):
+            with self._view, averaging.buffers_replaced(self._model.module, buffers):
                 yield
-            self._model.check_bound()
         finally:
-            self._is_averaged = False
-            self._model.forget_vectors()
-            self._model.bind(self._segment.current)
-            if self._segment.in_step:
-                self._segment.begin_step()
+            self._view = None
+            del on_device
+            self._device.free_unused_memory()
             self._returned_at = self._fabric.now()
+
+    def exchange(self, *values: Contribution) -> list[Contribution]:
+        """Return the values of all ranks that make this call; collective."""
+        pause = self._pause(Purpose.EXCHANGE, values=values)
+        return [value for vote in pause.votes for value in vote.values]
 
     def save(self) -> RankState:
         """Return this rank's state; collective."""
-        self._require_local_model("state_dict()")
+        self._require_own_model("state_dict()")
         return cast(RankState, self._pause(Purpose.SAVE).state)
 
     def load(self, state: RankState) -> None:
         """Continue from a saved state; collective."""
-        self._require_local_model("load_state_dict()")
-        self._pause(Purpose.LOAD, state)
+        self._require_own_model("load_state_dict()")
+        self._pause(Purpose.LOAD, loaded=state)
 
     def finish(self) -> RankState:
         """Wait for all ranks, leave the averaged model, and return the last state."""
-        self._model.check_bound()
+        self._require_own_model("finish()")
         while not (pause := self._pause(Purpose.FINISH)).is_last:
             pass
-        mean, buffers = pause.mean or (self._x, {})
-        self._hook.close()
-        arrays.copy(mean, self._x)
-        self._model.release()
-        collectives.assign_buffers(self._model.module, buffers)
+        mean, tensors = pause.mean or (self._x, {})
+        self._remove_hook()
+        self._model.copy_from(mean)
+        self._model.forget_vectors()
+        averaging.assign_tensors(self._model.module, tensors)
         if self._trace:
             self._trace.finish()
         self._disconnect()
@@ -284,123 +386,145 @@ class DistributedRun:
 
     def fail(self, error: BaseException) -> None:
         """Leave this rank's own model in the module, and have the job aborted."""
-        abort_at_exit(self._job, error, self)
+        world.abort_at_exit(error, self)
         if self._trace:
             self._trace.fail(error)
-        self._hook.close()
-        self._model.release()
+        self._remove_hook()
+
+    def _remove_hook(self) -> None:
+        if self._hook:
+            self._hook.remove()
+            self._hook = None
 
     def _disconnect(self) -> None:
         self._optimizer.close()
-        self._counts.close()
+        self._meeting.close()
         if isinstance(self._fabric, WrappedFabric):
             self._fabric.close()
-        if self._team is not None:
-            self._team.close()
         self._mpi.close()
 
-    def _pause(self, purpose: Purpose, loaded: RankState | None = None) -> Pause:
+    def _pause(
+        self,
+        purpose: Purpose,
+        loaded: RankState | None = None,
+        values: tuple[Contribution, ...] = (),
+    ) -> Pause:
         """Meet the other ranks, whatever their purposes are; collective."""
         self._model.synchronize()
-        purposes, in_step = self._meet_workers(purpose)
-        pause = Pause()
-        if purposes and not self._servers and _needs_mean(purposes):
-            pause.mean = self._mean()  # synchronous workers have no model in flight
-            if Purpose.AVERAGE in purposes <= {Purpose.AVERAGE, Purpose.FINISH}:
+        with self._in_library(), ExitStack() as stack:
+            if not (self._serves or purpose is Purpose.FINISH):
+                stack.enter_context(world.reported_if_overdue(purpose.value))
+            have_met = self._meeting.wait_for_workers(purpose, self.steps, self._relay)
+            vote, pause = Vote(purpose, self._segment.in_step, values), Pause()
+            if have_met:
+                pause.votes = self._meeting.gather(vote)
+                stack.close()
+            if not self._servers and pause.purposes == {Purpose.EXCHANGE}:
                 return pause
-        if in_step:
-            self._segment.finish_without_gradient()
+            if self._view:
+                stack.enter_context(self._view.suspended())
+            self._complete_pause(pause, vote, loaded)
+            return pause
+
+    def _relay(self) -> bool:
+        """Take a step without a gradient if the others need one; return whether."""
+        is_self_paced = "push-sum" in self._settings.algorithm.traits
+        if not (is_self_paced or self._segment.has_global_steps_advanced()):
+            return False
+        self._mirror.detach()
+        self._segment.finish_without_gradient()
+        if not self._trace:
+            self._ledger.rows.clear()
+        return True
+
+    def _complete_pause(
+        self, pause: Pause, vote: Vote, loaded: RankState | None
+    ) -> None:
+        mirror = self._mirror
+        writes = Writes() if self._serves else mirror.find_writes()
+        if self._is_in_sync and not self._servers and pause.needs_mean:
+            pause.mean = self._mean(writes, is_last=pause.is_last)  # none is in flight
+            if not (pause.is_last or pause.purposes & {Purpose.SAVE, Purpose.LOAD}):
+                return
+        if not self._is_in_sync:
+            mirror.detach()
+        state = self._drain(pause, vote)
+        pause.votes = self._mpi.gather(vote)
+        if pause.mean is None and pause.needs_mean:
+            pause.mean = self._mean(writes, is_last=pause.is_last)
         if self._serves:
-            self._segment.serve()
-        kept = self._segment.drain()
-        state = RankState(self.steps, self._ledger.steps)
-        state.arrays = {name: torch.from_numpy(array) for name, array in kept.items()}
-        purposes = set(self._mpi.gather(purpose))
-        pause.is_last = purposes == {Purpose.FINISH}
-        if pause.mean is None and _needs_mean(purposes):
-            pause.mean = self._mean()
-        if pause.is_last or Purpose.SAVE in purposes:
-            pause.state = self._completed(state, copied=not pause.is_last)
-        if Purpose.LOAD in purposes:
-            state = self._restore(loaded or state)
+            mirror.show(self._x)
+        if pause.is_last or {Purpose.SAVE, Purpose.LOAD} & pause.purposes:
+            state = pause.state = self._completed(state, writes, pause.is_last)
         if pause.is_last:
             self._segment.global_steps = sum(self._mpi.gather(self.steps))
+        elif Purpose.LOAD in pause.purposes:
+            self._load(loaded or state)
         else:
             self._resume(state)
-        self._returned_at = self._fabric.now()
-        return pause
+            point = self._segment.point if self._is_in_sync else mirror.source
+            mirror.show(point, writes)
 
-    def _meet_workers(self, purpose: Purpose) -> tuple[set[Purpose], bool]:
-        """Check the step counts, and wait for the other workers if they keep step.
+    def _drain(self, pause: Pause, vote: Vote) -> RankState:
+        """Close the algorithm, and return the part of the state that it holds."""
+        behavior, segment = self._behavior, self._segment
+        votes = pause.votes if behavior.in_lockstep else [vote]
+        if not behavior.begins_early and any(each.in_step for each in votes):
+            if behavior.in_lockstep and Purpose.SAVE in pause.purposes:
+                world.warn_once(
+                    "state_dict() follows a training forward pass, so the plug-in "
+                    "takes a step without a gradient: evaluate under torch.no_grad()"
+                )
+            segment.finish_without_gradient()
+        if self._serves:
+            segment.serve()
+        kept = segment.drain()
+        state = RankState(self.steps, self._ledger.steps)
+        state.arrays = {name: torch.from_numpy(array) for name, array in kept.items()}
+        return state
 
-        Returns
-        -------
-        set of Purpose
-            The purposes of all workers, or none if this rank has not met them.
-        bool
-            Whether this rank must complete a step before the algorithm can be closed.
-        """
-        if self._team is None:
-            return set(), False
-        self._counts.count_pause()
-        is_idle = purpose is Purpose.FINISH and not self.steps
-        if (self._lockstep or is_idle) and self._counts.is_overtaken():
-            raise self._uneven_steps_error(purpose, is_idle)
-        if not self._lockstep:
-            # A push-sum worker whose neighbors stop sending loses its weight and then
-            # diverges, so they keep mixing until it has paused too.
-            relays = "push-sum" in self._settings.algorithm.traits
-            while relays and not self._counts.have_all_paused():
-                self._segment.finish_without_gradient()
-            return set(), self._segment.in_step
-        votes = self._team.gather((purpose, self._segment.in_step))
-        return {vote[0] for vote in votes}, any(vote[1] for vote in votes)
-
-    def _uneven_steps_error(self, purpose: Purpose, is_idle: bool) -> LoopError:
-        rank = self._job.rank
-        other = self._counts.next_rank * self._settings.ranks_per_worker
-        if is_idle:
-            return LoopError(
-                f"rank {rank} {purpose.value} without a step, but rank {other} trains: "
-                "give every rank at least one batch, or use fewer ranks"
-            )
-        remedy = "make this call on all ranks, after the same step"
-        if purpose is Purpose.FINISH:
-            remedy = (
-                "give all ranks equally many batches, as DistributedSampler does, or "
-                "use an asynchronous algorithm such as adpsgd"
-            )
-        return LoopError(
-            f"rank {rank} {purpose.value} after {self.steps} steps, but rank {other} "
-            f"takes more, and {self._settings.spec.kind} is synchronous: {remedy}"
-        )
-
-    def _mean(self) -> tuple[Array, dict[str, torch.Tensor]]:
+    def _mean(
+        self, writes: Writes, *, is_last: bool
+    ) -> tuple[Array, averaging.Tensors]:
         """Return the averaged model, or the server's, and its buffers; collective."""
-        mpi, mean = self._mpi, np.array(arrays.to_host(self._segment.current))
+        mpi, model, kind = self._mpi, self._model, self._settings.spec.kind
+        if self._behavior.is_direct:
+            mean = model.flatten()
+        else:
+            mean = np.array(arrays.to_host(self._segment.current))
         if self._servers:
             mpi.broadcast(mean.view(np.uint8), mpi.size - 1)
-        elif "identical" not in self._settings.algorithm.traits:
-            mpi.sum(mean)
-            mean /= mpi.size
-        return mean, collectives.mean_buffers(mpi, self._model.module, self._workers)
+        writes.overwrite(model.parts(mean))
+        model.forget_vectors()
+        have_drifted = averaging.average_vector(mpi, mean, self._workers)
+        is_identical = "identical" in self._settings.algorithm.traits
+        if have_drifted and is_identical and mpi.rank == 0:
+            world.warn_once(
+                f"the ranks' models differ, although {kind} gives them equal "
+                "gradients, and are averaged: use the same learning rates on all ranks "
+                "(see average_metric), and make the same changes to the parameters"
+            )
+        frozen = model.frozen_names if is_last else ()
+        tensors = averaging.untrained_tensors(model.module, frozen)
+        rule = self._settings.buffers
+        return mean, averaging.combine_tensors(mpi, tensors, self._workers, rule)
 
-    def _completed(self, state: RankState, *, copied: bool) -> RankState:
-        """Add the model, the optimizers and the server to a state; collective.
-
-        The optimizers' tensors must be `copied` if a helper thread may update them.
-        """
-        full = RankState(state.steps, state.algorithm_steps, arrays=state.arrays)
-        full.model = self._model.snapshot()
-        full.optimizers = [each.state_dict() for each in self._optimizers]
-        if copied:
-            full.optimizers = deepcopy(full.optimizers)
+    def _completed(self, state: RankState, writes: Writes, is_last: bool) -> RankState:
+        """Add the model, the optimizers and the server to a state; collective."""
+        model = self._model
+        optimizers = [each.state_dict() for each in self._optimizers]
+        full = replace(
+            state,
+            model=model.snapshot(),
+            optimizers=optimizers if is_last else deepcopy(optimizers),
+            algorithm_model=self._mirror.differences(self._x),
+            before_writes={
+                model.names[index]: host_copy(old)
+                for index, (old, _) in writes.changes.items()
+            },
+        )
         if self._servers:
             last = self._mpi.size - 1
             server = collectives.broadcast_object(self._mpi, vars(full), last)
             full.server = server if self._mpi.rank == 0 else None
         return full
-
-
-def _needs_mean(purposes: set[Purpose]) -> bool:
-    return Purpose.AVERAGE in purposes or purposes == {Purpose.FINISH}

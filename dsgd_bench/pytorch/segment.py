@@ -1,6 +1,7 @@
 """One uninterrupted run of an algorithm's generator, from its set-up to its drain."""
 
 import math
+import threading
 from collections.abc import Callable
 
 import numpy as np
@@ -11,10 +12,11 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.io import input_files
-from dsgd_bench.pytorch.model import NO_GRADIENT, LocalModel
+from dsgd_bench.pytorch.behavior import Behavior
+from dsgd_bench.pytorch.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
 from dsgd_bench.pytorch.stepping import GradientRequest, SteppedAlgorithm
-from dsgd_bench.pytorch.worker import LoopWorker
+from dsgd_bench.pytorch.worker import NEIGHBOR_DRAWS, LoopWorker
 from dsgd_bench.trial.final_model import FinalModel
 from dsgd_bench.trial.worker import MAX_ZERO_TIME_STEPS
 
@@ -22,9 +24,8 @@ from dsgd_bench.trial.worker import MAX_ZERO_TIME_STEPS
 class Segment:
     """Drives an algorithm step by step; the constructor runs its set-up, collectively.
 
-    Between two steps the generator waits at its ``yield``, the only place at which it
-    may be closed. The next forward pass runs it on to its gradient request, so that an
-    exchange that it starts in between overlaps with the user's computation.
+    The generator waits either at its ``yield``, or in its next gradient request if an
+    exchange that it starts in between is to overlap with the user's computation.
 
     Parameters
     ----------
@@ -33,7 +34,7 @@ class Segment:
     worker : LoopWorker
         The algorithm's worker.
     model : LocalModel
-        The module, whose parameters follow the algorithm's current model.
+        The module, which provides the gradients.
     x : array of shape (dim,)
         The initial model, which holds the final one after `drain`.
     global_steps : int
@@ -63,7 +64,7 @@ class Segment:
         if not algorithm.end_together:
             self._counters = TerminationCounters(fabric, global_steps)
         self._final = None
-        if not algorithm.steps.__module__.startswith("dsgd_bench.algorithms."):
+        if Behavior.of(settings).is_plugin:
             self._final = None if worker.serves else FinalModel(x, algorithm)
         self._update_epochs()
         arguments = input_files.apply_redirects(settings.spec.settings)
@@ -75,11 +76,21 @@ class Segment:
         """Whether the algorithm waits for a gradient."""
         return self._algorithm.request is not None
 
+    @property
+    def point(self) -> Array:
+        """The model at which the gradient is due, or else the current one."""
+        request = self._algorithm.request
+        return self.current if request is None else request.x
+
+    @property
+    def kept_names(self) -> set[str]:
+        """Names of the arrays that the algorithm needs to resume."""
+        return set(self._worker.state.arrays) - {NEIGHBOR_DRAWS}
+
     def begin_step(self) -> GradientRequest:
-        """Run the algorithm to its next gradient request, and bind the model to it."""
+        """Run the algorithm to its next gradient request."""
         for _ in range(MAX_ZERO_TIME_STEPS):
             if (request := self._algorithm.request) is not None:
-                self._model.bind(request.x)
                 return request
             self._advance(math.nan, samples=0)
         raise self._error("takes steps without calling worker.gradient")
@@ -100,18 +111,24 @@ class Segment:
         else:
             self.global_steps = self._counters.count(1)
         self._update_epochs()
-        if self.in_step:
-            self.begin_step()
+
+    def has_global_steps_advanced(self) -> bool:
+        """Update `global_steps` without a step; return whether it has grown."""
+        before = self.global_steps
+        if self._counters is not None:
+            self.global_steps = self._counters.count(0)
+        return self.global_steps > before
 
     def finish_without_gradient(self) -> None:
         """Begin a step if necessary, and complete it without a gradient."""
         self.begin_step()
         while (request := self._algorithm.request) is not None:
-            request.out.fill(NO_GRADIENT)
+            self._model.mark_without_gradient(request.out)
             self._advance(math.nan, samples=0)
 
     def serve(self) -> None:
         """Run a server until all workers have closed their generators."""
+        self._worker.optimizer.stepping_thread = threading.get_ident()
         while self._algorithm.advance(math.nan) is not None:
             self._ledger.close_step(loss=math.nan, samples=0)
             if self._settings.trace is None:
@@ -120,15 +137,19 @@ class Segment:
             self._update_epochs()
 
     def drain(self) -> dict[str, NDArray[np.generic]]:
-        """Close the algorithm and return host copies of its state; collective."""
-        self._model.bind(self._x)  # the current model may be in a window
+        """Close the algorithm and return host copies of its state; collective.
+
+        A step that still waits for its gradient is abandoned.
+        """
         self._model.forget_vectors()
-        if self._final is None:
-            self._algorithm.steps.close()
+        steps, final = self._algorithm.steps, self._final
+        if final is None:
+            self._algorithm.close(steps.close)
         else:
-            arrays.copy(self._final.close(self._algorithm.steps, self.current), self._x)
+            last = self._algorithm.close(lambda: final.close(steps, self.current))
+            arrays.copy(last, self._x)
         self.current = self._x
-        self._worker.optimizer.flat.release()
+        self._worker.optimizer.forget_vectors()
         if self._counters is not None:
             self._counters.close()
         kept = self._worker.state.arrays
@@ -137,7 +158,9 @@ class Segment:
         return state
 
     def _advance(self, loss: float, samples: int) -> None:
-        self._worker.optimizer.publish_rates(self._ledger.steps)
+        optimizer = self._worker.optimizer
+        optimizer.stepping_thread = threading.get_ident() if samples else None
+        optimizer.publish_rates(self._ledger.steps)
         event = self._algorithm.advance(loss)
         if not isinstance(event, GradientRequest):
             self._accept(event)
@@ -150,7 +173,6 @@ class Segment:
         if event is None or getattr(event, "shape", None) != self._x.shape:
             raise self._error("does not yield a flat model vector")
         self.current = event
-        self._model.bind(event)
 
     def _update_epochs(self) -> None:
         if steps := self._settings.steps_per_epoch * self._worker.workers:

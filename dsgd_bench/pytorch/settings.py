@@ -2,15 +2,18 @@
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm, Steps, from_plugin
 from dsgd_bench.config.pinning import resolve_name
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec import schema
+from dsgd_bench.spec.machine import GpuSpec
+from dsgd_bench.spec.ranges import PositiveSeconds
 from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.spec.trial import AlgorithmSpec, OptimizerSpec, Trial
 
@@ -18,6 +21,19 @@ AlgorithmArgument = str | Algorithm | Callable[..., Steps]
 """An algorithm's name, a reference to a plug-in, or the plug-in itself."""
 
 StudyPath = str | os.PathLike[str]
+
+BufferRule = Literal["average", "rank0", "local"]
+Transport = Literal["auto", "shared", "mpi", "staged", "gpu-aware", "ipc"]
+Collectives = Literal["auto", "nccl", "mpi"]
+
+TRANSPORTS = {"cpu": ("shared", "mpi"), "cuda": ("staged", "gpu-aware", "ipc")}
+
+OPTION_TYPES: dict[str, Any] = {
+    "buffers": BufferRule,
+    "transport": Transport,
+    "collectives": Collectives,
+    "timeout": PositiveSeconds,
+}
 
 DEFAULT_ALGORITHM = "allreduce"
 
@@ -45,6 +61,12 @@ class LoopSettings:
         The results folder in which the run is recorded.
     ranks_per_worker : int
         Number of consecutive ranks that form one worker.
+    buffers : str or None
+        How the ranks' buffers are combined; None if the user has not chosen.
+    transport : str
+        How vectors travel, as `Machine.transport` or `GpuSpec.transport`.
+    gpu : GpuSpec
+        The library for collectives on a GPU, and its time limit.
     """
 
     spec: AlgorithmSpec
@@ -54,6 +76,9 @@ class LoopSettings:
     steps_per_epoch: int = 0
     trace: Path | None = None
     ranks_per_worker: int = 1
+    buffers: BufferRule | None = None
+    transport: Transport = "auto"
+    gpu: GpuSpec = field(default_factory=GpuSpec)
 
     @property
     def algorithm(self) -> Algorithm:
@@ -84,6 +109,21 @@ class LoopSettings:
                     f"the setting {key} of algorithm {kind} counts epochs: pass "
                     "steps_per_epoch=len(loader)"
                 )
+
+    def device_error(self, device: str) -> str:
+        """Return why the settings do not suit a model on `device`; empty if they do."""
+        choices = ("auto", *TRANSPORTS.get(device, ()))
+        if self.transport not in choices:
+            return (
+                f"transport is '{self.transport}', but the model is on {device}: use "
+                f"one of {', '.join(choices)}"
+            )
+        if self.gpu.collectives == "nccl" and device != "cuda":
+            return (
+                f"collectives is 'nccl', but the model is on {device}: move it to a "
+                "GPU, or use 'auto'"
+            )
+        return ""
 
 
 def is_supported(algorithm: Algorithm) -> bool:
@@ -131,6 +171,30 @@ def read_settings(
     return LoopSettings(
         trial.algorithm, trial.sources, tuned, ranks_per_worker=ranks_per_worker
     )
+
+
+def read_with_options(
+    algorithm: AlgorithmArgument | None,
+    study: StudyPath | None,
+    settings: Mapping[str, Any],
+    sizes: tuple[int, int],
+    options: Mapping[str, object],
+) -> LoopSettings:
+    """Call `read_settings` with the two numbers of ranks in `sizes`; add `options`.
+
+    An option that is None has its default. One that has the name of a plug-in's setting
+    goes to the plug-in.
+    """
+    chosen = read_settings(algorithm, study, settings, *sizes)
+    given = {key: value for key, value in options.items() if value is not None}
+    if own := {key: given.pop(key) for key in given.keys() & chosen.algorithm.settings}:
+        chosen = read_settings(algorithm, study, {**settings, **own}, *sizes)
+    read = {k: schema.read_value(v, OPTION_TYPES[k], k) for k, v in given.items()}
+    gpu = GpuSpec(
+        collectives=read.pop("collectives", "auto"),
+        nccl_timeout=read.pop("timeout", None),
+    )
+    return replace(chosen, gpu=gpu, **read)
 
 
 def optimizer_settings(

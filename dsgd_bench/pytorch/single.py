@@ -2,14 +2,18 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from copy import deepcopy
 from typing import TYPE_CHECKING
 
 import torch
 
+from dsgd_bench.pytorch.guards import step_permitted
 from dsgd_bench.pytorch.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
 from dsgd_bench.pytorch.state import RankState
+from dsgd_bench.pytorch.strided_step import load_optimizer_states
 from dsgd_bench.pytorch.tracing import create_trace
+from dsgd_bench.pytorch.world import Contribution
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -18,15 +22,17 @@ if TYPE_CHECKING:
 class SingleRun:
     """`DistributedRun` for one rank, which steps the user's optimizers directly."""
 
+    is_damaged = has_arrays = False
+
     def __init__(
         self,
         world: "MpiFabric",
-        module: torch.nn.Module,
+        model: LocalModel,
         optimizers: Sequence[torch.optim.Optimizer],
         settings: LoopSettings,
     ) -> None:
         self._world, self._optimizers, self._settings = world, optimizers, settings
-        self._model = LocalModel(module)
+        self._model = model
         self._trace = create_trace(world, self._model, optimizers, settings)
         self.steps = 0
 
@@ -56,25 +62,31 @@ class SingleRun:
 
     def _update(self) -> None:
         if norm := self._settings.max_grad_norm:
-            torch.nn.utils.clip_grad_norm_(self._model.parameters, norm)
+            torch.nn.utils.clip_grad_norm_(self._model.module.parameters(), norm)
         for optimizer in self._optimizers:
-            optimizer.step()
+            with step_permitted(optimizer):
+                optimizer.step()
         self.steps += 1
+
+    def agree_on_overflow(self, has_overflow: bool) -> bool:
+        return has_overflow
+
+    def exchange(self, value: Contribution) -> list[Contribution]:
+        return [value]
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
         yield
 
     def save(self) -> RankState:
-        states = [optimizer.state_dict() for optimizer in self._optimizers]
+        states = deepcopy([optimizer.state_dict() for optimizer in self._optimizers])
         return RankState(self.steps, self.steps, self._model.snapshot(), {}, states)
 
     def load(self, state: RankState) -> None:
         self.steps = state.steps
         if state.model:
             self._model.restore(state.model)
-        for optimizer, saved in zip(self._optimizers, state.optimizers, strict=False):
-            optimizer.load_state_dict(saved)
+        load_optimizer_states(self._optimizers, state.optimizers)
 
     def finish(self) -> RankState:
         if self._trace:

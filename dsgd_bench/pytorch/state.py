@@ -6,7 +6,11 @@ from typing import Any, Self
 
 import torch
 
+from dsgd_bench.compat import formats
 from dsgd_bench.errors import ConfigError
+
+REQUIRED = ("steps", "algorithm_steps", "model", "arrays", "optimizers", "server")
+"""The keys of a state in every format."""
 
 
 @dataclass
@@ -27,6 +31,11 @@ class RankState:
         The ``state_dict()`` of each wrapped optimizer.
     server : dict or None
         On rank 0, the state of the server rank, which does not run the user's loop.
+    algorithm_model : dict or None
+        The algorithm's values of the parameters that differ from `model`, because an
+        exchange ended after the last step. None in format 1, which stored only these.
+    before_writes : dict
+        The earlier values of the parameters that the user wrote to after the last step.
     """
 
     steps: int = 0
@@ -35,16 +44,19 @@ class RankState:
     arrays: dict[str, torch.Tensor] = field(default_factory=dict)
     optimizers: list[dict[str, Any]] = field(default_factory=list)
     server: dict[str, Any] | None = None
+    algorithm_model: dict[str, torch.Tensor] | None = None
+    before_writes: dict[str, torch.Tensor] = field(default_factory=dict)
 
     def to_dict(self, owner: Mapping[str, Any]) -> dict[str, Any]:
         """Return the state as a dictionary that also identifies its `owner`."""
-        return {**owner, **vars(self)}
+        return {formats.KEY: formats.LOOP_STATE.version, **owner, **vars(self)}
 
     @classmethod
     def from_dict(cls, saved: object, owner: Mapping[str, Any]) -> Self:
         """Read the result of `to_dict`; raise `ConfigError` if its owner differs."""
-        names = [each.name for each in fields(cls)]
-        if not isinstance(saved, Mapping) or not saved.keys() >= {*names, *owner}:
+        if isinstance(saved, Mapping):
+            formats.LOOP_STATE.check(saved.get(formats.KEY), "load_state_dict()")
+        if not isinstance(saved, Mapping) or not saved.keys() >= {*REQUIRED, *owner}:
             raise ConfigError(
                 "this is not the state_dict() of a DistributedOptimizer: load a plain "
                 "optimizer's state into that optimizer, before wrapping it"
@@ -56,4 +68,5 @@ class RankState:
                     f"{key} {value}: save one file per rank, and resume with the same "
                     "algorithm and number of ranks"
                 )
+        names = [each.name for each in fields(cls) if each.name in saved]
         return cls(**{name: saved[name] for name in names})

@@ -4,13 +4,20 @@ Each step of the generator runs in a greenlet. Its request for a gradient suspen
 greenlet, and ``optimizer.step()`` resumes it once the gradient has been written.
 """
 
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import copy_context
 from dataclasses import dataclass
+from typing import TypeVar
 
 import greenlet
 import numpy as np
+import torch
 
 from dsgd_bench.algorithms.base import Steps
 from dsgd_bench.arrays import Array
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -30,6 +37,9 @@ def request_gradient(x: Array, out: Array) -> float:
 class SteppedAlgorithm:
     """Runs a generator from each `yield` or gradient request to the next.
 
+    The generator has its own context variables and gradient mode, so that a ``with``
+    block around its loop neither affects the user's code nor is affected by it.
+
     Attributes
     ----------
     steps : generator
@@ -41,7 +51,11 @@ class SteppedAlgorithm:
     def __init__(self, steps: Steps) -> None:
         self.steps = steps
         self.request: GradientRequest | None = None
-        self._step = greenlet.greenlet(self._run_step)
+        self._step: greenlet.greenlet | None = None
+        self._is_grad_enabled = True
+        self._context = copy_context()
+        # As in PyTorch, divergence shows in the loss.
+        self._context.run(np.seterr, all="ignore")
 
     def advance(self, loss: float) -> Array | GradientRequest | None:
         """Answer any pending request with `loss`, and run the algorithm on.
@@ -51,12 +65,25 @@ class SteppedAlgorithm:
         array, GradientRequest or None
             The yielded model, the next request, or None if the generator has ended.
         """
-        if self._step.dead:
-            self._step = greenlet.greenlet(self._run_step)
-        event: Array | GradientRequest | None = self._step.switch(loss)
+        if not self._step:
+            self._step = greenlet.greenlet(lambda _: next(self.steps, None))
+            self._step.gr_context = self._context
+        with self._own_grad_mode():
+            event: Array | GradientRequest | None = self._step.switch(loss)
         self.request = event if isinstance(event, GradientRequest) else None
         return event
 
-    def _run_step(self, _loss: float) -> Array | None:
-        with np.errstate(all="ignore"):  # as in PyTorch, divergence shows in the loss
-            return next(self.steps, None)
+    def close(self, close_steps: Callable[[], T]) -> T:
+        """Abandon any pending request, and run `close_steps` to close the generator."""
+        with self._own_grad_mode():
+            if self._step:
+                with suppress(GeneratorExit):
+                    self._step.throw(GeneratorExit)
+            self.request = None
+            return self._context.run(close_steps)
+
+    @contextmanager
+    def _own_grad_mode(self) -> Iterator[None]:
+        with torch.set_grad_enabled(self._is_grad_enabled):
+            yield
+            self._is_grad_enabled = torch.is_grad_enabled()

@@ -1,25 +1,34 @@
 """The `Worker` of an algorithm whose gradients come from the user's training loop."""
 
+import threading
 from collections.abc import Callable
 from typing import Any
 
 import numpy as np
 
 from dsgd_bench import graphs
+from dsgd_bench.algorithms.optimizers import OptimizerUse
 from dsgd_bench.arrays import Array, finish, rng
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.pytorch.behavior import Behavior
 from dsgd_bench.pytorch.control import RATE_SLOTS, ServerRates
+from dsgd_bench.pytorch.guards import runs_user_code
+from dsgd_bench.pytorch.mirror import Writes
 from dsgd_bench.pytorch.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
 from dsgd_bench.pytorch.stepping import request_gradient
+from dsgd_bench.pytorch.strided_step import StridedStep
 from dsgd_bench.trial.optimizer import clip_factor
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 from dsgd_bench.trial.worker import RandomNeighbors
 
 SEED = 0
 """Seed of the choice of neighbors, which is the default seed of a study."""
+
+NEIGHBOR_DRAWS = "neighbors"
+"""Name of the array that counts the draws of a neighbor."""
 
 
 class LoopOptimizer:
@@ -35,6 +44,14 @@ class LoopOptimizer:
         The algorithm and the clipping norm.
     fabric : Fabric
         This rank's fabric; the constructor is collective.
+
+    Attributes
+    ----------
+    writes : Writes or None
+        The user's writes, which the next `update` applies and then forgets. There the
+        algorithm provides its local model, with any lock held and no transfer pending.
+    stepping_thread : int or None
+        The thread that may use the module's parameters, because the user waits for it.
     """
 
     def __init__(
@@ -49,6 +66,10 @@ class LoopOptimizer:
         self._clip, self._in_rounds = settings.max_grad_norm, algorithm.end_together
         servers = algorithm.servers(settings.spec.settings, fabric.size)
         self.workers = fabric.size - servers
+        self._is_direct = Behavior.of(settings).is_direct
+        self._strided: dict[bool, StridedStep] = {}
+        self.writes: Writes | None = None
+        self.stepping_thread: int | None = None
         if "per-gradient-lr" in algorithm.traits:
             flat.lr_factor = 1 / self.workers
         self._rates = ServerRates(fabric, len(self._groups)) if servers else None
@@ -65,11 +86,50 @@ class LoopOptimizer:
         self._follow_rates()
         return self.flat.lr
 
-    def update(self, x: Array, g: Array) -> None:
-        """Apply one step of the user's optimizers to `x`."""
+    @property
+    def learning_rates(self) -> list[tuple[slice, float]]:
+        """Parts of the model, each with its learning rate."""
         self._follow_rates()
-        skip = self._model.without_gradient(g)
-        self.flat.update(x, g, clip_factor(g, self._clip), skip)
+        return self.flat.learning_rates
+
+    @property
+    def use(self) -> OptimizerUse:
+        """The properties of the optimizers on which an update rule may depend."""
+        return self.flat.use.with_clip(self._clip)
+
+    def update(self, x: Array, g: Array) -> None:
+        """Apply the user's writes and one step of the user's optimizers to `x`."""
+        model, flat = self._model, self.flat
+        self._follow_rates()
+        if self.writes:
+            self.writes.add_to(model.parts(x))
+            self.writes.changes.clear()
+            model.synchronize()
+        skip, scale = model.without_gradient(g), clip_factor(g, self._clip)
+        if len(skip) == len(model.parameters):
+            return
+        if not self._needs_strided_step():
+            flat.update(x, g, scale, skip)
+            return
+        private = threading.get_ident() != self.stepping_thread
+        if private not in self._strided:
+            self._strided[private] = StridedStep(
+                model, flat.optimizers, private=private
+            )
+        target = None if self._is_direct else x
+        self._strided[private].update(target, g, scale, skip, flat.lr_factor)
+
+    def _needs_strided_step(self) -> bool:
+        return (
+            self._is_direct
+            or any(map(runs_user_code, self.flat.optimizers))
+            or not all(each.is_contiguous() for each in self._model.parameters)
+        )
+
+    def forget_vectors(self) -> None:
+        """Drop all views of the updated vectors, so that they can be freed."""
+        self.flat.release()
+        self._strided.clear()
 
     def descend(self, x: Array, g: Array, scale: float = 1.0) -> None:
         """Apply a plain SGD step of `scale` times the learning rate to `x`."""
@@ -113,6 +173,10 @@ class LoopWorker:
     def lr(self) -> float:
         return self.optimizer.lr
 
+    @property
+    def learning_rates(self) -> list[tuple[slice, float]]:
+        return self.optimizer.learning_rates
+
     def gradient(
         self, x: Array, out: Array, ready: Callable[[slice], None] | None = None
     ) -> float:
@@ -142,5 +206,5 @@ class LoopWorker:
 
     def neighbors(self, graph: str) -> RandomNeighbors:
         draws = rng.StepDraws(SEED, "neighbor", self.rank)
-        count = self.state.keep("neighbors", np.zeros(1, np.int64))
+        count = self.state.keep(NEIGHBOR_DRAWS, np.zeros(1, np.int64))
         return RandomNeighbors(self.graph(graph).neighbors[self.rank], draws, count)

@@ -1,112 +1,251 @@
-"""The MPI job of a training script, and its termination if one rank fails.
-
-A rank that ends with an exception would wait in ``MPI_Finalize`` for ranks that are
-waiting for it. So it aborts the job, after the script's own handlers have run.
-"""
+"""The MPI job of a training script: its ranks, its meetings and its end."""
 
 import atexit
+import multiprocessing
+import os
 import sys
-import threading
+import time
 from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import cache
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dsgd_bench.errors import DsgdError, LoopError
+from dsgd_bench.errors import DsgdError, LaunchError, LoopError
+from dsgd_bench.host import environment
 from dsgd_bench.io import printing
+from dsgd_bench.pytorch.failure import FailureNotices, PeerError, PeerInterrupt
 from dsgd_bench.study import user_loop
-from dsgd_bench.study.rank_process import EXIT_FAILED, MESSAGE_PREFIX
+from dsgd_bench.study.rank_process import MESSAGE_PREFIX
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-GRACE_SECONDS = 60.0
-"""Time in which a script may handle an exception before the job is aborted."""
+RANKS_VARIABLE = "DSGD_BENCH_LOOP_RANKS"
+"""Passes the rank, the number of ranks and the local rank to loader processes."""
+
+PATIENCE_SECONDS = 15.0
+"""Time for which a rank waits in a collective call before it reports the call."""
+
+ENTER, END = "entered a DistributedOptimizer block", "ended its script"
+
+Contribution = tuple[int, str, Any]
+"""A rank, the function that it called, and its value."""
+
+
+class OpenBlock(NamedTuple):
+    """What the job needs to know of a `DistributedOptimizer` block.
+
+    Attributes
+    ----------
+    exchange : callable
+        Gathers a value from the ranks that have not left the block.
+    fail : callable
+        Ends the block after an exception.
+    ranks_per_worker, has_server : int, bool
+        How the block divides the ranks.
+    """
+
+    exchange: Callable[[Contribution], list[Contribution]]
+    fail: Callable[[BaseException], None]
+    ranks_per_worker: int
+    has_server: bool
+
+    def check_beside(self, other: "OpenBlock") -> None:
+        """Raise `LoopError` if the two blocks could wait for each other unnoticed."""
+        if self.has_server or other.has_server:
+            raise LoopError(
+                "a DistributedOptimizer block is nested with one that has a parameter "
+                "server, which can serve only one: use algorithms without a server"
+            )
+        if self.ranks_per_worker != other.ranks_per_worker:
+            raise LoopError(
+                "nested DistributedOptimizer blocks differ in ranks_per_worker: use "
+                "the same value in all"
+            )
+
+
+class _Job:
+    """The state of this rank that outlives a block; the constructor is collective."""
+
+    def __init__(self) -> None:
+        self.fabric = world = user_loop.connect()
+        self.nodes = nodes = world.nodes()
+        self.local_rank = nodes[: world.rank].count(nodes[world.rank])
+        self.notices = FailureNotices(world) if world.size > 1 else None
+        self.open_blocks: list[OpenBlock] = []
+        self.overdue: tuple[float, str] | None = None
+        self._is_polling = False
+        if world.size > 1:
+            from dsgd_bench.fabric.mpi import interrupts
+
+            os.environ[RANKS_VARIABLE] = f"{world.rank} {world.size} {self.local_rank}"
+            interrupts.install(self.poll)
+            self._print_traceback, sys.excepthook = sys.excepthook, self._report
+            atexit.register(self._end)
+
+    def poll(self) -> None:
+        if self._is_polling or self.notices is None or self.fabric.broken:
+            return
+        if self.overdue and time.monotonic() > self.overdue[0]:
+            warn_once(self.overdue[1])
+        self._is_polling = True
+        try:
+            self.notices.check()
+        finally:
+            self._is_polling = False
+
+    def _fail(self, error: BaseException) -> None:
+        for block in reversed(self.open_blocks.copy()):
+            block.fail(error)
+        abort_at_exit(error)
+
+    def _report(
+        self, kind: type[BaseException], error: BaseException, at: TracebackType | None
+    ) -> None:
+        self._fail(error)
+        if isinstance(error, PeerError | PeerInterrupt):
+            return
+        if isinstance(error, DsgdError):
+            printing.print_stderr(f"{MESSAGE_PREFIX}{error}")
+        else:
+            self._print_traceback(kind, error, at)
+
+    def _end(self) -> None:
+        """Answer ranks that would wait for this one, and abort a failed job."""
+        world = self.fabric
+        if world.is_finalized or self.notices is None:
+            return
+        if self.open_blocks and not world.broken:
+            error = LoopError(
+                f"rank {world.rank} ended without calling finish(), so its model is "
+                "not the average: call it on all ranks, before saving the model"
+            )
+            self._report(LoopError, error, None)
+        if not world.broken:
+            with suppress(PeerError, PeerInterrupt):
+                if any(call != END for call, _ in world.gather((END, None))):
+                    self.notices.fail(None)
+        if world.broken:
+            self.notices.abort_when_all_have_ended()
+
+
+@cache
+def _job() -> _Job:
+    if _parent_ranks() is not None:
+        raise LaunchError(
+            "a child process of a rank cannot communicate: use DistributedOptimizer in "
+            "the script's main process"
+        )
+    return _Job()
+
+
+def _parent_ranks() -> list[int] | None:
+    """Return what a rank's child, such as a loader process, knows without MPI."""
+    is_starting = getattr(multiprocessing.current_process(), "_inheriting", False)
+    if multiprocessing.parent_process() is None and not is_starting:
+        return None
+    if RANKS_VARIABLE in os.environ:
+        return [int(word) for word in os.environ[RANKS_VARIABLE].split()]
+    if (environment.launcher_world_size() or 1) == 1:
+        return None
+    raise LaunchError(
+        "get_rank() is first called in a child process, such as a DataLoader worker: "
+        "call it once in the main process before"
+    )
+
+
+def _ranks() -> list[int]:
+    if (inherited := _parent_ranks()) is not None:
+        return inherited
+    job = _job()
+    return [job.fabric.rank, job.fabric.size, job.local_rank]
 
 
 def get_rank() -> int:
     """Return this process's rank; all ranks must make their first such call."""
-    return connect().rank
+    return _ranks()[0]
 
 
 def get_world_size() -> int:
     """Return the number of ranks, which is 1 without a launcher."""
-    return connect().size
+    return _ranks()[1]
 
 
 def get_local_rank() -> int:
     """Return this process's index among the ranks of its node, to select a GPU."""
-    nodes, rank = _connect()[1], get_rank()
-    return nodes[:rank].count(nodes[rank])
+    return _ranks()[2]
 
 
 def node_sizes() -> list[int]:
     """Return the number of ranks on each node."""
-    return list(Counter(_connect()[1]).values())
+    return list(Counter(_job().nodes).values())
 
 
 def connect() -> "MpiFabric":
     """Return the fabric of all ranks; the first call is collective."""
-    return _connect()[0]
+    return _job().fabric
+
+
+def open_blocks() -> list[OpenBlock]:
+    """Return the list of the blocks that have started and not ended, innermost last."""
+    return _job().open_blocks
+
+
+def check_peers() -> None:
+    """Raise if this or another rank has failed."""
+    job = _job()
+    if job.fabric.broken:
+        raise LoopError(
+            "this job cannot train again after an exception in a "
+            "DistributedOptimizer block: restart it"
+        )
+    job.poll()
+
+
+def abort_at_exit(error: BaseException, *keep: object) -> None:
+    """End the job because of `error`; see `FailureNotices.fail`."""
+    if (notices := _job().notices) is not None:
+        notices.fail(error, *keep)
 
 
 @cache
-def _connect() -> tuple["MpiFabric", list[str]]:
-    world = user_loop.connect()
-    if world.size > 1:
-        _abort_on_uncaught_exception(world)
-        atexit.register(_announce_exit, world)
-    return world, world.nodes()
+def warn_once(message: str) -> None:
+    """Print a warning that no filter can turn into an exception on a single rank."""
+    printing.print_stderr(f"{MESSAGE_PREFIX}warning: {message}")
 
 
-def require_all_ranks(world: "MpiFabric") -> None:
-    """Wait for all ranks; raise `LoopError` if one has ended its script instead."""
-    has_exited = world.gather(False)
-    if any(has_exited):
-        error = LoopError(
-            f"rank {has_exited.index(True)} ended without entering the "
-            "DistributedOptimizer block: enter it on all ranks"
-        )
-        abort_at_exit(world, error)
-        raise error
+@contextmanager
+def reported_if_overdue(call: str) -> Iterator[None]:
+    """Warn if this rank waits long for the others, which may never make the `call`."""
+    job = _job()
+    job.overdue = (
+        time.monotonic() + PATIENCE_SECONDS,
+        f"rank {job.fabric.rank} {call} and has waited {PATIENCE_SECONDS:.0f} s for "
+        "other ranks: they may be slow, or lack this collective call",
+    )
+    try:
+        yield
+    finally:
+        job.overdue = None
 
 
-def _announce_exit(world: "MpiFabric") -> None:
-    """Answer the `require_all_ranks` of ranks that would otherwise wait forever."""
-    if not (world.broken or world.is_finalized):
-        world.gather(True)
-
-
-def _abort_on_uncaught_exception(world: "MpiFabric") -> None:
-    print_traceback = sys.excepthook
-
-    def report(
-        kind: type[BaseException], error: BaseException, stack: TracebackType | None
-    ) -> None:
-        abort_at_exit(world, error)
-        if isinstance(error, DsgdError):
-            printing.print_stderr(f"{MESSAGE_PREFIX}{error}")
-        else:
-            print_traceback(kind, error, stack)
-
-    sys.excepthook = report
-
-
-def abort_at_exit(world: "MpiFabric", error: BaseException, *keep: object) -> None:
-    """Abort the job when this process exits, or after `GRACE_SECONDS` at the latest.
-
-    The objects in `keep` stay alive until then, because their finalizers communicate.
-    """
-    if world.broken:
-        return
-    world.broken = True
-    cause = f"rank {world.rank} raised {type(error).__name__}"
-
-    def abort(*_: object) -> None:
-        printing.print_stderr(f"{MESSAGE_PREFIX}{cause}, so all ranks are stopped")
-        world.abort(EXIT_FAILED)
-
-    atexit.register(abort, *keep)
-    timer = threading.Timer(GRACE_SECONDS, abort)
-    timer.daemon = True
-    timer.start()
+def meet(call: str, value: object = None) -> list[Any]:
+    """Return all ranks' values; raise `LoopError` if one makes another `call`."""
+    world = connect()
+    check_peers()
+    with reported_if_overdue(call):
+        calls, values = zip(*world.gather((call, value)), strict=True)
+    for rank, other in enumerate(calls):
+        if other != call:
+            error = LoopError(
+                f"rank {rank} ended without entering the DistributedOptimizer block: "
+                "enter it on all ranks"
+                if (call, other) == (ENTER, END)
+                else f"rank {world.rank} {call}, but rank {rank} {other}: make the "
+                "same collective calls on all ranks"
+            )
+            abort_at_exit(error)
+            raise error
+    return list(values)

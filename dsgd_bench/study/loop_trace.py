@@ -39,7 +39,23 @@ REMEDY = "set trace= to a writable folder that all ranks share"
 
 
 class _LoopShardWriter(trace.ShardWriter):
+    """A shard writer that stops recording, and not the training, if a write fails."""
+
     remedy = REMEDY
+    failure = ""
+
+    def _write_rows(self) -> None:
+        if not self.failure:
+            try:
+                super()._write_rows()
+                return
+            except OSError as error:
+                self.failure = self._error_message(error)
+                TrialFolder(self._path.parent).fail(self.failure)
+                printing.print_stderr(
+                    f"warning: training continues without a trace: {self.failure}"
+                )
+        self._ledger.rows.clear()
 
 
 class LoopSetup(Struct, frozen=True, kw_only=True):
@@ -176,7 +192,10 @@ class LoopTrace:
                 trace.merge(self.folder.path)
                 self.folder.ready.touch()
 
-        error = _first_error(fabric, close_shard) or _first_error(fabric, merge)
+        error = _first_error(fabric, close_shard)
+        if any(fabric.gather(self._shard.failure)):  # already reported
+            return
+        error = error or _first_error(fabric, merge)
         if error and fabric.rank == 0:
             self.folder.fail(error)
             printing.print_stderr(f"warning: the trace is incomplete: {error}")

@@ -109,6 +109,11 @@ class Optimizer:
             lr = self._settings.lr * lr_multiplier(self._settings.schedule, epochs)
             self.lr = lr * self._lr_scale
 
+    @property
+    def learning_rates(self) -> list[tuple[slice, float]]:
+        """The whole model, with its learning rate."""
+        return [(slice(None), self.lr)]
+
     def update(self, x: Array, g: Array) -> None:
         """Apply one optimizer step to `x` in place, without modifying `g`."""
         s, u = self._settings, self._velocity

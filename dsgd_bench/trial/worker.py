@@ -332,6 +332,11 @@ class TrialWorker:
         """The current learning rate."""
         return self.optimizer.lr
 
+    @property
+    def learning_rates(self) -> Sequence[tuple[slice, float]]:
+        """Parts of the model, each with its current learning rate."""
+        return self.optimizer.learning_rates
+
     def schedule(self, epochs: float) -> None:
         """Set the number of completed epochs and update the learning rate."""
         self.epochs = epochs

@@ -1,7 +1,4 @@
-"""Checks of `DistributedOptimizer` that run on all ranks of one MPI launch.
-
-``python -m tests.support.loop_cases CHECK...`` prints a line for each passed check.
-"""
+"""Checks of the numbers that `DistributedOptimizer` computes; see `loop_launch`."""
 
 import copy
 import io
@@ -10,7 +7,6 @@ import pickle
 import sys
 import tempfile
 import time
-import warnings
 from functools import partial
 
 import numpy as np
@@ -24,6 +20,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.pytorch import DistributedOptimizer, get_rank, get_world_size, world
+from dsgd_bench.pytorch.model import LocalModel
 from dsgd_bench.pytorch.run import DistributedRun
 from dsgd_bench.pytorch.settings import is_supported, read_settings
 from dsgd_bench.pytorch.state import RankState
@@ -424,15 +421,11 @@ def rejects_misuse():
         with pytest.raises(LoopError, match=r"last.weight .* call model.to\(\) before"):
             optimizer.step()
         weight.data = bound
-        model.last.bias.data = optimizer._run._model._parts[-1]
+        model.last.double()
         model.frozen.requires_grad_(True)
         with pytest.raises(LoopError, match=r"frozen\.weight was unfrozen"):
             train(model, optimizer, range(1))
         model.frozen.requires_grad_(False)
-        scaler = torch.amp.GradScaler("cpu")
-        scaler.scale(batch_loss(model, 0) * torch.inf).backward()
-        with pytest.raises(LoopError, match=f"GradScaler skips step 1 on rank {RANK}"):
-            scaler.step(optimizer)
         with optimizer.averaged(), pytest.raises(LoopError, match="inside averaged"):
             optimizer.step()
 
@@ -489,7 +482,7 @@ def train_on_both_batches(name, fabric):
     model = Net(0)
     settings = read_settings(name, None, SETTINGS.get(name, {}), fabric.size)
     inner = sgd_for(name, model)
-    run = DistributedRun(fabric, model, [inner], settings)
+    run = DistributedRun(fabric, LocalModel(model), [inner], settings)
     run.start(RankState())
     serves = name == "odsgd" and fabric.rank == fabric.size - 1
     for step in range(0 if serves else 9):
@@ -499,45 +492,3 @@ def train_on_both_batches(name, fabric):
         run.step(0.0)
     run.finish()
     return flat(model)
-
-
-def uneven_pair():
-    model, optimizer = create_in_pairs("adpsgd")
-    with optimizer:
-        train(model, optimizer, range(3 if RANK == 1 else 4))
-
-
-def run_until_failure(algorithm, steps, action=lambda model, optimizer: None):
-    """Train, except that rank 1 stops after `steps` to run `action`."""
-    model = Net(RANK)
-    with DistributedOptimizer(model, sgd_for(algorithm, model), algorithm) as optimizer:
-        train(model, optimizer, range(steps if RANK == 1 else 10))
-        if RANK == 1:
-            action(model, optimizer)
-
-
-def fail(*_):
-    raise ValueError("bad sample")
-
-
-FAILURES = {
-    "uneven": partial(run_until_failure, "allreduce", 7),
-    "uneven-pair": uneven_pair,
-    "uneven-gossip": partial(run_until_failure, "dpsgd", 12),
-    "exception": partial(run_until_failure, "adpsgd-waitfree", 3, fail),
-    "exception-before": lambda: fail() if RANK == 1 else run_until_failure("sgp", 10),
-    "exit-before": lambda: None if RANK == 1 else run_until_failure("sgp", 10),
-    "exit": partial(run_until_failure, "sgp", 3, lambda *_: sys.exit(3)),
-    "empty": partial(run_until_failure, "adpsgd", 0),
-    "moved": partial(run_until_failure, "diloco", 10, lambda model, _: model.float()),
-    "lone-save": partial(run_until_failure, "sgp", 3, lambda _, o: o.state_dict()),
-}
-
-if __name__ == "__main__":
-    warnings.simplefilter("error")
-    torch.set_num_threads(1)
-    for check in sys.argv[1:]:
-        (FAILURES.get(check) or globals()[check])()
-        if check not in FAILURES:
-            gather(None)
-            report(f"passed: {check} after {time.process_time():.1f} CPU-seconds")

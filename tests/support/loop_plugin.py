@@ -2,6 +2,8 @@
 
 import numpy as np
 
+from dsgd_bench.pytorch import get_rank, get_world_size
+
 
 def averaged_models(x, worker, *, every: int = 1):
     """Local SGD in an array of its own."""
@@ -12,3 +14,13 @@ def averaged_models(x, worker, *, every: int = 1):
         worker.update(y, g)
         if worker.fabric.ledger.steps % every == every - 1:
             worker.fabric.average(y)
+
+
+class RankDataset:
+    """A dataset whose one sample is the rank and size that its loader process sees."""
+
+    def __len__(self):
+        return 1
+
+    def __getitem__(self, index):
+        return [get_rank(), get_world_size()]

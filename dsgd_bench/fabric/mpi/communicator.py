@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from mpi4py import MPI
 
+from dsgd_bench.fabric.mpi import interrupts
 from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.host import cgroups, environment, identity, placement
 
@@ -137,6 +138,7 @@ class Communicator:
 
     def pause(self, seconds: float) -> None:
         """Wait for `seconds`, and let other threads and processes run meanwhile."""
+        interrupts.poll()
         if seconds > MAX_SPIN_SECONDS or self.oversubscribed:
             time.sleep(seconds)
             return
@@ -160,10 +162,12 @@ class Communicator:
 
     def wait(self, request: MPI.Request, status: MPI.Status | None = None) -> None:
         """Wait for `request`, sleeping between polls where ranks share cores."""
-        if not self.oversubscribed:
-            request.Wait(status)
-        else:
+        if self.oversubscribed:
             self._poll(lambda: request.Test(status))
+        elif interrupts.are_enabled():
+            self.until(lambda: request.Test(status))
+        else:
+            request.Wait(status)
         self.heartbeats += 1
 
     def until(self, done: Callable[[], bool]) -> None:
@@ -184,6 +188,7 @@ class Communicator:
                 return True
             if self.now() >= progress_from:
                 self.drive_progress()
+                interrupts.poll()
             return False
 
         if self.oversubscribed:
@@ -200,10 +205,12 @@ class Communicator:
         TCP loses the message.
         """
         status = MPI.Status()
-        if not self.oversubscribed:
-            comm.Probe(MPI.ANY_SOURCE, MPI.ANY_TAG, status)
-        else:
+        if self.oversubscribed:
             self._poll(lambda: comm.Iprobe(MPI.ANY_SOURCE, MPI.ANY_TAG, status))
+        elif interrupts.are_enabled():
+            self.until(lambda: comm.Iprobe(MPI.ANY_SOURCE, MPI.ANY_TAG, status))
+        else:
+            comm.Probe(MPI.ANY_SOURCE, MPI.ANY_TAG, status)
         self.heartbeats += 1
         return status.source
 

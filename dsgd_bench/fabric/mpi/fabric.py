@@ -25,6 +25,7 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import HOST, Array, compiled, finish
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.base import Notifications, R, T
+from dsgd_bench.fabric.mpi import interrupts
 from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.helper_thread import HelperThread
 from dsgd_bench.fabric.mpi.large_counts import check_count
@@ -161,8 +162,12 @@ class MpiFabric(Communicator):
 
         Otherwise a late rank finds the links occupied by the others' transfers. Without
         the barrier, a 4 MiB all-reduce took 10 % longer on four hosts at 200 Mbit/s.
+        A blocking collective cannot be interrupted, so any wait that must be
+        interruptible takes place here too.
         """
-        if nbytes >= MIB and len(self.near) < self.size:
+        if interrupts.are_installed():
+            self.barrier()
+        elif nbytes >= MIB and len(self.near) < self.size:
             self.comm.Barrier()
 
     def connect_all_pairs(self) -> None:

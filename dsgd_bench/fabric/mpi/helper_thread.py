@@ -3,6 +3,10 @@
 import threading
 from collections.abc import Callable
 
+from dsgd_bench.fabric.mpi import interrupts
+
+INTERRUPT_POLL_SECONDS = 0.2
+
 
 class HelperThread:
     """`base.BackgroundThread` as a persistent thread, started with the first task."""
@@ -33,7 +37,9 @@ class HelperThread:
             self._task_done.release()
 
     def join(self) -> None:
-        self._task_done.acquire()
+        timeout = INTERRUPT_POLL_SECONDS if interrupts.are_enabled() else None
+        while not self._task_done.acquire(timeout=timeout):
+            interrupts.poll()
         self.check()
 
     def check(self) -> None:

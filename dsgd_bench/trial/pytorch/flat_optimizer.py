@@ -100,6 +100,18 @@ class FlatOptimizer:
         return float(self.optimizers[0].param_groups[0]["lr"]) * self.lr_factor
 
     @property
+    def learning_rates(self) -> list[tuple[slice, float]]:
+        """Parts of the model, each with its group's learning rate times `lr_factor`."""
+        if len({float(group["lr"]) for group in self._groups}) == 1:
+            return [(slice(None), self.lr)]
+        return [
+            (self._slices[id(parameter)], float(group["lr"]) * self.lr_factor)
+            for group in self._groups
+            for parameter in group["params"]
+            if parameter.numel() and id(parameter) in self._slices
+        ]
+
+    @property
     def use(self) -> OptimizerUse:
         """The properties that decide which algorithms accept these optimizers."""
         types, groups = [type(each) for each in self.optimizers], self._groups

@@ -80,6 +80,11 @@ class TorchOptimizer:
         """The current learning rate of the first parameter group."""
         return self._flat.lr
 
+    @property
+    def learning_rates(self) -> list[tuple[slice, float]]:
+        """Parts of the model, each with its current learning rate."""
+        return self._flat.learning_rates
+
     def schedule(self, epochs: float) -> None:
         """Set the learning rates after `epochs`, counted over all ranks."""
         multiplier = lr_multiplier(self._settings.schedule, epochs)

@@ -38,6 +38,10 @@ OTHER_FORMATS = {
     "saved model": {1: ("a1bab741", "results/table/8ae6359dbc1b/model-final.npz")},
     "search log": {1: ("a1bab741", "results/search-logs/search/d7c93d24501c.jsonl")},
     "summary": {1: ("a1bab741", "results/measured/summary.json")},
+    "training-loop state": {
+        1: ("loop-states-1", "rank-0.pt"),
+        2: ("loop-states-2", "rank-0.pt"),
+    },
     "tuned study": {1: ("a1bab741", "tuned.toml")},
 }
 """Format -> version -> the commit that wrote a fixture, and the fixture's path."""

@@ -11,6 +11,8 @@ nn = torch.nn
 
 from dsgd_bench.pytorch import (  # noqa: E402
     DistributedOptimizer,
+    average_metric,
+    broadcast_value,
     get_local_rank,
     get_rank,
     get_world_size,
@@ -113,12 +115,73 @@ def test_one_process_resumes(model):
     assert_same(model, other)
 
 
+def test_start_and_finish_replace_the_block(model):
+    plain = copy.deepcopy(model)
+    train(plain, sgd(plain), range(3))
+    optimizer = DistributedOptimizer(model, sgd(model)).start()
+    train(model, optimizer, range(3))
+    assert average_metric({"loss": torch.tensor(2.0)}, weight=3) == {"loss": 2.0}
+    optimizer.finish()
+    assert_same(model, plain)
+    assert broadcast_value("stop") == "stop"
+    with pytest.raises(LoopError, match=r"finish\(\) is called outside the block"):
+        optimizer.finish()
+
+
+def test_bad_metrics_and_roots_are_rejected():
+    with pytest.raises(ConfigError, match="is a Tensor that is not one number"):
+        average_metric(torch.ones(2))
+    with pytest.raises(ConfigError, match=r"weight is -1\.0"):
+        average_metric(1.0, weight=-1)
+    with pytest.raises(ConfigError, match="pass a rank below 1"):
+        broadcast_value(True, root=1)
+
+
+def test_the_hooks_of_an_optimizer_run_in_order(model):
+    names = ["step", "state_dict", "load_state_dict"]
+    names = [f"{name}_{when}" for name in names for when in ("pre", "post")]
+    called = []
+    with DistributedOptimizer(model, sgd(model)) as optimizer:
+        for name in names:
+            register = getattr(optimizer, f"register_{name}_hook")
+            register(lambda *_, name=name: called.append(name))
+        optimizer.register_state_dict_post_hook(lambda _, state: {"nested": state})
+        optimizer.register_load_state_dict_pre_hook(lambda _, state: state["nested"])
+        train(model, optimizer, range(1))
+        optimizer.load_state_dict(optimizer.state_dict())
+    assert called == names
+
+
+def test_one_process_is_warned_of_the_inner_step(model, capsys):
+    inner = torch.optim.Adagrad(model.parameters())
+    with DistributedOptimizer(model, inner):
+        train(model, inner, range(2))
+    assert capsys.readouterr().err.count("step() of the wrapped Adagrad") == 1
+    assert not inner._optimizer_step_pre_hooks
+
+
+def test_training_changes_no_state_that_was_saved_or_loaded(model):
+    with DistributedOptimizer(model, sgd(model, momentum=0.9)) as optimizer:
+        train(model, optimizer, range(1))
+        state = optimizer.state_dict()
+        momentum = state["optimizers"][0]["state"]
+        expected = copy.deepcopy(momentum)
+        train(model, optimizer, range(1))
+        optimizer.load_state_dict(state)
+        train(model, optimizer, range(1))
+        with pytest.raises(LoopError, match=r"save its state_dict\(\)"):
+            copy.deepcopy(optimizer)
+    torch.testing.assert_close(momentum, expected, rtol=0, atol=0)
+
+
 def test_a_state_of_another_owner_is_rejected(model):
     with DistributedOptimizer(model, sgd(model)) as optimizer:
         train(model, optimizer, range(1))
     state = optimizer.state_dict()
     with pytest.raises(ConfigError, match="saved with rank 1, but is loaded with"):
         optimizer.load_state_dict(state | {"rank": 1})
+    with pytest.raises(ConfigError, match="has format 3, and this version"):
+        optimizer.load_state_dict(state | {"dsgd_format": 3})
     with pytest.raises(ConfigError, match="not the state_dict"):
         optimizer.load_state_dict(sgd(model).state_dict())
     other = nn.Linear(4, 1)
@@ -150,6 +213,9 @@ def test_the_block_is_needed_and_entered_once(model):
         ({"algorithm": "qgm"}, "cannot use SGD with momentum"),
         ({"algorithm": "postlocal"}, "pass steps_per_epoch"),
         ({"algorithm": "qgm", "max_grad_norm": 1.0}, "cannot use max_grad_norm"),
+        ({"buffers": "first"}, "buffers"),
+        ({"transport": "tcp"}, "transport"),
+        ({"timeout": 0}, "timeout"),
         ({"max_grad_norm": -1.0}, "max_grad_norm"),
     ],
 )

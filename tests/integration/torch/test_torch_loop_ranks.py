@@ -1,7 +1,6 @@
 """`DistributedOptimizer` on several ranks, started as users do: without ``-m mpi4py``.
 
-The checks are in `tests.support.loop_cases`. Importing PyTorch takes every rank several
-seconds, so only ``make test-all`` runs the tests with "exhaustive" in their names.
+The checks are in the modules that `tests.support.loop_launch` imports.
 """
 
 import subprocess
@@ -17,7 +16,7 @@ pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(660)]
 
-CHECKS = (
+NUMBERS = (
     "equals_ddp",
     "equals_study",
     "resumes_exactly",
@@ -32,6 +31,39 @@ CHECKS = (
     "rejects_misuse",
 )
 
+HABITS = (
+    "fused_optimizers_keep_channels_last",
+    "saved_modules_are_plain",
+    "compiled_models_equal_eager_ones",
+    "weights_loaded_first_are_the_initial_model",
+    "weight_clipping_equals_plain_pytorch",
+    "members_see_the_current_weights",
+    "members_wait_for_their_leader_on_the_cpu",
+    "parameter_groups_keep_their_rates",
+    "step_hooks_see_the_real_optimizer",
+    "all_ranks_skip_an_overflow_together",
+    "drifted_replicas_end_as_their_mean",
+    "buffers_follow_the_chosen_rule",
+    "an_early_leaver_stalls_no_algorithm",
+    "metrics_and_decisions_are_shared",
+    "a_lone_collective_call_is_reported",
+    "nested_blocks_equal_separate_ones",
+    "plug_ins_have_their_own_context",
+    "steps_without_a_gradient_survive_the_fill_of_cupy",
+    "transports_agree",
+    "loader_processes_know_their_rank",
+    "a_failing_trace_does_not_end_the_training",
+    "mistakes_are_named_at_the_next_step",
+    "ddp_is_found_anywhere_around_the_model",
+    "released_states_resume",
+)
+
+PROPERTIES = (
+    "read_only_actions_change_nothing",
+    "writes_take_effect_or_are_rejected",
+    "weights_loaded_last_are_the_result",
+)
+
 FAILURES = {
     "uneven": "rank 1 left the DistributedOptimizer block after 7 steps, but rank",
     "uneven-pair": "but rank 1 of the same worker left the DistributedOptimizer block",
@@ -43,6 +75,18 @@ FAILURES = {
     "empty": "rank 1 left the DistributedOptimizer block without a step",
     "moved": "call model.to() before the block",
     "lone-save": "rank 1 called state_dict() after 3 steps",
+    "handler": "the handler has saved the model",
+    "handler-thread": "the handler has saved the model",
+    "handler-after-start": "both handlers have saved",
+    "without-arrays": "the state lacks the arrays of diloco",
+    "resumed-on-one-rank": "some ranks resume, but rank 1 does not",
+    "never-stepped": "but its step() was never called",
+    "never-finished": "ended without calling finish()",
+    "missed-hook": "step() follows no training forward pass of the model",
+    "nested": "but rank 1 waits for it in another block",
+    "nested-asynchronous": "but rank 1 waits for it in another block",
+    "nested-pair": "but rank 1 of the same worker called step()",
+    "written-on-a-member": "parameter last.bias was written to on rank 1",
 }
 
 
@@ -50,7 +94,7 @@ def run_cases(ranks, *names):
     machine, python = Machine(), sys.executable
     command = launch.launcher_command(ranks, machine, python)
     return subprocess.run(
-        [*command, python, "-m", "tests.support.loop_cases", *names],
+        [*command, python, "-m", "tests.support.loop_launch", *names],
         cwd=ROOT,
         env=launch.launcher_environment(ranks, machine, python),
         capture_output=True,
@@ -70,28 +114,43 @@ def assert_passed(result, checks):
 def assert_failed(result, failure):
     assert result.returncode != 0
     assert FAILURES[failure] in result.stderr
-    assert ("Traceback" in result.stderr) == failure.startswith("exception")
+    raises = failure in ("exception", "exception-before", "handler", "handler-thread")
+    assert ("Traceback" in result.stderr) == raises, result.stderr
+    assert "not all ranks ended" not in result.stderr
 
 
-def test_two_ranks_pass_all_checks_and_report_uneven_steps():
-    result = run_cases(2, *CHECKS, "uneven")
-    assert_passed(result, CHECKS)
-    assert_failed(result, "uneven")
+# Each launch ends with a failure, which saves a launch where only one case runs.
+@pytest.mark.parametrize(("ranks", "failure"), [(2, "uneven"), (4, "uneven-pair")])
+def test_numbers_equal_ddp_and_studies(ranks, failure):
+    result = run_cases(ranks, *NUMBERS, failure)
+    assert_passed(result, NUMBERS)
+    assert_failed(result, failure)
 
 
-def test_three_ranks_equal_ddp_and_an_exception_stops_all():
-    result = run_cases(3, "equals_ddp", "exception")
-    assert_passed(result, ["equals_ddp"])
-    assert_failed(result, "exception")
+@pytest.mark.parametrize(("ranks", "failure"), [(2, "handler"), (3, "exception")])
+def test_ordinary_code_keeps_its_model(ranks, failure):
+    result = run_cases(ranks, *HABITS, failure)
+    assert_passed(result, HABITS)
+    assert_failed(result, failure)
 
 
-@pytest.mark.parametrize("ranks", [3, 4])
-def test_exhaustive_checks(ranks):
-    result = run_cases(ranks, *CHECKS)
-    assert_passed(result, CHECKS)
+@pytest.mark.parametrize("ranks", [2, 3])
+def test_properties_of_every_algorithm(ranks):
+    result = run_cases(ranks, *PROPERTIES)
+    assert_passed(result, PROPERTIES)
     assert result.returncode == 0, result.stderr
 
 
-@pytest.mark.parametrize("failure", sorted(FAILURES.keys() - {"uneven", "exception"}))
-def test_exhaustive_failures_end_the_job_with_a_message(failure):
+def test_three_ranks_equal_ddp_and_outlast_an_early_leaver():
+    checks = ["equals_ddp", "an_early_leaver_stalls_no_algorithm"]
+    result = run_cases(3, *checks, "exception")
+    assert_passed(result, checks)
+    assert_failed(result, "exception")
+
+
+@pytest.mark.parametrize(
+    "failure",
+    sorted(FAILURES.keys() - {"uneven", "uneven-pair", "handler", "exception"}),
+)
+def test_failures_end_the_job_with_a_message(failure):
     assert_failed(run_cases(2, failure), failure)

@@ -1,0 +1,125 @@
+"""The average of the ranks' models, and the combination of their other tensors."""
+
+import zlib
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+
+from dsgd_bench.arrays import Array
+from dsgd_bench.pytorch import world
+from dsgd_bench.pytorch.settings import BufferRule
+
+if TYPE_CHECKING:
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+SUM_ELEMENTS = 2**27
+"""Elements per all-reduce; some MPI libraries take fewer than 2^31 in a call."""
+
+STATISTICS = ("running_mean", "running_var")
+"""Names of the buffers whose average is known to be meaningful."""
+
+Tensors = dict[str, torch.Tensor]
+
+
+def checksum(tensors: Iterable[torch.Tensor]) -> int:
+    """Return the CRC-32 of the tensors' values."""
+    value = 0
+    for tensor in tensors:
+        value = zlib.crc32(_host_bytes(tensor).data, value)
+    return value
+
+
+def _host_bytes(tensor: torch.Tensor) -> NDArray[np.uint8]:
+    # A copy, because a tensor can never be resized after a call of `numpy`.
+    host = torch.empty(tensor.shape, dtype=tensor.dtype, device="cpu")
+    return np.asarray(host.copy_(tensor.detach()).view(-1).view(torch.uint8))
+
+
+def average_vector(fabric: "MpiFabric", x: Array, workers: int) -> bool:
+    """Replace a host vector by the mean over the workers; return whether they differed.
+
+    Equal vectors are not summed, which would round them.
+    """
+    checksums = fabric.gather(zlib.crc32(x.data))
+    if len(set(checksums)) == 1:
+        return False
+    if len(set(checksums[:workers])) == 1:
+        fabric.broadcast(x.view(np.uint8), 0)
+        return False
+    if fabric.rank >= workers:
+        x.fill(0.0)
+    for start in range(0, x.size, SUM_ELEMENTS):
+        fabric.sum(x[start : start + SUM_ELEMENTS])
+    x /= workers
+    return True
+
+
+def untrained_tensors(module: torch.nn.Module, frozen: Iterable[str] = ()) -> Tensors:
+    """Return a module's dense buffers, and the parameters whose names are `frozen`."""
+    tensors = dict(module.named_buffers())
+    tensors |= {name: module.get_parameter(name) for name in frozen}
+    return {
+        name: tensor
+        for name, tensor in tensors.items()
+        if tensor.layout == torch.strided and tensor.numel()
+    }
+
+
+def combine_tensors(
+    fabric: "MpiFabric", tensors: Tensors, workers: int, rule: BufferRule | None
+) -> Tensors:
+    """Return the common value of each tensor that differs between the ranks.
+
+    Only floating-point tensors are averaged; the others come from rank 0. Tensors that
+    differ in shape, such as caches, are left out.
+    """
+    if rule == "local":
+        return {}
+    own = {name: (t.shape, t.dtype, checksum([t])) for name, t in tensors.items()}
+    first, *others = fabric.gather(own)
+    combined, guessed = {}, []
+    for name, (shape, dtype, _) in first.items():
+        entries = [other.get(name, ()) for other in others]
+        is_alike = all(entry[:2] == (shape, dtype) for entry in entries)
+        if not is_alike or all(entry == first[name] for entry in entries):
+            continue
+        if rule == "rank0" or not dtype.is_floating_point:
+            data = _host_bytes(tensors[name])
+            fabric.broadcast(data, 0)
+            combined[name] = torch.from_numpy(data).view(dtype).view(shape)
+            continue
+        mean = tensors[name].detach().to("cpu", torch.float64, copy=True).contiguous()
+        if average_vector(fabric, mean.view(-1).numpy(), workers):
+            guessed += [] if name.endswith(STATISTICS) else [name]
+        combined[name] = mean
+    if guessed and rule is None and fabric.rank == 0:
+        world.warn_once(
+            f"the buffer or frozen parameter {guessed[0]} differs between the ranks "
+            "and is averaged, which is wrong for a codebook or a queue: pass "
+            'buffers="rank0", "local" or "average"'
+        )
+    return combined
+
+
+def assign_tensors(module: torch.nn.Module, values: Mapping[str, torch.Tensor]) -> None:
+    """Copy `values` into the buffers and parameters of the same names and shapes."""
+    for name, tensor in (*module.named_buffers(), *module.named_parameters()):
+        if name in values and values[name].shape == tensor.shape:
+            tensor.data.copy_(values[name])
+
+
+@contextmanager
+def buffers_replaced(
+    module: torch.nn.Module, values: Mapping[str, torch.Tensor]
+) -> Iterator[None]:
+    """Give the module's buffers the `values`, and restore all of them afterwards."""
+    own = {name: b.clone() for name, b in untrained_tensors(module).items()}
+    assign_tensors(module, values)
+    try:
+        yield
+    finally:
+        assign_tensors(module, own)

@@ -1,0 +1,164 @@
+"""Guards against uses of the model and its optimizers that would silently go wrong."""
+
+import gc
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+import torch
+from torch.nn.modules.module import register_module_module_registration_hook
+from torch.nn.parallel import DistributedDataParallel
+from torch.optim import Optimizer
+from torch.optim import optimizer as torch_optimizer
+
+from dsgd_bench.errors import LoopError
+from dsgd_bench.pytorch import world
+from dsgd_bench.pytorch.model import LocalModel
+
+DDP_MESSAGE = (
+    "the model is wrapped in DistributedDataParallel, which would average the "
+    "gradients too: train the plain model, also if a framework added the wrapper"
+)
+
+
+class _StepGuard:
+    """A step pre-hook that rejects the user's own calls of a wrapped optimizer."""
+
+    def __init__(self, optimizer: Optimizer, *, only_warns: bool) -> None:
+        self._optimizer, self._only_warns = optimizer, only_warns
+        self.is_permitted = False
+
+    def __call__(self, optimizer: Optimizer, *_: object) -> None:
+        if self.is_permitted or optimizer is not self._optimizer:
+            return
+        message = (
+            f"step() of the wrapped {type(optimizer).__name__} is called inside the "
+            "DistributedOptimizer block, which bypasses the algorithm: call step() of "
+            "the DistributedOptimizer"
+        )
+        if not self._only_warns:
+            raise LoopError(message)
+        world.warn_once(message)
+
+
+@contextmanager
+def step_permitted(optimizer: Optimizer) -> Iterator[None]:
+    """Let the library call a wrapped optimizer's ``step`` within this context."""
+    hooks = optimizer._optimizer_step_pre_hooks.values()
+    guards = [hook for hook in hooks if isinstance(hook, _StepGuard)]
+    for guard in guards:
+        guard.is_permitted = True
+    try:
+        yield
+    finally:
+        for guard in guards:
+            guard.is_permitted = False
+
+
+def runs_user_code(optimizer: Optimizer) -> bool:
+    """Return whether a step runs anything but one of PyTorch's own optimizers."""
+    kind = type(optimizer)
+    pre_hooks = optimizer._optimizer_step_pre_hooks.values()
+    return bool(
+        getattr(torch.optim, kind.__name__, None) is not kind
+        or any(not isinstance(hook, _StepGuard) for hook in pre_hooks)
+        or optimizer._optimizer_step_post_hooks
+        or torch_optimizer._global_optimizer_pre_hooks
+        or torch_optimizer._global_optimizer_post_hooks
+    )
+
+
+class Guards:
+    """Watches a model and its optimizers from the start of a block to its end.
+
+    A single rank trains as plain PyTorch, so it is only warned of the inner ``step``.
+    """
+
+    def __init__(
+        self, model: LocalModel, optimizers: Sequence[Optimizer], *, is_alone: bool
+    ) -> None:
+        self.model, self._optimizers, self._is_alone = model, optimizers, is_alone
+        self._trained = set(map(id, model.parameters))
+        self._optimized = self._count_optimized()
+        self._hooks, self._backward_hooks = ExitStack(), ExitStack()
+        self._has_unused_gradient = False
+
+    def install(self) -> None:
+        """Add the hooks, none of which is copied or pickled with its owner."""
+        for optimizer in self._optimizers:
+            guard = _StepGuard(optimizer, only_warns=self._is_alone)
+            handle = self._hooks.enter_context(optimizer.register_step_pre_hook(guard))
+            optimizer._optimizer_step_pre_hooks.move_to_end(handle.id, last=False)
+        if self._is_alone:
+            return
+        self._hooks.enter_context(
+            register_module_module_registration_hook(self._check_wrapper)
+        )
+        note = torch.utils.hooks.unserializable_hook(lambda _: self._note_gradient())
+        for parameter in self.model.parameters:
+            handle = parameter.register_post_accumulate_grad_hook(note)
+            self._backward_hooks.enter_context(handle)
+
+    def remove(self) -> None:
+        """Remove all hooks."""
+        self._hooks.close()
+        self._backward_hooks.close()
+
+    def _note_gradient(self) -> None:
+        self._has_unused_gradient = True
+
+    def _shares_parameters(self, module: torch.nn.Module) -> bool:
+        return not self._trained.isdisjoint(map(id, module.parameters()))
+
+    def _check_wrapper(self, owner: torch.nn.Module, _name: str, child: Any) -> None:
+        is_ddp = isinstance(owner, DistributedDataParallel) and child is not None
+        if is_ddp and self._shares_parameters(child):
+            raise LoopError(DDP_MESSAGE)
+
+    def check_start(self) -> None:
+        """Raise `LoopError` if DDP wraps the model, a part or a parent of it."""
+        distributed = torch.distributed
+        if self._is_alone or not distributed.is_available():
+            return
+        if distributed.is_initialized() and self._is_wrapped():
+            gc.collect()  # a wrapper that was dropped may be part of a reference cycle
+            if self._is_wrapped():
+                raise LoopError(DDP_MESSAGE)
+
+    def _is_wrapped(self) -> bool:
+        """Search all objects, since a module does not know what contains it."""
+        return any(
+            issubclass(type(each), DistributedDataParallel)
+            and self._shares_parameters(each)
+            for each in gc.get_objects()
+        )
+
+    def _count_optimized(self) -> int:
+        groups = (group for each in self._optimizers for group in each.param_groups)
+        return sum(len(group["params"]) for group in groups)
+
+    def check_step(self) -> None:
+        """Raise `LoopError` if an optimizer has been given a new parameter."""
+        self._backward_hooks.close()
+        self._has_unused_gradient = False
+        if self._is_alone or self._count_optimized() == self._optimized:
+            return
+        self.model.check_unchanged()
+        for group in (g for each in self._optimizers for g in each.param_groups):
+            for parameter in group["params"]:
+                if parameter.requires_grad and id(parameter) not in self._trained:
+                    raise LoopError(
+                        "add_param_group() added a parameter of shape "
+                        f"{tuple(parameter.shape)} that is not in the model: put all "
+                        "trained parameters in one module, before the block"
+                    )
+        self._optimized = self._count_optimized()
+
+    def check_finish(self) -> None:
+        """Raise `LoopError` if the block computed gradients, but never took a step."""
+        if self._has_unused_gradient:
+            raise LoopError(
+                "backward() ran in the DistributedOptimizer block, but its step() was "
+                "never called, so the ranks did not train together: call "
+                "optimizer.step() after backward()"
+            )

@@ -1,0 +1,147 @@
+"""The meeting of a block's workers, and the detection of calls that do not match."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum
+from typing import TYPE_CHECKING, Any
+
+from dsgd_bench.errors import LoopError
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.pytorch.behavior import Behavior
+from dsgd_bench.pytorch.control import StepCounts
+from dsgd_bench.pytorch.settings import LoopSettings
+from dsgd_bench.pytorch.world import Contribution
+
+if TYPE_CHECKING:
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+MIN_POLL_SECONDS, MAX_POLL_SECONDS, POLL_FRACTION = 1e-4, 5e-3, 0.02
+"""A waiting worker sleeps for a fraction of the time that it has already waited."""
+
+
+class Purpose(Enum):
+    """A rank's reason for a pause; the value completes an error message."""
+
+    AVERAGE = "entered averaged()"
+    SAVE = "called state_dict()"
+    LOAD = "called load_state_dict()"
+    EXCHANGE = "called average_metric() or broadcast_value()"
+    FINISH = "left the DistributedOptimizer block"
+
+
+@dataclass(frozen=True)
+class Vote:
+    """What a rank tells the others in a pause."""
+
+    purpose: Purpose
+    in_step: bool = False
+    values: tuple[Contribution, ...] = ()
+
+
+_OPEN: list["Meeting"] = []
+
+
+class Meeting:
+    """Brings the workers of a block together; the constructor is collective.
+
+    Parameters
+    ----------
+    mpi, fabric
+        The fabric of all the block's ranks, without and with its transport.
+    workers : int
+        Number of ranks that take steps.
+    settings : LoopSettings
+        The algorithm.
+    """
+
+    def __init__(
+        self, mpi: "MpiFabric", fabric: Fabric, workers: int, settings: LoopSettings
+    ) -> None:
+        self._fabric, self._settings = fabric, settings
+        self._behavior = Behavior.of(settings)
+        self._workers = mpi.split(range(workers))
+        self.counts = StepCounts(fabric, workers)
+        _OPEN.append(self)
+
+    def gather(self, value: object) -> list[Any]:
+        """Return the values of all workers, which must be about to call this too."""
+        return [] if self._workers is None else self._workers.gather(value)
+
+    def wait_for_workers(
+        self, purpose: Purpose, steps: int, relay: Callable[[], bool]
+    ) -> bool:
+        """Wait until all workers have paused; return whether they may `gather` now.
+
+        `relay` takes a step without a gradient if one is due, and says whether it did.
+
+        Raises
+        ------
+        LoopError
+            If another worker can never reach this pause.
+        """
+        if self._workers is None:
+            return False
+        counts, behavior, fabric = self.counts, self._behavior, self._fabric
+        counts.count_pause()
+        is_idle = purpose is Purpose.FINISH and not steps
+        may_wait, started = not behavior.must_close_to_wait, fabric.now()
+        while True:
+            if may_wait:
+                is_over = counts.have_all_paused()
+            else:
+                is_over = not is_idle or counts.has_next_paused()
+            if (behavior.in_lockstep or is_idle) and counts.is_next_ahead():
+                raise self._uneven_steps_error(purpose, steps, is_idle)
+            if is_over:  # a worker that still relays may need this one to close first
+                return may_wait and not behavior.relays
+            self._check_other_blocks(purpose)
+            if not (behavior.relays and relay()):
+                seconds = POLL_FRACTION * (fabric.now() - started)
+                fabric.pause(min(max(seconds, MIN_POLL_SECONDS), MAX_POLL_SECONDS))
+
+    def _ranks(self) -> tuple[int, int]:
+        """Return the job's ranks of this worker and of the one that it watches."""
+        group = self._settings.ranks_per_worker
+        return self._fabric.rank * group, self.counts.next_rank * group
+
+    def _check_other_blocks(self, purpose: Purpose) -> None:
+        for block in _OPEN:
+            if block is self:
+                continue
+            counts = block.counts
+            is_ahead = block._behavior.can_wait_in_step and counts.is_next_ahead()
+            is_blocked = is_ahead or counts.is_next_waiting()
+            if is_blocked and not self.counts.have_all_paused():
+                rank, other = self._ranks()
+                raise LoopError(
+                    f"rank {rank} {purpose.value}, but rank {other} waits for it in "
+                    f"another block, which runs {block._settings.spec.kind}: give all "
+                    "ranks equally many steps, and make the calls in the same order"
+                )
+
+    def _uneven_steps_error(
+        self, purpose: Purpose, steps: int, is_idle: bool
+    ) -> LoopError:
+        rank, other = self._ranks()
+        if is_idle:
+            return LoopError(
+                f"rank {rank} {purpose.value} without a step, but rank {other} trains: "
+                "give every rank at least one batch, or use fewer ranks"
+            )
+        remedy = "make this call on all ranks, after the same step"
+        if purpose is Purpose.FINISH:
+            remedy = (
+                "give all ranks equally many batches, as DistributedSampler does, or "
+                "use an asynchronous algorithm such as adpsgd"
+            )
+        return LoopError(
+            f"rank {rank} {purpose.value} after {steps} steps, but rank {other} "
+            f"takes more, and {self._settings.spec.kind} is synchronous: {remedy}"
+        )
+
+    def close(self) -> None:
+        """Free the control words; collective."""
+        _OPEN.remove(self)
+        self.counts.close()
+        if self._workers is not None:
+            self._workers.close()

@@ -1,0 +1,129 @@
+"""Optimizer steps on tensors that have the parameters' own memory and strides.
+
+`FlatOptimizer` steps on contiguous views of an algorithm's vectors, without a copy.
+That is wrong for a parameter with other strides, whose optimizer state has them too,
+and unsafe if user code could keep such a view.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+
+from dsgd_bench.arrays import Array, finish
+from dsgd_bench.problems.pytorch.memory import ParameterViews
+from dsgd_bench.pytorch.guards import runs_user_code, step_permitted
+from dsgd_bench.pytorch.model import LocalModel, copy_tensors
+from dsgd_bench.trial.pytorch.shadow import ShadowParameters
+
+
+class StridedStep:
+    """Steps the optimizers on the module's parameters, or on private copies of them.
+
+    The copies serve a helper thread, which updates while the module computes.
+    """
+
+    def __init__(
+        self, model: LocalModel, optimizers: Sequence[Optimizer], *, private: bool
+    ) -> None:
+        self._model, self._optimizers = model, optimizers
+        self._parameters = model.parameters
+        self._views = ParameterViews(model.parameters)  # a cache is not thread-safe
+        self._shadows = ShadowParameters(self._parameters) if private else None
+        if self._shadows is not None:
+            self._parameters = self._shadows.shadows
+            for shadow in self._parameters:
+                shadow.data = torch.empty_like(shadow)
+        self._gradients: dict[int, torch.Tensor] = {}
+
+    def update(
+        self,
+        x: Array | None,
+        g: Array,
+        scale: float,
+        skip: Collection[int],
+        lr_factor: float,
+    ) -> None:
+        """Step `x`, or else the parameters, with the gradient `scale` * `g`."""
+        parameters = self._parameters
+        values = [parameter.data for parameter in parameters]
+        if x is not None:
+            copy_tensors(values, self._parts(x))
+        local = [parameter.grad for parameter in parameters]
+        try:
+            self._set_gradients(g, scale, set(skip))
+            for optimizer in self._optimizers:
+                self._step(optimizer, lr_factor)
+        finally:
+            for parameter, gradient in zip(parameters, local, strict=True):
+                parameter.grad = gradient
+        if x is not None:
+            copy_tensors(self._parts(x), [each.data for each in parameters])
+        self._model.synchronize()
+
+    def _parts(self, x: Array) -> list[torch.Tensor]:
+        finish(x)
+        return self._views.views_of(x).parts
+
+    def _set_gradients(self, g: Array, scale: float, skip: Collection[int]) -> None:
+        copies_all = scale != 1.0 or any(map(_needs_own_gradients, self._optimizers))
+        parts = self._parts(g)
+        for index, (p, part) in enumerate(zip(self._parameters, parts, strict=True)):
+            if index in skip or not p.requires_grad:
+                p.grad = None
+            elif copies_all or not p.is_contiguous():
+                own = self._gradients.get(index)
+                if own is None or own.stride() != p.stride():
+                    own = self._gradients[index] = torch.empty_like(p.data)
+                p.grad = torch.mul(part, scale, out=own).data
+            else:
+                p.grad = part
+
+    def _step(self, optimizer: Optimizer, lr_factor: float) -> None:
+        if self._shadows is not None:
+            self._shadows.step(optimizer, lr_factor)
+            return
+        groups = optimizer.param_groups if lr_factor != 1.0 else []
+        rates = [group["lr"] for group in groups]
+        try:
+            for group in groups:
+                group["lr"] = group["lr"] * lr_factor
+            with step_permitted(optimizer):
+                type(optimizer).step(optimizer)
+        finally:
+            for group, rate in zip(groups, rates, strict=True):
+                group["lr"] = rate
+
+
+def _needs_own_gradients(optimizer: Optimizer) -> bool:
+    """Return whether a step may keep or overwrite its gradients."""
+    nesterov = any(group.get("nesterov") for group in optimizer.param_groups)
+    return runs_user_code(optimizer) or (
+        nesterov and type(optimizer) is torch.optim.SGD
+    )
+
+
+def load_optimizer_states(
+    optimizers: Sequence[Optimizer], states: Sequence[dict[str, object]]
+) -> None:
+    """Load copies of `states`, with the strides of the parameters.
+
+    Fused kernels on the CPU assume these strides without checking them. PyTorch would
+    also keep the tensors of `states`, and so change the user's checkpoint in each step.
+    """
+    for optimizer, saved in zip(optimizers, states, strict=False):
+        optimizer.load_state_dict(saved)
+        for parameter, state in optimizer.state.items():
+            if isinstance(parameter, torch.Tensor) and isinstance(state, dict):
+                for key, value in state.items():
+                    state[key] = _copy_like(value, parameter)
+
+
+def _copy_like(value: Any, parameter: torch.Tensor) -> object:
+    if type(value) is not torch.Tensor or value.layout != torch.strided:
+        return value
+    if value.shape != parameter.shape:
+        return value.clone()
+    like = torch.empty_like(parameter.data, dtype=value.dtype, device=value.device)
+    return like.copy_(value)

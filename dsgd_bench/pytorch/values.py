@@ -1,0 +1,79 @@
+"""Averaging of metrics and broadcast of decisions, inside and outside a block."""
+
+import math
+from collections.abc import Mapping
+from typing import Any, SupportsFloat, TypeVar
+
+from dsgd_bench.errors import ConfigError, LoopError
+from dsgd_bench.pytorch import world
+
+T = TypeVar("T")
+
+
+def _gather(function: str, value: object) -> dict[int, Any]:
+    own = world.connect().rank, function, value
+    if blocks := world.open_blocks():
+        contributions = blocks[-1].exchange(own)
+    else:
+        contributions = world.meet(f"called {function}()", own)
+    for rank, other, _ in contributions:
+        if other != function:
+            raise LoopError(
+                f"rank {own[0]} called {function}(), but rank {rank} called {other}(): "
+                "make the same collective calls on all ranks"
+            )
+    return {rank: each for rank, _, each in contributions}
+
+
+def average_metric(
+    value: SupportsFloat | Mapping[str, SupportsFloat], weight: SupportsFloat = 1.0
+) -> Any:
+    """Return the ranks' weighted mean of a number, or of each number in a dictionary.
+
+    The call is collective. Ranks that have left the block do not count, and neither do
+    those whose `weight`, such as their number of samples, is 0.
+    """
+    is_mapping = isinstance(value, Mapping)
+    named: Mapping[Any, Any] = value if isinstance(value, Mapping) else {None: value}
+    own = (
+        _as_float(weight, "weight"),
+        {k: _as_float(v, "value") for k, v in named.items()},
+    )
+    if not 0.0 <= own[0] < math.inf:
+        raise ConfigError(f"weight is {own[0]}: pass a finite number of at least 0")
+    gathered = _gather("average_metric", own).values()
+    if any(numbers.keys() != named.keys() for _, numbers in gathered):
+        raise LoopError(
+            "average_metric() got other keys on another rank: pass the same on all"
+        )
+    total = sum(each for each, _ in gathered) or math.nan
+    means = {
+        key: sum(each * numbers[key] for each, numbers in gathered if each) / total
+        for key in named
+    }
+    return means if is_mapping else means[None]
+
+
+def _as_float(value: Any, name: str) -> float:
+    try:
+        return float(value.item() if hasattr(value, "item") else value)
+    except (TypeError, ValueError, RuntimeError):
+        raise ConfigError(
+            f"the {name} of average_metric() is a {type(value).__name__} that is not "
+            "one number: pass a number, or a tensor with one element"
+        ) from None
+
+
+def broadcast_value(value: T, root: int = 0) -> T:
+    """Return the picklable `value` of rank `root` on every rank; collective."""
+    fabric = world.connect()
+    if root not in range(fabric.size):
+        raise ConfigError(f"root is {root!r:.40}: pass a rank below {fabric.size}")
+    values = _gather("broadcast_value", (root, value if fabric.rank == root else None))
+    if root not in values or any(other != root for other, _ in values.values()):
+        raise LoopError(
+            f"rank {root} did not call broadcast_value() as its root: call it on all "
+            "ranks with the same root, before any leaves the block"
+        )
+    result: T = values[root][1]
+    return value if fabric.rank == root else result

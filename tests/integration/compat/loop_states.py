@@ -1,0 +1,44 @@
+"""Write the training-loop states of a release: ``mpiexec -n 2 python loop_states.py``.
+
+Each rank's file maps a case to its state after 7 steps, and to the model after 12.
+"""
+
+import copy
+
+import torch
+
+from dsgd_bench.pytorch import DistributedOptimizer, get_rank
+
+CASES = {
+    "allreduce": ("allreduce", {}),
+    "compressed": ("allreduce-compressed", {"codec": "topk", "density": 0.3}),
+    "diloco": ("diloco", {"every": 3, "tau": 2}),
+    "grouped": ("dpsgd", {"ranks_per_worker": 2}),
+    "odsgd": ("odsgd", {"warmup": 2}),
+    "powersgd": ("powersgd", {"r": 1}),
+    "sgp": ("sgp", {}),
+}
+
+
+def train(case, state=None):
+    """Return the state after 7 steps and the final model, resuming from `state`."""
+    algorithm, settings = CASES[case]
+    torch.manual_seed(0)
+    model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.Linear(3, 1)).double()
+    data = torch.linspace(-2, 3, 96, dtype=torch.float64).sin().view(12, 2, 2, 2)
+    inner = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
+    optimizer = DistributedOptimizer(model, inner, algorithm, **settings)
+    if state is not None:
+        optimizer.load_state_dict(state)
+    with optimizer:
+        for step in range(optimizer.steps, 0 if optimizer.serves else 12):
+            optimizer.zero_grad()
+            (model(data[step, get_rank()]) - 1).square().mean().backward()
+            optimizer.step()
+            if step == 6:
+                state = copy.deepcopy(optimizer.state_dict())
+    return state, torch.cat([p.detach().flatten() for p in model.parameters()])
+
+
+if __name__ == "__main__":
+    torch.save({case: train(case) for case in CASES}, f"rank-{get_rank()}.pt")
