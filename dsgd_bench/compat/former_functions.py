@@ -1,6 +1,34 @@
-"""Released functions that have become methods; see ``moved_names.json``."""
+"""Released functions that the package no longer uses; see ``moved_names.json``."""
 
+from collections.abc import Callable, Mapping
+from types import SimpleNamespace
 from typing import Any
+
+from dsgd_bench.compat import former_members
+
+ALGORITHM_METHODS = {"today": "convert_legacy_settings"}
+FROM_PLUGIN_KEYWORDS = {"found": "plugin"}
+
+
+def former_attributes(renamed: Mapping[str, str]) -> Callable[[Any], Any]:
+    """Return a class decorator that adds former names of members."""
+
+    def decorate(cls: Any) -> Any:
+        former_members.restore_class(cls, renamed)
+        return cls
+
+    return decorate
+
+
+def former_keywords(renamed: Mapping[str, str]) -> Callable[[Any], Any]:
+    """Return a decorator that lets a function accept former keywords."""
+
+    def decorate(function: Any) -> Any:
+        owner = SimpleNamespace(function=function)
+        former_members.accept_keywords(owner, "function", renamed)
+        return owner.function
+
+    return decorate
 
 
 def note(outcome: Any, trial: Any, ended: Any, display: Any) -> None:

@@ -200,25 +200,26 @@ def restore(module: "ModuleType") -> None:
         name, _, method = path.partition(".")
         value = vars(module)[name]
         if method:
-            _accept_keywords(value, method, renamed)
+            accept_keywords(value, method, renamed)
         elif isinstance(value, type):
-            _restore_class(value, renamed)
+            restore_class(value, renamed)
         else:
-            _accept_keywords(module, name, renamed)
+            accept_keywords(module, name, renamed)
 
 
-def _restore_class(cls: "Any", renamed: "Mapping[str, str]") -> None:
+def restore_class(cls: "Any", renamed: "Mapping[str, str]") -> None:
+    """Add former members, and former keywords of the constructor, to a class."""
     for old, new in renamed.items():
         setattr(cls, old, _Alias(new))
     if fields := getattr(cls, "__struct_fields__", ()):
         cls._former_keywords = {k: v for k, v in renamed.items() if v in fields}
     elif "__init__" in vars(cls):
-        _accept_keywords(cls, "__init__", renamed)
+        accept_keywords(cls, "__init__", renamed)
     elif issubclass(cls, tuple):
-        _accept_keywords(cls, "__new__", renamed)
+        accept_keywords(cls, "__new__", renamed)
 
 
-def _accept_keywords(owner: object, name: str, renamed: "Mapping[str, str]") -> None:
+def accept_keywords(owner: object, name: str, renamed: "Mapping[str, str]") -> None:
     """Replace a function by one that also accepts former names of its parameters."""
     import functools
     import inspect

@@ -127,7 +127,7 @@ class _Finder:
     def find_spec(
         self, name: str, folders: "Sequence[str] | None", _target: object = None, /
     ) -> ModuleSpec | None:
-        if not name.startswith(PREFIX) or name.startswith(f"{PREFIX}compat"):
+        if not name.startswith(PREFIX):
             return None
         if spec := _find(name, folders):
             if isinstance(spec.loader, SourceFileLoader):

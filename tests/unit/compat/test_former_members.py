@@ -45,3 +45,15 @@ def test_former_names_give_the_same_values():
     assert weights == WeightMetrics(minimum=0.5, maximum=2.0, sum_error=0.0)
     assert (weights.least, weights.most) == (0.5, 2.0)
     assert Significance.OPEN is Significance.INCONCLUSIVE
+
+
+def test_the_released_decorators_work():
+    from dsgd_bench.compat.renamed_settings import former_attributes, former_keywords
+
+    @former_attributes({"old": "new"})
+    class Example:
+        @former_keywords({"before": "value"})
+        def new(self, value):
+            return value
+
+    assert Example().old(before=3) == 3
