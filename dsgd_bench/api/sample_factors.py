@@ -71,7 +71,7 @@ def efficiency(  # noqa: PLR0913 (mirrors the command-line options)
         If the study is invalid, its baseline diverges or does not improve with the
         budget, or `out` exists and is not an efficiency file.
     LaunchError
-        If a run on MPI fails or is stopped.
+        If a run on MPI is stopped, or a helper process dies.
     TraceError
         If the results folder or `out` cannot be written.
 

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from dsgd_bench.config.checks import check_trial
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.errors import DsgdError, LaunchError, TraceError
+from dsgd_bench.errors import DsgdError, LaunchError, StoppedError, TraceError
 from dsgd_bench.io import printing
 from dsgd_bench.plugins import loader
 from dsgd_bench.sample_factors import runs
@@ -44,6 +44,8 @@ class Measurement:
         Settings whose chosen value is at the edge of the values that were tried.
     error : str
         The reason if the algorithm could not be run.
+    raised : str
+        The first exception of a run that the search counted as divergence.
     """
 
     trial: Trial
@@ -52,6 +54,7 @@ class Measurement:
     trials: int = 0
     at_edge: tuple[str, ...] = ()
     error: str = ""
+    raised: str = ""
 
     @property
     def losses(self) -> list[float]:
@@ -89,8 +92,8 @@ def measure(task: SearchTask, tuner: Tuner, *, silent: bool = True) -> Measureme
     ------
     TraceError
         If the log cannot be read or written.
-    LaunchError
-        If a run on MPI fails or is stopped.
+    StoppedError
+        If a run on MPI is stopped.
     """
     loader.trust(task.trial.sources)
     trainer = _Trainer(task, tuner, silent=silent)
@@ -107,8 +110,9 @@ def measure(task: SearchTask, tuner: Tuner, *, silent: bool = True) -> Measureme
             runs=trainer.run_fresh_seeds(best.settings),
             search_loss=_mean_loss(trainer.best),
             at_edge=_unbracketed(search),
+            raised=trainer.error,
         )
-    except (TraceError, LaunchError):
+    except (TraceError, StoppedError):
         raise
     except Exception as error:  # noqa: BLE001 (other searches do not depend on it)
         return Measurement(task.trial, error=_describe(error))
@@ -152,9 +156,9 @@ class _Trainer:
             rival = self.best[index].history if self.best else ()
             try:
                 run = self._run(settings, self._tuner.first_seed + index, rival)
-            except (TraceError, LaunchError):
+            except (TraceError, LaunchError, MemoryError):
                 raise
-            except (DsgdError, ArithmeticError, ValueError) as error:
+            except Exception as error:  # noqa: BLE001 (it may be due to the settings)
                 self.error = self.error or _describe(error)
                 return RunResult(None, None)
             finished.append(run)

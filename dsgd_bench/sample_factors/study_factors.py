@@ -83,7 +83,7 @@ class EfficiencyStudy:
         ConfigError
             If a baseline diverges, or its loss does not fall with the budget.
         LaunchError
-            If a run on MPI fails or is stopped, or a helper process dies.
+            If a run on MPI is stopped, or a helper process dies.
         TraceError
             If the logs cannot be written.
         """
@@ -226,6 +226,11 @@ def _search_warnings(task: SearchTask, measurement: Measurement) -> Iterator[str
     if measurement.failure:
         yield f"{task.label} {measurement.failure}"
         return
+    if measurement.raised:
+        yield (
+            f"{task.label} raised an exception with some settings, which count as "
+            f"diverged ({measurement.raised}): if they are valid, fix the error"
+        )
     if measurement.at_edge:
         yield (
             f"{task.label} is best at the edge of the values tried for "

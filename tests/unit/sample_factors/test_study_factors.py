@@ -7,7 +7,7 @@ from dataclasses import fields
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.errors import ConfigError, LaunchError, StoppedError, TraceError
 from dsgd_bench.sample_factors import runs
 from dsgd_bench.sample_factors.regime import Regime
 from dsgd_bench.sample_factors.results import SampleFactor
@@ -229,6 +229,7 @@ def test_diverging_baseline_is_an_error(tmp_path, formula):
         (None, "diverged", "diverged in all 4 trials"),
         (ValueError("NaN"), "failed", "ValueError: NaN"),
         (KeyError("bug"), "failed", "KeyError"),
+        (LaunchError("rank 1 died"), "failed", "rank 1 died"),
     ],
 )
 def test_one_bad_algorithm_costs_no_other_row(
@@ -239,6 +240,17 @@ def test_one_bad_algorithm_costs_no_other_row(
     assert [row.status for row in result.rows] == ["baseline", status]
     assert message in result.warnings[-1]
     assert status in str(result)
+
+
+def test_stopped_run_leaves_the_earlier_file(tmp_path, formula):
+    out = tmp_path / "k.csv"
+    db.efficiency(study_tables(), out=out, results=tmp_path)
+    earlier, formula.factors["sgp"] = out.read_text(), StoppedError("the job ends")
+    with pytest.raises(StoppedError):
+        db.efficiency(
+            study_tables(algorithm={"kind": "sgp"}), out=out, results=tmp_path
+        )
+    assert out.read_text() == earlier
 
 
 def test_search_that_ends_while_still_improving_is_a_warning(tmp_path, formula):
