@@ -33,6 +33,7 @@ CHECKPOINT_FORMATS = {"cf87a62": 1, "fbbef06": 2, "51861d0": 3, "a1bab741": 3}
 OTHER_FORMATS = {
     "archive": {1: ("fbbef06", "archive.db"), 2: ("a1bab741", "archive.db")},
     "bundle": {1: ("a1bab741", "additions.tar.gz")},
+    "efficiency file": {1: ("efficiency-1", "tiny-efficiency.csv")},
     "job snapshot": {1: ("a1bab741", "queued/table/jobs/0001-2-ranks/trials.jsonl")},
     "machine profile": {1: ("a1bab741", "imported.json")},
     "saved model": {1: ("a1bab741", "results/table/8ae6359dbc1b/model-final.npz")},
@@ -54,6 +55,13 @@ RAISED_RULES = {
     "a1bab741": {"powersgd": 1},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
+
+RAISED_PROBLEM_RULES = {
+    "torch-causal-lm.toml",
+    "torch-text.toml",
+    "torch-transformer.toml",
+}
+"""Released studies of a workload or a user's module, whose problem rule was 1."""
 
 CORRECTED_PRESETS = {"nvlink-efa", "nvlink-infiniband"}
 """Network presets whose values have changed, which makes their trials new ones."""

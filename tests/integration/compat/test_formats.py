@@ -1,11 +1,13 @@
 """Every stored format has a version, and the files that a1bab741 wrote open whole."""
 
+import csv
 import json
 import shutil
 import sqlite3
 import tarfile
 import zipfile
 from contextlib import closing
+from dataclasses import fields
 from pathlib import Path
 
 import h5py
@@ -21,6 +23,7 @@ from dsgd_bench.history import archive
 from dsgd_bench.host import environment
 from dsgd_bench.io import input_files
 from dsgd_bench.report.export import bundle, summary_files
+from dsgd_bench.sample_factors.results import HEADER_START, Efficiency, SampleFactor
 from dsgd_bench.spec import machine_profile
 from dsgd_bench.study import job_snapshot
 from dsgd_bench.tuning.run_log import RunLog
@@ -90,6 +93,20 @@ def test_the_archives_have_their_versions(version, tmp_path):
     commit, path = OTHER_FORMATS["archive"][version]
     with closing(sqlite3.connect(unpack(commit, tmp_path) / path)) as connection:
         assert connection.execute("PRAGMA user_version").fetchone() == (version,)
+
+
+@pytest.mark.parametrize("version", OTHER_FORMATS["efficiency file"])
+def test_the_columns_of_an_efficiency_file_are_still_written(version, tmp_path):
+    commit, path = OTHER_FORMATS["efficiency file"][version]
+    text = (unpack(commit, tmp_path) / path).read_text()
+    assert text.startswith(HEADER_START)
+    stored = list(csv.DictReader(text.splitlines()))
+    assert {row.pop(formats.KEY) for row in stored} == {str(version)}
+    empty = dict.fromkeys(field.name for field in fields(SampleFactor))
+    rows = tuple(SampleFactor(**empty | row) for row in stored)
+    written = csv.DictReader(Efficiency(rows, (), ()).to_csv().splitlines())
+    assert formats.KEY in written.fieldnames
+    assert [{name: row[name] for name in stored[0]} for row in written] == stored
 
 
 @pytest.mark.parametrize("value", [0, -1, "1", 1.0, True, [1], "a\nb"])

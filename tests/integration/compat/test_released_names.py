@@ -16,6 +16,7 @@ from tests.integration.compat import released_names
 from tests.integration.compat.released_data import (
     CORRECTED_PRESETS,
     NAMES,
+    RAISED_PROBLEM_RULES,
     RAISED_RULES,
     RELEASES,
     unpack,
@@ -62,6 +63,9 @@ def changed_ids(release, section, read):
         except DsgdError as error:
             breaks[name] = str(error)
             continue
+        if name in RAISED_PROBLEM_RULES:
+            assert {trial.problem_rule for trial in trials} == {2}, name
+            trials = [replace(trial, problem_rule=1) for trial in trials]
         current = [
             released_id(trial, release)
             for trial in trials
