@@ -20,6 +20,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import problem_rule
 from dsgd_bench.plugins import loader
+from dsgd_bench.problems.registry import shared_names
 from dsgd_bench.spec.input_file import identifying_inputs
 from dsgd_bench.spec.schema import Keys, keys_of
 from dsgd_bench.spec.trial import AlgorithmSpec, ProblemSpec, Trial
@@ -123,7 +124,11 @@ def non_default_values(value: Any) -> Any:
             stored[name]: item
             for name, item in _non_default_entries(table, fields).items()
         }
-        return values | _non_default_entries(settings, _builtin_settings(value))
+        keys = _builtin_settings(value)
+        if isinstance(value, ProblemSpec):  # the user's code has its own defaults
+            shared = shared_names(value)
+            keys = {name: key for name, key in keys.items() if name not in shared}
+        return values | _non_default_entries(settings, keys)
     if isinstance(value, Mapping):
         return {key: non_default_values(item) for key, item in value.items()}
     if isinstance(value, list | tuple):

@@ -18,10 +18,7 @@ KEYS = ("problem_rule", "ranks_per_worker_rule")
 def current(trial: Trial) -> int:
     """Return the problem rule by which this version runs a trial."""
     problem = trial.problem
-    is_users = problem.kind == "torch" and (
-        problem.settings.get("workload")
-        or problem.settings.get("module", "mlp") not in ("mlp", "lenet", "resnet20")
-    )
+    is_users = registry.runs_users_torch_code(problem)
     is_sliced = trial.ranks_per_worker > 1 and not registry.is_separable(problem)
     return 2 if is_users or is_sliced else 1
 

@@ -58,8 +58,30 @@ def user_arguments(spec: ProblemSpec) -> dict[str, Any]:
     """Return the settings that are arguments of a PyTorch workload or module."""
     if spec.kind != "torch":
         return {}
-    own = {"workload"} if spec.settings.get("workload") else settings(spec.kind)
+    from dsgd_bench.problems.pytorch.arguments import claimed_names
+
+    own = {"workload"}
+    if not spec.settings.get("workload"):
+        own = settings(spec.kind).keys() - claimed_names(spec.settings)
     return {name: value for name, value in spec.settings.items() if name not in own}
+
+
+def runs_users_torch_code(spec: ProblemSpec) -> bool:
+    """Return whether a problem is a PyTorch workload or a user's module."""
+    if spec.kind != "torch":
+        return False
+    from dsgd_bench.problems.pytorch.arguments import names_users_code
+
+    return names_users_code(spec.settings)
+
+
+def shared_names(spec: ProblemSpec) -> tuple[str, ...]:
+    """Return the settings that may be the user's arguments; no code is loaded."""
+    if not runs_users_torch_code(spec):
+        return ()
+    from dsgd_bench.problems.pytorch.arguments import SHARED_NAMES
+
+    return SHARED_NAMES
 
 
 def is_separable(spec: ProblemSpec) -> bool:

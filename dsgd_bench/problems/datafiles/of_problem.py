@@ -8,6 +8,7 @@ from dsgd_bench.problems import data
 from dsgd_bench.problems.base import parse_dtype
 from dsgd_bench.problems.datafiles import detection
 from dsgd_bench.problems.datafiles.settings import FileSettings, Reading
+from dsgd_bench.problems.registry import user_arguments
 from dsgd_bench.spec.trial import ProblemSpec
 
 KINDS = ("softmax", "mlp", "logistic", "torch")
@@ -49,10 +50,11 @@ def revision(spec: ProblemSpec, path: Path) -> int:
 
 def _read(spec: ProblemSpec, path: Path) -> Reading | None:
     """Read the file as the problem does, so that both share the cached samples."""
+    passed = user_arguments(spec)
     values = {
         key.name: tuple(value) if isinstance(value, list) else value
         for key in fields(FileSettings)
-        if (value := spec.settings.get(key.name)) is not None
+        if key.name not in passed and (value := spec.settings.get(key.name)) is not None
     }
     settings = FileSettings(**values)  # type: ignore[arg-type]
     return data.load_file(path, parse_dtype(spec.dtype), settings).reading

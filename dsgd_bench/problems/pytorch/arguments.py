@@ -18,13 +18,32 @@ WORKLOAD_ARGUMENTS = ("seed", "dtype")
 RESERVED_NAMES = ("kind", "batch", "dtype", "shards", "tokens_per_sample", "workload")
 """Keys of [problem] that cannot be settings of the user's function."""
 
+SHARED_NAMES = ("separator", "decimal", "header", "categorical")
+"""Settings of the kind that yield to a module's arguments of the same name.
+
+A new setting of the kind belongs here, because users' modules may have its name.
+"""
+
+
+def names_users_code(given: Mapping[str, Any]) -> bool:
+    """Return whether settings name a workload, or a module that is not built in."""
+    modules = set(_names(given.get("module")))
+    return bool(given.get("workload") or modules - {"mlp", "lenet", "resnet20"})
+
+
+def claimed_names(given: Mapping[str, Any]) -> set[str]:
+    """Return the `SHARED_NAMES` in the settings that are arguments of their module."""
+    shared = given.keys() & SHARED_NAMES
+    modules = _names(given.get("module")) if shared and names_users_code(given) else ()
+    return {key for name in modules for key in shared & _module_settings(name).keys()}
+
 
 def study_settings(own: Keys, given: Mapping[str, Any]) -> Keys:
     """Return the settings of a [problem] table of the ``torch`` kind.
 
     A workload's arguments replace the settings of the kind. A module's arguments and
     ``workload`` itself are included only if the table sets them, so that they do not
-    change the trials of other studies.
+    change the trials of other studies. With a user's module, so are `SHARED_NAMES`.
 
     Parameters
     ----------
@@ -43,6 +62,9 @@ def study_settings(own: Keys, given: Mapping[str, Any]) -> Keys:
         for name in _names(given["workload"]):
             keys |= _workload_settings(name)
         return keys
+    if names_users_code(given):
+        omitted = (SHARED_NAMES - given.keys()) | claimed_names(given)
+        own = {name: key for name, key in own.items() if name not in omitted}
     unknown = given.keys() - own.keys() - set(RESERVED_NAMES)
     arguments: Keys = {}
     for name in _names(given.get("module", own["module"][1])) if unknown else ():

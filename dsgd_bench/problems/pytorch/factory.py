@@ -73,7 +73,8 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
         A name from `dsgd_bench.problems.torch_models`, or a function or class that
         returns a module, as ``"package.module:name"`` or ``"file.py:name"``. If it has
         parameters named ``shape`` or ``classes``, it receives them from the data.
-        Its other keyword arguments are further settings.
+        Its other keyword arguments are further settings, and take precedence over
+        `separator`, `decimal`, `header` and `categorical`.
     shape : tuple of int
         Shape of one sample, such as (3, 32, 32). Samples are flat by default.
     data : str
