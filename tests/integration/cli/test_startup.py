@@ -15,7 +15,7 @@ MAX_OPENED_FILES = 395
 
 On a parallel file system, each open is a request to one metadata server. At 50,000
 requests per second, 10,000 ranks that open 400 files each keep it busy for 80 s.
-Python, NumPy, h5py, msgspec and mpi4py account for 230 files.
+Python, NumPy, h5py, msgspec and mpi4py account for 180 files.
 """
 
 
