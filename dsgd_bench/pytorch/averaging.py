@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.pytorch import world
+from dsgd_bench.pytorch.model import copy_if_different
 from dsgd_bench.pytorch.settings import BufferRule
 
 if TYPE_CHECKING:
@@ -109,17 +110,22 @@ def assign_tensors(module: torch.nn.Module, values: Mapping[str, torch.Tensor]) 
     """Copy `values` into the buffers and parameters of the same names and shapes."""
     for name, tensor in (*module.named_buffers(), *module.named_parameters()):
         if name in values and values[name].shape == tensor.shape:
-            tensor.data.copy_(values[name])
+            copy_if_different(tensor.data, values[name])
 
 
 @contextmanager
 def buffers_replaced(
     module: torch.nn.Module, values: Mapping[str, torch.Tensor]
 ) -> Iterator[None]:
-    """Give the module's buffers the `values`, and restore all of them afterwards."""
-    own = {name: b.clone() for name, b in untrained_tensors(module).items()}
+    """Give the module's buffers the `values`, and restore all of them afterwards.
+
+    A buffer that the module replaces meanwhile, such as a cache, keeps its new tensor.
+    """
+    own = [(buffer, buffer.clone()) for buffer in untrained_tensors(module).values()]
     assign_tensors(module, values)
     try:
         yield
     finally:
-        assign_tensors(module, own)
+        for buffer, saved in own:
+            if buffer.shape == saved.shape:
+                copy_if_different(buffer.data, saved)

@@ -298,7 +298,8 @@ class MemberRun:
 
     def _restore(self, state: RankState) -> None:
         """Load a state, whose parameters the leader's are about to replace."""
-        averaging.assign_tensors(self._model.module, state.model)
+        if state.model:
+            self._model.restore(state.model)
         load_optimizer_states(self._optimizers, state.optimizers)
         self.steps = state.steps
 

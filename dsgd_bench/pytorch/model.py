@@ -199,6 +199,10 @@ class LocalModel:
                 gradients.append(gradient.detach().to_dense())
         copy_tensors(parts, gradients)
         self.synchronize()
+        for index in self.without_gradient(out):
+            if self.parameters[index].grad is not None:  # a real gradient of -0.0
+                self.parts(out)[index].zero_()
+                self.synchronize()
 
     def mark_without_gradient(self, out: Array) -> None:
         """Fill `out` with `NO_GRADIENT`, whose sign CuPy's own ``fill`` would drop."""
@@ -227,24 +231,46 @@ class LocalModel:
 
     def check_snapshot(self, snapshot: Mapping[str, torch.Tensor]) -> None:
         """Raise `ConfigError` if `snapshot` is from a different model."""
-        own = {name: tensor.shape for name, tensor in self._changing().items()}
-        saved = {name: tensor.shape for name, tensor in snapshot.items()}
-        for name, _ in sorted(own.items() ^ saved.items()):
+        for name in sorted(snapshot.keys() & self._frozen.keys()):
+            raise ConfigError(
+                f"parameter {name} is frozen, but is trained in the saved state: "
+                "freeze it after load_state_dict() and after the block has begun"
+            )
+        differing = self._changing().keys() ^ snapshot.keys()
+        differing = differing or {
+            name for name, p in self._named.items() if p.shape != snapshot[name].shape
+        }
+        for name in sorted(differing):
             raise ConfigError(
                 f"{name} differs between the model and the saved state: load the state "
                 "into the model that it was saved from"
             )
 
     def restore(self, snapshot: Mapping[str, torch.Tensor]) -> None:
-        """Copy the values of a `snapshot` into the module."""
+        """Copy a `snapshot` into the module; buffers take their saved shapes."""
         for name, tensor in self._changing().items():
-            tensor.detach().copy_(snapshot[name])
+            restore_tensor(tensor, snapshot[name])
         self.synchronize()
 
     def _changing(self) -> dict[str, torch.Tensor]:
         persistent = set(map(id, self.module.state_dict(keep_vars=True).values()))
         buffers = self.module.named_buffers()
         return self._named | {name: b for name, b in buffers if id(b) in persistent}
+
+
+def copy_if_different(target: torch.Tensor, source: torch.Tensor) -> None:
+    """Copy `source` unless `target` equals it; an expanded constant is not writable."""
+    is_dense = target.layout == torch.strided
+    if not (is_dense and torch.equal(target, source.to(target.device))):
+        target.copy_(source)
+
+
+def restore_tensor(tensor: torch.Tensor, saved: torch.Tensor) -> None:
+    """Give a tensor its saved values, and its saved shape."""
+    if tensor.shape == saved.shape:
+        copy_if_different(tensor.detach(), saved)
+    else:
+        tensor.data = saved.to(tensor.device, tensor.dtype, copy=True)
 
 
 def host_copy(tensor: torch.Tensor) -> torch.Tensor:

@@ -494,6 +494,8 @@ class DistributedRun:
             mean = np.array(arrays.to_host(self._segment.current))
         if self._servers:
             mpi.broadcast(mean.view(np.uint8), mpi.size - 1)
+        if is_last:
+            self._warn_of_lone_load(writes)
         writes.overwrite(model.parts(mean))
         model.forget_vectors()
         have_drifted = averaging.average_vector(mpi, mean, self._workers)
@@ -508,6 +510,15 @@ class DistributedRun:
         tensors = averaging.untrained_tensors(model.module, frozen)
         rule = self._settings.buffers
         return mean, averaging.combine_tensors(mpi, tensors, self._workers, rule)
+
+    def _warn_of_lone_load(self, writes: Writes) -> None:
+        counts = self._mpi.gather(len(writes.changes))[: self._workers]
+        is_load = 2 * max(counts) > len(self._model.parameters)
+        if is_load and not min(counts) and self._mpi.rank == 0:
+            world.warn_once(
+                "only some ranks have replaced their weights, which are now averaged "
+                "with the others: load weights on all ranks, or after the block"
+            )
 
     def _completed(self, state: RankState, writes: Writes, is_last: bool) -> RankState:
         """Add the model, the optimizers and the server to a state; collective."""

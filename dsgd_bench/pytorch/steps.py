@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import LoopError
+from dsgd_bench.pytorch import world
 from dsgd_bench.pytorch.behavior import Behavior
 from dsgd_bench.pytorch.mirror import ParameterMirror, Writes, differing
 from dsgd_bench.pytorch.model import LocalModel
@@ -43,7 +44,19 @@ class Stepper:
                 "discard: load weights before the block, or use an algorithm such as "
                 "adpsgd, whose workers own their models"
             )
+        if not self._behavior.is_direct:
+            self._warn_of_frozen()
         return writes
+
+    def _warn_of_frozen(self) -> None:
+        for index, parameter in enumerate(self._model.parameters):
+            if not parameter.requires_grad and world.get_rank() == 0:
+                world.warn_once(
+                    f"parameter {self._model.names[index]} was frozen inside the "
+                    f"block, but {self._settings.spec.kind} may still move it by "
+                    "averaging or momentum: freeze it between two blocks instead"
+                )
+                return
 
     def _name(self, writes: Writes) -> str:
         return self._model.names[next(iter(writes.changes))]

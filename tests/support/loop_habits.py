@@ -515,6 +515,54 @@ def ddp_is_found_anywhere_around_the_model():
         gather(None)
 
 
+def unusual_buffers_survive_averaging_and_resuming():
+    def create():
+        model = Net(0)
+        model.register_buffer("positions", torch.arange(4).expand(3, 4))
+        model.register_buffer("cache", torch.ones(2), persistent=False)
+        model.register_buffer("observed", torch.zeros(0))
+        return model, DistributedOptimizer(model, sgd_for("sgp", model), "sgp")
+
+    model, optimizer = create()
+    with optimizer:
+        train(model, optimizer, range(1))
+        model.observed, original = torch.ones(3), model.cache
+        with optimizer.averaged():
+            model.cache = torch.full((2,), 5.0)
+        assert (original.tolist(), model.cache.tolist()) == ([1, 1], [5, 5])
+    state, (model, optimizer) = optimizer.state_dict(), create()
+    optimizer.load_state_dict(state)
+    with optimizer:
+        assert model.observed.tolist() == [1, 1, 1]
+    model.last.requires_grad_(False)
+    with pytest.raises(ConfigError, match=r"last\.bias is frozen, but is trained"):
+        optimizer.load_state_dict(state)
+
+
+def a_gradient_of_negative_zero_is_a_step():
+    for name in ("allreduce", "localsgd"):
+        model = nn.Linear(1, 1, bias=False)
+        inner = torch.optim.Adam(model.parameters())
+        with DistributedOptimizer(model, inner, name) as optimizer:
+            model.weight.grad = torch.full((1, 1), -0.0)
+            optimizer.step()
+        assert inner.state[model.weight]["step"] == 1
+
+
+def changes_that_averaging_dilutes_are_reported():
+    model = Net(RANK)
+    optimizer = DistributedOptimizer(model, sgd_for("diloco", model), "diloco")
+    with warnings_of_any_rank() as printed, optimizer:
+        model.last.requires_grad_(False)
+        train(model, optimizer, range(2))
+        if RANK == 0:
+            for p in model.parameters():
+                p.data += p.requires_grad
+    assert len(printed) == 2
+    assert "last.weight was frozen inside the block" in printed[0]
+    assert "only some ranks have replaced their weights" in printed[1]
+
+
 def released_states_resume():
     versions = OTHER_FORMATS["training-loop state"].values() if SIZE == 2 else ()
     for name, _ in versions:

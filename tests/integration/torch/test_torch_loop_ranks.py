@@ -55,6 +55,9 @@ HABITS = (
     "a_failing_trace_does_not_end_the_training",
     "mistakes_are_named_at_the_next_step",
     "ddp_is_found_anywhere_around_the_model",
+    "unusual_buffers_survive_averaging_and_resuming",
+    "a_gradient_of_negative_zero_is_a_step",
+    "changes_that_averaging_dilutes_are_reported",
     "released_states_resume",
 )
 
