@@ -4,6 +4,8 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
+from dsgd_bench.spec.ranges import NonNegativeInt
+
 SHORT_HASH_DIGITS = 8
 
 INPUT_KEYS = ("algorithm.inputs", "compute.inputs", "problem.inputs")
@@ -33,7 +35,7 @@ class InputFile(Struct, frozen=True, forbid_unknown_fields=True):
     path: str
     sha256: str
     assumed: bool = False
-    reading: int = 0
+    reading: NonNegativeInt = 0
 
 
 def identifying_inputs(inputs: Iterable[InputFile]) -> tuple[InputFile, ...]:

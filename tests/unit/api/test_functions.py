@@ -37,7 +37,8 @@ def test_import_loads_only_the_import_hook():
         for name in done.stdout.split()
         if name.partition(".")[0] not in ("importlib", "types", "warnings")
     }
-    assert loaded == {"dsgd_bench", "dsgd_bench.compat", "dsgd_bench.compat.imports"}
+    hook = {"dsgd_bench.compat.imports", "dsgd_bench.compat.former_members"}
+    assert loaded == {"dsgd_bench", "dsgd_bench.compat", *hook}
 
 
 def test_all_public_names_are_available():
