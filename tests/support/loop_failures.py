@@ -6,7 +6,6 @@ import time
 from functools import partial
 
 import torch
-from mpi4py import MPI
 
 from dsgd_bench.errors import LoopError
 from dsgd_bench.pytorch import DistributedOptimizer
@@ -16,6 +15,7 @@ from tests.support.loop_cases import (
     batch_loss,
     create_in_pairs,
     flat,
+    gather,
     sgd_for,
     through_a_file,
     train,
@@ -75,7 +75,7 @@ def interrupted_after_start():
         state = optimizer.state_dict()
         assert state["steps"] == 3
         assert (flat(model) == before).all()
-        if MPI.COMM_WORLD.allreduce(1) == 2:
+        if all(gather(True)):
             print("both handlers have saved", file=sys.stderr)
 
 

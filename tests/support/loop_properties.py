@@ -203,7 +203,7 @@ def writes_take_effect_or_are_rejected():
                     assert name in WITHOUT_OWN_MODEL
                 else:
                     assert name not in WITHOUT_OWN_MODEL
-                    assert (bias > 0.49).all(), name
+                    assert (bias > 0.99 / SIZE).all(), name  # a weight is at most SIZE
                 train(model, optimizer, range(3, 6))
         is_conserved = facts.end_together or "mean-preserving" in facts.traits
         if is_conserved and name not in {*WITHOUT_OWN_MODEL, "powersgd"}:
