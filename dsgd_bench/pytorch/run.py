@@ -177,7 +177,8 @@ class DistributedRun:
             transport = devices.describe(self._fabric, self._device)
             self._trace.create_shard(self._mpi, transport, self._progress)
         self._fabric.barrier()
-        self._ledger.open(self._ledger.steps)
+        ledger = self._ledger
+        ledger.open(ledger.steps)
         if self._trace:
             self._trace.start()
         if self._behavior.needs_hook and not self._serves:
