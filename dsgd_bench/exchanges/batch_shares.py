@@ -1,0 +1,244 @@
+"""Load balancing: the division of a global batch among ranks of different speed.
+
+Studies and training loops use this one rule. It does not communicate: ranks that pass
+the same measurements to their `Balancer` get the same shares.
+
+A rank's time for b samples is modeled as c (f + b). The cost c is the rank's own. The
+fixed part f, in samples, is common to all ranks, and is estimated from the effect of
+the last change of shares.
+"""
+
+import heapq
+import math
+from collections.abc import Sequence
+
+import numpy as np
+from numpy.typing import ArrayLike, NDArray
+
+from dsgd_bench.errors import ConfigError
+
+Floats = NDArray[np.float64]
+Shares = tuple[int, ...]
+"""The number of samples of each rank."""
+
+WINDOW_STEPS = (5, 10, 20, 40)
+"""Numbers of recent steps that are tested: a small difference needs many steps."""
+
+TOLERANCE = 0.03
+"""Relative difference from the median rank's time that never changes the shares."""
+
+STANDARD_ERRORS = 6.0
+"""Margin for timing noise; it is wide because every rank is tested in every step."""
+
+PERSISTENCE = 0.6
+"""Fraction of a rank's typical difference that each of the latest steps must show."""
+
+MIN_GAIN = 0.1
+"""Fraction of the step time that unequal shares must save over equal shares."""
+
+
+def divide_batch(
+    total: int, speeds: ArrayLike, limits: ArrayLike | None = None, fixed: float = 0.0
+) -> Shares:
+    """Divide `total` samples so that the last rank finishes as early as possible.
+
+    Every rank gets at least one sample, so that its speed can still be measured. If
+    there are fewer samples than ranks, the fastest ranks get one each.
+
+    Parameters
+    ----------
+    total : int
+        Number of samples.
+    speeds : array of shape (ranks,)
+        Positive speeds or fixed shares, in any unit.
+    limits : int or array of shape (ranks,), optional
+        The largest number of samples that a rank can take.
+    fixed : float
+        The part of a rank's time that does not shrink with its batch, in samples.
+
+    Raises
+    ------
+    ConfigError
+        If a speed is not positive, or the limits cannot hold `total` samples.
+    """
+    speed = np.asarray(speeds, np.float64)
+    if not (np.isfinite(speed) & (speed > 0)).all():
+        raise ConfigError(f"shares must be positive numbers, not {speed.tolist()}")
+    limit = _checked_limits(total, len(speed), limits)
+    if total < len(speed):
+        fastest = np.argsort(-speed, kind="stable")[:total]
+        return tuple(int(rank in fastest) for rank in range(len(speed)))
+    # Bisect for the common finishing time, then hand out the remainder one by one.
+    early, late = 0.0, (total + fixed) / speed.min()
+    for _ in range(60):
+        middle = (early + late) / 2
+        fits = np.clip(np.floor(middle * speed - fixed), 1, limit).sum() <= total
+        early, late = (middle, late) if fits else (early, middle)
+    shares = np.clip(np.floor(early * speed - fixed), 1, limit).astype(int).tolist()
+
+    def finish_with_one_more(rank: int) -> tuple[float, int]:
+        full = shares[rank] >= limit[rank]
+        return math.inf if full else (fixed + shares[rank] + 1) / speed[rank], rank
+
+    queue = sorted(map(finish_with_one_more, range(len(speed))))
+    for _ in range(total - sum(shares)):
+        rank = queue[0][1]
+        shares[rank] += 1
+        heapq.heapreplace(queue, finish_with_one_more(rank))
+    return tuple(shares)
+
+
+def _checked_limits(total: int, ranks: int, limits: ArrayLike | None) -> Floats:
+    """Return one limit per rank, after checking that they can hold `total` samples."""
+    limit = np.asarray(max(total, 1) if limits is None else limits, np.float64)
+    if limit.shape not in ((), (ranks,)):
+        raise ConfigError(
+            f"there are {limit.size} batch size limits for {ranks} ranks: give one "
+            "number, or one per rank"
+        )
+    limit = np.floor(np.broadcast_to(limit, ranks))
+    if not (limit.min() >= 1 and limit.sum() >= total):
+        raise ConfigError(
+            f"batch size limits of {limit.min():g} to {limit.max():g} on {ranks} ranks "
+            f"cannot hold a global batch of {total} samples with at least one per "
+            "rank: raise the limits or reduce the batch size"
+        )
+    return limit
+
+
+class Balancer:
+    """Shares of a global batch that follow the ranks' measured compute times.
+
+    The shares start equal. They change only if a rank's time has differed from the
+    median rank's in several consecutive steps, and by more than the timing noise
+    explains. Single slow steps, such as a pause, therefore change nothing.
+
+    Parameters
+    ----------
+    total : int
+        Number of samples in a full global batch.
+    ranks : int
+        Number of ranks that share it.
+    limits : int or array of shape (ranks,), optional
+        The largest number of samples that a rank can take.
+
+    Attributes
+    ----------
+    state : array of float64
+        Everything that has been learned. Overwrite it in place to resume.
+
+    Raises
+    ------
+    ConfigError
+        If the limits cannot hold `total` samples.
+    """
+
+    def __init__(self, total: int, ranks: int, limits: ArrayLike | None = None) -> None:
+        self._total, self._limits = total, limits
+        self._equal = divide_batch(total, np.ones(ranks), limits)
+        self.state = np.zeros(2 + (4 + WINDOW_STEPS[-1]) * ranks)
+        self._steps, self._fixed = self.state[0:1], self.state[1:2]
+        rows = self.state[2:].reshape(-1, ranks)
+        self._shares, self._speeds, self._former_shares, self._former_times = rows[:4]
+        self._log_times = rows[4:]  # of the steps with the current shares, newest first
+        self._shares[:], self._speeds[:] = self._equal, 1.0
+
+    @property
+    def shares(self) -> Shares:
+        """The number of samples of each rank in a full global batch."""
+        return tuple(self._shares.astype(int).tolist())
+
+    def divide(self, total: int) -> Shares:
+        """Return the shares of a full or short global batch of `total` samples."""
+        if total == self._total:
+            return self.shares
+        return divide_batch(total, self._speeds, self._limits, self._fixed.item())
+
+    def observe(self, samples: Sequence[int], seconds: ArrayLike) -> bool:
+        """Learn from one step of all ranks, and return whether the shares changed.
+
+        Parameters
+        ----------
+        samples : sequence of int
+            Each rank's batch size. The step is ignored unless these are the current
+            shares, so short batches and batches that were loaded ahead do no harm.
+        seconds : array of shape (ranks,)
+            Each rank's compute time, without the time that it waited for others. The
+            step is ignored unless all are positive.
+        """
+        times = np.asarray(seconds, np.float64)
+        timed = times.min() > 0 and times.max() < math.inf
+        if not timed or tuple(samples) != self.shares:
+            return False
+        self._log_times[1:] = self._log_times[:-1]
+        self._log_times[0] = np.log(times)
+        self._steps += 1
+        typical = _uneven_times(self._log_times[: int(self._steps.item())])
+        return typical is not None and self._rebalance(typical)
+
+    def _rebalance(self, times: Floats) -> bool:
+        """Adopt the best shares for these times, if they are worth a change."""
+        fixed = self._estimate_fixed_part(times)
+        speeds = (fixed + self._shares) / times
+        median = np.median(speeds)
+        speeds[np.abs(speeds / median - 1) < 2 * TOLERANCE] = median  # rounding errors
+
+        def step_time(shares: ArrayLike) -> float:
+            return float(((fixed + np.asarray(shares)) / speeds).max())
+
+        shares = divide_batch(self._total, speeds, self._limits, fixed)
+        gain_needed = MIN_GAIN if self.shares == self._equal else MIN_GAIN / 2
+        is_faster = step_time(shares) <= (1 - TOLERANCE) * step_time(self._shares)
+        # A rank that has recovered gets its work back, even for a small gain.
+        recovers = (np.asarray(shares) >= (1 + MIN_GAIN) * self._shares + 1).any()
+        if step_time(shares) > (1 - gain_needed) * step_time(self._equal):
+            shares, speeds = self._equal, np.ones_like(speeds)
+        elif not (is_faster or recovers):
+            return False
+        if shares == self.shares:
+            return False
+        self._former_shares[:], self._former_times[:] = self._shares, times
+        self._shares[:], self._speeds[:] = shares, speeds
+        self._steps[:], self._fixed[:] = 0, fixed
+        return True
+
+    def _estimate_fixed_part(self, times: Floats) -> float:
+        """Return f from the rank whose share has just changed most, else the last f."""
+        if self._steps.item() > WINDOW_STEPS[1] or not self._former_shares.all():
+            return self._fixed.item()
+        rank = np.abs(np.log(self._shares / self._former_shares)).argmax()
+        added = self._shares[rank] - self._former_shares[rank]
+        cost = (times[rank] - self._former_times[rank]) / added
+        if cost <= 0 or abs(added) < MIN_GAIN * self._shares[rank]:
+            return self._fixed.item()
+        fixed = times[rank] / cost - self._shares[rank]
+        # An estimate outside this range means that the rank's speed has changed too.
+        plausible = 0 <= fixed <= 4 * self._total / len(times)
+        return float(fixed) if plausible else self._fixed.item()
+
+
+def _uneven_times(log_times: Floats) -> Floats | None:
+    """Return the ranks' typical times if any differs significantly, else None.
+
+    `log_times` has the shape (steps, ranks), newest step first. Ranks that do not
+    differ significantly get the same time, so that noise does not enter their shares.
+    """
+    if len(log_times) < WINDOW_STEPS[0]:
+        return None
+    ordered, ranks = np.sort(log_times, axis=1), log_times.shape[1]
+    median = (ordered[:, (ranks - 1) // 2] + ordered[:, ranks // 2]) / 2
+    excess = log_times - median[:, None]
+    latest = excess[: WINDOW_STEPS[0]]
+    lasting = np.maximum(latest.min(axis=0), 0) + np.minimum(latest.max(axis=0), 0)
+    if np.abs(lasting).max() <= TOLERANCE:
+        return None
+    # Differences between successive steps measure the noise, but not a lasting change.
+    noise = math.sqrt(np.mean(np.diff(excess, axis=0) ** 2) / 2)
+    for steps in (steps for steps in WINDOW_STEPS if steps <= len(excess)):
+        typical = np.median(excess[:steps], axis=0)
+        margin = TOLERANCE + STANDARD_ERRORS * noise / math.sqrt(steps)
+        persists = lasting * np.sign(typical) > PERSISTENCE * np.abs(typical)
+        uneven = persists & (np.abs(typical) > margin)
+        if uneven.any():
+            return np.exp(np.median(median[:steps]) + np.where(uneven, typical, 0.0))
+    return None
