@@ -12,21 +12,21 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from dsgd_bench.problems.pytorch.workload import Workload
+    from dsgd_bench.pytorch.job.process_group import init_process_group
+    from dsgd_bench.pytorch.job.values import average_metric, broadcast_value
+    from dsgd_bench.pytorch.job.world import get_local_rank, get_rank, get_world_size
     from dsgd_bench.pytorch.optimizer import DistributedOptimizer
-    from dsgd_bench.pytorch.process_group import init_process_group
     from dsgd_bench.pytorch.settings import optimizer_settings
-    from dsgd_bench.pytorch.values import average_metric, broadcast_value
-    from dsgd_bench.pytorch.world import get_local_rank, get_rank, get_world_size
 
 _EXPORTS = {
     "DistributedOptimizer": "dsgd_bench.pytorch.optimizer",
     "Workload": "dsgd_bench.problems.pytorch.workload",
-    "average_metric": "dsgd_bench.pytorch.values",
-    "broadcast_value": "dsgd_bench.pytorch.values",
-    "get_local_rank": "dsgd_bench.pytorch.world",
-    "get_rank": "dsgd_bench.pytorch.world",
-    "get_world_size": "dsgd_bench.pytorch.world",
-    "init_process_group": "dsgd_bench.pytorch.process_group",
+    "average_metric": "dsgd_bench.pytorch.job.values",
+    "broadcast_value": "dsgd_bench.pytorch.job.values",
+    "get_local_rank": "dsgd_bench.pytorch.job.world",
+    "get_rank": "dsgd_bench.pytorch.job.world",
+    "get_world_size": "dsgd_bench.pytorch.job.world",
+    "init_process_group": "dsgd_bench.pytorch.job.process_group",
     "optimizer_settings": "dsgd_bench.pytorch.settings",
 }
 """The module that defines each public name."""

@@ -19,18 +19,25 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.optimizers import check_optimizer
 from dsgd_bench.config import groups
 from dsgd_bench.errors import ConfigError, LoopError
-from dsgd_bench.pytorch import elementwise, scaling, sharded_state, shards, world
-from dsgd_bench.pytorch.bucket_choice import check_overlap
-from dsgd_bench.pytorch.failure import PeerInterrupt
-from dsgd_bench.pytorch.gathered_state import (
+from dsgd_bench.pytorch import elementwise, scaling
+from dsgd_bench.pytorch.checkpoints import sharded_state
+from dsgd_bench.pytorch.checkpoints.gathered_state import (
     GatheredState,
     Layout,
     States,
     collect_states,
 )
-from dsgd_bench.pytorch.guards import DDP_MESSAGE, Guards
-from dsgd_bench.pytorch.model import LocalModel
-from dsgd_bench.pytorch.run import DistributedRun, check_same_setup
+from dsgd_bench.pytorch.checkpoints.state import RankState
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.job.failure import PeerInterrupt
+from dsgd_bench.pytorch.job.world import Contribution
+from dsgd_bench.pytorch.overlap.bucket_choice import check_overlap
+from dsgd_bench.pytorch.parameters import shards
+from dsgd_bench.pytorch.parameters.guards import DDP_MESSAGE, Guards
+from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
+from dsgd_bench.pytorch.runs.distributed import DistributedRun, check_same_setup
+from dsgd_bench.pytorch.runs.single import SingleRun
 from dsgd_bench.pytorch.settings import (
     AlgorithmArgument,
     BufferRule,
@@ -40,16 +47,12 @@ from dsgd_bench.pytorch.settings import (
     is_supported,
     read_with_options,
 )
-from dsgd_bench.pytorch.single import SingleRun
-from dsgd_bench.pytorch.state import RankState
-from dsgd_bench.pytorch.strided_step import load_optimizer_states
-from dsgd_bench.pytorch.world import Contribution
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.ranges import NonNegativeFloat, NonNegativeInt
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 
 if TYPE_CHECKING:
-    from dsgd_bench.pytorch.group_run import MemberRun
+    from dsgd_bench.pytorch.runs.replicated import MemberRun
 
 Run: TypeAlias = "DistributedRun | SingleRun | MemberRun"
 
@@ -266,11 +269,13 @@ class DistributedOptimizer(Optimizer):
         world.meet(world.ENTER)
         check_same_setup(self._world, model, self._settings)
         if self._settings.is_sharded:
-            from dsgd_bench.pytorch.sharded_run import ShardedRun  # it loads MPI
+            from dsgd_bench.pytorch.runs.sharded import ShardedRun  # it loads MPI
 
             return ShardedRun(*arguments)
         if self._settings.ranks_per_worker > 1:
-            from dsgd_bench.pytorch.group_run import create_group_run  # it loads MPI
+            from dsgd_bench.pytorch.runs.replicated import (
+                create_group_run,  # it loads MPI
+            )
 
             return create_group_run(*arguments)
         return DistributedRun(*arguments)

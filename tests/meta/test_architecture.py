@@ -44,7 +44,7 @@ ADAPTERS = {
     "greenlet": {
         "fabric/virtual/message_matching.py",
         "fabric/virtual/scheduler.py",
-        "pytorch/stepping.py",
+        "pytorch/driver/coroutine.py",
     },
     "accelerate": {
         "pytorch/frameworks/accelerator.py",

@@ -25,11 +25,12 @@ from torch.distributed.tensor.parallel import ColwiseParallel, parallelize_modul
 from torch.utils.data import DataLoader
 
 from dsgd_bench.errors import DsgdError
-from dsgd_bench.pytorch import get_rank, world
+from dsgd_bench.pytorch import get_rank
 from dsgd_bench.pytorch.frameworks import deadlock
 from dsgd_bench.pytorch.frameworks.accelerator import DistributedAccelerator
 from dsgd_bench.pytorch.frameworks.strategy import DistributedStrategy
 from dsgd_bench.pytorch.frameworks.trainer import DistributedTrainer
+from dsgd_bench.pytorch.job import world
 from tests.integration.compat import interface
 from tests.integration.compat.released_data import read_interface
 from tests.support import framework_runs as runs

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import torch
 
-from dsgd_bench.pytorch import get_rank, init_process_group, world
+from dsgd_bench.pytorch import get_rank, init_process_group
+from dsgd_bench.pytorch.job import world
 from tests.support import framework_cases, framework_examples
 
 if __name__ == "__main__":

@@ -12,7 +12,8 @@ import torch
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.pytorch import DistributedOptimizer, world
+from dsgd_bench.pytorch import DistributedOptimizer
+from dsgd_bench.pytorch.job import world
 from tests.integration.compat import loop_states
 from tests.integration.compat.released_data import OTHER_FORMATS, unpack
 from tests.support.loop_cases import (

@@ -26,10 +26,10 @@ from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.pytorch import (
     DistributedOptimizer,
     average_metric,
-    averaging,
     broadcast_value,
-    world,
 )
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.parameters import averaging
 from dsgd_bench.trial import devices
 from tests.integration.compat import loop_states
 from tests.integration.compat.released_data import OTHER_FORMATS, unpack

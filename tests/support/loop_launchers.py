@@ -12,8 +12,8 @@ from dsgd_bench.pytorch import (
     broadcast_value,
     get_local_rank,
     init_process_group,
-    world,
 )
+from dsgd_bench.pytorch.job import world
 from dsgd_bench.study.torchrun import startup
 from tests.support.loop_cases import (
     RANK,

@@ -43,13 +43,13 @@ from dsgd_bench.pytorch import (
     average_metric,
     broadcast_value,
     init_process_group,
-    world,
 )
+from dsgd_bench.pytorch.checkpoints.state import RankState
 from dsgd_bench.pytorch.elementwise import ELEMENTWISE
-from dsgd_bench.pytorch.model import LocalModel
-from dsgd_bench.pytorch.run import DistributedRun
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.runs.distributed import DistributedRun
 from dsgd_bench.pytorch.settings import read_settings
-from dsgd_bench.pytorch.state import RankState
 from tests.integration.compat import loop_states
 from tests.support.loop_cases import (
     RANK,

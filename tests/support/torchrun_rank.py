@@ -6,7 +6,7 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-from dsgd_bench.pytorch import world
+from dsgd_bench.pytorch.job import world
 
 if __name__ == "__main__":
     action = sys.argv[1] if sys.argv[1:] else ""

@@ -18,13 +18,13 @@ from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, LoopError
 from dsgd_bench.io import printing
-from dsgd_bench.pytorch import world
-from dsgd_bench.pytorch.failure import PeerError, PeerInterrupt
 from dsgd_bench.pytorch.frameworks import unsupported
 from dsgd_bench.pytorch.frameworks.managed import Method
 from dsgd_bench.pytorch.frameworks.replicas import ReplicaAccelerator
-from dsgd_bench.pytorch.guards import is_wrapped_optimizer
-from dsgd_bench.pytorch.process_group import init_process_group
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.job.failure import PeerError, PeerInterrupt
+from dsgd_bench.pytorch.job.process_group import init_process_group
+from dsgd_bench.pytorch.parameters.guards import is_wrapped_optimizer
 from dsgd_bench.pytorch.settings import AlgorithmArgument
 from dsgd_bench.study.rank_process import MESSAGE_PREFIX
 

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import torch.distributed as dist
 
 from dsgd_bench.errors import LoopError
-from dsgd_bench.pytorch import world
+from dsgd_bench.pytorch.job import world
 
 INTERVAL_SECONDS = 1.0
 """Time after which a rank counts as stalled, and between two reads of the store."""

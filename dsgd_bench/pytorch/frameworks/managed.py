@@ -11,18 +11,19 @@ from torch.optim import Optimizer
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import printable
-from dsgd_bench.pytorch import averaging, world
 from dsgd_bench.pytorch.behavior import Behavior
+from dsgd_bench.pytorch.checkpoints.gathered_state import GatheredState
+from dsgd_bench.pytorch.checkpoints.state import RankState
 from dsgd_bench.pytorch.frameworks import unsupported
 from dsgd_bench.pytorch.frameworks.deadlock import DeadlockDetector
 from dsgd_bench.pytorch.frameworks.hooks import ForwardHook, StateDictHook
-from dsgd_bench.pytorch.gathered_state import GatheredState
-from dsgd_bench.pytorch.model import LocalModel
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.job.values import broadcast_value
 from dsgd_bench.pytorch.optimizer import DistributedOptimizer, Run
+from dsgd_bench.pytorch.parameters import averaging
+from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
 from dsgd_bench.pytorch.settings import AlgorithmArgument
-from dsgd_bench.pytorch.state import RankState
-from dsgd_bench.pytorch.strided_step import load_optimizer_states
-from dsgd_bench.pytorch.values import broadcast_value
 
 CHECKSUMS = "weight_checksums"
 """The key by which a state recognizes the weights of its own checkpoint."""

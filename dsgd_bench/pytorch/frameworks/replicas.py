@@ -10,9 +10,9 @@ from accelerate.optimizer import AcceleratedOptimizer
 from torch.optim import Optimizer
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.pytorch import world
 from dsgd_bench.pytorch.frameworks import unsupported
 from dsgd_bench.pytorch.frameworks.managed import ManagedOptimizer, Method
+from dsgd_bench.pytorch.job import world
 
 
 class PreparedOptimizer(AcceleratedOptimizer):

@@ -15,10 +15,10 @@ from lightning.pytorch.strategies import DDPStrategy
 from torch.optim import Optimizer
 
 from dsgd_bench.errors import ConfigError, LaunchError
-from dsgd_bench.pytorch import world
 from dsgd_bench.pytorch.frameworks import unsupported
 from dsgd_bench.pytorch.frameworks.managed import ManagedOptimizer, Method
-from dsgd_bench.pytorch.process_group import init_process_group
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.job.process_group import init_process_group
 from dsgd_bench.pytorch.settings import AlgorithmArgument
 
 REMEDY = "do it in a validation hook, or call trainer.save_checkpoint() on all ranks"

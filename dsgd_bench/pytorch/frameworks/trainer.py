@@ -9,10 +9,10 @@ from transformers import Trainer, TrainerCallback
 from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME
 
 from dsgd_bench.errors import ConfigError, LaunchError
-from dsgd_bench.pytorch import world
 from dsgd_bench.pytorch.frameworks import unsupported
 from dsgd_bench.pytorch.frameworks.managed import Method
 from dsgd_bench.pytorch.frameworks.replicas import PreparedOptimizer, ReplicaAccelerator
+from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.settings import AlgorithmArgument
 
 PARALLELISM = {

@@ -14,14 +14,14 @@ from dsgd_bench.exchanges.bucketed_allreduce import GradientBuckets
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.pytorch.behavior import Behavior
-from dsgd_bench.pytorch.control import RATE_SLOTS, ServerRates
-from dsgd_bench.pytorch.guards import runs_user_code
-from dsgd_bench.pytorch.in_place import step_in_place
-from dsgd_bench.pytorch.mirror import Writes
-from dsgd_bench.pytorch.model import LocalModel
+from dsgd_bench.pytorch.driver.control import RATE_SLOTS, ServerRates
+from dsgd_bench.pytorch.driver.coroutine import GradientRequest, request_gradient
+from dsgd_bench.pytorch.parameters.guards import runs_user_code
+from dsgd_bench.pytorch.parameters.in_place import step_in_place
+from dsgd_bench.pytorch.parameters.mirror import Writes
+from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.parameters.strided_step import StridedStep
 from dsgd_bench.pytorch.settings import LoopSettings
-from dsgd_bench.pytorch.stepping import GradientRequest, request_gradient
-from dsgd_bench.pytorch.strided_step import StridedStep
 from dsgd_bench.trial.optimizer import clip_factor
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 from dsgd_bench.trial.worker import RandomNeighbors

@@ -10,8 +10,9 @@ import torch
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.pytorch import shards, world
-from dsgd_bench.pytorch.model import copy_if_different
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.parameters import shards
+from dsgd_bench.pytorch.parameters.model import copy_if_different
 from dsgd_bench.pytorch.settings import BufferRule
 
 if TYPE_CHECKING:

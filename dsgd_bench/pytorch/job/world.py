@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dsgd_bench.errors import DsgdError, LaunchError, LoopError
 from dsgd_bench.io import printing
-from dsgd_bench.pytorch.failure import FailureNotices, PeerError, PeerInterrupt
+from dsgd_bench.pytorch.job.failure import FailureNotices, PeerError, PeerInterrupt
 from dsgd_bench.study import user_loop
 from dsgd_bench.study.rank_process import MESSAGE_PREFIX
 from dsgd_bench.study.torchrun import placement

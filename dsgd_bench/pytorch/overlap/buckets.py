@@ -12,10 +12,10 @@ from contextlib import AbstractContextManager
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.bucketed_allreduce import GradientBuckets
-from dsgd_bench.pytorch.bucket_choice import MAX_BUCKETS, MIN_BUCKET_BYTES
-from dsgd_bench.pytorch.model import LocalModel
-from dsgd_bench.pytorch.staging import BackOff, StagedGradient
-from dsgd_bench.pytorch.stepping import GradientRequest
+from dsgd_bench.pytorch.driver.coroutine import GradientRequest
+from dsgd_bench.pytorch.overlap.bucket_choice import MAX_BUCKETS, MIN_BUCKET_BYTES
+from dsgd_bench.pytorch.overlap.staging import BackOff, StagedGradient
+from dsgd_bench.pytorch.parameters.model import LocalModel
 
 
 class BackwardOverlap:

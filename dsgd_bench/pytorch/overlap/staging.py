@@ -16,8 +16,8 @@ from typing import Protocol
 import torch
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.pytorch.mirror import differing
-from dsgd_bench.pytorch.model import LocalModel
+from dsgd_bench.pytorch.parameters.mirror import differing
+from dsgd_bench.pytorch.parameters.model import LocalModel
 
 HISTORY_STEPS = 4
 """Number of recent steps used to predict the backward passes of the next step."""

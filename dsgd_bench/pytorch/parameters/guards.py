@@ -12,8 +12,8 @@ from torch.optim import Optimizer
 from torch.optim import optimizer as torch_optimizer
 
 from dsgd_bench.errors import LoopError
-from dsgd_bench.pytorch import world
-from dsgd_bench.pytorch.model import LocalModel
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.parameters.model import LocalModel
 
 DDP_MESSAGE = (
     "the model is wrapped in DistributedDataParallel, which would average the "

@@ -3,14 +3,14 @@
 from collections.abc import Callable
 
 from dsgd_bench.errors import LoopError
-from dsgd_bench.pytorch import world
 from dsgd_bench.pytorch.behavior import Behavior
-from dsgd_bench.pytorch.mirror import ParameterMirror, Writes, differing
-from dsgd_bench.pytorch.model import LocalModel
-from dsgd_bench.pytorch.segment import Segment
+from dsgd_bench.pytorch.driver.coroutine import GradientRequest
+from dsgd_bench.pytorch.driver.segment import Segment
+from dsgd_bench.pytorch.driver.worker import LoopOptimizer
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.parameters.mirror import ParameterMirror, Writes, differing
+from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
-from dsgd_bench.pytorch.stepping import GradientRequest
-from dsgd_bench.pytorch.worker import LoopOptimizer
 
 
 class Stepper:

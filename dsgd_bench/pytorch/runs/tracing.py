@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import torch
 
-from dsgd_bench.pytorch.model import LocalModel
+from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
 
 if TYPE_CHECKING:

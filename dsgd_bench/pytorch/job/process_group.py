@@ -11,7 +11,7 @@ import torch.distributed as dist
 
 from dsgd_bench.errors import LaunchError, LoopError
 from dsgd_bench.host import environment
-from dsgd_bench.pytorch import world
+from dsgd_bench.pytorch.job import world
 from dsgd_bench.study.torchrun import placement
 
 CALL = "called init_process_group()"

@@ -13,10 +13,10 @@ from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.io import input_files
 from dsgd_bench.pytorch.behavior import Behavior
-from dsgd_bench.pytorch.model import LocalModel
+from dsgd_bench.pytorch.driver.coroutine import GradientRequest, SteppedAlgorithm
+from dsgd_bench.pytorch.driver.worker import NEIGHBOR_DRAWS, LoopWorker
+from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
-from dsgd_bench.pytorch.stepping import GradientRequest, SteppedAlgorithm
-from dsgd_bench.pytorch.worker import NEIGHBOR_DRAWS, LoopWorker
 from dsgd_bench.trial.final_model import FinalModel
 from dsgd_bench.trial.worker import MAX_ZERO_TIME_STEPS
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 import torch
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.pytorch.model import LocalModel, host_copy
+from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy
 
 INTEGERS = {4: torch.int32, 8: torch.int64}
 

@@ -11,10 +11,10 @@ from torch.optim import Optimizer
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.wrapped import WrappedFabric
-from dsgd_bench.pytorch.guards import step_permitted
-from dsgd_bench.pytorch.mirror import DirectParameters, Writes
-from dsgd_bench.pytorch.model import LocalModel
-from dsgd_bench.pytorch.strided_step import needs_own_gradients
+from dsgd_bench.pytorch.parameters.guards import step_permitted
+from dsgd_bench.pytorch.parameters.mirror import DirectParameters, Writes
+from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.parameters.strided_step import needs_own_gradients
 
 
 class ModelAveragingFabric(WrappedFabric):

@@ -8,8 +8,8 @@ import torch
 
 from dsgd_bench.compat import formats
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.pytorch.state import RankState, check_owner
-from dsgd_bench.pytorch.worker import NEIGHBOR_DRAWS
+from dsgd_bench.pytorch.checkpoints.state import RankState, check_owner
+from dsgd_bench.pytorch.driver.worker import NEIGHBOR_DRAWS
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

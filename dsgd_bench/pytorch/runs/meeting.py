@@ -10,9 +10,9 @@ import numpy as np
 from dsgd_bench.errors import LoopError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.pytorch.behavior import Behavior
-from dsgd_bench.pytorch.control import StepCounts
+from dsgd_bench.pytorch.driver.control import StepCounts
+from dsgd_bench.pytorch.job.world import Contribution
 from dsgd_bench.pytorch.settings import LoopSettings
-from dsgd_bench.pytorch.world import Contribution
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 
 import torch
 
-from dsgd_bench.pytorch import shards
-from dsgd_bench.pytorch.gathered_state import States, collect_states
-from dsgd_bench.pytorch.guards import step_permitted
-from dsgd_bench.pytorch.model import LocalModel
+from dsgd_bench.pytorch.checkpoints.gathered_state import States, collect_states
+from dsgd_bench.pytorch.checkpoints.state import RankState
+from dsgd_bench.pytorch.job.world import Contribution
+from dsgd_bench.pytorch.parameters import shards
+from dsgd_bench.pytorch.parameters.guards import step_permitted
+from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
+from dsgd_bench.pytorch.runs.tracing import create_trace
 from dsgd_bench.pytorch.settings import LoopSettings
-from dsgd_bench.pytorch.state import RankState
-from dsgd_bench.pytorch.strided_step import load_optimizer_states
-from dsgd_bench.pytorch.tracing import create_trace
-from dsgd_bench.pytorch.world import Contribution
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

@@ -17,18 +17,19 @@ from dsgd_bench.errors import LoopError
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.group import RankGroup
 from dsgd_bench.fabric.mpi.group_vectors import SharedGroupVectors
-from dsgd_bench.pytorch import averaging, collectives, world
 from dsgd_bench.pytorch.behavior import Behavior
-from dsgd_bench.pytorch.forward_hook import TrainingForwardHook
-from dsgd_bench.pytorch.gathered_state import States, collect_states
-from dsgd_bench.pytorch.group_staging import GroupGradient, MemberGradient
-from dsgd_bench.pytorch.mirror import ParameterMirror
-from dsgd_bench.pytorch.model import LocalModel, host_copy
-from dsgd_bench.pytorch.run import DistributedRun
+from dsgd_bench.pytorch.checkpoints.gathered_state import States, collect_states
+from dsgd_bench.pytorch.checkpoints.state import RankState
+from dsgd_bench.pytorch.job import collectives, world
+from dsgd_bench.pytorch.job.world import Contribution
+from dsgd_bench.pytorch.overlap.group_staging import GroupGradient, MemberGradient
+from dsgd_bench.pytorch.parameters import averaging
+from dsgd_bench.pytorch.parameters.forward_hook import TrainingForwardHook
+from dsgd_bench.pytorch.parameters.mirror import ParameterMirror
+from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy
+from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
+from dsgd_bench.pytorch.runs.distributed import DistributedRun
 from dsgd_bench.pytorch.settings import TRANSPORTS, LoopSettings
-from dsgd_bench.pytorch.state import RankState
-from dsgd_bench.pytorch.strided_step import load_optimizer_states
-from dsgd_bench.pytorch.world import Contribution
 from dsgd_bench.trial import devices
 
 

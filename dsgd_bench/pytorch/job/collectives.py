@@ -9,7 +9,7 @@ import numpy as np
 import torch
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.pytorch import shards
+from dsgd_bench.pytorch.parameters import shards
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

@@ -14,7 +14,7 @@ from dsgd_bench import arrays
 from dsgd_bench.arrays import Array, Device
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.problems.pytorch.memory import ParameterViews
-from dsgd_bench.pytorch import shards
+from dsgd_bench.pytorch.parameters import shards
 
 DTYPES = {torch.float32: np.float32, torch.float64: np.float64}
 

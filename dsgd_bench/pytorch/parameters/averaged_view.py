@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.pytorch.mirror import ParameterMirror
-from dsgd_bench.pytorch.model import LocalModel
+from dsgd_bench.pytorch.parameters.mirror import ParameterMirror
+from dsgd_bench.pytorch.parameters.model import LocalModel
 
 
 class AveragedView:

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any, SupportsFloat, TypeVar
 
 from dsgd_bench.errors import ConfigError, LoopError
-from dsgd_bench.pytorch import world
+from dsgd_bench.pytorch.job import world
 
 T = TypeVar("T")
 

@@ -22,16 +22,17 @@ from dsgd_bench.arrays import Array, updates
 from dsgd_bench.errors import LoopError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
-from dsgd_bench.pytorch import averaging, collectives, shards, world
-from dsgd_bench.pytorch.group_run import CALLS, Call, check_same_call
-from dsgd_bench.pytorch.meeting import Vote
-from dsgd_bench.pytorch.mirror import Writes
-from dsgd_bench.pytorch.model import LocalModel
-from dsgd_bench.pytorch.run import DistributedRun, Pause
+from dsgd_bench.pytorch.checkpoints.state import RankState
+from dsgd_bench.pytorch.driver.worker import LoopOptimizer
+from dsgd_bench.pytorch.job import collectives, world
+from dsgd_bench.pytorch.job.world import Contribution
+from dsgd_bench.pytorch.parameters import averaging, shards
+from dsgd_bench.pytorch.parameters.mirror import Writes
+from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.runs.distributed import DistributedRun, Pause
+from dsgd_bench.pytorch.runs.meeting import Vote
+from dsgd_bench.pytorch.runs.replicated import CALLS, Call, check_same_call
 from dsgd_bench.pytorch.settings import LoopSettings
-from dsgd_bench.pytorch.state import RankState
-from dsgd_bench.pytorch.worker import LoopOptimizer
-from dsgd_bench.pytorch.world import Contribution
 from dsgd_bench.trial.optimizer import clip_factor_of_norm
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 

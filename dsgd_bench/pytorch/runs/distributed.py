@@ -21,27 +21,35 @@ from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.wrapped import WrappedFabric
-from dsgd_bench.pytorch import averaging, collectives, shards, world
-from dsgd_bench.pytorch.averaged_view import AveragedView
 from dsgd_bench.pytorch.behavior import Behavior
-from dsgd_bench.pytorch.bucket_choice import in_buckets
-from dsgd_bench.pytorch.forward_hook import TrainingForwardHook
-from dsgd_bench.pytorch.gathered_state import States, collect_states
-from dsgd_bench.pytorch.in_place import InPlaceParameters, ModelAveragingFabric
-from dsgd_bench.pytorch.meeting import Meeting, Purpose, Vote
-from dsgd_bench.pytorch.mirror import DirectParameters, ParameterMirror, Writes
-from dsgd_bench.pytorch.model import LocalModel, host_copy
-from dsgd_bench.pytorch.overlap import BackwardOverlap
-from dsgd_bench.pytorch.segment import Segment
+from dsgd_bench.pytorch.checkpoints.gathered_state import States, collect_states
+from dsgd_bench.pytorch.checkpoints.state import RankState
+from dsgd_bench.pytorch.driver.coroutine import GradientRequest
+from dsgd_bench.pytorch.driver.segment import Segment
+from dsgd_bench.pytorch.driver.steps import Stepper
+from dsgd_bench.pytorch.driver.worker import NEIGHBOR_DRAWS, LoopOptimizer, LoopWorker
+from dsgd_bench.pytorch.job import collectives, world
+from dsgd_bench.pytorch.job.world import Contribution
+from dsgd_bench.pytorch.overlap.bucket_choice import in_buckets
+from dsgd_bench.pytorch.overlap.buckets import BackwardOverlap
+from dsgd_bench.pytorch.overlap.staging import GradientStager, StagedGradient
+from dsgd_bench.pytorch.parameters import averaging, shards
+from dsgd_bench.pytorch.parameters.averaged_view import AveragedView
+from dsgd_bench.pytorch.parameters.forward_hook import TrainingForwardHook
+from dsgd_bench.pytorch.parameters.in_place import (
+    InPlaceParameters,
+    ModelAveragingFabric,
+)
+from dsgd_bench.pytorch.parameters.mirror import (
+    DirectParameters,
+    ParameterMirror,
+    Writes,
+)
+from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy
+from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
+from dsgd_bench.pytorch.runs.meeting import Meeting, Purpose, Vote
+from dsgd_bench.pytorch.runs.tracing import create_trace
 from dsgd_bench.pytorch.settings import LoopSettings
-from dsgd_bench.pytorch.staging import GradientStager, StagedGradient
-from dsgd_bench.pytorch.state import RankState
-from dsgd_bench.pytorch.stepping import GradientRequest
-from dsgd_bench.pytorch.steps import Stepper
-from dsgd_bench.pytorch.strided_step import load_optimizer_states
-from dsgd_bench.pytorch.tracing import create_trace
-from dsgd_bench.pytorch.worker import NEIGHBOR_DRAWS, LoopOptimizer, LoopWorker
-from dsgd_bench.pytorch.world import Contribution
 from dsgd_bench.trial import devices
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 

@@ -15,8 +15,8 @@ from dsgd_bench.fabric.columns import CategoryTimers
 from dsgd_bench.fabric.mpi.group import RankGroup
 from dsgd_bench.fabric.mpi.group_vectors import SharedGroupVectors
 from dsgd_bench.fabric.mpi.node_memory import SharedSegment
-from dsgd_bench.pytorch.model import LocalModel
-from dsgd_bench.pytorch.staging import BackOff, GradientStager
+from dsgd_bench.pytorch.overlap.staging import BackOff, GradientStager
+from dsgd_bench.pytorch.parameters.model import LocalModel
 
 STAGED, IS_STALE = 0, 1
 """A member's words: its number of staged parameters, and whether it staged anew."""

@@ -13,9 +13,9 @@ import torch
 from torch.optim import Optimizer
 
 from dsgd_bench.arrays import Array, finish
-from dsgd_bench.pytorch import shards
-from dsgd_bench.pytorch.guards import runs_user_code, step_permitted
-from dsgd_bench.pytorch.model import LocalModel, copy_tensors
+from dsgd_bench.pytorch.parameters import shards
+from dsgd_bench.pytorch.parameters.guards import runs_user_code, step_permitted
+from dsgd_bench.pytorch.parameters.model import LocalModel, copy_tensors
 from dsgd_bench.trial.pytorch.shadow import ShadowParameters
 
 

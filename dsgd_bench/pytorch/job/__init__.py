@@ -1,0 +1,1 @@
+"""The MPI job of a training script: its ranks, collectives and failures."""

@@ -1,0 +1,1 @@
+"""Overlap of the gradient's averaging with the user's backward pass."""

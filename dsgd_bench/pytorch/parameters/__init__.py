@@ -1,0 +1,1 @@
+"""The user's parameters and gradients, and the algorithm's flat vectors."""
