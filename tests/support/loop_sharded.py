@@ -51,6 +51,7 @@ from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.runs.distributed import DistributedRun
 from dsgd_bench.pytorch.settings import read_settings
 from tests.integration.compat import loop_states
+from tests.support import rank_checks
 from tests.support.loop_cases import (
     RANK,
     SIZE,
@@ -537,8 +538,4 @@ def overwrite_a_loaded_replica():
 if __name__ == "__main__":
     warnings.simplefilter("error")
     warnings.filterwarnings("ignore", "Detected an existing checkpoint")
-    torch.set_num_threads(1)
-    for check in sys.argv[1:]:
-        globals()[check]()
-        gather(None)
-        report(f"passed: {check} after {time.process_time():.1f} CPU-seconds")
+    rank_checks.main(globals())

@@ -11,6 +11,7 @@ import pytest
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
 from tests.support.paths import ROOT
+from tests.support.rank_jobs import check_cases
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
 
@@ -127,45 +128,58 @@ def assert_passed(result, checks):
 
 
 def assert_failed(result, failure):
-    assert result.returncode != 0
+    assert result.returncode, result.stdout + result.stderr
     assert FAILURES[failure] in result.stderr
     raises = failure in ("exception", "exception-before", "handler", "handler-thread")
     assert ("Traceback" in result.stderr) == raises, result.stderr
     assert "not all ranks ended" not in result.stderr
 
 
-# Each launch ends with a failure, which saves a launch where only one case runs.
-@pytest.mark.parametrize(("ranks", "failure"), [(2, "uneven"), (4, "uneven-pair")])
-def test_numbers_equal_ddp_and_studies(ranks, failure):
-    result = run_cases(ranks, *NUMBERS, failure)
-    assert_passed(result, NUMBERS)
-    assert_failed(result, failure)
+def verify(job, check):
+    if check in FAILURES:
+        assert_failed(job.run(check), check)
+    else:
+        job.check(check)
 
 
-@pytest.mark.parametrize(("ranks", "failure"), [(2, "handler"), (3, "exception")])
-def test_ordinary_code_keeps_its_model(ranks, failure):
-    result = run_cases(ranks, *HABITS, failure)
-    assert_passed(result, HABITS)
-    assert_failed(result, failure)
+# A failure ends its launch, so it comes last and needs no launch of its own.
+@pytest.mark.parametrize(
+    ("ranks", "check"),
+    check_cases(2, [*NUMBERS, "uneven"])
+    + check_cases(4, [*NUMBERS, "uneven-pair"], ci=False),
+)
+def test_numbers(job, ranks, check):
+    verify(job(ranks, "loop_launch"), check)
 
 
-@pytest.mark.parametrize("ranks", [2, 3])
-def test_properties_of_every_algorithm(ranks):
-    result = run_cases(ranks, *PROPERTIES)
-    assert_passed(result, PROPERTIES)
-    assert result.returncode == 0, result.stderr
+@pytest.mark.parametrize(
+    ("ranks", "check"),
+    check_cases(2, [*HABITS, "handler"])
+    + check_cases(3, [*HABITS, "exception"], ci=False),
+)
+def test_ordinary_code(job, ranks, check):
+    verify(job(ranks, "loop_launch"), check)
 
 
-def test_three_ranks_equal_ddp_and_outlast_an_early_leaver():
-    checks = ["equals_ddp", "an_early_leaver_stalls_no_algorithm"]
-    result = run_cases(3, *checks, "exception")
-    assert_passed(result, checks)
-    assert_failed(result, "exception")
+@pytest.mark.parametrize(
+    ("ranks", "check"),
+    check_cases(2, PROPERTIES) + check_cases(3, PROPERTIES, ci=False),
+)
+def test_every_algorithm(job, ranks, check):
+    verify(job(ranks, "loop_launch"), check)
+
+
+@pytest.mark.parametrize(
+    ("ranks", "check"),
+    check_cases(3, ["equals_ddp", "an_early_leaver_stalls_no_algorithm", "exception"]),
+)
+def test_odd_rank_count(job, ranks, check):
+    verify(job(ranks, "loop_launch"), check)
 
 
 @pytest.mark.parametrize(
     "failure",
     sorted(FAILURES.keys() - {"uneven", "uneven-pair", "handler", "exception"}),
 )
-def test_failures_end_the_job_with_a_message(failure):
-    assert_failed(run_cases(2, failure), failure)
+def test_failures_end_the_job_with_a_message(job, failure):
+    verify(job(2, "loop_launch"), failure)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.integration.torch.test_torch_loop_ranks import assert_passed, run_cases
+from tests.support.rank_jobs import check_cases
 
 pytest.importorskip("torch", "2.6", reason="fully_shard is public from PyTorch 2.6 on")
 
@@ -41,17 +41,14 @@ FAILURES = {
 
 
 @pytest.mark.parametrize(
-    "checks",
-    [
-        pytest.param((*CORE, "evaluate_on_one_rank"), id="core", marks=pytest.mark.ci),
-        pytest.param((*FEATURES, "overwrite_a_loaded_replica"), id="features"),
-        pytest.param(ALGORITHMS, id="algorithms"),
-    ],
+    ("ranks", "check"), check_cases(4, [*CORE, *FEATURES, *ALGORITHMS, *FAILURES])
 )
-def test_two_workers_of_two_shards(checks):
-    result = run_cases(4, *checks, module="loop_sharded")
-    assert_passed(result, [check for check in checks if check not in FAILURES])
-    assert (result.returncode != 0) == (checks[-1] in FAILURES), result.stderr
-    assert FAILURES.get(checks[-1], "") in result.stderr
+def test_two_workers_of_two_shards(job, ranks, check):
+    if check not in FAILURES:
+        job(ranks, "loop_sharded").check(check)
+        return
+    result = job(ranks, "loop_sharded").run(check)
+    assert result.returncode, result.stdout + result.stderr
+    assert FAILURES[check] in result.stderr
     assert "Traceback" not in result.stderr
     assert "not all ranks ended" not in result.stderr
