@@ -15,7 +15,7 @@ from dsgd_bench.io import input_files
 from dsgd_bench.pytorch.behavior import Behavior
 from dsgd_bench.pytorch.driver.coroutine import GradientRequest, SteppedAlgorithm
 from dsgd_bench.pytorch.driver.worker import NEIGHBOR_DRAWS, LoopWorker
-from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.parameters.model import LocalModel, host_vector_copy
 from dsgd_bench.pytorch.settings import LoopSettings
 from dsgd_bench.trial.final_model import FinalModel
 from dsgd_bench.trial.worker import MAX_ZERO_TIME_STEPS
@@ -151,7 +151,8 @@ class Segment:
         if self._counters is not None:
             self._counters.close()
         kept = self._worker.state.arrays
-        state = {name: np.array(arrays.to_host(array)) for name, array in kept.items()}
+        state = {name: host_vector_copy(array) for name, array in kept.items()}
+        kept.clear()  # before the next segment allocates its own
         self._worker.fabric.reclaim()
         return state
 

@@ -9,7 +9,7 @@ from dsgd_bench.pytorch.parameters.model import LocalModel
 
 
 class AveragedView:
-    """Swaps the values of a module's parameters with a vector on their device.
+    """Swaps the values of a module's parameters with a host vector.
 
     A write to the averaged parameters carries over to the rank's own ones.
     """

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 import torch
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy
+from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy, host_vector_copy
 
 INTEGERS = {4: torch.int32, 8: torch.int64}
 
@@ -27,7 +27,7 @@ def differing(
 ) -> list[int]:
     """Return the indices at which two lists of tensors are not bit for bit equal."""
     pairs = list(zip(first, second, strict=True))
-    if first[0].is_cuda:  # one synchronization for all
+    if first[0].is_cuda and second[0].is_cuda:  # one synchronization for all
         flags = torch.stack([_differs(*pair).any() for pair in pairs]).tolist()
     else:
         flags = [_differs_on_host(*pair) for pair in pairs]
@@ -40,6 +40,8 @@ def _differs(first: torch.Tensor, second: torch.Tensor) -> torch.Tensor:
 
 
 def _differs_on_host(first: torch.Tensor, second: torch.Tensor) -> bool:
+    if first.is_cuda:
+        first = first.cpu()
     if not (first.is_contiguous() and second.is_contiguous()):
         bits = INTEGERS[first.element_size()]
         return not torch.equal(first.view(bits), second.view(bits))
@@ -115,8 +117,8 @@ class ParameterMirror:
         parts = model.parts(self.source)
         for index in differing(values, parts):
             if index not in self._buffers:  # a loop may clip its weights in every step
-                part = parts[index]
-                self._buffers[index] = torch.empty_like(part), torch.empty_like(part)
+                old = torch.empty_like(parts[index], device=values[index].device)
+                self._buffers[index] = old, torch.empty_like(old)
             old, new = self._buffers[index]
             writes.changes[index] = old.copy_(parts[index]), new.copy_(values[index])
         model.synchronize()
@@ -127,9 +129,9 @@ class ParameterMirror:
         return len(writes.changes)
 
     def detach(self) -> None:
-        """Copy `source`, so that the algorithm can run on while the parameters stay."""
+        """Copy `source` to the host, so that the algorithm can run on alone."""
         if not self._is_private:
-            self.source, self._is_private = self.source.copy(), True
+            self.source, self._is_private = host_vector_copy(self.source), True
 
     def differences(self, x: Array) -> dict[str, torch.Tensor]:
         """Return, by name, host copies of the parts of `x` that the parameters lack."""
@@ -157,6 +159,9 @@ class DirectParameters(ParameterMirror):
     def find_writes(self) -> Writes:
         """Return no writes, since a write is already part of the model."""
         return Writes()
+
+    def detach(self) -> None:
+        """Do nothing."""
 
     def differences(self, x: Array) -> dict[str, torch.Tensor]:  # noqa: ARG002
         """Return no differences."""

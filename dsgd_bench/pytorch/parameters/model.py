@@ -298,7 +298,7 @@ class LocalModel:
 def copy_if_different(target: torch.Tensor, source: torch.Tensor) -> None:
     """Copy `source` unless `target` equals it; an expanded constant is not writable."""
     is_dense = target.layout == torch.strided
-    if not (is_dense and torch.equal(target, source.to(target.device))):
+    if not (is_dense and torch.equal(target.to(source.device), source)):
         target.copy_(source)
 
 
@@ -313,6 +313,11 @@ def restore_tensor(tensor: torch.Tensor, saved: torch.Tensor) -> None:
 def host_copy(tensor: torch.Tensor) -> torch.Tensor:
     """Return a copy of a tensor's values in host memory."""
     return tensor.detach().to("cpu", copy=True)
+
+
+def host_vector_copy(x: Array) -> Array:
+    """Return a copy of an array in host memory."""
+    return arrays.to_host(x) if arrays.on_gpu(x) else np.array(x)
 
 
 def _form(parameter: torch.Tensor) -> tuple[object, ...]:

@@ -6,10 +6,11 @@ are slow to import, so they are only looked up if the script has imported them.
 
 import sys
 from collections.abc import Sequence
+from copy import deepcopy
 from typing import Any
 
 import torch
-from torch.utils._pytree import tree_map
+from torch.utils._pytree import tree_leaves, tree_map
 
 from dsgd_bench.errors import ConfigError
 
@@ -148,6 +149,17 @@ def stored_state(optimizer: torch.optim.Optimizer) -> dict[str, Any]:
     if not any(map(is_shard, _parameters(optimizer))):
         return state
     return state | {"state": tree_map(_store, state["state"])}
+
+
+def host_state(optimizer: torch.optim.Optimizer) -> dict[str, Any]:
+    """Return a copy of `stored_state` whose per-parameter tensors are on the host."""
+    state = stored_state(optimizer)
+    copies = {
+        id(value): value.detach().cpu()
+        for value in tree_leaves(state["state"])
+        if isinstance(value, torch.Tensor) and not value.is_cpu
+    }
+    return deepcopy(state, copies)
 
 
 def _store(value: Any) -> object:

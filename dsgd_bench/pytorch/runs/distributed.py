@@ -8,14 +8,12 @@ part in pauses until all ranks have finished, and a server serves between them.
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, cast
 
 import numpy as np
 import torch
 
-from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
@@ -45,7 +43,7 @@ from dsgd_bench.pytorch.parameters.mirror import (
     ParameterMirror,
     Writes,
 )
-from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy
+from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy, host_vector_copy
 from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
 from dsgd_bench.pytorch.runs.meeting import Meeting, Purpose, Vote
 from dsgd_bench.pytorch.runs.tracing import create_trace
@@ -196,10 +194,7 @@ class DistributedRun:
         model = self._model
         collectives.broadcast_module(self._ranks, model.module)
         self._device = model.device()
-        x = model.host_vector()
-        if self._device.kind != "cpu":
-            torch.cuda.empty_cache()  # CuPy cannot use the blocks that PyTorch caches
-            x = self._device.put(x)
+        x = self._allocate_model_vector()
         mirror_type = DirectParameters if self._behavior.is_direct else ParameterMirror
         if self._behavior.in_place:
             mirror_type = InPlaceParameters
@@ -220,6 +215,16 @@ class DistributedRun:
         if self._behavior.needs_hook and not self._serves:
             self._hook = TrainingForwardHook(model.module, self._before_forward)
         self._returned_at = self._fabric.now()
+
+    def _allocate_model_vector(self) -> Array:
+        """Return the algorithm's model; a mere placeholder takes no memory."""
+        x = self._model.host_vector()
+        if self._device.kind == "cpu":
+            return x
+        torch.cuda.empty_cache()  # CuPy cannot use the blocks that PyTorch caches
+        if self._behavior.is_direct and not self._behavior.in_place:
+            return np.broadcast_to(self._device.put(x[:1]), x.shape)
+        return self._device.put(x)
 
     def _connect(self) -> None:
         """Create this run's fabrics and the parts of its worker; collective."""
@@ -274,6 +279,8 @@ class DistributedRun:
             state = RankState(**server) if self._serves and server else state
         if state.model:
             self._model.restore(state.model)
+        for optimizer, _ in zip(self._optimizers, state.optimizers, strict=False):
+            optimizer.state.clear()  # or the old and the new state would coexist
         load_optimizer_states(self._optimizers, state.optimizers)
         mirror = self._mirror
         mirror.rebuild(state.before_writes, out=self._x)
@@ -440,15 +447,12 @@ class DistributedRun:
         """Give the module the averaged model within this context; collective."""
         self._require_own_model("averaged()")
         mean, buffers = self._pause(Purpose.AVERAGE).mean or (self._x, {})
-        on_device = mean if self._device.kind == "cpu" else self._device.put(mean)
-        self._view = AveragedView(self._model, on_device)
+        self._view = AveragedView(self._model, mean)
         try:
             with self._view, averaging.buffers_replaced(self._model.module, buffers):
                 yield
         finally:
             self._view = None
-            del on_device
-            self._device.free_unused_memory()
             self._returned_at = self._fabric.now()
 
     def exchange(self, *values: Contribution) -> list[Contribution]:
@@ -613,7 +617,7 @@ class DistributedRun:
         if self._behavior.is_direct:
             mean = model.flatten()
         else:
-            mean = np.array(arrays.to_host(self._segment.current))
+            mean = host_vector_copy(self._segment.current)
         if self._servers:
             mpi.broadcast(mean.view(np.uint8), mpi.size - 1)
         if is_last:
@@ -648,11 +652,14 @@ class DistributedRun:
     def _completed(self, state: RankState, writes: Writes, is_last: bool) -> RankState:
         """Add the model, the optimizers and the server to a state; collective."""
         model = self._model
-        optimizers = [shards.stored_state(each) for each in self._optimizers]
+        # A server's state is pickled, which would restore a tensor on its old GPU.
+        read = (
+            shards.stored_state if is_last and not self._serves else shards.host_state
+        )
         full = replace(
             state,
             model=model.snapshot(),
-            optimizers=optimizers if is_last else deepcopy(optimizers),
+            optimizers=list(map(read, self._optimizers)),
             algorithm_model=self._mirror.differences(self._x),
             before_writes={
                 model.names[index]: host_copy(old)

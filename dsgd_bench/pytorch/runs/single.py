@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from copy import deepcopy
 from typing import TYPE_CHECKING
 
 import torch
@@ -81,9 +80,7 @@ class SingleRun:
         yield
 
     def save(self) -> RankState:
-        states = deepcopy(
-            [shards.stored_state(optimizer) for optimizer in self._optimizers]
-        )
+        states = [shards.host_state(optimizer) for optimizer in self._optimizers]
         return RankState(self.steps, self.steps, self._model.snapshot(), {}, states)
 
     def gather_states(self) -> States | None:
