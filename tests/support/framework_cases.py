@@ -31,8 +31,8 @@ from dsgd_bench.pytorch.frameworks.accelerator import DistributedAccelerator
 from dsgd_bench.pytorch.frameworks.strategy import DistributedStrategy
 from dsgd_bench.pytorch.frameworks.trainer import DistributedTrainer
 from dsgd_bench.pytorch.job import world
-from tests.integration.compat import interface
-from tests.integration.compat.released_data import read_interface
+from tests.integration.compat import adapter_states, interface
+from tests.integration.compat.released_data import read_interface, unpack
 from tests.support import framework_runs as runs
 from tests.support.framework_runs import DATA, Model, Run, weights
 
@@ -499,12 +499,23 @@ def fail_on_one_rank(out):
     runs.with_lightning(Run(out, *DILOCO, model=Failing()))
 
 
+def released_checkpoints_resume(folder):
+    stored = unpack("adapter-states-7fa615a9", folder / f"stored-{get_rank()}")
+    for train in runs.FRAMEWORKS:
+        earlier = stored / train.__name__
+        resumed = Run(folder / train.__name__, *adapter_states.METHOD, earlier)
+        train(resumed)
+        expected = torch.load(earlier / adapter_states.FINAL_WEIGHTS)
+        assert_close(weights(resumed.model), expected)
+
+
 def the_public_interface_is_offered(_folder):
     assert list(interface.breaks(read_interface("added")["frameworks"])) == []
 
 
 CHECKS = [
     the_public_interface_is_offered,
+    released_checkpoints_resume,
     evaluated_and_saved_models_are_the_plain_loops_average,
     a_run_resumes_to_the_same_weights,
     asynchronous_algorithms_evaluate_and_save_one_model,

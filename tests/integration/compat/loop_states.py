@@ -22,10 +22,23 @@ CASES = {
     "sgp": ("sgp", {}),
 }
 
+LATER_CASES = {
+    "fragments": ("diloco", {"every": 4, "fragments": 2, "tau": 1}),
+    "int4": ("diloco", {"every": 3, "codec": "int4"}),
+    "overlap": ("allreduce", {"overlap_backward": True}),
+    "server": ("ssgd", {}),
+    "adpsgd": ("adpsgd", {}),
+    "dasgd": ("dasgd", {}),
+}
+"""Cases that were first recorded for 7fa615a9, with the argument ``later``."""
+
+UNORDERED = {"adpsgd", "dasgd"}
+"""Cases whose result depends on the order in which the ranks happen to step."""
+
 
 def train(case, state=None, save=DistributedOptimizer.state_dict, mesh=None):
     """Return the state after 7 steps and the final model, resuming from `state`."""
-    algorithm, settings = CASES[case]
+    algorithm, settings = (CASES | LATER_CASES)[case]
     torch.manual_seed(0)
     model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.Linear(3, 1)).double()
     if mesh is not None:
@@ -55,6 +68,9 @@ if __name__ == "__main__":
         states = {case: train(case, save=save) for case in CASES}
         if get_rank() == 0:
             torch.save(states, "gathered.pt")
+    elif sys.argv[1:] == ["later"]:
+        states = {case: train(case) for case in LATER_CASES}
+        torch.save(states, f"rank-{get_rank()}.pt")
     elif sys.argv[1:] == ["sharded"]:
         init_process_group("gloo")
         names = "worker", "shard"

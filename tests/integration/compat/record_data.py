@@ -8,6 +8,7 @@ host names and paths, so run it in a container or under neutral names.
 """
 
 import argparse
+import json
 import os
 import shutil
 import subprocess
@@ -18,7 +19,7 @@ import time
 from pathlib import Path
 
 import dsgd_bench
-from tests.integration.compat import additions, released_names
+from tests.integration.compat import additions, later_additions, released_names
 from tests.support.benchmark_logs import nccl_log
 
 TREE = Path(dsgd_bench.__file__).parents[1]
@@ -158,6 +159,23 @@ def record_additions():
     record_job()
 
 
+def record_later_additions():
+    """Record the features and formats that 7fa615a9 introduced."""
+    for name, text in later_additions.INPUTS.items():
+        Path(name).write_text(text)
+    Path("node.out").write_text(nccl_log(nodes=1, algbw=300.0))
+    run("probe", "--from", "nccl.out", "node.out", "-o", "hierarchy.json")
+    run("tune", "choices.toml", "--out", "choices-tuned.toml")
+    for name, command in later_additions.STUDIES.items():
+        keep_figures(name, run(*command))
+    run(*later_additions.EFFICIENCY)
+    asked = dsgd_bench.Conditions(**later_additions.RECOMMENDATION)
+    answer = dsgd_bench.recommend(asked, results="predicted", progress=False)
+    settings = {name: dict(values) for name, values in answer.settings.items()}
+    recorded = {"order": answer.order, "settings": settings, "text": repr(answer)}
+    Path("recommendation.json").write_text(json.dumps(recorded, indent=1))
+
+
 def record_job():
     """Submit a study to a mock of Slurm that accepts the job and never starts it."""
     with tempfile.TemporaryDirectory() as mocks:
@@ -205,6 +223,7 @@ def main():
         record_release()
         record_other_formats()
         record_additions()
+        record_later_additions()
     else:
         record_results("run", "measured", ["allreduce", "adpsgd"])
         record_checkpoints()

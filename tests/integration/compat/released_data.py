@@ -27,8 +27,15 @@ TRACE_FORMATS = {
     "fbbef06": 8,
     "51861d0": 9,
     "a1bab741": 9,
+    "7fa615a9": 9,
 }
-CHECKPOINT_FORMATS = {"cf87a62": 1, "fbbef06": 2, "51861d0": 3, "a1bab741": 3}
+CHECKPOINT_FORMATS = {
+    "cf87a62": 1,
+    "fbbef06": 2,
+    "51861d0": 3,
+    "a1bab741": 3,
+    "7fa615a9": 3,
+}
 
 OTHER_FORMATS = {
     "archive": {1: ("fbbef06", "archive.db"), 2: ("a1bab741", "archive.db")},
@@ -54,6 +61,7 @@ RAISED_RULES = {
     "cf87a62": _FIRST_RULES,
     "fbbef06": _FIRST_RULES,
     "a1bab741": {"powersgd": 1},
+    "7fa615a9": {},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 

@@ -48,7 +48,7 @@ def released_id(trial, release):
     """Return the id of a trial with the rule of its algorithm that was released."""
     rule = RAISED_RULES[release].get(trial.algorithm.kind, trial.algorithm.rule)
     settings = dict(trial.algorithm.settings)
-    if settings.get("by_layer", False) is None:  # rule 2 changed only this default
+    if rule == 1 and settings.get("by_layer", False) is None:  # only this changed
         settings["by_layer"] = False
     algorithm = replace(trial.algorithm, rule=rule, settings=settings)
     return trial_id(replace(trial, algorithm=algorithm))
@@ -63,7 +63,7 @@ def changed_ids(release, section, read):
         except DsgdError as error:
             breaks[name] = str(error)
             continue
-        if name in RAISED_PROBLEM_RULES:
+        if name in RAISED_PROBLEM_RULES and release != "7fa615a9":
             assert {trial.problem_rule for trial in trials} in ({2}, {3}), name
             trials = [replace(trial, problem_rule=1) for trial in trials]
         current = [

@@ -7,6 +7,7 @@ import pytest
 import torch
 from safetensors import safe_open
 from safetensors.torch import load_file
+from tests.support.rank_jobs import check_cases
 
 import dsgd_bench as db
 from dsgd_bench.compat import formats
@@ -42,3 +43,9 @@ def test_a_saved_model_has_a_version(tmp_path):
     state_dict.save(torch.nn.Linear(1, 1), path, {})
     with safe_open(path, "pt") as file:
         assert int(file.metadata()[formats.KEY]) == formats.SAVED_MODEL.version
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("ranks", "check"), check_cases(2, ["later_states_resume"]))
+def test_released_loop_states(job, ranks, check):
+    job(ranks, "loop_released").check(check)

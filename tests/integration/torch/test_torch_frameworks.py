@@ -13,6 +13,7 @@ MISSING = [x for x in ("accelerate", "lightning", "transformers") if not find_sp
 
 CORE = {
     "the_public_interface_is_offered",
+    "released_checkpoints_resume",
     "evaluated_and_saved_models_are_the_plain_loops_average",
     "the_trainer_example_learns_and_resumes",
     "the_lightning_example_learns_and_resumes",
