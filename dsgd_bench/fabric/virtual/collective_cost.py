@@ -10,7 +10,7 @@ bytes, the all-reduce algorithms are:
                         all-gather by doubling
 
 If n is not a power of two, the last two algorithms first fold the extra ranks into
-others and return the result to them at the end, which adds two rounds of m bytes. The
+their neighbors and return the result at the end, which adds two rounds of m bytes. The
 reduction arithmetic is treated as free, since memory is faster than the network.
 
 The ``hierarchical`` all-reduce models NCCL on N nodes of g ranks. The ranks of a node
@@ -205,7 +205,7 @@ def collective_seconds(
         return np.full(len(links.nodes), _hierarchical_seconds(nbytes, links))
     done = np.zeros(len(links.nodes))
     for sources, targets, fraction, repetitions in ROUND_GENERATORS[algorithm](
-        len(links.nodes)
+        links.nodes
     ):
         cost = links.cost(sources, targets, nbytes * fraction)
         for repetition in range(repetitions):
@@ -229,7 +229,7 @@ def generate_rounds(algorithm: str, nodes: NDArray[np.int64]) -> Iterator[Round]
     """
     if algorithm == "hierarchical":
         return _rings_between_nodes(nodes)
-    return ROUND_GENERATORS[algorithm](len(nodes))
+    return ROUND_GENERATORS[algorithm](nodes)
 
 
 def _hierarchical_seconds(nbytes: float, links: LinkParameters) -> float:
@@ -263,49 +263,61 @@ def _rings_between_nodes(nodes: NDArray[np.int64]) -> Iterator[Round]:
         yield rings.ravel(), successors.ravel(), 1 / (width * count), 2 * (count - 1)
 
 
-def _ring(size: int) -> Iterator[Round]:
+def _ring(nodes: NDArray[np.int64]) -> Iterator[Round]:
+    size = len(nodes)
     ranks = np.arange(size)
     successors = (ranks + 1) % size
     yield ranks, successors, 1 / size, 2 * (size - 1)
 
 
-def _half_ring(size: int) -> Iterator[Round]:
-    for sources, targets, fraction, repetitions in _ring(size):
+def _half_ring(nodes: NDArray[np.int64]) -> Iterator[Round]:
+    for sources, targets, fraction, repetitions in _ring(nodes):
         yield sources, targets, fraction, repetitions // 2
 
 
-def _bruck(size: int) -> Iterator[Round]:
+def _bruck(nodes: NDArray[np.int64]) -> Iterator[Round]:
+    size = len(nodes)
     ranks, gathered = np.arange(size), 1
     while gathered < size:
         yield ranks, (ranks - gathered) % size, min(gathered, size - gathered) / size, 1
         gathered *= 2
 
 
-def _recursive_doubling(size: int) -> Iterator[Round]:
-    yield from _fold_to_power_of_two(
-        size, [(2**k, 1.0) for k in range(_floor_log2(size))]
-    )
+def _recursive_doubling(nodes: NDArray[np.int64]) -> Iterator[Round]:
+    levels = _floor_log2(len(nodes))
+    yield from _fold_to_power_of_two(nodes, [(2**k, 1.0) for k in range(levels)])
 
 
-def _rabenseifner(size: int) -> Iterator[Round]:
+def _rabenseifner(nodes: NDArray[np.int64]) -> Iterator[Round]:
     # the largest messages go to the nearest partners
-    halving = [(2**k, 0.5 ** (k + 1)) for k in range(_floor_log2(size))]
-    yield from _fold_to_power_of_two(size, [*halving, *reversed(halving)])
+    halving = [(2**k, 0.5 ** (k + 1)) for k in range(_floor_log2(len(nodes)))]
+    yield from _fold_to_power_of_two(nodes, [*halving, *reversed(halving)])
 
 
 def _fold_to_power_of_two(
-    size: int, exchanges: list[tuple[int, float]]
+    nodes: NDArray[np.int64], exchanges: list[tuple[int, float]]
 ) -> Iterator[Round]:
     """Yield the rounds among 2**k ranks, with extra ranks folded in and out."""
-    core = 2 ** _floor_log2(size)
-    extra = np.arange(core, size)
+    extra = _extra_ranks(nodes)
     if len(extra):
-        yield extra, extra - core, 1.0, 1
-    ranks = np.arange(core)
+        yield extra, extra + 1, 1.0, 1
+    ranks = np.delete(np.arange(len(nodes)), extra)
     for distance, fraction in exchanges:
-        yield ranks, ranks ^ distance, fraction, 1
+        yield ranks, ranks[np.arange(len(ranks)) ^ distance], fraction, 1
     if len(extra):
-        yield extra - core, extra, 1.0, 1
+        yield extra + 1, extra, 1.0, 1
+
+
+def _extra_ranks(nodes: NDArray[np.int64]) -> NDArray[np.int64]:
+    """Return the ranks beyond a power of two; each folds into the next rank.
+
+    On 2**j equal nodes, each node folds its own, as a node-aware library does.
+    """
+    size, counts = len(nodes), np.bincount(nodes)
+    is_regular = len(counts).bit_count() == 1 and counts.min() == counts.max()
+    block = int(counts[0]) if is_regular else size
+    within_block = 2 * np.arange(block - 2 ** _floor_log2(block))
+    return np.add.outer(np.arange(0, size, block), within_block).ravel()
 
 
 def _floor_log2(size: int) -> int:

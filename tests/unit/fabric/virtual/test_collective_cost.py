@@ -1,6 +1,8 @@
 """The cost of simulated collectives, checked against analytical formulas."""
 
 import math
+from itertools import product
+from random import Random
 from typing import Any
 
 import pytest
@@ -265,3 +267,31 @@ def test_only_the_all_reduce_exceeds_the_bandwidth_of_nvlink(name: str) -> None:
     assert nbytes / groups.group_seconds(nbytes) == pytest.approx(370e9, rel=1e-3)
     bus_bandwidth = 2 * 7 / 8 * nbytes / preset_seconds(name, 8, nbytes)
     assert bus_bandwidth == pytest.approx(470e9, rel=1e-3)
+
+
+@pytest.mark.parametrize(
+    ("kind", "preset", "algorithm"),
+    [
+        *product(collective_cost.COLLECTIVE_ALGORITHMS, PRESET_SOURCES, [None]),
+        *product(["all-reduce"], ["ethernet-25"], ["hierarchical", "ring"]),
+        ("all-reduce", "ethernet-25", "recursive-doubling"),
+    ],
+)
+def test_no_size_costs_much_more_than_the_next_power_of_two(
+    kind: Collective, preset: str, algorithm: Any
+) -> None:
+    def seconds(nodes: int, per_node: int, nbytes: int) -> float:
+        spec, size = get_preset(preset), nodes * per_node
+        spec = structs.replace(spec, ranks_per_node=per_node)
+        if algorithm:
+            spec = structs.replace(spec, allreduce=AllReduceSpec(algorithm))
+        network = Interconnect(spec, size)
+        return max(sum(network.collective(kind, nbytes, r, 0.0)) for r in range(size))
+
+    random = Random(0)
+    for _ in range(8):
+        shape = random.randint(1, 12), random.choice([1, 3, 6, 8, 12, 24, 28, 48])
+        nbytes = 2 ** random.randint(3, 27)
+        rounded = (1 << (count - 1).bit_length() for count in shape)
+        ratio = seconds(*shape, nbytes) / max(seconds(*rounded, nbytes), 1e-12)
+        assert ratio <= 2.5, (shape, nbytes)

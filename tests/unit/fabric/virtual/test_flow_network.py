@@ -204,7 +204,8 @@ def test_all_reduce_costs_as_much_as_its_messages(
     """Otherwise costs charged only to gossip would unfairly favor AllReduce-SGD."""
     spec = NetworkSpec(inter_node=INTER_NODE_LINK, model="flows", **BOTTLENECKS[narrow])
     network, flows, now = FlowInterconnect(spec, size), FlowAllocator(), 0.0
-    for sources, targets, share, times in ROUND_GENERATORS[algorithm](size):
+    nodes = np.array(network.nodes)
+    for sources, targets, share, times in ROUND_GENERATORS[algorithm](nodes):
         for _ in range(times):
             for source, target in zip(sources, targets, strict=True):
                 if network.nodes[source] != network.nodes[target]:
