@@ -2,7 +2,7 @@
 
 import itertools
 import math
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from functools import partial
@@ -858,9 +858,13 @@ def build_map_study(
         for cell_values in itertools.product(*values.values())
     ]
     trials = tuple(trial for cell in cells for trial in cell.trials)
-    # The results folder is named as in earlier versions, so that its trials are found.
-    name = "-".join((cells[0].name, *(former_name(axis, CONDITIONS) for axis in axes)))
+    name = map_name(cells[0].name, axes)
     return structs.replace(cells[0], name=name, trials=trials, tables={})
+
+
+def map_name(study: str, axes: Iterable[str]) -> str:
+    """Return the name of a map's results folder, with the axes' released names."""
+    return "-".join((study, *(former_name(axis, CONDITIONS) for axis in axes)))
 
 
 def map_values(

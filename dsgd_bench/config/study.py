@@ -334,6 +334,7 @@ def _repeats(
     first, checked = _build_trial(table, seeds[0], node_sizes), False
     if not scope.includes(first):
         return
+    first = scope.as_tuned(first)
     for repeat, seed in enumerate(seeds):
         trial = structs.replace(first, repeat=repeat, seed=seed)
         if reason := _exclusion_reason(trial, exclusions):

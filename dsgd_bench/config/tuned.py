@@ -70,6 +70,27 @@ class Scope:
             )
         return all(values.get(key) == value for key, value in self.when.items())
 
+    def as_tuned(self, trial: Trial) -> Trial:
+        """Return the trial in the form that was searched.
+
+        If a default has changed since the search, the earlier one is restored, because
+        the chosen settings belong to that form of the algorithm.
+        """
+        spec, record = trial.algorithm, self.record
+        if record is None or spec.kind not in [*ALGORITHMS]:
+            return trial
+        algorithm = ALGORITHMS[spec.kind]
+        for earlier in algorithm.earlier_rules.values():
+            if any(spec.settings[key] != algorithm.settings[key][1] for key in earlier):
+                continue
+            settings = {**spec.settings, **earlier}
+            rule = algorithm.rule_for(settings)
+            form = structs.replace(spec, settings=settings, rule=rule)
+            candidate = structs.replace(trial, algorithm=form)
+            if fingerprint(candidate) == record.fingerprint:
+                return candidate
+        return trial
+
     def record_of(self, trial: Trial) -> SearchRecord | None:
         """Return the search record, or None if it does not apply to the trial.
 

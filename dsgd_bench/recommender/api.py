@@ -24,7 +24,7 @@ __all__ = ["Recommendation", "recommend"]
 def recommend(  # noqa: PLR0913 (the arguments are independent options)
     asked: Conditions,
     *,
-    repeats: int = 3,
+    repeats: int | None = None,
     jobs: int = 1,
     results: str | PathLike[str] = "results",
     progress: bool = True,
@@ -36,14 +36,15 @@ def recommend(  # noqa: PLR0913 (the arguments are independent options)
 
     Without a workload of your own, a long run is predicted from simulated step times
     and known sample factors. A workload that is small enough is trained instead: the
-    algorithms that can still win are tuned with equal effort, and ranked.
+    algorithms that can still win are tuned with equal effort, and ranked. A target,
+    `repeats` or `trials` select such short runs too, of a proxy problem if need be.
 
     Parameters
     ----------
     asked : Conditions
         The machine and the workload.
-    repeats : int
-        Number of short runs per algorithm.
+    repeats : int, optional
+        Number of short runs per algorithm; 3 by default.
     jobs : int
         Number of trials to simulate in parallel, each in its own process.
     results : path-like
@@ -81,7 +82,8 @@ def recommend(  # noqa: PLR0913 (the arguments are independent options)
             f"{format_value(asked)} is not a Conditions object: "
             "pass db.Conditions(ranks=64)"
         )
-    repeats, jobs = positive_int(repeats, "repeats"), positive_int(jobs, "jobs")
+    runs = engine.REPEATS if repeats is None else positive_int(repeats, "repeats")
+    jobs = positive_int(jobs, "jobs")
     if trials is not None and not tune:
         raise ConfigError("trials has no effect with tune=False: remove one")
     if trials is not None:
@@ -95,12 +97,14 @@ def recommend(  # noqa: PLR0913 (the arguments are independent options)
     show = printing.print_stderr if progress else lambda _: None
     setup = TuningSetup(Path(results), jobs=jobs, silent=not progress, announce=show)
     with threadpool_limits(1):  # as on MPI ranks; see `limit_threads`
-        scenario = workload.prepare(asked, setup, tune=tune)
+        scenario = workload.prepare(
+            asked, setup, tune=tune, trials=trials, repeats=repeats
+        )
         if scenario.is_predicted:
             return long_run.recommend(scenario, simulate, setup)
         if tune:
             return engine.rank_tuned(
-                scenario, repeats, simulate, setup, trials=trials, show_timing=show
+                scenario, runs, simulate, setup, trials=trials, show_timing=show
             )
-        engine.announce_untuned(scenario.conditions, repeats, setup)
-        return engine.rank_algorithms(scenario, repeats, simulate)
+        engine.announce_untuned(scenario.conditions, runs, setup)
+        return engine.rank_algorithms(scenario, runs, simulate)

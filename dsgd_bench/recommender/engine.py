@@ -35,6 +35,9 @@ from dsgd_bench.spec.trial import Study
 from dsgd_bench.tuning.study_tuning import TuningSetup
 from dsgd_bench.tuning.tuner import SearchOutcome
 
+REPEATS = 3
+"""Default number of short runs per algorithm."""
+
 
 @dataclass(frozen=True, repr=False)
 class Recommendation:

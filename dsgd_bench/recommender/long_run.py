@@ -10,15 +10,19 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.comparison import REFERENCE
+from dsgd_bench.analysis.winners import WinnerMap
 from dsgd_bench.api.execution import results_of
 from dsgd_bench.api.results import Results
+from dsgd_bench.config import conditions
 from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.io import files
 from dsgd_bench.recommender import answer, engine, follow_up, prediction_map, thresholds
 from dsgd_bench.recommender.engine import Recommendation
 from dsgd_bench.recommender.predictor import Forecast, Predictor
 from dsgd_bench.recommender.simulations import Simulator
 from dsgd_bench.recommender.thresholds import Sweep
 from dsgd_bench.recommender.workload import Scenario
+from dsgd_bench.report.export.records import records_to_csv
 from dsgd_bench.report.figures import output_file
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables import winners as winners_table
@@ -148,8 +152,20 @@ def describe_map(
         renderers.render_text(table, renderers.terminal_width()),
         *_wrapped([*border, prediction_map.NOTE, *scenario.notes]),
         write_figure(folder, "winners", (given, axes), draw),
+        _write_map_results(grid, setup.results / conditions.map_name(FOLDER, axes)),
     )
     return "\n".join(lines)
+
+
+def _write_map_results(grid: WinnerMap, folder: Path) -> str:
+    """Write a map's cells where a map of short runs has them; return a line on it."""
+    path = folder / "figures" / "winners.csv"
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        files.write_bytes(path, records_to_csv(winners_table.records(grid)).encode())
+    except OSError as error:
+        return f"{path} cannot be written: {error.strerror}"
+    return f"table: {path}; --repeats 1 stores the trials of short runs instead"
 
 
 def _make_folder(results: Path) -> Path:

@@ -1,6 +1,7 @@
 """Measurement of the user's workload, and the choice of short runs or a prediction."""
 
 import platform
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -12,7 +13,7 @@ from dsgd_bench.config import conditions
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
-from dsgd_bench.io import files
+from dsgd_bench.io import files, printing
 from dsgd_bench.recommender import layout, run_time
 from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.spec.ranges import PositiveSeconds
@@ -61,10 +62,14 @@ def prepare(
     *,
     tune: bool = True,
     is_map: bool = False,
+    trials: int | None = None,
+    repeats: int | None = None,
 ) -> Scenario:
     """Measure the user's workload, if any, and decide what to simulate.
 
     Without `tune`, or with ``tune_on="proxy"``, the scenario is always of short runs.
+    A target, `trials` or `repeats` select them too, unless an option asks for a long
+    run. Every argument that has no effect gets a warning.
 
     Raises
     ------
@@ -77,11 +82,17 @@ def prepare(
     may_predict = tune and requested.tune_on == "auto"
     if not may_predict:
         _reject_long_run_options(requested)
+    given = {"--target": requested.target, "--trials": trials, "--repeats": repeats}
+    short_run_options = [flag for flag, value in given.items() if value is not None]
+    if short_run_options and not _long_run_options(requested):
+        may_predict = False
     if requested.has_own_problem:
         scenario = _measure(requested, setup, may_predict=may_predict)
     else:
         scenario = Scenario(requested, is_predicted=may_predict)
     layout.choose(scenario.conditions)  # rejects a model that fits nowhere
+    for warning in _unused_options(requested, scenario, short_run_options):
+        printing.print_stderr(f"dsgd-bench: warning: {warning}")
     if scenario.is_predicted:
         return scenario
     for note in scenario.notes:
@@ -98,6 +109,27 @@ def _long_run_options(requested: Conditions) -> list[str]:
         "--set": requested.settings and not requested.has_own_problem,
     }
     return [flag for flag, value in given.items() if value]
+
+
+def _unused_options(
+    requested: Conditions, scenario: Scenario, short_run_options: Sequence[str]
+) -> Iterator[str]:
+    """Yield a warning for each given option that does not affect the answer."""
+    if scenario.is_predicted:
+        reason = "".join(_long_run_options(requested)[:1])
+        for flag in short_run_options:
+            yield f"{flag} has no effect, because {reason} asks for a long run"
+    elif scenario.replaced is not None and requested.target is not None:
+        yield (
+            "--target has no effect on the proxy problem; --tune-on workload trains "
+            "your own"
+        )
+    if requested.slow_ranks > 1 and requested.slow == 1:
+        yield "the number of stragglers has no effect without a factor above 1"
+    if requested.speeds and requested.slow > 1:
+        yield "the slowdown factor has no effect beside a file of recorded speeds"
+    if requested.slow_links > 1 and requested.link_bandwidth is None:
+        yield "the number of slow links has no effect without their bandwidth"
 
 
 def _reject_long_run_options(requested: Conditions) -> None:

@@ -41,7 +41,7 @@ DESCRIPTION = """\
 Predict which algorithm reaches the target loss first on a given machine. The time
 of a long run is its steps, times each algorithm's known sample factor, times the
 simulated time per step. A --workload or --study that is small enough is trained
-instead, in short runs."""
+instead, in short runs. --target, --trials and --repeats also select short runs."""
 
 
 def _parse_slowdown_factor(text: str) -> float:
@@ -417,7 +417,13 @@ def execute(arguments: argparse.Namespace) -> int:
         setup,
         tune=not arguments.no_tune,
         is_map=bool(arguments.map),
+        trials=arguments.trials,
+        repeats=arguments.repeats,
     )
+    if arguments.verbose and (arguments.map or not scenario.is_predicted):
+        printing.print_stderr(
+            "dsgd-bench: warning: --verbose has no effect on a map or on short runs"
+        )
     asked = scenario.conditions
 
     def simulate(study: "Study") -> "StudyOutcome":
@@ -440,16 +446,6 @@ def _predict(
     """Print the prediction for a long run, or its map."""
     from dsgd_bench.recommender import long_run
 
-    unused = [
-        f"--{name}"
-        for name in ("trials", "repeats", "target")
-        if getattr(arguments, name) is not None
-    ]
-    if unused:
-        printing.print_stderr(
-            f"nothing is trained, so {' and '.join(unused)} can have no effect; "
-            "--tune-on proxy ranks short runs instead"
-        )
     if arguments.map:
         text = long_run.describe_map(scenario, arguments.map, setup)
         return _print_result((), text.split("\n"))
@@ -467,7 +463,7 @@ def _rank_short_runs(
     """Train the algorithms in the simulator, and print their ranking."""
     from dsgd_bench.recommender import engine
 
-    asked, repeats = scenario.conditions, arguments.repeats or 3
+    asked, repeats = scenario.conditions, arguments.repeats or engine.REPEATS
     if arguments.no_tune:
         engine.announce_untuned(asked, repeats, setup)
         result = engine.rank_algorithms(scenario, repeats, simulate)

@@ -14,7 +14,6 @@ from matplotlib.patches import Rectangle
 
 from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.winners import WinnerCell, WinnerMap
-from dsgd_bench.report.export.records import FieldHeading, Record
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind
 from dsgd_bench.report.tables import winners as winners_table
@@ -99,20 +98,10 @@ def _edges(grid: WinnerMap) -> Iterator[Edge]:
             yield (x - 0.5, x + 0.5), (y + 0.5, y + 0.5)
 
 
-def records(grid: WinnerMap) -> list[Record]:
-    """Return each cell's winner and its speedup over the reference algorithm."""
-    x_key, y_key = grid.keys
-    return [
-        {
-            FieldHeading(x_key): x,
-            FieldHeading(y_key): y,
-            FieldHeading("winner"): cell.winner,
-            FieldHeading("gain", "1"): cell.speedup,
-        }
-        for (x, y), cell in grid.cells.items()
-    ]
-
-
 FIGURE = FigureKind(
-    "winners", CAPTION, plot_winner_map, records, winners_table.study_winner_map
+    "winners",
+    CAPTION,
+    plot_winner_map,
+    winners_table.records,
+    winners_table.study_winner_map,
 )

@@ -5,6 +5,7 @@ from functools import partial
 from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.winners import Coordinates, WinnerCell, WinnerMap, winner_map
 from dsgd_bench.compat.renamed_settings import current_key
+from dsgd_bench.report.export.records import FieldHeading, Record
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number, format_si
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
@@ -113,3 +114,17 @@ def describe_border(grid: WinnerMap, position: Coordinates) -> list[str]:
         ]
     changed = _describe_setting(nearest.key, nearest.value)
     return [f"{sentence}; it first changes at {changed}, where {nearest.winner} wins."]
+
+
+def records(grid: WinnerMap) -> list[Record]:
+    """Return each cell's winner and its speedup over the reference algorithm."""
+    x_key, y_key = grid.keys
+    return [
+        {
+            FieldHeading(x_key): x,
+            FieldHeading(y_key): y,
+            FieldHeading("winner"): cell.winner,
+            FieldHeading("gain", "1"): cell.speedup,
+        }
+        for (x, y), cell in grid.cells.items()
+    ]

@@ -85,3 +85,23 @@ def test_confirmation_trains_the_problem_that_the_proxy_replaced(prepare, tmp_pa
 def test_contradictory_conditions_are_rejected(values, message):
     with pytest.raises(ConfigError, match=message):
         Conditions(4, **values)
+
+
+@pytest.mark.parametrize("option", ["target", "trials", "repeats"])
+def test_options_of_short_runs_select_them_or_get_a_warning(option, tmp_path, capsys):
+    def is_predicted(**conditions):
+        target = 0.8 if option == "target" else None
+        asked = Conditions(ranks=2, parameters="1B", target=target, **conditions)
+        effort = {} if target else {option: 4}
+        return workload.prepare(asked, TuningSetup(tmp_path), **effort).is_predicted
+
+    assert not is_predicted()
+    assert capsys.readouterr().err == ""
+    assert is_predicted(tokens="20B")
+    assert f"--{option} has no effect, because --tokens" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("idle", [{"slow_ranks": 2}, {"slow_links": 2}])
+def test_a_count_without_its_slowdown_gets_a_warning(idle, tmp_path, capsys):
+    workload.prepare(Conditions(ranks=4, **idle), TuningSetup(tmp_path))
+    assert "has no effect" in capsys.readouterr().err
