@@ -39,3 +39,7 @@ class GpuError(DsgdError):
 
 class TraceError(DsgdError):
     """A trace cannot be written, is missing or truncated, or has the wrong schema."""
+
+
+class AccessError(TraceError):
+    """Stored data may be intact, but this machine or this version cannot read it."""

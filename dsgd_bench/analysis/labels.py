@@ -32,6 +32,9 @@ GROUP_KEY = "ranks_per_worker"
 """The group size. It is part of an algorithm's label, not of the conditions, because
 grouped and flat trials use the same ranks and the same samples."""
 
+OBSOLETE_KEY = "result.kind"
+"""The pseudo-setting of runs that have been rerun under a later rule."""
+
 
 def algorithm_label(trial: "Trial") -> str:
     """Return the label of the algorithm, without the settings that a search chose."""
@@ -167,9 +170,10 @@ def _follows_from_settings(key: str, configs: Sequence[Mapping[str, Any]]) -> bo
 def _follows_from_problem(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:
     """Return whether the problem and the group size determine a setting."""
     values: dict[frozenset[tuple[str, Any]], set[Any]] = {}
+    others = GROUP_KEY, OBSOLETE_KEY
     for config in configs:
         names = [name for name in config if name.startswith("problem.")]
-        problem = ((name, config.get(name)) for name in (*names, GROUP_KEY))
+        problem = ((name, config.get(name)) for name in (*names, *others))
         values.setdefault(frozenset(problem), set()).add(config.get(key))
     return all(len(found) == 1 for found in values.values())
 

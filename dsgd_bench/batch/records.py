@@ -90,6 +90,8 @@ def read_record(folder: Path) -> JobRecord:
     try:
         return msgspec.json.decode(files.read_bytes(path), type=JobRecord)
     except (OSError, ValueError, RecursionError) as error:  # includes msgspec errors
+        if problem := files.access_problem(error):
+            raise TraceError(f"{path} cannot be read here: {problem}") from None
         raise TraceError(
             f"{path} is not a valid job record ({error}): if its job has ended, "
             "remove that file"

@@ -29,6 +29,7 @@ def read_machine(path: str | PathLike[str]) -> Machine:
     try:
         tables = current_tables(load_toml(path), MACHINE_KEYS)
         env = env_sweep.read_env(tables.pop("env", {}))
+        _check_template_is_given(tables.get("slurm"))
         values = schema.read_table(tables, schema.keys_of(Machine), "")
         machine = structs.replace(Machine(**values), env=env)
         _check_env_names(machine)
@@ -45,6 +46,15 @@ def read_machine(path: str | PathLike[str]) -> Machine:
         return structs.replace(machine, slurm=slurm)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
+
+
+def _check_template_is_given(slurm: object) -> None:
+    """Reject a ``[slurm]`` table without a template, naming the shipped ones."""
+    if isinstance(slurm, dict) and "template" not in slurm:
+        raise ConfigError(
+            "the key slurm.template is missing: set it to the template for your MPI "
+            'library, such as "mpich.sbatch.j2"; openmpi, intel and cray also exist'
+        )
 
 
 def _check_env_names(machine: Machine) -> None:

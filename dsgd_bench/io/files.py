@@ -34,6 +34,35 @@ SPECIAL_FILE_TYPES = (
     (stat.S_ISSOCK, "a socket"),
 )
 
+ACCESS_REMEDIES = {
+    code: remedy
+    for codes, remedy in {
+        (errno.EACCES, errno.EPERM): "check the permissions",
+        (errno.EMFILE, errno.ENFILE): "raise the limit on open files (ulimit -n)",
+        (errno.ENOMEM, errno.EAGAIN): "try again with more memory or fewer processes",
+        (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP): (
+            "the file system may lack file locking"
+        ),
+        (errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.ENOTCONN, errno.ESHUTDOWN): (
+            "try again when the file system is available"
+        ),
+    }.items()
+    for code in codes
+}
+"""Error numbers that the environment causes, and the remedy for each."""
+
+
+def access_problem(error: BaseException) -> str:
+    """Return the cause and the remedy if the environment caused an error, else "".
+
+    Such an error says nothing about the content of the file that was being read.
+    """
+    if isinstance(error, MemoryError):
+        return "reading it needs too much memory; try again with more"
+    if not isinstance(error, OSError) or error.errno not in ACCESS_REMEDIES:
+        return ""
+    return f"{os.strerror(error.errno)}; {ACCESS_REMEDIES[error.errno]}"
+
 
 def read_bytes(path: Path, *, limit: int = MAX_READ_BYTES) -> bytes:
     """Return the content of a regular file, without blocking on a FIFO or device.

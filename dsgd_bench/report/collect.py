@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis import legacy_runs, obsolete_runs
 from dsgd_bench.analysis.aggregation import row_without_trace, summarize
 from dsgd_bench.analysis.metrics import servers
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
@@ -15,11 +15,11 @@ from dsgd_bench.analysis.metrics.servers import ServerLoad
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.errors import DsgdError, TraceError
+from dsgd_bench.errors import AccessError, DsgdError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.job import Job
-from dsgd_bench.trace import trials, user_loop
+from dsgd_bench.trace import pending, trials, user_loop
 from dsgd_bench.trace.reader import Trace, read_fabric
 from dsgd_bench.trace.safe_read import translate_errors
 
@@ -44,6 +44,10 @@ class CollectedTrials:
         Verification result of each finished trial.
     unreadable : list of (Path, str)
         Missing or damaged traces, each with a description of the problem.
+    inaccessible : list of str
+        The errors of traces that may be intact, but cannot be read here.
+    missing : dict of str to str
+        Id and description of each trial that was requested, but has not started.
     unfinished : list of TrialFolder
         Folders of trials that neither finished nor failed.
     unidentified : list of (TrialFolder, str)
@@ -75,6 +79,8 @@ class CollectedTrials:
     traces: dict[str, Path] = field(default_factory=dict)
     duplicates: list[TrialFolder] = field(default_factory=list)
     user_loop: bool = False
+    inaccessible: list[str] = field(default_factory=list)
+    missing: dict[str, str] = field(default_factory=dict)
 
     @property
     def name(self) -> str:
@@ -120,12 +126,26 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
             _add_crashed(collected, trial, trace)
         else:
             collected.unfinished.append(trial)
+    if ids is None:
+        _add_missing_trials(folder, list(studies.values()))
     ended = {TrialOutcome.FINISHED, TrialOutcome.FAILED, TrialOutcome.UNREADABLE}
     if not any(ended & set(study.states.values()) for study in studies.values()):
         raise TraceError(_no_results_message(folder, list(studies.values())))
     for collected in studies.values():
-        collected.rows = legacy_runs.separate_legacy_runs(collected.rows)
+        rows = legacy_runs.separate_legacy_runs(collected.rows)
+        collected.rows = obsolete_runs.separate_obsolete_runs(rows)
     return list(studies.values())
+
+
+def _add_missing_trials(folder: Path, studies: list[CollectedTrials]) -> None:
+    """Add the trials that have not started to the first study of their folder."""
+    known = {name for study in studies for name in study.ids.values()}
+    for study in studies:
+        if study.folder != folder.parent and not study.user_loop:  # not one trial
+            with suppress(TraceError):  # the results do not depend on these lists
+                listed = pending.read(study.folder).items()
+                study.missing = {name: x for name, x in listed if name not in known}
+                known.update(study.missing)
 
 
 def _detect_fabric(folder: TrialFolder, trace: Trace | DsgdError) -> str:
@@ -154,7 +174,10 @@ def _add_finished(
             run, load = summarize(trace), servers.server_load(trace)
     except DsgdError as error:
         problem = " ".join(str(error).split())
-        collected.unreadable.append((path, problem))
+        if isinstance(error, AccessError):
+            collected.inaccessible.append(problem)
+        else:
+            collected.unreadable.append((path, problem))
         collected.states[folder] = TrialOutcome.UNREADABLE
         _add_from_job_file(collected, folder, status="unreadable", reason=problem)
         return

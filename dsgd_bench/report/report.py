@@ -228,6 +228,11 @@ class Report:
             for study in studies
             for folder, state in study.states.items()
         ]
+        outcomes += [
+            (trial, TrialOutcome.MISSING)
+            for study in studies
+            for trial in study.missing
+        ]
         runs = [run for study in studies for run in study.rows]
         verified = [each for study in studies for each in study.verified]
         if ids is not None:

@@ -54,6 +54,8 @@ class StudyReport:
         Trace path of each finished trial, keyed by trial id.
     verdicts : tuple of Verdict
         The winner of each condition, in the order of the table.
+    missing : tuple of str
+        Ids of the trials that were requested, but have not started.
     """
 
     name: str
@@ -69,6 +71,7 @@ class StudyReport:
     ids: Mapping[TrialFolder, str] = field(default_factory=dict)
     traces: Mapping[str, Path] = field(default_factory=dict)
     verdicts: tuple[Verdict, ...] = ()
+    missing: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, collected: CollectedTrials) -> "StudyReport":
@@ -100,6 +103,7 @@ class StudyReport:
             collected.ids,
             collected.traces,
             verdicts,
+            tuple(collected.missing),
         )
 
     @property
@@ -169,7 +173,7 @@ class StudyReport:
         parts = []
         for name, template in _HEADING_FORMATS.items():
             values = {group.first.trial.factors.get(name) for group in self.groups}
-            if name == labels.GROUP_KEY and values == {1}:
+            if (name, values) in ((labels.GROUP_KEY, {1}), ("compute.seconds", {0})):
                 continue
             if len(values) == 1 and (value := values.pop()) is not None:
                 parts.append(template.format(labels.format_value(value)))

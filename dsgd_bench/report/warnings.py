@@ -13,9 +13,10 @@ from typing import Any, Literal
 
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.analysis import legacy_runs as definitions
-from dsgd_bench.analysis.aggregation import missed_target
+from dsgd_bench.analysis import obsolete_runs
+from dsgd_bench.analysis.aggregation import group_runs, missed_target
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
-from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.recorded_series import (
     RecordedSeries,
@@ -32,6 +33,7 @@ from dsgd_bench.report import disturbance, memory_warnings, tuning_warnings, ver
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.provenance import flatten_provenance, machine_settings
 from dsgd_bench.report.tables.numbers import format_number
+from dsgd_bench.trace import pending
 
 PASSIVE = "passive"
 """Preflight verdict meaning that passive-target RMA needs no progress thread."""
@@ -51,6 +53,8 @@ LEGACY_REMEDY = (
     " --rerun-legacy; the old traces are kept."
 )
 NO_TRAFFIC = "no-traffic"
+NO_TRACE = ("crashed", "unreadable")
+"""The statuses of runs that may have no trace."""
 LOWER_LR = "optimizer.lr for all algorithms."
 RETUNE = "The tuned settings are unstable: raise tune.seeds, and tune again."
 SPARSE_OR_SIGN_CODECS = ("sign", "topk", "stride")
@@ -84,6 +88,15 @@ class WarningContext:
         """Every run of the study."""
         return [run for config in self.configs for run in config.group.rows]
 
+    def of_recorded_runs(self) -> "WarningContext":
+        """Return the context without the runs that have left no readable trace."""
+        rows = [
+            run for run in self.rows if run.provenance or run.status not in NO_TRACE
+        ]
+        if len(rows) == len(self.rows):
+            return self
+        return WarningContext(tuple(compare_configs(group_runs(rows))), self.collected)
+
 
 def check_crashed(context: WarningContext) -> Iterator[str]:
     """Warn about runs that crashed."""
@@ -116,11 +129,24 @@ def check_duplicates(context: WarningContext) -> Iterator[str]:
 
 
 def check_unreadable(context: WarningContext) -> Iterator[str]:
-    """Warn about trials whose trace is missing or damaged."""
+    """Warn about trials whose trace is missing, damaged or not accessible."""
     for path, problem in context.collected.unreadable:
         yield (
             f"{path} cannot be read ({problem}). The run counts as failed. Delete its"
             " folder and run the study again."
+        )
+    for problem in context.collected.inaccessible:
+        yield f"{problem}. The run is not in the results."
+
+
+def check_missing(context: WarningContext) -> Iterator[str]:
+    """Name the trials that were requested or submitted, but have not started."""
+    if missing := context.collected.missing:
+        count, names = len(missing), "; ".join(pending.summarize(missing.values()))
+        yield (
+            f"The study is incomplete: {count} trial{'s are' if count > 1 else ' is'}"
+            f" missing, {printable(names)}. Wait for queued jobs (dsgd-bench status),"
+            " or run or submit the study again."
         )
 
 
@@ -132,6 +158,16 @@ def check_unfinished(context: WarningContext) -> Iterator[str]:
             f"{count} trial{'s are' if count > 1 else ' is'} neither finished nor"
             " failed, and not in the table. Wait for the study to end, or run it again"
             " to resume."
+        )
+
+
+def check_obsolete_rule(context: WarningContext) -> Iterator[str]:
+    """Count the runs that have been rerun under a later rule."""
+    if count := sum(map(obsolete_runs.is_obsolete, context.rows)):
+        yield (
+            f"{count} of {len(context.rows)} runs used an update rule or a problem rule"
+            " that has changed since, and have been rerun. They are listed as a"
+            f" separate case, '{obsolete_runs.OBSOLETE}'; use the other one."
         )
 
 
@@ -343,8 +379,9 @@ def check_oversubscribed(context: WarningContext) -> Iterator[str]:
     runs = [run for run in context.rows if run.origin.oversubscribed]
     if not runs:
         return
-    ranks = max(run.trial.ranks for run in runs)
-    sharing, quota_note = _describe_shared_cores(runs[0]), ""
+    largest = max(runs, key=lambda run: run.trial.ranks)
+    ranks = largest.trial.ranks
+    sharing, quota_note = _describe_shared_cores(largest), ""
     if any(run.origin.cpu_quota for run in runs):
         quota_note = " The CPU quota of a control group (cgroup) sets this limit."
     if all(run.trial.factors.get("compute.mode") == "emulated" for run in runs):
@@ -539,8 +576,10 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "nameless": check_unidentified_failures,
     "copied": check_duplicates,
     "unreadable": check_unreadable,
+    "missing": check_missing,
     "unfinished": check_unfinished,
     LEGACY_DEFINITION: check_legacy_definition,
+    "obsolete-rule": check_obsolete_rule,
     "workload": check_workload,
     "diverged": check_diverged,
     NO_TRAFFIC: check_no_traffic,
@@ -577,10 +616,11 @@ The manual lists each kind with the first line of its check's docstring.
 
 def collect_warnings(context: WarningContext) -> list[ReportWarning]:
     """Return every warning that applies to one study."""
+    recorded = context.of_recorded_runs()  # a failed launch has measured nothing
     return [
         ReportWarning(kind, text)
         for kind, check in CHECKS.items()
-        for text in check(context)
+        for text in check(context if check is check_crashed else recorded)
     ]
 
 

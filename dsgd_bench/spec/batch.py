@@ -110,8 +110,12 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
         GPUs per node; 0 requests none.
     account, partition, qos, constraint : str or None
         Value of the sbatch option of the same name; by default the site's choice.
+    partitions : dict of str to int
+        Partitions and their limits on nodes, such as ``{ small = 2, large = 64 }``.
+        A job goes to the one with the lowest limit that fits, or else to `partition`.
     exclusive : bool
-        Whether to request exclusive use of the nodes.
+        Whether to request exclusive use of the nodes. Other jobs on a node, also those
+        of the same sweep, disturb the timings.
     array : int
         Number of job array tasks that share the trials of one rank count.
     at_once : int or None
@@ -134,7 +138,8 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
     partition: SafeString | None = None
     qos: SafeString | None = None
     constraint: SafeString | None = None
-    exclusive: bool = False
+    partitions: dict[SafeString, RankCount] = {}
+    exclusive: bool = True
     array: SmallPositiveInt = 1
     at_once: SmallPositiveInt | None = None
     modules: tuple[SafeString, ...] = ()
@@ -144,3 +149,8 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
     def templates(self) -> tuple[Path, ...]:
         """The ``*.j2`` files in the template's directory, which it may extend."""
         return tuple(filter(Path.is_file, Path(self.template).parent.glob("*.j2")))
+
+    def partition_for(self, nodes: int) -> str | None:
+        """Return the partition of a job on `nodes` nodes; None for the default."""
+        fitting = [name for name, limit in self.partitions.items() if nodes <= limit]
+        return min(fitting, key=self.partitions.__getitem__, default=self.partition)

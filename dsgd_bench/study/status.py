@@ -11,12 +11,12 @@ from dsgd_bench.batch import records, registry, states
 from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import trial_id, unhashed_id
-from dsgd_bench.errors import TraceError
+from dsgd_bench.errors import AccessError, TraceError
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome, list_shards
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, submit, unhashed_results
-from dsgd_bench.trace import trials, user_loop
-from dsgd_bench.trace.reader import read_fabric
+from dsgd_bench.trace import pending, trials, user_loop
+from dsgd_bench.trace.reader import open_trace, read_fabric
 
 STATE_EXPLANATIONS = {
     "finished": "",
@@ -27,9 +27,12 @@ STATE_EXPLANATIONS = {
     "unreadable": (
         "the trace is damaged: remove the trial's folder, then run or submit again"
     ),
-    "missing": "never run, or interrupted; run or submit starts them",
+    "missing": "never run, rejected or interrupted; run or submit starts them",
 }
 """Trial state -> explanation for the user; empty if the name is self-explanatory."""
+
+ACCESS_EXPLANATION = "the trace may be intact; the cause is given below"
+"""Explanation for an unreadable trial whose error comes from the environment."""
 
 LOOP_EXPLANATIONS = {
     "failed": "report reads the recorded steps; start your script again for a new run",
@@ -59,6 +62,8 @@ class StatusSummary:
         For each job in an unknown state, a message that explains how to check it.
     loops : set of str
         Ids of the runs of a user's own training loop that are not `finished`.
+    access_errors : dict of str to str
+        Id of each trial whose trace may be intact but cannot be read -> error message.
     """
 
     folder: Path
@@ -67,16 +72,26 @@ class StatusSummary:
     jobs: list[tuple[records.JobRecord, str]] = field(default_factory=list)
     notes: tuple[str, ...] = ()
     loops: set[str] = field(default_factory=set)
+    access_errors: dict[str, str] = field(default_factory=dict)
 
     def explanation(self, state: str) -> str:
         """Return the meaning of a state, with the advice that suits its trials."""
         general = STATE_EXPLANATIONS[state]
+        for_loops = LOOP_EXPLANATIONS.get(state, general)
+        special = dict.fromkeys(self.loops, for_loops)
+        special |= dict.fromkeys(self.access_errors, ACCESS_EXPLANATION)
         texts = {
-            LOOP_EXPLANATIONS.get(state, general) if name in self.loops else general
+            special.get(name, general)
             for name, (_, each) in self.trials.items()
             if each == state
         }
         return "\n".join(sorted(texts))
+
+    @property
+    def missing(self) -> list[str]:
+        """The missing trials, in one phrase for each number of ranks."""
+        trials = self.trials.values()
+        return pending.summarize(text for text, state in trials if state == "missing")
 
     @property
     def counts(self) -> dict[str, int]:
@@ -102,7 +117,7 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     folder : Path
         Results of one study.
     study : Study, optional
-        Selects the trials; by default all that were submitted or have a folder.
+        Selects the trials; by default all that were requested or have a folder.
 
     Raises
     ------
@@ -152,8 +167,19 @@ def _add_trial(
         if state == TrialOutcome.MISSING:  # no process outlives a loop to record a kill
             state = "running" if _has_fresh_shard(folder) else "failed"
     status.trials[name] = (description, state)
+    if state == TrialOutcome.UNREADABLE and (error := _access_error(folder)):
+        status.access_errors[name] = error
     if state == "failed":
         status.reasons[name] = (folder.reason or user_loop.NOT_ENDED).splitlines()[0]
+
+
+def _access_error(folder: TrialFolder) -> str:
+    """Return the error of reading a trace if the environment caused it, else ""."""
+    try:
+        open_trace(folder.trace)
+    except TraceError as error:
+        return str(error) if isinstance(error, AccessError) else ""
+    return f"{folder.trace} could not be read a moment ago: try again"
 
 
 TrialIndex = dict[str, tuple[str, TrialFolder]]
@@ -185,8 +211,8 @@ def _with_removed_inputs(selected: Sequence[Trial], folder: Path) -> Sequence[Tr
 def _index_stored_trials(
     folder: Path, job_records: dict[Path, records.JobRecord]
 ) -> TrialIndex:
-    """Return all trials in a results folder that were submitted or started."""
-    descriptions: dict[str, str] = {}
+    """Return all trials in a results folder that were requested or started."""
+    descriptions = pending.read(folder)
     for path in job_records:
         descriptions |= records.read_job_trials(path)
     index = {
@@ -200,7 +226,7 @@ def _index_stored_trials(
         if TrialFolder(folder / name).outcome != TrialOutcome.MISSING:
             name = trial_folder.name  # this folder is a copy of another one
         trial = trials.read_trial(trial_folder)
-        description = "damaged, or written by another version of dsgd-bench"
+        description = "a trial whose settings cannot be read"
         index[name] = (
             naming.describe_trial(trial) if trial else description,
             trial_folder,

@@ -191,8 +191,9 @@ def submit_groups(
     Raises
     ------
     LaunchError
-        If the batch system rejects a job or its response is inconclusive. The message
-        quotes the batch system. Earlier groups remain submitted.
+        If the batch system's response is inconclusive, or after the last group if it
+        has rejected any. The message quotes the batch system. Accepted groups remain
+        submitted.
     ConfigError
         If a script cannot be rendered, or an environment variable conflicts with it.
     TraceError
@@ -200,6 +201,7 @@ def submit_groups(
     """
     system = registry.SYSTEMS[submission.batch.system]
     jobs = submission.folder / JOBS_FOLDER
+    rejected: dict[str, list[str]] = {}
     for group in groups:
         number = max(_job_folder_numbers(jobs), default=0) + 1
         folder = jobs / f"{number:04}-{group.ranks}-ranks"
@@ -207,6 +209,9 @@ def submit_groups(
         record = _build_record(submission, group, system.cluster)
         _create_job_folder(folder, submission, group, text, record)
         response = _submit_job(system, folder, record)
+        if not response.job:
+            rejected.setdefault(response.rejected, []).append(folder.name)
+            continue
         cluster = response.cluster or record.cluster
         record = structs.replace(record, job=response.job, cluster=cluster)
         try:
@@ -218,6 +223,20 @@ def submit_groups(
                 "and will not be submitted twice"
             ) from None
         yield record
+    if rejected:
+        raise _rejection_error(system, rejected)
+
+
+def _rejection_error(system: BatchSystem, jobs: dict[str, list[str]]) -> LaunchError:
+    """Return the error for rejected jobs, whose names are listed under each reason."""
+    reasons = "; it rejected ".join(
+        f"the job{'s' * (len(names) > 1)} {', '.join(names)}: {reason}"
+        for reason, names in jobs.items()
+    )
+    return LaunchError(
+        f"{system.name} rejected {reasons}, then submit again; jobs that were already "
+        "accepted are not submitted twice"
+    )
 
 
 def _build_record(
@@ -325,13 +344,12 @@ def _plugin_files(study: Study) -> Iterator[tuple[Path, str]]:
 def _submit_job(
     system: BatchSystem, folder: Path, record: records.JobRecord
 ) -> SubmitResponse:
-    """Submit the script in a job's folder; return the job's id and cluster.
+    """Submit the script in a job's folder; remove the folder if it is rejected.
 
     Raises
     ------
     LaunchError
-        If the batch system rejects the job, in which case the folder is removed, or if
-        its response is inconclusive, in which case the folder and record are kept.
+        If the response is inconclusive, in which case the folder and record are kept.
     """
     try:
         response = system.submit(folder, record)
@@ -342,10 +360,7 @@ def _submit_job(
         return response
     if response.rejected:
         _remove_job_folder(folder)
-        raise LaunchError(
-            f"{system.name} rejected the job {folder.name}: {response.rejected}, then "
-            "submit again; jobs that were already accepted are not submitted twice"
-        )
+        return response
     raise LaunchError(
         f"it is unclear whether {system.name} has accepted the job {folder.name}, so "
         f"it may be queued, and its {len(record.trials)} trials will not be "

@@ -113,6 +113,8 @@ def _read_record(folder: Path) -> dict[str, str]:
     except (FileNotFoundError, NotADirectoryError):
         return {}
     except (OSError, ValueError, RecursionError) as error:
+        if problem := files.access_problem(error):
+            raise TraceError(f"{path} cannot be read here: {problem}") from None
         raise TraceError(
             f"{path} cannot be read ({error}): remove it if the plug-in's modules have "
             "not changed, or use another --results folder"

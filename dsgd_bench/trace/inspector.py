@@ -6,6 +6,7 @@ calling process can safely read the file too.
 """
 
 import atexit
+import errno
 import json
 import os
 import signal
@@ -29,6 +30,9 @@ MAX_CHUNK_BYTES = 2**26
 """Largest accepted HDF5 chunk, in bytes."""
 
 CRASH_MESSAGE = "reading it crashes the HDF5 library"
+
+LOCKING_VARIABLE = "HDF5_USE_FILE_LOCKING"
+"""Environment variable that makes HDF5 lock files, which many file systems cannot."""
 
 
 def check_dataset(item: Any) -> None:
@@ -73,7 +77,13 @@ def _name(item: Any) -> str:
 
 
 def inspect_file(path: Path) -> str:
-    """Return the reason why an HDF5 file cannot be read, or "" if it can."""
+    """Return the reason why an HDF5 file cannot be read, or "" if it can.
+
+    Raises
+    ------
+    OSError
+        If the subprocess cannot run, which says nothing about the file.
+    """
     with _lock:
         return _get_inspector().inspect(path)
 
@@ -84,6 +94,7 @@ class _Inspector:
     def __init__(self) -> None:
         self.owner = os.getpid()
         environment = os.environ | {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
+        environment[LOCKING_VARIABLE] = "FALSE"
         self._process = subprocess.Popen(
             [sys.executable, "-P", __file__],  # run by path: no package imports needed
             stdin=subprocess.PIPE,
@@ -107,7 +118,7 @@ class _Inspector:
             requests.flush()
             return str(json.loads(replies.readline()))
         except (OSError, ValueError):
-            return "the subprocess that checks HDF5 files has exited"
+            raise OSError(errno.EAGAIN, "the inspector process has exited") from None
 
     def close(self) -> None:
         if self.owner != os.getpid():

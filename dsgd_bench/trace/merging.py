@@ -11,7 +11,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.errors import TraceError
+from dsgd_bench.errors import AccessError, TraceError
 from dsgd_bench.fabric.columns import COLUMN_NAMES, TIME_CATEGORIES
 from dsgd_bench.host import placement
 from dsgd_bench.host.placement import RankPlacement
@@ -160,8 +160,12 @@ def read_shards(folder: Path) -> tuple[dict[int, Shard], list[int]]:
     shards: dict[int, Shard] = {}
     for path in sorted(list_shards(folder)):
         if (rank := shard_rank(path)) is not None:
-            with suppress(TraceError):  # counted as missing below
+            try:
                 shards[rank] = Shard.read(path)
+            except AccessError:
+                raise
+            except TraceError:
+                continue  # counted as missing below
     if not shards:
         raise TraceError(f"there is no readable shard {SHARDS} in {folder}: {ADVICE}")
     metadata = next(iter(shards.values())).metadata

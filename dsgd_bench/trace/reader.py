@@ -3,6 +3,7 @@
 import json
 import os
 from itertools import product
+from numbers import Integral
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -11,7 +12,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.algorithms.facts import Bound
 from dsgd_bench.config import identity
-from dsgd_bench.errors import TraceError
+from dsgd_bench.errors import AccessError, TraceError
 from dsgd_bench.io import user_text
 from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins.loader import is_pinned
@@ -66,10 +67,7 @@ class Trace:
         with safe_read.open_hdf5(path, remedy) as file:
             schema = file.attrs.get("dsgd_schema_version", "none")
             if schema not in legacy.READABLE_SCHEMAS:
-                raise TraceError(
-                    f"{path} has schema {printable(str(schema))}, but this version of "
-                    f"dsgd-bench reads 1 to {SCHEMA}: rerun the trial"
-                )
+                raise _schema_error(path, schema)
             self._read_attributes(dict(file.attrs))
             self.time_to_target = None
             if schema >= legacy.FIRST_CAUSAL_SCHEMA:
@@ -182,6 +180,17 @@ def _decode_json(text: Any, expected_type: type[Decoded]) -> Decoded:
     `escape.valid_utf8`.
     """
     return msgspec.convert(json.loads(text), expected_type)
+
+
+def _schema_error(path: Path, schema: object) -> TraceError:
+    """Return the error for a trace whose schema this version does not read."""
+    problem = (
+        f"{path} has schema {printable(str(schema))}, but this version of dsgd-bench "
+        f"reads 1 to {SCHEMA}"
+    )
+    if isinstance(schema, Integral) and int(schema) > SCHEMA:
+        return AccessError(f"{problem}: update dsgd-bench")
+    return TraceError(f"{problem}: rerun the trial")
 
 
 def read_fabric(path: Path) -> str:

@@ -16,16 +16,16 @@ the data, and the crashes come from damaged metadata.
 import hashlib
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import h5py
 import numpy as np
 from h5py import h5d, h5s
 from numpy.typing import NDArray
 
-from dsgd_bench.errors import TraceError
+from dsgd_bench.errors import AccessError, TraceError
 from dsgd_bench.io import files, user_text
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import TRACE
@@ -46,6 +46,11 @@ def advice_for(path: Path) -> str:
     return DEFAULT_ADVICE if is_trace else f"give a {TRACE} written by dsgd-bench"
 
 
+def access_error(path: Path, problem: str) -> AccessError:
+    """Return the error for a file that the environment keeps from being read."""
+    return AccessError(f"{path} may be intact, but cannot be read here: {problem}")
+
+
 @contextmanager
 def translate_errors(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[None]:
     """Convert any exception in the ``with`` block into a `TraceError` about a file.
@@ -60,17 +65,18 @@ def translate_errors(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[None]
     Raises
     ------
     TraceError
-        If the block raises any exception.
+        If the block raises any exception. It is an `AccessError` if the environment
+        is the cause.
     """
     try:
         yield
     except TraceError:
         raise
     except Exception as error:  # noqa: BLE001 - h5py, JSON and NumPy raise many types
+        if problem := files.access_problem(error):
+            raise access_error(path, problem) from None
         reason = printable(" ".join(str(error).split())) or type(error).__name__
-        if isinstance(error, MemoryError):
-            reason = "reading it needs too much memory"
-        elif isinstance(error, KeyError):
+        if isinstance(error, KeyError):
             reason = f"{reason} is missing"
         elif isinstance(error, OSError) and error.strerror and error.errno:
             reason = printable(error.strerror)
@@ -94,8 +100,11 @@ def open_hdf5(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[h5py.File]:
     with translate_errors(path, advice):
         if problem := _check_file(path):
             raise ValueError(problem)
-        with h5py.File(path, "r", locking=False) as file:
-            yield file
+        with ExitStack() as stack:
+            source: Path | BinaryIO = path
+            if inspector.LOCKING_VARIABLE in os.environ:  # it overrides `locking`
+                source = stack.enter_context(path.open("rb"))
+            yield stack.enter_context(h5py.File(source, "r", locking=False))
 
 
 class StoredVariable:

@@ -128,6 +128,7 @@ SelectTypeParameters=CR_CPU
 SlurmdParameters=config_overrides
 SchedulerType=sched/backfill
 SchedulerParameters=batch_sched_delay=0,bf_interval=2,sched_interval=2
+EnforcePartLimits=ALL
 ReturnToService=2
 SlurmdTimeout=0
 MessageTimeout=60

@@ -33,20 +33,50 @@ INCONCLUSIVE_PHRASES = re.compile(
 )
 """Phrases of failures after which the controller may still have accepted the job."""
 
+BY_SIZE = "set slurm.partitions to choose the partition by the job's size"
+
 REMEDIES = {
-    "account": "check slurm.account",
-    "partition": "check slurm.partition",
-    "qos": "check slurm.qos",
-    "feature": "check slurm.constraint",
-    "time limit": "lower slurm.time",
-    "array": "lower slurm.array",
-    "gres": "check slurm.gpus_per_node",
-    "node count": "lower study.ranks or raise slurm.ranks_per_node",
-    "node configuration": "check slurm.ranks_per_node and slurm.cores_per_rank",
-    "cpu count": "lower slurm.ranks_per_node or slurm.cores_per_rank",
-    "connect": "the batch system may be down; try again later",
+    r"max\w*(submit|jobs)|grp\w*(submit|jobs)|too many jobs": (
+        "you have too many jobs in the queue: wait until some have finished, or lower "
+        "slurm.array"
+    ),
+    r"(grp|max)\w*(minutes|mins)|budget|allocation (has )?expired|insufficient": (
+        "the account's allocation may be used up: lower slurm.time, or ask your site"
+    ),
+    r"max\w*wall|grpwall|time limit is invalid|partitiontimelimit|maximum time": (
+        "lower slurm.time, or choose a slurm.qos or a partition that allows it"
+    ),
+    r"min(node|cpu|gres|tres|mem)": f"the job is below a minimum size: {BY_SIZE}",
+    r"(max|grp)(node|cpu|gres|tres|mem)": (
+        f"the job is above a maximum size: check slurm.qos, or {BY_SIZE}"
+    ),
+    r"node count|partitionnodelimit|partition's limits|more processors": (
+        f"the partition does not allow this number of nodes: {BY_SIZE}"
+    ),
+    r"accounting/qos policy": (
+        "a limit on the number, size or time of your jobs applies: see "
+        "`sacctmgr show qos`, and wait or change the machine file"
+    ),
+    r"\baccount\b": "check slurm.account",
+    r"partition": "check slurm.partition and slurm.partitions",
+    r"qos": "check slurm.qos",
+    r"feature": "check slurm.constraint",
+    r"time limit": "lower slurm.time",
+    r"array": "lower slurm.array",
+    r"gres|\bgpus?\b": "check slurm.gpus_per_node",
+    r"exclusive|oversubscri": "set slurm.exclusive = false if the site shares nodes",
+    r"memory": "check the memory in slurm.options",
+    r"node configuration": (
+        f"check slurm.ranks_per_node and slurm.cores_per_rank, or {BY_SIZE}"
+    ),
+    r"cpu count": "lower slurm.ranks_per_node or slurm.cores_per_rank",
+    r"connect": "the batch system may be down; try again later",
 }
-"""Keyword in sbatch's error message -> remedy; the first match is used."""
+"""Pattern in sbatch's error message -> remedy; the first match is used.
+
+Slurm names the limit, such as ``QOSMaxWallDurationPerJobLimit``, before a general text
+that mentions accounting, QOS, sizes and times. The names therefore come first.
+"""
 
 
 def classify(process: subprocess.CompletedProcess[str]) -> SubmitResponse:
@@ -76,6 +106,6 @@ def classify(process: subprocess.CompletedProcess[str]) -> SubmitResponse:
 
 def _remedy(message: str) -> str:
     return next(
-        (remedy for key, remedy in REMEDIES.items() if key in message.lower()),
+        (remedy for key, remedy in REMEDIES.items() if re.search(key, message, re.I)),
         "check the machine file",
     )

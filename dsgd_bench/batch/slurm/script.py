@@ -11,7 +11,6 @@ from dsgd_bench.spec.batch import SlurmSpec
 
 PASSED_KEYS = (
     "account",
-    "partition",
     "qos",
     "constraint",
     "time",
@@ -53,6 +52,7 @@ def _template_variables(
             "job_name": _check_sbatch_value(
                 f"{submission.study.name}-{group.ranks}", "the study's name"
             ),
+            "partition": cast(SlurmSpec, group.batch).partition_for(group.nodes),
             "nodes": group.nodes,
             "ranks_per_node": group.ranks_per_node,
             "plane": _plane_size(group),

@@ -3,6 +3,7 @@
 import argparse
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -99,13 +100,24 @@ def execute(arguments: argparse.Namespace) -> int:
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
-        with show_study_progress(study) as progress:
+        with _record_pending(study, arguments), show_study_progress(study) as progress:
             display = PreloadingDisplay(progress)
             return runner.run_study(study, machine, arguments.results, display)
 
     outcome, study = run_until_significant(study, run_all, arguments.until_significant)
     output = OutputMode.choose(arguments)
     return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
+
+
+def _record_pending(
+    study: "Study", arguments: argparse.Namespace
+) -> AbstractContextManager[None]:
+    """Record the trials that are to run, unless ``submit`` has listed them."""
+    from dsgd_bench.trace import pending
+
+    if arguments.trials:
+        return nullcontext()
+    return pending.recorded(study, arguments.results, is_part=bool(arguments.ranks))
 
 
 def _read_inputs(
@@ -142,7 +154,10 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
 
         def run_all(study: "Study") -> "StudyOutcome":
             _set_aside_in_job(study, arguments, fabric)
-            with show_study_progress(study, silent=fabric.rank > 0) as display:
+            with (
+                nullcontext() if fabric.rank else _record_pending(study, arguments),
+                show_study_progress(study, silent=fabric.rank > 0) as display,
+            ):
                 return inside_job.run_study_in_mpi_job(
                     study, machine, arguments.results, display, fabric
                 )

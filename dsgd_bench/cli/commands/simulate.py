@@ -112,6 +112,7 @@ def execute(arguments: argparse.Namespace) -> int:
     from dsgd_bench.cli.study_input import print_data_assumptions
     from dsgd_bench.study import plan, simulation, unhashed_results
     from dsgd_bench.study.progress import show_study_progress
+    from dsgd_bench.trace import pending
 
     study = _read_study(arguments)
     costs = plan.estimate_costs(study)  # also rejects invalid trials
@@ -124,7 +125,11 @@ def execute(arguments: argparse.Namespace) -> int:
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
-        with show_study_progress(study) as display:
+        is_part = bool(getattr(arguments, "ranks", None))
+        with (
+            pending.recorded(study, arguments.results, is_part=is_part),
+            show_study_progress(study) as display,
+        ):
             return simulation.simulate_study(
                 study, arguments.results, display, arguments.j
             )

@@ -64,6 +64,10 @@ def print_status(status: StatusSummary) -> None:
     for state, count in status.counts.items():
         table.add_row(str(count), state, status.explanation(state))
     console.print(table)
+    for trials in status.missing:
+        console.print(Text(f"missing {trials}"), soft_wrap=True)
+    for error in status.access_errors.values():
+        console.print(Text(error), soft_wrap=True)
     for setting, counts in status.counts_by_env.items():
         summary = ", ".join(f"{count} {state}" for state, count in counts.items())
         console.print(Text(f"{setting}: {summary}"), soft_wrap=True)
@@ -74,9 +78,11 @@ def print_status(status: StatusSummary) -> None:
         table.add_column("submitted")
         for record, state in status.jobs:
             states = [status.trials.get(trial, ("", ""))[1] for trial in record.trials]
+            # A job exits with status 4 if a finished trial has missed its target.
+            is_done = state == "failed" and set(states) == {"finished"}
             table.add_row(
                 _format_job_id(record),
-                state,
+                "ended" if is_done else state,
                 str(record.ranks),
                 str(record.nodes),
                 str(len(states)),

@@ -29,6 +29,13 @@ DESCRIPTION = """\
 Submit the unfinished trials of a study to Slurm or to a local queue, as
 configured in the machine file. Use status to follow their progress."""
 
+PREVIEW_NOTICE = """\
+# This preview cannot be run: its scripts need files that only submit writes.
+# Omit --dry-run to submit them; for plain sbatch, use jobs/plain.sbatch.
+echo "this is a preview from dsgd-bench submit --dry-run and cannot be run" >&2; exit 2
+"""
+"""Start of a dry run's output, which makes both sbatch and a shell reject it."""
+
 
 def add_parser(subparsers: Subparsers) -> None:
     """Add the subcommand to the parser."""
@@ -50,7 +57,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--dry-run",
         action="store_true",
-        help="print the job scripts without submitting them",
+        help="preview the job scripts and their cost without submitting them",
     )
     command.add_argument(
         "--failed", action="store_true", help="submit only the trials that failed"
@@ -65,6 +72,7 @@ def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
     from dsgd_bench.config import shipped
     from dsgd_bench.study import unhashed_results
+    from dsgd_bench.trace import pending
 
     study, machine = read_study_for_mpi(arguments)
     if replace_with_tuned(arguments):
@@ -74,6 +82,8 @@ def execute(arguments: argparse.Namespace) -> int:
     machine_file = shipped.machine_file(arguments.machine)
     submission = Submission(study, overrides, machine, machine_file, results)
     warn_about_mpi_bugs(study, machine, submission.max_nodes)
+    if not arguments.dry_run:
+        pending.record(study, results)
     action = print_dry_run if arguments.dry_run else submit_jobs
     action(submission, failed=arguments.failed, rerun_legacy=arguments.rerun_legacy)
     return 0
@@ -114,6 +124,8 @@ def print_dry_run(
 
     rerun_ids = _set_aside_trials(submission, legacy=rerun_legacy, dry_run=True)
     plan = submit.plan_submission(submission, failed=failed, resubmit=rerun_ids)
+    if plan.groups:
+        printing.print_lines(PREVIEW_NOTICE.split("\n"))
     for script in _render_scripts(submission, plan):
         printing.print_lines(script.split("\n"))
     _print_overview(submission, plan)

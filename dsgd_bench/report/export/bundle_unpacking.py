@@ -79,6 +79,8 @@ def unpack(bundle: Path, folder: Path, max_bytes: int | None = None) -> int:
                 f"{bundle} cannot be unpacked in {folder.parent} ({error.strerror}): "
                 "free some space there, or set TMPDIR"
             ) from None
+        if problem := files.access_problem(error):
+            raise TraceError(f"{bundle} cannot be unpacked here: {problem}") from None
         raise TraceError(
             f"{bundle} is not a complete bundle ({printable(str(error))[:200]}): copy "
             "it again, or create one with dsgd-bench bundle"

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
-from dsgd_bench.analysis import labels, legacy_runs
+from dsgd_bench.analysis import labels, legacy_runs, obsolete_runs
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import former_settings, naming
@@ -198,7 +198,8 @@ def _target_metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
 
 def _varying_settings(rows: Sequence[RunMetrics]) -> list[str]:
     """Return the settings that differ between rows, except ranks and the definition."""
-    differing = labels.varying_fixed_keys([row.trial for row in rows])
+    trials = [obsolete_runs.without_tag(row.trial) for row in rows]
+    differing = labels.varying_fixed_keys(trials)
     return [
         name for name in differing if name not in ("ranks", legacy_runs.DEFINITION_KEY)
     ]

@@ -25,6 +25,9 @@ def test_groups_trials_by_rank_count_in_study_order(submit_folder):
 
 
 def test_core_hours_are_cores_times_hours(submit_folder):
+    replace_in_file(
+        submit_folder / "machine.toml", ("cores_per", "exclusive = false\ncores_per")
+    )
     one, four = submit.plan_submission(build_submission(submit_folder)).groups
     assert four.seconds == pytest.approx(3 * TRIAL_SECONDS)
     # 4 ranks of 2 cores; the jobs may last an hour
@@ -33,7 +36,7 @@ def test_core_hours_are_cores_times_hours(submit_folder):
     assert one.max_core_hours == pytest.approx(2.0)
     replace_in_file(
         submit_folder / "machine.toml",
-        ("cores_per", "exclusive = true\narray = 2\ncores_per"),
+        ("exclusive = false", "array = 2"),
     )
     _, four = submit.plan_submission(build_submission(submit_folder)).groups
     # two whole nodes, each with room for 3 ranks of 2 cores; two such jobs
@@ -47,7 +50,7 @@ def test_unknown_duration_gives_no_estimate(submit_folder, slurm_control, capsys
     )
     run_submit("--dry-run")
     out = capsys.readouterr().out
-    assert "unknown core-hours estimated, 10 at most" in out
+    assert "unknown core-hours estimated, 18 at most" in out
     assert "warning" not in out
 
 

@@ -1,6 +1,7 @@
 """Submission of a study's missing trials, tested with fake Slurm commands."""
 
 import os
+import re
 import subprocess
 import sys
 
@@ -9,6 +10,8 @@ import pytest
 
 from dsgd_bench import cli, config
 from dsgd_bench.batch import records
+from dsgd_bench.batch.base import SubmitResponse
+from dsgd_bench.batch.slurm.system import Slurm
 from dsgd_bench.config import naming, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
@@ -34,7 +37,7 @@ def test_dry_run_prints_scripts_and_writes_nothing(
     run_submit("--dry-run")
     out = capsys.readouterr().out
     assert out.count("#!/bin/bash\n") == 2
-    assert "6 trials, 0.317 core-hours estimated, 10 at most" in out  # 3 x 38 s x (8+2)
+    assert "6 trials, 0.57 core-hours estimated, 18 at most" in out  # 3 x 38 s x 18
     assert submitted_folders(slurm_control) == []
     assert not (submit_folder / "results").exists()
 
@@ -174,9 +177,55 @@ def test_rejected_job_is_not_recorded(submit_folder, slurm_control, capsys):
     assert [path.name for path in jobs.iterdir()] == [trial_folder.LOCK]
     (slurm_control / "refusal").unlink()
     run_submit()
-    assert (
-        len(submitted_folders(slurm_control)) == 3
-    )  # the rejected job and both others
+    assert len(submitted_folders(slurm_control)) == 4  # both jobs, twice
+
+
+def test_a_rejected_job_stops_no_other_and_stays_missing(
+    submit_folder, slurm_control, capsys, monkeypatch
+):
+    accept = Slurm.submit
+
+    def reject_the_smallest(self, folder, record):
+        if record.ranks == 1:
+            return SubmitResponse(rejected="too small")
+        return accept(self, folder, record)
+
+    monkeypatch.setattr(Slurm, "submit", reject_the_smallest)
+    run_submit(expected=cli.USAGE_ERROR)
+    printed = capsys.readouterr()
+    assert "3 trials on 4 ranks" in printed.out
+    assert "rejected the job 0001-1-ranks: too small" in printed.err
+    (slurm_control / "queue").write_text("101|PENDING\n")
+    summary = status.read_status(submit_folder / "results" / "study")
+    assert summary.counts == {"queued": 3, "missing": 3}
+    (missing,) = summary.missing
+    assert missing.startswith("on 1 rank: ")
+
+
+@pytest.mark.parametrize(
+    ("keys", "partitions"),
+    [
+        ("partitions = { large = 64, small = 1 }", ["small", "large"]),
+        ('partitions = { small = 1 }\npartition = "other"', ["small", "other"]),
+        ("partitions = { small = 1 }", ["small"]),
+    ],
+)
+def test_the_partition_depends_on_the_size(keys, partitions, submit_folder, capsys):
+    replace_in_file(submit_folder / "machine.toml", ("[slurm]", f"[slurm]\n{keys}"))
+    run_submit("--dry-run")
+    assert re.findall("--partition=(.*)", capsys.readouterr().out) == partitions
+
+
+def test_the_output_of_a_dry_run_says_that_it_cannot_run(submit_folder, capsys):
+    run_submit("--dry-run")
+    preview = capsys.readouterr().out
+    assert not preview.startswith("#!")  # so sbatch rejects it
+    shell = subprocess.run(
+        ["bash"], input=preview, capture_output=True, text=True, check=False
+    )
+    assert (shell.returncode, shell.stdout) == (2, "")
+    assert "cannot be run" in shell.stderr
+    assert not (submit_folder / "results").exists()
 
 
 def test_warns_of_known_mpi_bugs_before_submitting(

@@ -1,10 +1,12 @@
 """Classification of sbatch's output as accepted, rejected or inconclusive."""
 
 import os
+import subprocess
 
 import pytest
 
 from dsgd_bench import cli
+from dsgd_bench.batch.slurm.sbatch_output import classify
 from dsgd_bench.io import trial_folder
 
 ACCEPTED = {
@@ -28,7 +30,7 @@ REJECTED = {
     "sbatch: error: Unable to contact slurm controller (connect failure)": (
         "the batch system may be down"
     ),
-    "sbatch: error: QOSMaxSubmitJobPerUserLimit": "check slurm.qos",
+    "sbatch: error: QOSMaxSubmitJobPerUserLimit": "too many jobs",
     "sbatch: unrecognized option '--x'": "check the machine file",
     "\x1b[31mPermission denied\x1b[0m\nDSGD_BENCH_RESULT OK id=1": r"\x1b[31m",
 }
@@ -63,3 +65,32 @@ def test_rejected_job_leaves_no_files(fake, words, remedy, capsys):
     fake.set_sbatch_script("queued; echo $job")
     assert fake.submit() == 0
     assert fake.sbatch_calls() == 2
+
+
+POLICY = (
+    "Job violates accounting/QOS policy (job submit limit, user's size and/or time "
+    "limits)"
+)
+
+
+@pytest.mark.parametrize(
+    ("limit", "reason", "remedy"),
+    [
+        ("QOSMaxSubmitJobPerUserLimit", POLICY, "wait until"),
+        ("AssocGrpSubmitJobsLimit", POLICY, "wait until"),
+        ("QOSMaxWallDurationPerJobLimit", POLICY, "lower slurm.time"),
+        ("AssocGrpCPUMinutesLimit", POLICY, "allocation"),
+        ("QOSMaxNodePerJobLimit", POLICY, "above a maximum"),
+        ("QOSMinGRES", POLICY, "below a minimum"),
+        ("", POLICY, "sacctmgr"),
+        ("", "Invalid account or account/partition combination", "slurm.account"),
+        ("", "Node count specification invalid", "slurm.partitions"),
+        ("", "Requested time limit is invalid (exceeds some limit)", "slurm.time"),
+    ],
+)
+def test_the_remedy_matches_the_limit_that_slurm_names(limit, reason, remedy):
+    text = f"sbatch: error: {limit}\nsbatch: error: submission failed: {reason}"
+    response = classify(subprocess.CompletedProcess([], 1, "", text))
+    advice = response.rejected.partition(f"{reason}; ")[2]
+    assert remedy in advice
+    assert ("slurm.account" in advice) == (remedy == "slurm.account")

@@ -66,7 +66,8 @@ def test_every_template_requests_the_allocation_and_runs_the_trials(
         options["--output"] == f"{submit_folder}/results/study/jobs/0001/slurm-%j.out"
     )
     assert options["--chdir"] == str(submit_folder)
-    assert not {"--account", "--array", "--exclusive", "--requeue"} & set(options)
+    assert not {"--account", "--array", "--requeue"} & set(options)
+    assert "--exclusive" in options
     assert "--no-requeue" in options
     assert f"\n{shlex.quote(sys.executable)} -P -m dsgd_bench run " in large
     assert "--ranks 4 " in large

@@ -1,0 +1,67 @@
+"""Separation of runs under an obsolete rule from their reruns.
+
+An algorithm's `rule` and the problem rule are part of a trial's id, so a study runs its
+trials again when one increases. The earlier results stay in the folder.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from dsgd_bench.analysis.labels import OBSOLETE_KEY
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
+from dsgd_bench.config import problem_rule
+
+OBSOLETE = "obsolete rule"
+"""The value of `OBSOLETE_KEY`, which names the case of the obsolete runs."""
+
+ALGORITHM_RULE_KEY = "algorithm.rule"
+
+
+def separate_obsolete_runs(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+    """Add `OBSOLETE_KEY` to the runs whose configuration has run under a later rule.
+
+    Runs are compared only if their settings are equal, so these form a separate case.
+    """
+    latest: dict[object, tuple[int, int]] = {}
+    for row in rows:
+        if row.status not in ("crashed", "unreadable"):
+            key, rules = _configuration(row.trial), _rules(row.trial)
+            latest[key] = max(rules, latest.get(key, rules))
+    return [
+        _tag_as_obsolete(row)
+        if _rules(row.trial) < latest.get(_configuration(row.trial), (0, 0))
+        else row
+        for row in rows
+    ]
+
+
+def is_obsolete(row: RunMetrics) -> bool:
+    """Return whether `separate_obsolete_runs` found a rerun of a run."""
+    return OBSOLETE_KEY in row.trial.factors
+
+
+def without_tag(trial: TrialInfo) -> TrialInfo:
+    """Return a trial with its stored settings only."""
+    factors = {key: x for key, x in trial.factors.items() if key != OBSOLETE_KEY}
+    return replace(trial, factors=factors)
+
+
+def _rules(trial: TrialInfo) -> tuple[int, int]:
+    problem = max(trial.factors.get(key, 1) for key in problem_rule.KEYS)
+    return problem, trial.factors.get(ALGORITHM_RULE_KEY, 1)
+
+
+def _configuration(trial: TrialInfo) -> object:
+    """Return what a run shares with its reruns; the label stands for the algorithm."""
+    rule = f"rule {trial.factors.get(ALGORITHM_RULE_KEY)}"
+    label = tuple(part for part in trial.label.split(", ") if part != rule)
+    return label, frozenset(
+        (key, value)
+        for key, value in trial.factors.items()
+        if key not in problem_rule.KEYS and not key.startswith("algorithm.")
+    )
+
+
+def _tag_as_obsolete(row: RunMetrics) -> RunMetrics:
+    factors = {**row.trial.factors, OBSOLETE_KEY: OBSOLETE}
+    return replace(row, trial=replace(row.trial, factors=factors))

@@ -1,0 +1,110 @@
+"""The trials that were requested for a results folder, but have not started.
+
+A trial has a folder only once it starts. Without this record, a study that was
+interrupted, or partly rejected by the batch system, would look complete.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from dsgd_bench.batch import records
+from dsgd_bench.batch.groups import JOBS_FOLDER
+from dsgd_bench.batch.script import TRIALS_FILE
+from dsgd_bench.config import naming
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import TraceError
+from dsgd_bench.io import files
+from dsgd_bench.io.trial_folder import STARTED_FILES
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.trace.trials import TrialLocator
+
+PENDING_FILE = "pending.txt"
+"""A list of trials like that of a job: each line has an id and a description."""
+
+MAX_NAMED_ALGORITHMS = 8
+"""Number of algorithms that `summarize` names for each number of ranks."""
+
+_DESCRIPTION = re.compile(r"(?P<algorithm>.*?) on (?P<ranks>\d{1,9}) ranks?\b")
+
+
+def record(study: Study, results: Path, *, is_part: bool = False) -> None:
+    """Record the trials of a study that have not started.
+
+    They replace the earlier record, so that trials that were edited out of the study do
+    not stay missing. If the study `is_part` of a larger one, they extend the record.
+    """
+    folder = results / study.name
+    places = TrialLocator(folder)
+    with suppress(OSError, TraceError):  # the command itself reports such a folder
+        listed = _read_list(folder / PENDING_FILE) if is_part else {}
+        listed |= {
+            trial_id(trial): naming.describe_trial(trial)
+            for trial in study.trials
+            if not _has_started(places.of(trial).path)
+        }
+        lines = [
+            f"{name} {description}\n"
+            for name, description in listed.items()
+            if not _has_started(folder / name)
+        ]
+        if lines:
+            folder.mkdir(parents=True, exist_ok=True)
+            files.write_text(folder / PENDING_FILE, "".join(lines))
+        else:
+            (folder / PENDING_FILE).unlink(missing_ok=True)
+
+
+@contextmanager
+def recorded(study: Study, results: Path, *, is_part: bool = False) -> Iterator[None]:
+    """Keep the record of a study that runs in the block; a complete run leaves none."""
+    record(study, results, is_part=is_part)
+    try:
+        yield
+    finally:
+        record(study, results, is_part=is_part)
+
+
+def read(folder: Path) -> dict[str, str]:
+    """Return id -> description of the requested or submitted trials without a folder.
+
+    Raises
+    ------
+    TraceError
+        If a list of trials cannot be read.
+    """
+    listed = _read_list(folder / PENDING_FILE)
+    for path in sorted((folder / JOBS_FOLDER).glob(f"*/{TRIALS_FILE}")):
+        listed |= _read_list(path)
+    return {name: x for name, x in listed.items() if not _has_started(folder / name)}
+
+
+def summarize(descriptions: Iterable[str]) -> list[str]:
+    """Return a phrase for each number of ranks: "on 8 ranks: adpsgd (3), sgp (3)"."""
+    by_ranks: dict[int, Counter[str]] = {}
+    for description in descriptions:
+        if match := _DESCRIPTION.match(description):
+            by_ranks.setdefault(int(match["ranks"]), Counter())[match["algorithm"]] += 1
+    return [
+        f"on {ranks} rank{'s' * (ranks > 1)}: {_list_algorithms(counts)}"
+        for ranks, counts in sorted(by_ranks.items())
+    ]
+
+
+def _list_algorithms(counts: Mapping[str, int]) -> str:
+    named = [f"{name} ({count})" for name, count in sorted(counts.items())]
+    hidden = len(named) - MAX_NAMED_ALGORITHMS
+    return ", ".join(named[:MAX_NAMED_ALGORITHMS]) + f" and {hidden} more" * (
+        hidden > 0
+    )
+
+
+def _read_list(path: Path) -> dict[str, str]:
+    listed = records.read_trial_list(path) if path.exists() else {}
+    return {name: text for name, text in listed.items() if name.isalnum()}
+
+
+def _has_started(folder: Path) -> bool:
+    return any((folder / name).exists() for name in STARTED_FILES)

@@ -1,0 +1,24 @@
+#!/bin/bash
+# Run a study in one Slurm job, without `dsgd-bench submit`. Activate the Python
+# environment first, in a directory that all nodes share:
+#
+#     sbatch --account=PROJECT --partition=PARTITION jobs/plain.sbatch smoke
+#
+# Request as many ranks as the study's largest trial has; smaller trials use the first
+# ranks. Submit the script again to resume: finished trials are skipped.
+#SBATCH --job-name=dsgd-bench
+#SBATCH --nodes=2
+#SBATCH --ntasks-per-node=2
+#SBATCH --time=00:30:00
+# Other jobs on the same nodes would disturb the timings.
+#SBATCH --exclusive
+
+# module load YOUR_MPI    # if dsgd-bench was installed for the site's library
+
+# --mpi must suit the MPI library: pmi2 for MPICH and Intel MPI, pmix for Open MPI.
+# -K1 and `-m mpi4py` end all ranks when one fails. Arguments go to `dsgd-bench run`.
+srun --mpi="${MPI_PLUGIN:-pmi2}" -K1 python -P -m mpi4py -m dsgd_bench run "${@:-smoke}"
+status=$?
+
+# Status 4 means that a trial missed its target, which is a result and not a failure.
+exit $((status == 4 ? 0 : status))
