@@ -7,7 +7,6 @@ import pytest
 import torch
 from safetensors import safe_open
 from safetensors.torch import load_file
-from tests.support.rank_jobs import check_cases
 
 import dsgd_bench as db
 from dsgd_bench.compat import formats
@@ -18,6 +17,7 @@ from tests.integration.compat.released_data import (
     read_interface,
     unpack,
 )
+from tests.support.rank_jobs import check_cases
 
 
 def test_the_public_interface_is_offered():
