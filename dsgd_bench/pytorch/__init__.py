@@ -1,10 +1,11 @@
 """The PyTorch interface: workloads for studies, and algorithms in a training loop.
 
-`DistributedOptimizer` wraps a model and its optimizer. `get_rank`, `get_world_size` and
-`get_local_rank` describe the MPI job, and `init_process_group` gives the same ranks to
-``torch.distributed``. `optimizer_settings` reads a tuned learning rate.
-`average_metric` and `broadcast_value` let the ranks agree. `Workload` describes a model
-and its data to a study. These names are imported on first use.
+`DistributedOptimizer` wraps a model and its optimizer, and `BalancedSampler` gives slow
+ranks less work. `get_rank`, `get_world_size` and `get_local_rank` describe the MPI job,
+and `init_process_group` gives the same ranks to ``torch.distributed``.
+`optimizer_settings` reads a tuned learning rate. `average_metric` and `broadcast_value`
+let the ranks agree. `Workload` describes a model and its data to a study. These names
+are imported on first use.
 """
 
 from importlib import import_module
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from dsgd_bench.problems.pytorch.workload import Workload
+    from dsgd_bench.pytorch.balancing.sampler import BalancedSampler
     from dsgd_bench.pytorch.job.process_group import init_process_group
     from dsgd_bench.pytorch.job.values import average_metric, broadcast_value
     from dsgd_bench.pytorch.job.world import get_local_rank, get_rank, get_world_size
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
     from dsgd_bench.pytorch.settings import optimizer_settings
 
 _EXPORTS = {
+    "BalancedSampler": "dsgd_bench.pytorch.balancing.sampler",
     "DistributedOptimizer": "dsgd_bench.pytorch.optimizer",
     "Workload": "dsgd_bench.problems.pytorch.workload",
     "average_metric": "dsgd_bench.pytorch.job.values",
@@ -32,6 +35,7 @@ _EXPORTS = {
 """The module that defines each public name."""
 
 __all__ = [
+    "BalancedSampler",
     "DistributedOptimizer",
     "Workload",
     "average_metric",

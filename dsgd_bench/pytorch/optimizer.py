@@ -3,10 +3,11 @@
 import math
 import os
 import sys
+import time
 import warnings
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
@@ -20,6 +21,10 @@ from dsgd_bench.algorithms.optimizers import check_optimizer
 from dsgd_bench.config import groups
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.pytorch import elementwise, scaling
+from dsgd_bench.pytorch.balancing.balancing import check_same_sampler
+from dsgd_bench.pytorch.balancing.idle_time import IdleTimer
+from dsgd_bench.pytorch.balancing.options import read_number
+from dsgd_bench.pytorch.balancing.sampler import BalancedSampler, balancing_of
 from dsgd_bench.pytorch.checkpoints import sharded_state
 from dsgd_bench.pytorch.checkpoints.gathered_state import (
     GatheredState,
@@ -74,6 +79,8 @@ class DistributedOptimizer(Optimizer):
     algorithm : str or plug-in, optional
         An algorithm's name, ``"file.py:name"``, or a generator function. The default
         is the only algorithm of `study`, or else ``"allreduce"``.
+    sampler : BalancedSampler, optional
+        The loader's batch sampler, which then gives slow ranks less work.
     study : path, optional
         A study file from which the algorithm's settings are read. The optimizer is not
         changed; `optimizer_settings` returns the study's learning rate and momentum.
@@ -83,7 +90,8 @@ class DistributedOptimizer(Optimizer):
         Norm to which the gradient is clipped when the optimizer applies it, and thus
         after an all-reduce; 0 disables clipping.
     steps_per_epoch : int
-        Steps of one worker in an epoch, for algorithms whose settings count epochs.
+        Steps of one worker in an epoch, for algorithms whose settings count epochs. The
+        default is that of `sampler`.
     ranks_per_worker : int or "node"
         Number of consecutive ranks that average their gradients and act as one worker
         of the algorithm. They must be on one node, and take equally many steps. For a
@@ -132,6 +140,7 @@ class DistributedOptimizer(Optimizer):
         optimizer: Optimizer | Sequence[Optimizer],
         algorithm: AlgorithmArgument | None = None,
         *,
+        sampler: BalancedSampler | None = None,
         study: StudyPath | None = None,
         trace: StudyPath | None = None,
         max_grad_norm: float = 0.0,
@@ -163,18 +172,28 @@ class DistributedOptimizer(Optimizer):
                 steps_per_epoch, NonNegativeInt, "steps_per_epoch"
             ),
         )
-        chosen.check(self.size // group)
-        check_overlap(chosen)
-        self._check_optimizers()
         servers = chosen.algorithm.servers(chosen.spec.settings, self.size // group)
         self.workers = self.size - servers * group
         self.serves = self.rank >= self.workers
+        self._use_sampler(sampler)
+        self._settings.check(self.size // group)
+        check_overlap(chosen)
+        self._check_optimizers()
         self._run: Run | None = None
         self._saved, self._global_steps, self._offset = RankState(), 0, 0
         self._may_enter, self._lacks_arrays = True, False
         # Unlike the base constructor, this leaves the groups with the inner optimizers.
         self.__setstate__({"defaults": _common_defaults(self.optimizers)})
         self._warn_of_untuned_lr(study)
+
+    def _use_sampler(self, sampler: BalancedSampler | None) -> None:
+        self._balancing = balancing = balancing_of(sampler)
+        if balancing is not None:
+            settings = self._settings
+            balancing.bind(settings, self.workers, lambda: self.global_steps)
+            steps = balancing.options.steps_per_epoch(self.workers)
+            steps = settings.steps_per_epoch or steps
+            self._settings = replace(settings, steps_per_epoch=steps)
 
     def _check_optimizers(self) -> None:
         model = LocalModel(self._module)
@@ -246,13 +265,25 @@ class DistributedOptimizer(Optimizer):
         self._may_enter = False
         try:
             run.start(self._saved)
+            self._start_balancing(run, model)
         except BaseException as error:
             run.fail(error)
             raise
-        self._run, self._saved = run, RankState()
+        self._run, self._saved, self._idle = run, RankState(), IdleTimer()
         self._guards.install()
         world.open_blocks().append(self._block)
         return self
+
+    def _start_balancing(self, run: Run, model: LocalModel) -> None:
+        if (balancing := self._balancing) is None:
+            return
+        balancing.open(self._world, model, self._settings)
+        is_early = self._settings.is_sharded or self._settings.ranks_per_worker > 1
+        if isinstance(run, DistributedRun):
+            run.on_state = balancing.agree
+            is_early |= run.overlap is not None
+        if is_early:
+            balancing.weigh_in_backward()
 
     @property
     def _block(self) -> world.OpenBlock:
@@ -268,6 +299,7 @@ class DistributedOptimizer(Optimizer):
             self._block.check_beside(other)
         world.meet(world.ENTER)
         check_same_setup(self._world, model, self._settings)
+        check_same_sampler(self._world, self._balancing)
         if self._settings.is_sharded:
             from dsgd_bench.pytorch.runs.sharded import ShardedRun  # it loads MPI
 
@@ -286,6 +318,7 @@ class DistributedOptimizer(Optimizer):
         try:
             self._guards.check_finish()
             saved = run.finish()
+            self._finish_balancing()
         except BaseException as error:
             self._fail(error)
             raise
@@ -295,8 +328,16 @@ class DistributedOptimizer(Optimizer):
         if self.size > 1:
             device().free_unused_memory()
 
+    def _finish_balancing(self) -> None:
+        if self._balancing is not None:
+            self._balancing.close()
+        settings, is_balanced = self._settings, self._balancing is not None
+        if self.size > 1 and (is_balanced or not settings.algorithm.end_together):
+            self._idle.report(self._world, settings.spec.kind, is_balanced=is_balanced)
+
     def _close(self, saved: RankState) -> None:
         self._run, self._saved = None, saved
+        self._idle.close()
         self._guards.remove()
         world.open_blocks().remove(self._block)
 
@@ -304,6 +345,8 @@ class DistributedOptimizer(Optimizer):
         if (run := self._run) is not None:
             self._close(RankState(run.steps, run.steps))
             self._lacks_arrays = run.has_arrays
+            if self._balancing is not None:
+                self._balancing.fail()
             run.fail(error)
 
     def __enter__(self) -> Self:
@@ -341,8 +384,18 @@ class DistributedOptimizer(Optimizer):
                 self._fail(error)
             raise
 
+    @contextmanager
+    def _waiting(self) -> Iterator[None]:
+        """Count a collective call as idle time, and not as this rank's computation."""
+        started = time.perf_counter()
+        yield
+        seconds = time.perf_counter() - started
+        self._idle.count_call(seconds)
+        if self._balancing is not None and self._balancing.feed is not None:
+            self._balancing.feed.exclude(seconds)
+
     def _exchange(self, value: Contribution) -> list[Contribution]:
-        with self._calling(value[1]) as run:
+        with self._calling(value[1]) as run, self._waiting():
             return run.exchange(value)
 
     def zero_grad(self, set_to_none: bool = True) -> None:
@@ -355,6 +408,7 @@ class DistributedOptimizer(Optimizer):
         closure: Callable[[], Any] | None = None,
         *,
         loss: torch.Tensor | float | None = None,
+        weight: torch.Tensor | float | None = None,
     ) -> Any:
         """Pass the gradients to the algorithm, which communicates and updates.
 
@@ -364,6 +418,10 @@ class DistributedOptimizer(Optimizer):
             Called once to compute the gradients. Its result, the loss, is returned.
         loss : tensor or float, optional
             The mini-batch loss, for a trace and for algorithms that use it.
+        weight : tensor or float, optional
+            With a `sampler`, the number of terms of which the loss is the mean, such as
+            tokens. Algorithms that average gradients then weight the ranks by it, and
+            not by their samples. Pass it on all ranks or on none.
 
         Raises
         ------
@@ -372,7 +430,8 @@ class DistributedOptimizer(Optimizer):
             cannot follow.
         """
         args: Any = (self,) if closure is None else (self, closure)
-        kwargs: Any = {} if loss is None else {"loss": loss}
+        given = {"loss": loss, "weight": weight}
+        kwargs: Any = {key: value for key, value in given.items() if value is not None}
         for pre_hook in self._optimizer_step_pre_hooks.values():
             args, kwargs = pre_hook(self, args, kwargs) or (args, kwargs)
         result = self._step(*args[1:], **kwargs)
@@ -383,13 +442,18 @@ class DistributedOptimizer(Optimizer):
     # Otherwise PyTorch would run the global step hooks here and in the inner optimizer.
     step.hooked = True  # type: ignore[attr-defined]
 
-    def _step(self, closure: Callable[[], Any] | None = None, loss: Any = None) -> Any:
+    def _step(
+        self,
+        closure: Callable[[], Any] | None = None,
+        loss: Any = None,
+        weight: object = None,
+    ) -> Any:
         self._running("step()")
         result = None
         if closure is not None:
             with torch.enable_grad():
                 loss = result = closure()
-        with self._calling("step()") as run:
+        with self._calling("step()") as run, self._weighted(run, weight):
             self._guards.check_step()
             found_inf = getattr(self, "found_inf", None)
             if found_inf is not None and run.agree_on_overflow(bool(found_inf)):
@@ -398,7 +462,23 @@ class DistributedOptimizer(Optimizer):
             scaling.unscale_gradients(self)
             value = loss.item() if isinstance(loss, torch.Tensor) else loss
             run.step(math.nan if value is None else float(value))
+        self._idle.count_step()
         return result
+
+    def _weighted(self, run: Run, weight: object) -> AbstractContextManager[None]:
+        """Return the context of a step, in which the sampler weights the gradients."""
+        if self._balancing is None:
+            if weight is not None:
+                raise LoopError(
+                    "step() got a weight, which needs a BalancedSampler: pass one to "
+                    "DistributedOptimizer as sampler, or remove the weight"
+                )
+            return nullcontext()
+        self._guards.model.synchronize()  # the sampler reads the clock
+        terms = (
+            None if weight is None else read_number(weight, NonNegativeFloat, "weight")
+        )
+        return self._balancing.step(terms, lambda: run.agree_on_overflow(False))
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
@@ -407,7 +487,9 @@ class DistributedOptimizer(Optimizer):
         Entering is collective: it waits until every rank has entered too, or has left
         the training block. Training continues from each rank's own model afterwards.
         """
-        with self._calling("averaged()") as run, run.averaged():
+        with self._calling("averaged()") as run, ExitStack() as stack:
+            with self._waiting():
+                stack.enter_context(run.averaged())
             yield
 
     def state_dict(self) -> dict[str, Any]:
@@ -419,7 +501,7 @@ class DistributedOptimizer(Optimizer):
         for pre_hook in self._optimizer_state_dict_pre_hooks.values():
             pre_hook(self)
         state = replace(self._completed(self._current_state()), offset=self._offset)
-        saved = state.to_dict(self._owner())
+        saved = self._with_position(state.to_dict(self._owner()))
         if self._settings.is_sharded:
             saved = sharded_state.wrap_state(saved, self.rank)
         return self._after_hooks(saved)
@@ -432,13 +514,17 @@ class DistributedOptimizer(Optimizer):
         """
         for pre_hook in self._optimizer_state_dict_pre_hooks.values():
             pre_hook(self)
-        if (states := self._gather_states()) is None:
+        states, position = self._gather_states(), self._with_position({})
+        if states is None:
             return None
         states = {rank: replace(s, offset=self._offset) for rank, s in states.items()}
         names = set(LocalModel(self._module).names)
         mixes = self._settings.buffers in (None, "average")
         gathered = GatheredState.of(self._layout, states, names, mixes=mixes)
-        return self._after_hooks(gathered.to_dict(self._method()))
+        return self._after_hooks(gathered.to_dict(self._method()) | position)
+
+    def _with_position(self, state: dict[str, Any]) -> dict[str, Any]:
+        return state if self._balancing is None else self._balancing.add_position(state)
 
     def _gather_states(self) -> States | None:
         if self._settings.is_sharded:
@@ -511,12 +597,12 @@ class DistributedOptimizer(Optimizer):
             result = pre_hook(self, state_dict)
             state_dict = state_dict if result is None else result
         if self._settings.is_sharded:
-            own = sharded_state.unwrap_state(state_dict, self._owner())
-            self._load(RankState.from_dict(own, self._owner()))
-        elif GatheredState.is_saved_in(state_dict):
-            self._load_gathered(GatheredState.from_dict(state_dict, self._method()))
-        else:
-            self._load(RankState.from_dict(state_dict, self._owner()))
+            state_dict = sharded_state.unwrap_state(state_dict, self._owner())
+        with self._balancing.resuming(state_dict) if self._balancing else nullcontext():
+            if GatheredState.is_saved_in(state_dict):
+                self._load_gathered(GatheredState.from_dict(state_dict, self._method()))
+            else:
+                self._load(RankState.from_dict(state_dict, self._owner()))
         for post_hook in self._optimizer_load_state_dict_post_hooks.values():
             post_hook(self)
 

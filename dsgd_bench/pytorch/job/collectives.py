@@ -32,7 +32,12 @@ def describe_module(module: torch.nn.Module) -> dict[str, str]:
     return parameters | buffers
 
 
-def check_ranks_agree(world: "MpiFabric", local: Mapping[str, str], error: str) -> None:
+def check_ranks_agree(
+    world: "MpiFabric",
+    local: Mapping[str, str],
+    error: str,
+    subject: str = "model and settings",
+) -> None:
     """Raise `ConfigError` on all ranks if one differs from rank 0 or has an `error`."""
     first = broadcast_object(world, local, 0)
     differing = [key for key in {**first, **local} if first.get(key) != local.get(key)]
@@ -40,8 +45,8 @@ def check_ranks_agree(world: "MpiFabric", local: Mapping[str, str], error: str) 
         key = differing[0]
         error = (
             f"{key} is {first.get(key, 'missing')} on rank 0 but "
-            f"{local.get(key, 'missing')} on rank {world.rank}: use the same model and "
-            "settings on all ranks"
+            f"{local.get(key, 'missing')} on rank {world.rank}: use the same "
+            f"{subject} on all ranks"
         )
     elif list(first) != list(local):
         error = (

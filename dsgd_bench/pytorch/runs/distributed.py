@@ -6,7 +6,7 @@ drains them, and is then resumed as from a checkpoint. A rank that has finished 
 part in pauses until all ranks have finished, and a server serves between them.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, cast
@@ -164,6 +164,9 @@ class DistributedRun:
         Whether the algorithm has a state of its own.
     overlap : BackwardOverlap or None
         The overlap of the gradient's averaging with the backward pass.
+    on_state : callable
+        Called with the run's fabric in every pause that saves or loads a state, or
+        ends the block. It may communicate.
     """
 
     def __init__(
@@ -182,6 +185,7 @@ class DistributedRun:
         self._hook: TrainingForwardHook | None = None
         self._view: AveragedView | None = None
         self.overlap: BackwardOverlap | None = None
+        self.on_state: Callable[[MpiFabric], None] = lambda _: None
         self.steps, self.is_damaged, self.has_arrays = 0, False, False
 
     @property
@@ -570,6 +574,7 @@ class DistributedRun:
         if self._serves:
             mirror.show(self._x)
         if pause.needs_state:
+            self.on_state(self._mpi)
             state = pause.state = self._completed(state, writes, pause.is_last)
         if Purpose.GATHER in pause.purposes:
             root = [each.purpose for each in pause.votes].index(Purpose.GATHER)

@@ -1,0 +1,1 @@
+"""Load balancing in a training loop: `BalancedSampler`, and the idle-time warning."""

@@ -1,0 +1,283 @@
+"""The connection between a `BalancedSampler` and its `DistributedOptimizer`."""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from dsgd_bench.errors import ConfigError, LoopError
+from dsgd_bench.pytorch.balancing.claims import ClaimedBatches
+from dsgd_bench.pytorch.balancing.epochs import Position
+from dsgd_bench.pytorch.balancing.feed import Division, Feed
+from dsgd_bench.pytorch.balancing.options import (
+    SamplerOptions,
+    count_samples,
+    fingerprint,
+)
+from dsgd_bench.pytorch.balancing.shares import MeasuredShares, SharedBatches
+from dsgd_bench.pytorch.balancing.weights import GradientWeights
+from dsgd_bench.pytorch.job import collectives, world
+from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.settings import LoopSettings
+
+if TYPE_CHECKING:
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+STATE_KEY = "sampler"
+"""Key of the sampler's position in the state of a `DistributedOptimizer`."""
+
+DrawBatch = Callable[[], list[int] | None]
+
+
+def check_same_sampler(fabric: "MpiFabric", balancing: "Balancing | None") -> None:
+    """Raise `ConfigError` on all ranks if their samplers differ; collective."""
+    described = {"sampler=": "missing"} if balancing is None else balancing.describe()
+    collectives.check_ranks_agree(fabric, described, "", "data set and sampler")
+
+
+class Balancing:
+    """The epochs of a sampler, which outlast the blocks in which they are drawn.
+
+    Attributes
+    ----------
+    options : SamplerOptions
+        The sampler's arguments.
+    feed : Feed or None
+        The batches of the open block, on a rank that takes steps.
+    global_steps : callable
+        Returns the steps of all ranks together.
+    """
+
+    def __init__(self, dataset: object, options: SamplerOptions) -> None:
+        self._dataset, self.options = dataset, options
+        self.feed: Feed | None = None
+        self.global_steps: Callable[[], int] = int
+        self._settings: LoopSettings | None = None
+        self._fabric: MpiFabric | None = None
+        self._weights: GradientWeights | None = None
+        self._ranks, self._is_open = 0, False
+        self._start = Position()  # of the current pass, or else of the next one
+        self._is_resuming = self._is_lost = False
+        self._chosen: int | None = None
+
+    @property
+    def ranks(self) -> int:
+        """Number of ranks that take steps."""
+        return self._ranks or world.get_world_size()
+
+    @property
+    def epoch(self) -> int:
+        """The epoch that was set or loaded last, or else that of the latest pass."""
+        return self._start.epoch if self._chosen is None else self._chosen
+
+    def set_epoch(self, epoch: int) -> None:
+        """Choose the epoch of the next pass."""
+        self._chosen = epoch
+
+    def bind(
+        self, settings: LoopSettings, ranks: int, global_steps: Callable[[], int]
+    ) -> None:
+        """Serve an optimizer that has `ranks` ranks that take steps."""
+        self._require_free()
+        is_synchronous = settings.algorithm.end_together
+        self.options.check(ranks, is_synchronous=is_synchronous)
+        self._settings, self._ranks, self.global_steps = settings, ranks, global_steps
+        if self.options.shares and not is_synchronous and world.get_rank() == 0:
+            world.warn_once(
+                f"shares has no effect under {settings.spec.kind}, whose ranks claim "
+                "batches at their own pace"
+            )
+
+    def _require_free(self) -> None:
+        if self._is_open:
+            raise LoopError(
+                "a BalancedSampler is given to two DistributedOptimizer blocks that "
+                "are open together: give it to one only"
+            )
+
+    def describe(self) -> dict[str, str]:
+        """Return everything that all ranks must share."""
+        contents = {"the checksum of the data set": fingerprint(self._dataset)}
+        return {"sampler=": "given"} | self.options.describe() | contents
+
+    def open(
+        self, everyone: "MpiFabric", model: LocalModel, settings: LoopSettings
+    ) -> None:
+        """Begin a block; collective."""
+        self._require_free()
+        self._settings, self._is_open = settings, True
+        self._fabric = fabric = everyone.split(range(self.ranks))
+        if fabric is not None:
+            fabric.inherit_cores(everyone)
+            start = self._start
+            place = {"the position": f"{start.offset} in epoch {start.epoch}"}
+            collectives.check_ranks_agree(fabric, place, "", "state of the sampler")
+            division = self._create_division(fabric, settings)
+            self.feed = Feed(division, self.options.accumulation_steps)
+            self._weights = GradientWeights(model, self.feed.expected_weight)
+
+    def _create_division(self, fabric: "MpiFabric", settings: LoopSettings) -> Division:
+        options, ranks = self.options, fabric.size
+        batching, limits = options.batching(ranks), options.limits(ranks)
+        if self._claims_batches:
+            batching = options.batching(ranks, settings.ranks_per_worker)
+            return ClaimedBatches(batching, fabric)
+        if ranks == 1 or options.shares:
+            return SharedBatches(batching, fabric.rank, options.shares or [1], limits)
+        meets = self._averages_gradients
+        return MeasuredShares(batching, fabric, limits, meets_every_step=meets)
+
+    @property
+    def _claims_batches(self) -> bool:
+        is_synchronous = not self._settings or self._settings.algorithm.end_together
+        return self.ranks > 1 and not is_synchronous
+
+    @property
+    def _averages_gradients(self) -> bool:
+        return bool(self._settings and "identical" in self._settings.algorithm.traits)
+
+    def begin_pass(self) -> DrawBatch:
+        """Return the function that draws the next batch of a new pass, or None."""
+        if self._settings is None:
+            raise LoopError(
+                "this BalancedSampler was not given to a DistributedOptimizer, which "
+                "measures the ranks and weights their gradients: pass sampler=sampler "
+                "to it, before iterating over the loader"
+            )
+        if (samples := count_samples(self._dataset)) != self.options.order.samples:
+            raise ConfigError(
+                f"the data set has changed from {self.options.order.samples} to "
+                f"{samples} samples: create a new BalancedSampler and optimizer block"
+            )
+        if (feed := self.feed) is None:
+            return self._begin_equal_pass()
+        chosen, self._chosen = self._chosen, None
+        is_resuming = self._is_resuming and not feed.has_advanced
+        if chosen is None:
+            chosen = self._start.epoch + feed.has_advanced
+        if is_resuming and chosen < self._start.epoch:
+            self._warn_of_skipped_epochs()
+            return lambda: None
+        if not (is_resuming and chosen == self._start.epoch):
+            self._start, self._is_resuming = Position(chosen), False
+        return feed.begin(self._start)
+
+    def _warn_of_skipped_epochs(self) -> None:
+        if world.get_rank() == 0:
+            world.warn_once(
+                f"the sampler resumes in epoch {self._start.epoch}, so earlier epochs "
+                "have no batches: count epochs from sampler.epoch"
+            )
+
+    def _begin_equal_pass(self) -> DrawBatch:
+        """Outside a block, give out equal shares and leave the position as it is."""
+        rank, ranks = world.get_rank(), self.ranks
+        if rank >= ranks:
+            return lambda: None
+        batching, limits = self.options.batching(ranks), self.options.limits(ranks)
+        division = SharedBatches(batching, rank, [1] * ranks, limits)
+        draw = Feed(division, batching.passes).begin(Position(self.epoch))
+
+        def draw_outside() -> list[int] | None:
+            if self._is_open:
+                raise LoopError(
+                    "an iteration over a BalancedSampler began before the "
+                    "DistributedOptimizer block: call iter(loader) inside the block"
+                )
+            return draw()
+
+        return draw_outside
+
+    def weigh_in_backward(self) -> None:
+        """Weight the gradients in the backward pass, in which their average begins."""
+        if self._weights is not None:
+            self._weights.apply_in_backward()
+
+    @contextmanager
+    def step(self, terms: float | None, meet: Callable[[], object]) -> Iterator[None]:
+        """Weight the gradients for the step that the context takes.
+
+        `terms` is the user's own weight. `meet` waits for all ranks, in a way that
+        reveals one that takes no such step.
+        """
+        if (
+            self.feed is None or self._weights is None
+        ):  # the run rejects a server's step
+            yield
+            return
+        with self.feed.step() as draw:
+            weight = draw.weight
+            if terms is not None and self._averages_gradients:
+                meet()
+                weight = self._weight_of(terms if weight else 0.0)
+            self._weights.apply(0.0 if terms == 0 else weight)
+            yield
+
+    def _weight_of(self, terms: float) -> float:
+        """Return this rank's `terms` relative to the mean of all ranks; collective."""
+        if self._settings and self._settings.is_sharded:
+            raise LoopError(
+                "step() got a weight, but FSDP has already averaged the gradients in "
+                "the backward pass: remove it, so that ranks count by their samples"
+            )
+        total = sum(self._fabric.gather(terms)) if self._fabric else terms
+        return terms * self.ranks / total if total else 0.0
+
+    def agree(self, leaders: "MpiFabric") -> None:
+        """Learn the progress of all workers, which have paused; collective."""
+        if self.feed is not None:
+            self.feed.division.agree(leaders, self.feed.pending)
+        elif self._claims_batches:
+            leaders.gather(None)  # a server's part in `ClaimedBatches.agree`
+
+    def _position(self) -> Position:
+        feed = self.feed
+        return (feed and feed.division.position(feed.pending)) or self._start
+
+    def add_position(self, state: dict[str, Any]) -> dict[str, Any]:
+        """Add the position to an optimizer's `state`, which a pause has just saved."""
+        if self._is_lost:
+            return state
+        return state | {STATE_KEY: self.options.order.to_state(self._position())}
+
+    @contextmanager
+    def resuming(self, state: object) -> Iterator[None]:
+        """Check the position in an optimizer's `state`, and adopt it after its load."""
+        saved = state.get(STATE_KEY) if isinstance(state, Mapping) else None
+        position = None if saved is None else self.options.order.from_state(saved)
+        yield
+        if position is None and self.global_steps() and world.get_rank() == 0:
+            world.warn_once(
+                "the state has no position of a BalancedSampler, so the sampler begins "
+                "a whole epoch"
+            )
+        if self.feed is not None:
+            self.feed.restart()
+        self._is_resuming = position is not None
+        self._start = position or Position(self._start.epoch)
+        if position is not None:
+            self._chosen = None
+
+    def close(self) -> None:
+        """End a block, after its last pause; collective."""
+        position = self._position()
+        if self.feed is not None:
+            self.feed.close()
+        if self._fabric is not None:
+            self._fabric.close()
+        self._remove_weights()
+        self.feed = self._fabric = None
+        self._is_resuming &= position == self._start
+        self._start, self._is_open = position, False
+
+    def fail(self) -> None:
+        """End a block without communicating, and keep its transfers' buffers alive."""
+        self._is_lost = self._claims_batches  # only all ranks together know it
+        if not self._is_lost:
+            self._start = self._position()
+        self._remove_weights()
+        self._failed_feed, self.feed, self._is_open = self.feed, None, False
+
+    def _remove_weights(self) -> None:
+        if self._weights is not None:
+            self._weights.remove()
+        self._weights = None

@@ -1,0 +1,155 @@
+"""The arguments of `BalancedSampler`, and their checks against the ranks."""
+
+import numbers
+import zlib
+from collections.abc import Sequence, Sized
+from dataclasses import dataclass
+from typing import Any, Self
+
+import numpy as np
+import torch
+from torch.utils.data import IterableDataset, Subset, TensorDataset
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.pytorch.balancing.epochs import Batching, DataOrder
+from dsgd_bench.spec import schema
+from dsgd_bench.spec.ranges import FirstSeed, PositiveFloat, PositiveInt
+
+FINGERPRINT_ROWS = 64
+"""Rows of a tensor that are compared between the ranks."""
+
+
+def read_number(value: object, kind: Any, name: str) -> Any:
+    """Return a checked number, which may be a scalar of NumPy or PyTorch."""
+    if isinstance(value, np.generic | torch.Tensor) and not value.shape:
+        value = value.item()
+    return schema.read_value(value, kind, name)
+
+
+def _read_numbers(values: Any, kind: Any, name: str) -> tuple[Any, ...]:
+    if not isinstance(values, list | tuple | np.ndarray | torch.Tensor):
+        raise ConfigError(f"{name} is {values!r:.60}: pass one number per rank")
+    return tuple(read_number(value, kind, name) for value in values)
+
+
+def count_samples(dataset: object) -> int:
+    """Return the length of a map-style data set, or raise `ConfigError`."""
+    if isinstance(dataset, IterableDataset) or not isinstance(dataset, Sized):
+        raise ConfigError(
+            f"BalancedSampler got a {type(dataset).__name__}, but must draw samples by "
+            "index: pass a map-style data set, which has __len__ and __getitem__, and "
+            "not an iterable one"
+        )
+    return len(dataset)
+
+
+def fingerprint(data: object) -> str:
+    """Summarize the contents of a data set, as far as that needs none of its code."""
+    if isinstance(data, Subset):  # random_split with a seed that depends on the rank
+        indices = zlib.crc32(np.array(data.indices, np.int64).tobytes())
+        return f"{indices:08x} {fingerprint(data.dataset)}"
+    if isinstance(data, TensorDataset):
+        return " ".join(map(fingerprint, data.tensors))
+    if not isinstance(data, torch.Tensor) or data.layout != torch.strided:
+        return "unknown"
+    rows = data.detach()[:: len(data) // FINGERPRINT_ROWS + 1].cpu()
+    values = (rows.abs() if rows.is_complex() else rows).double().flatten().numpy()
+    total = np.abs(values[np.isfinite(values)]).cumsum().sum()  # depends on the order
+    return f"{total:.4g}"  # few digits, since devices round differently
+
+
+@dataclass(frozen=True)
+class SamplerOptions:
+    """The validated arguments; see `BalancedSampler`."""
+
+    order: DataOrder
+    batch_size: int
+    drop_last: bool
+    accumulation_steps: int
+    shares: tuple[float, ...] | None
+    max_batch_size: int | tuple[int, ...] | None
+
+    @classmethod
+    def read(cls, dataset: object, **given: Any) -> Self:
+        """Check the arguments that do not depend on the ranks."""
+        shares, limit = given["shares"], given["max_batch_size"]
+        if shares is not None:
+            shares = _read_numbers(shares, PositiveFloat, "shares")
+        if limit is not None:
+            read = read_number if isinstance(limit, numbers.Real) else _read_numbers
+            limit = read(limit, PositiveInt, "max_batch_size")
+        order = DataOrder(
+            count_samples(dataset),
+            schema.read_value(given["shuffle"], bool, "shuffle"),
+            read_number(given["seed"], FirstSeed, "seed"),
+        )
+        return cls(
+            order,
+            read_number(given["batch_size"], PositiveInt, "batch_size"),
+            schema.read_value(given["drop_last"], bool, "drop_last"),
+            read_number(given["accumulation_steps"], PositiveInt, "accumulation_steps"),
+            shares,
+            limit,
+        )
+
+    def limits(self, ranks: int) -> Sequence[int] | None:
+        """Return the largest batch of each of `ranks` ranks, if there is a limit."""
+        limit = self.max_batch_size
+        return (limit,) * ranks if isinstance(limit, int) else limit
+
+    def batching(self, ranks: int, group: int | None = None) -> Batching:
+        """Return the global batches of `ranks` ranks, or those of a `group` of them."""
+        samples, passes = self.order.samples, self.accumulation_steps
+        kept = samples - self.drop_last * (samples % (self.batch_size * passes * ranks))
+        group = group or ranks
+        return Batching(
+            self.order, kept, self.batch_size, passes, group, ranks // group
+        )
+
+    def steps_per_epoch(self, ranks: int) -> int:
+        """Return the mean number of steps of a rank, rounded up."""
+        batching = self.batching(ranks)
+        return len(batching.bounds(batching.kept)) - 1
+
+    def check(self, ranks: int, *, is_synchronous: bool) -> None:
+        """Raise `ConfigError` unless the arguments suit `ranks` training ranks."""
+        samples, passes = self.order.samples, self.accumulation_steps
+        needed = ranks * passes * (self.batch_size if self.drop_last else 1)
+        if samples < needed:
+            raise ConfigError(
+                f"the data set has {samples} samples, but one step of {ranks} ranks "
+                f"needs {needed}: use more samples or fewer ranks"
+                + ", or drop_last=False"
+                * self.drop_last
+            )
+        limits = self.limits(ranks)
+        for name, values in (("shares", self.shares), ("max_batch_size", limits)):
+            if values is not None and len(values) != ranks:
+                raise ConfigError(
+                    f"{name} has {len(values)} entries, but {ranks} ranks take steps: "
+                    "pass one number for each"
+                )
+        if limits is None:
+            return
+        if not is_synchronous and min(limits) < self.batch_size:
+            raise ConfigError(
+                f"max_batch_size is {min(limits)}, but under an asynchronous algorithm "
+                f"every rank takes batches of {self.batch_size}: reduce batch_size"
+            )
+        batching = self.batching(ranks)
+        largest = max(np.diff(batching.bounds(batching.kept)))
+        total = max(self.batch_size * ranks, -(-int(largest) // passes))
+        if sum(limits) < total:
+            is_last = sum(limits) >= self.batch_size * ranks
+            raise ConfigError(
+                f"max_batch_size allows {sum(limits)} samples on {ranks} ranks, which "
+                f"cannot hold a global batch of {total}: raise it, or "
+                + ("pass drop_last=True" if is_last else "reduce batch_size")
+            )
+
+    def describe(self) -> dict[str, str]:
+        """Return the arguments, which all ranks must share."""
+        values = vars(self.order) | vars(self)
+        described = {"the length of the data set": str(values.pop("samples"))}
+        del values["order"]
+        return described | {f"the sampler's {k}": str(v) for k, v in values.items()}

@@ -1,0 +1,142 @@
+"""`BalancedSampler`: a batch sampler that gives slow ranks less work."""
+
+from collections.abc import Iterator, Sequence, Sized
+
+from torch.optim.lr_scheduler import LRScheduler
+from torch.utils.data import Sampler
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.pytorch.balancing.balancing import Balancing, DrawBatch
+from dsgd_bench.pytorch.balancing.options import SamplerOptions, read_number
+from dsgd_bench.spec.ranges import FirstSeed
+
+
+class BalancedSampler(Sampler[list[int]]):
+    """Divides every epoch among the ranks by their speed, so that they end it together.
+
+    Pass it to the ``DataLoader`` as ``batch_sampler``, and to `DistributedOptimizer` as
+    ``sampler``. An epoch covers every sample exactly once. Under an asynchronous
+    algorithm, ranks claim batches from a shared counter. Under a synchronous one, each
+    global batch is divided by measured speed, and the gradients are weighted by the
+    shares. The optimizer's state includes the sampler's position.
+
+    Parameters
+    ----------
+    dataset : map-style data set
+        The whole data set, which must be the same on all ranks.
+    batch_size : int
+        The mean number of samples in a rank's batch.
+    shuffle : bool
+        Whether every epoch has a random order.
+    seed : int
+        Seed of that order; the same on all ranks.
+    drop_last : bool
+        Whether to leave out the samples that do not fill a global batch.
+    accumulation_steps : int
+        Number of batches for which the loop takes one step. A rank's batches in an
+        epoch are always a multiple of it.
+    shares : sequence of float, optional
+        Fixed relative shares under a synchronous algorithm, one for each rank that
+        takes steps. By default they follow the measured speeds.
+    max_batch_size : int or sequence of int, optional
+        The largest batch that fits in the memory of a rank, or of each rank.
+
+    Raises
+    ------
+    ConfigError
+        If an argument is invalid, or the data set is an iterable one.
+    """
+
+    def __init__(  # noqa: PLR0913 (the public options are keyword-only)
+        self,
+        dataset: Sized,
+        batch_size: int,
+        *,
+        shuffle: bool = True,
+        seed: int = 0,
+        drop_last: bool = False,
+        accumulation_steps: int = 1,
+        shares: Sequence[float] | None = None,
+        max_batch_size: int | Sequence[int] | None = None,
+    ) -> None:
+        self._options = SamplerOptions.read(
+            dataset,
+            batch_size=batch_size,
+            shuffle=shuffle,
+            seed=seed,
+            drop_last=drop_last,
+            accumulation_steps=accumulation_steps,
+            shares=shares,
+            max_batch_size=max_batch_size,
+        )
+        self._balancing = Balancing(dataset, self._options)
+
+    def __iter__(self) -> Iterator[list[int]]:
+        return _Batches(self._balancing)
+
+    def __len__(self) -> int:
+        """Return the mean number of batches of a rank in a whole epoch."""
+        return self.steps_per_epoch * self._options.accumulation_steps
+
+    @property
+    def steps_per_epoch(self) -> int:
+        """The mean number of steps of a rank in a whole epoch, rounded up."""
+        return self._options.steps_per_epoch(self._balancing.ranks)
+
+    @property
+    def steps(self) -> int:
+        """The mean number of steps that a rank has taken: the progress of all ranks."""
+        return self._balancing.global_steps() // self._balancing.ranks
+
+    @property
+    def epoch(self) -> int:
+        """The current epoch; after loading a state, the first that is not complete."""
+        return self._balancing.epoch
+
+    @property
+    def batch_sizes(self) -> tuple[int, ...]:
+        """The current batch size of each rank; they are equal outside a block."""
+        balancing = self._balancing
+        if balancing.feed is None:
+            return (self._options.batch_size,) * balancing.ranks
+        return balancing.feed.division.shares
+
+    def set_epoch(self, epoch: int) -> None:
+        """Choose the order of the next iteration; by default it is the next epoch's."""
+        self._balancing.set_epoch(read_number(epoch, FirstSeed, "epoch"))
+
+    def step_scheduler(self, scheduler: LRScheduler) -> None:
+        """Advance a learning rate scheduler to `steps`, in place of its ``step()``.
+
+        Under an asynchronous algorithm the ranks take different numbers of steps, but
+        all then follow one schedule of `steps_per_epoch` steps per epoch.
+        """
+        for _ in range(self.steps - scheduler.last_epoch):
+            scheduler.step()
+
+
+def balancing_of(sampler: object) -> Balancing | None:
+    """Return the part of an optimizer's ``sampler`` argument that serves its blocks."""
+    if sampler is not None and not isinstance(sampler, BalancedSampler):
+        raise ConfigError(
+            f"sampler is a {type(sampler).__name__}: pass the BalancedSampler that is "
+            "the DataLoader's batch_sampler, or remove the argument"
+        )
+    return None if sampler is None else sampler._balancing
+
+
+class _Batches(Iterator[list[int]]):
+    """One pass, which begins with its first batch: loaders discard unused iterators.
+
+    Unlike a generator, it also sees a loader's requests after the last batch.
+    """
+
+    def __init__(self, balancing: Balancing) -> None:
+        self._balancing = balancing
+        self._draw: DrawBatch | None = None
+
+    def __next__(self) -> list[int]:
+        self._draw = self._draw or self._balancing.begin_pass()
+        if (batch := self._draw()) is None:
+            raise StopIteration
+        return batch

@@ -1,0 +1,36 @@
+"""`BalancedSampler` on several ranks; the checks are in `support.loop_balancing`."""
+
+import pytest
+
+from tests.support.rank_jobs import check_cases
+
+pytest.importorskip("torch", "2.6", reason="fully_shard is public from PyTorch 2.6 on")
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(660)]
+
+CHECKS = (
+    "allreduce_equals_one_process",
+    "accumulation_takes_the_steps_of_equal_shares",
+    "unequal_shares_keep_the_overlap",
+    "fixed_shares_and_limits_are_kept",
+    "a_busy_rank_holds_nobody_up",
+    "loader_processes_lose_no_sample",
+    "checkpoints_resume_in_mid_epoch",
+    "a_checkpoint_resumes_with_other_ranks_and_batches",
+    "an_epoch_may_end_early",
+    "schedules_follow_all_ranks",
+    "a_lost_gain_is_reported_once",
+    "differing_samplers_are_rejected",
+    "too_many_epochs_are_rejected",
+    "differing_epochs_are_rejected",
+)
+
+CASES = [
+    *check_cases(3, (*CHECKS, "every_algorithm_covers_each_epoch_once")),
+    *check_cases(4, ("workers_of_several_ranks_are_balanced",)),
+]
+
+
+@pytest.mark.parametrize(("ranks", "check"), CASES)
+def test_balanced_loop(job, ranks, check):
+    job(ranks, "loop_balancing").check(check)

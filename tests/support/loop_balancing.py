@@ -1,0 +1,427 @@
+"""Checks of `BalancedSampler` on several ranks, which `rank_checks` runs.
+
+Stragglers are simulated on the sampler's clock, so that no check depends on timing.
+"""
+
+import contextlib
+import copy
+import io
+import time
+from collections import Counter
+from functools import cache
+from itertools import chain
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+import torch
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset, random_split
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.errors import ConfigError, LoopError
+from dsgd_bench.pytorch import (
+    BalancedSampler,
+    DistributedOptimizer,
+    average_metric,
+    get_rank,
+    get_world_size,
+    init_process_group,
+)
+from dsgd_bench.pytorch.balancing import claims, feed, idle_time
+from dsgd_bench.pytorch.job import world
+from tests.support import rank_checks
+
+RANK, SIZE = get_rank(), get_world_size()
+
+
+def gather(value):
+    return world.connect().gather(value)
+
+
+def make_data(samples):
+    stream = torch.Generator().manual_seed(0)
+    x = torch.randn(samples, 6, generator=stream, dtype=torch.float64)
+    return TensorDataset(torch.arange(samples), x, x.sum(1, keepdim=True).sin())
+
+
+def make_model():
+    torch.manual_seed(0)
+    return nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 1)).double()
+
+
+def make_adamw(model):
+    return torch.optim.AdamW(model.parameters(), lr=0.01)
+
+
+def token_loss(model, indices, x, y):
+    """Return a mean over terms, of which a sample has 0 to 3, and their number."""
+    tokens = (indices % 4).double()
+    return (tokens @ (model(x) - y).square()[:, 0]) / tokens.sum(), tokens.sum()
+
+
+class Loop:
+    """An ordinary script, which records its samples and has a simulated clock."""
+
+    def __init__(self, samples, algorithm, batch_size=8, settings=None, **options):
+        self.data, self.model = make_data(samples), make_model()
+        settings = dict(settings or {})
+        if settings.pop("sharded", False):
+            from torch.distributed.fsdp import fully_shard
+
+            fully_shard(self.model, mesh=pair_mesh())
+        self.passes = options.get("accumulation_steps", 1)
+        self.sampler = BalancedSampler(self.data, batch_size, **options)
+        self.loader = DataLoader(self.data, batch_sampler=self.sampler)
+        self.optimizer = DistributedOptimizer(
+            self.model,
+            make_adamw(self.model),
+            algorithm,
+            sampler=self.sampler,
+            **settings,
+        )
+        self.now, self.steps, self.sizes = 0.0, [], []
+        self.cost = lambda _step: 1.0
+        self.sleep, self.by_tokens = 0.0, False
+
+    @contextlib.contextmanager
+    def block(self):
+        clock = SimpleNamespace(perf_counter=lambda: self.now)
+        with mock.patch.object(feed, "time", clock), self.optimizer:
+            yield
+
+    def epoch(self, epoch=None):
+        """Train for an epoch, and yield after each step."""
+        if epoch is not None:
+            self.sampler.set_epoch(epoch)
+        used, options = [], {}
+        for index, (indices, x, y) in enumerate(self.loader, 1):
+            if self.by_tokens:
+                loss, options["weight"] = token_loss(self.model, indices, x, y)
+            else:
+                loss = (self.model(x) - y).square().mean()
+            (loss / self.passes).backward()
+            self.now += len(x) * self.cost(len(self.steps))
+            time.sleep(self.sleep)
+            used += indices.tolist()
+            self.sizes.append(len(x))
+            if index % self.passes == 0:
+                self.optimizer.step(**options)
+                self.optimizer.zero_grad()
+                self.steps.append(used)
+                used = []
+                yield
+        assert not used
+
+    def train(self, epochs):
+        with self.block():
+            for epoch in range(0 if self.optimizer.serves else epochs):
+                list(self.epoch(epoch))
+        return self
+
+    def counts(self):
+        """Return how often all ranks together have trained on each sample."""
+        return Counter(chain(*chain(*gather(self.steps))))
+
+    def assert_covers(self, epochs):
+        assert self.counts() == dict.fromkeys(range(len(self.data)), epochs)
+
+    def assert_equals_one_process(self):
+        model = make_model()
+        adamw = make_adamw(model)
+        for parts in zip(*filter(None, gather(self.steps)), strict=True):
+            indices, x, y = self.data[list(chain(*parts))]
+            adamw.zero_grad()
+            if self.by_tokens:
+                token_loss(model, indices, x, y)[0].backward()
+            else:
+                (model(x) - y).square().mean().backward()
+            adamw.step()
+        assert_same_model(self.model, model)
+
+
+def assert_same_model(model, expected):
+    for own, other in zip(model.parameters(), expected.parameters(), strict=True):
+        whole = own.full_tensor() if hasattr(own, "full_tensor") else own
+        assert (whole - other).abs().max() < 1e-10
+
+
+@cache
+def process_group():
+    init_process_group("gloo")
+
+
+@cache
+def pair_mesh():
+    from torch.distributed.device_mesh import init_device_mesh
+
+    process_group()
+    names = ("worker", "shard")
+    return init_device_mesh("cpu", (SIZE // 2, 2), mesh_dim_names=names)["shard"]
+
+
+class Prefetching:
+    """A loader that draws `depth` batches ahead, as one with processes does."""
+
+    def __init__(self, loader, depth):
+        self._loader, self._depth = loader, depth
+
+    def __iter__(self):
+        batches = iter(self._loader)
+        queue = [next(batches, None) for _ in range(self._depth)]
+        while queue.append(next(batches, None)) or queue[0] is not None:
+            yield queue.pop(0)
+
+
+def moving_straggler(step):
+    """Rank 0 is four times slower, then the last rank, and then none."""
+    return 4.0 if {0: 0, 1: SIZE - 1}.get(step // 20) == RANK else 1.0
+
+
+def allreduce_equals_one_process():
+    """With a straggler that moves, loaders of different depths, and short batches."""
+    for rest, depth, by_tokens in [(13, 0, False), (1, 1 + RANK, False), (5, 0, True)]:
+        loop = Loop(32 * 8 * SIZE + rest, "allreduce")
+        loop.cost, loop.by_tokens = moving_straggler, by_tokens
+        loop.loader = Prefetching(loop.loader, depth)
+        loop.train(2).assert_covers(2)
+        loop.assert_equals_one_process()
+        first, *_, last = gather(loop.sizes)
+        assert 2 * first[18] < 8 < last[18]
+        assert 2 * last[39] < 8 < first[39]
+        assert first[62] == last[62] == 8
+
+
+def accumulation_takes_the_steps_of_equal_shares():
+    for rest in (18, 19):
+        samples, options = 12 * 24 * SIZE + rest, {"accumulation_steps": 3}
+        loop, equal = (Loop(samples, "allreduce", **options) for _ in range(2))
+        loop.cost = moving_straggler
+        loop.train(1).assert_covers(1)
+        assert min(gather(loop.sizes[30])) < 4
+        assert set(equal.train(1).sizes[:36]) == {8}
+        assert_same_model(loop.model, equal.model)
+        if rest % 3 == 0:
+            loop.assert_equals_one_process()
+
+
+def unequal_shares_keep_the_overlap():
+    loop = Loop(20 * 8 * SIZE + 5, "allreduce", settings={"overlap_backward": True})
+    loop.cost = moving_straggler
+    with loop.block():
+        list(loop.epoch())
+        overlap = loop.optimizer._run.overlap
+    assert (overlap.overlapped_steps, overlap.repeated_steps) == (20, 0)
+    loop.assert_equals_one_process()
+
+
+def fixed_shares_and_limits_are_kept():
+    loop = Loop(100 * SIZE, "allreduce", 4 + SIZE - 1, shares=[1] * (SIZE - 1) + [9])
+    loop.train(1).assert_equals_one_process()
+    assert loop.sizes[0] < 4 or RANK == SIZE - 1
+    loop = Loop(160 * SIZE + 3, "allreduce", max_batch_size=9)
+    loop.cost = moving_straggler
+    loop.train(1).assert_equals_one_process()
+    assert max(gather(max(loop.sizes))) == 9
+
+
+def every_algorithm_covers_each_epoch_once():
+    for name, algorithm in ALGORITHMS.items():
+        is_usable = algorithm.optimizers == "any" and name != "allreduce-balanced"
+        if is_usable and "restarts" not in algorithm.traits:
+            loop = Loop(6 * 8 * SIZE + 1, name)
+            loop.cost = moving_straggler
+            loop.train(2).assert_covers(2)
+
+
+def a_busy_rank_holds_nobody_up():
+    """Rank 0 stays in its first batch until the others have ended two epochs."""
+    done = world.connect().notifications()
+    for claims_ahead in (False, True):
+        loop = Loop(40 * 8 + 3, "adpsgd")
+        with loop.block():
+            loop.sampler._balancing.feed.division._counter._claims_ahead = claims_ahead
+            for _ in chain(loop.epoch(), loop.epoch()):
+                if RANK == 0 and len(loop.steps) == 1:
+                    assert all(done.receive(120) for _ in range(1, SIZE))
+            if RANK:
+                done.send(0, 0)
+        loop.assert_covers(2)
+        assert RANK or len(loop.steps) <= 2 + claims_ahead
+    done.close()
+
+
+def loader_processes_lose_no_sample():
+    for algorithm in ("allreduce", "adpsgd"):
+        loop = Loop(14 * 8 * SIZE + 5, algorithm)
+        loop.cost = moving_straggler
+        options = {"num_workers": 1, "persistent_workers": algorithm == "adpsgd"}
+        loop.loader = DataLoader(loop.data, batch_sampler=loop.sampler, **options)
+        with loop.block():
+            if RANK == 0:
+                next(iter(loop.loader))
+            for epoch in (3, 4):
+                list(loop.epoch(epoch))
+        loop.assert_covers(2)
+        if algorithm == "allreduce":
+            loop.assert_equals_one_process()
+
+
+def check_resuming(algorithm, settings=None, *, gathers=True, in_block=False):
+    """Save while ranks hold batches, and while the first is an epoch behind."""
+    samples, group = 10 * 8 * SIZE + 3, 2 if settings else 1
+    loop = Loop(samples, algorithm, settings=settings)
+    loop.loader, optimizer = Prefetching(loop.loader, 2), loop.optimizer
+    is_behind = group > RANK and not ALGORITHMS[algorithm].end_together
+    with loop.block():
+        if not optimizer.serves:
+            if not is_behind:
+                list(loop.epoch(0))
+            next(loop.epoch(0 if is_behind else 1))
+            state = optimizer.gather_state_dict() if gathers else optimizer.state_dict()
+    if gathers:
+        state = next(filter(None, gather(None if optimizer.serves else state)))
+    resumed = Loop(samples, algorithm, settings=settings)
+    resumed.steps = loop.steps
+    if not in_block:
+        resumed.optimizer.load_state_dict(copy.deepcopy(state))
+    with resumed.block():
+        if in_block:
+            next(resumed.epoch(7))
+            resumed.steps.pop()
+            resumed.optimizer.load_state_dict(copy.deepcopy(state))
+        assert resumed.sampler.epoch == 1
+        for epoch in range(resumed.sampler.epoch, 0 if optimizer.serves else 3):
+            list(resumed.epoch(epoch))
+    resumed.assert_covers(3)
+    if algorithm == "allreduce":
+        resumed.assert_equals_one_process()
+    return state
+
+
+def checkpoints_resume_in_mid_epoch():
+    for algorithm in ("allreduce", "adpsgd"):
+        check_resuming(algorithm)
+        check_resuming(algorithm, gathers=False, in_block=True)
+    for algorithm in ("asgd", "ssgd"):
+        check_resuming(algorithm)
+
+
+def a_checkpoint_resumes_with_other_ranks_and_batches():
+    loop = Loop(10 * 8 * SIZE + 3, "adpsgd")
+    with loop.block():
+        next(loop.epoch(0))
+    state = gather(loop.optimizer.gather_state_dict())[0]
+    state["algorithm"] = "asgd"  # its server leaves one worker fewer
+    resumed = Loop(len(loop.data), "asgd", 5)
+    resumed.steps = loop.steps
+    resumed.optimizer.load_state_dict(state)
+    resumed.train(2).assert_covers(2)
+
+
+def workers_of_several_ranks_are_balanced():
+    for settings in ({"ranks_per_worker": 2}, {"sharded": True}):
+        loop = Loop(12 * 8 * SIZE + 5, "allreduce", settings=settings)
+        loop.cost = moving_straggler
+        loop.train(1).assert_equals_one_process()
+        assert min(gather(loop.sizes[10])) < 4
+        for algorithm in ("allreduce", "adpsgd"):
+            check_resuming(algorithm, settings, gathers="sharded" not in settings)
+
+
+def an_epoch_may_end_early():
+    for algorithm in ("allreduce", "adpsgd"):
+        loop = Loop(20 * 8 * SIZE, algorithm)
+        loop.loader = Prefetching(loop.loader, 3)
+        with loop.block():
+            next(loop.epoch())
+            loop.steps.clear()
+            list(loop.epoch())
+            assert loop.sampler.epoch == 1
+        loop.assert_covers(1)
+
+
+def schedules_follow_all_ranks():
+    loop = Loop(20 * 8 * SIZE, "adpsgd")
+    loop.sleep, total = 0.01 * (RANK == 0), 2 * loop.sampler.steps_per_epoch
+    schedule = torch.optim.lr_scheduler.OneCycleLR(loop.optimizer, 0.01, total)
+    with loop.block():
+        for _ in chain(loop.epoch(), loop.epoch()):
+            loop.sampler.step_scheduler(schedule)
+            assert schedule.last_epoch == loop.optimizer.global_steps // SIZE
+    assert loop.sampler.steps == total == 2 * len(loop.loader)
+
+
+def warnings_of(algorithm, in_step=None):
+    """Return the warnings of equally many steps, in which rank 0 is far slower."""
+    world.warn_once.cache_clear()
+    model, printed = make_model(), io.StringIO()
+    with (
+        mock.patch.object(idle_time, "MIN_IDLE_SECONDS", 0.0),
+        mock.patch.object(idle_time, "MIN_IDLE_SHARE", 0.0),
+        contextlib.redirect_stderr(printed),
+        DistributedOptimizer(model, make_adamw(model), algorithm) as optimizer,
+    ):
+        for step in range(12):
+            model(torch.ones(6).double()).sum().backward()
+            time.sleep(0.25 * (RANK == 0 and step > 7))
+            optimizer.step()
+            if in_step:
+                in_step()
+    return "".join(gather(printed.getvalue())).splitlines()
+
+
+def a_lost_gain_is_reported_once():
+    process_group()
+    for in_step, remedy in [
+        (None, "with a BalancedSampler"),
+        (lambda: average_metric(1.0), "averaged() in every step"),
+        (lambda: torch.distributed.all_reduce(torch.ones(1)), "torch.distributed"),
+    ]:
+        (line,) = warnings_of("adpsgd", in_step)
+        assert "% of their time" in line
+        assert remedy in line
+    assert not warnings_of("allreduce")
+
+
+def differing_samplers_are_rejected():
+    def enter(data, **options):
+        model, sampler = make_model(), BalancedSampler(data, 4, **options)
+        given = None if options == {"shuffle": True} and RANK else sampler
+        DistributedOptimizer(model, make_adamw(model), sampler=given).start()
+
+    data, seeded = make_data(50), torch.Generator().manual_seed(RANK)
+    for pattern, own, options in [
+        ("length of the data set is 50 on rank 0 but 51", make_data(50 + RANK), {}),
+        ("seed is 0 on rank 0 but 1 on rank 1", data, {"seed": RANK}),
+        ("checksum of the data set", random_split(data, [40, 10], seeded)[0], {}),
+        ("checksum of the data set", TensorDataset(torch.ones(50) + RANK), {}),
+        ("sampler= is given on rank 0 but missing", data, {"shuffle": True}),
+        ("one step of . ranks needs", make_data(SIZE - 1), {}),
+        ("cannot hold a global batch", data, {"max_batch_size": 3}),
+        ("shares has 1 entries", data, {"shares": [1]}),
+    ]:
+        with pytest.raises(ConfigError, match=pattern):
+            enter(own, **options)
+    with pytest.raises(ConfigError, match="every rank takes batches of 8"):
+        Loop(50, "adpsgd", max_batch_size=[7] + [99] * (SIZE - 1))
+
+
+def too_many_epochs_are_rejected():
+    with mock.patch.object(claims, "COUNTERS_PER_WORKER", 1):
+        loop = Loop(8 * SIZE, "adpsgd")
+        with loop.block():
+            for _ in range(SIZE):
+                list(loop.epoch())
+            with pytest.raises(LoopError, match=f"can run {SIZE} epochs"):
+                list(loop.epoch())
+
+
+def differing_epochs_are_rejected():
+    loop = Loop(5 * 8 * SIZE, "allreduce")
+    with loop.block(), pytest.raises(LoopError, match="with the same epoch"):
+        list(loop.epoch(RANK))
+
+
+if __name__ == "__main__":
+    rank_checks.main(globals())
