@@ -140,8 +140,7 @@ def _read_inputs(
 
 def _run_in_job(arguments: argparse.Namespace) -> int:
     """Run the study on the ranks of the enclosing MPI job. Collective."""
-    from dsgd_bench.study import inside_job, rank_process
-    from dsgd_bench.study.progress import show_study_progress
+    from dsgd_bench.study import rank_process
 
     rank_process.prepare_process()
     fabric = rank_process.connect_with_watchdog()
@@ -154,13 +153,7 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
 
         def run_all(study: "Study") -> "StudyOutcome":
             _set_aside_in_job(study, arguments, fabric)
-            with (
-                nullcontext() if fabric.rank else _record_pending(study, arguments),
-                show_study_progress(study, silent=fabric.rank > 0) as display,
-            ):
-                return inside_job.run_study_in_mpi_job(
-                    study, machine, arguments.results, display, fabric
-                )
+            return _run_on_ranks(study, machine, arguments, fabric)
 
         def broadcast_decision(decide: Callable[[], "Study | None"]) -> "Study | None":
             # Reading many traces can be slow.
@@ -183,6 +176,22 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
         rank_process.abort_job(fabric, error)
     rank_process.finalize(fabric)
     return code
+
+
+def _run_on_ranks(
+    study: "Study", machine: Machine, arguments: argparse.Namespace, fabric: "MpiFabric"
+) -> "StudyOutcome":
+    """Run the trials of a study, while rank 0 shows the progress. Collective."""
+    from dsgd_bench.study import inside_job
+    from dsgd_bench.study.progress import show_study_progress
+
+    with (
+        nullcontext() if fabric.rank else _record_pending(study, arguments),
+        show_study_progress(study, silent=fabric.rank > 0) as display,
+    ):
+        return inside_job.run_study_in_mpi_job(
+            study, machine, arguments.results, display, fabric
+        )
 
 
 def _adopt_unhashed_results(
