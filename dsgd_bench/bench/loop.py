@@ -27,6 +27,7 @@ from dsgd_bench.io import printing
 from dsgd_bench.spec.argument_types import (
     MIB,
     format_exact_size,
+    parse_count,
     parse_duration,
     parse_rank_count,
 )
@@ -39,8 +40,14 @@ CASE_RANKS = {"wrapper": 1, "allreduce": 2, "straggler": 4}
 PEERS_RANKS, PEERS_MODEL_BYTES = 4, 4 * MIB
 """Default number of ranks and model size of the case ``peers``."""
 
-PEERS_OPTIONS = ("ranks", "machine", "models", "pairs", "backward", "dtype")
-"""The options that only the case ``peers`` has."""
+BALANCED_SECONDS = 0.04
+"""Default emulated compute time of a mean batch in the case ``balanced``."""
+
+OWN_OPTIONS = {
+    "peers": ("ranks", "machine", "models", "pairs", "backward", "dtype"),
+    "balanced": ("ranks", "machine", "steps"),
+}
+"""The cases that run only on request, and the options that other cases lack."""
 
 STRAGGLER_FACTOR = 10
 """Sleep of the straggler in each step, relative to the sleep of the other ranks."""
@@ -61,6 +68,9 @@ with DistributedDataParallel (DDP) over gloo. The cases are:
              adpsgd-waitfree and of DDP against ranks that never communicate
   peers      any ranks and hosts: each algorithm against PyTorch's form of it,
              at the bucket size that a search finds fastest
+  balanced   any ranks and hosts, with emulated compute: an epoch with
+             BalancedSampler, and with DDP, if rank 0 is 4 times slower; then
+             the sampler's cost without a straggler (two minutes in all)
 
 The models of the case peers are large (4 tensors), small (256 tensors) and
 sleeping (16 layers that sleep, as if an accelerator computed them). Its pairs:
@@ -81,13 +91,15 @@ class LoopOptions(BenchmarkOptions):
     Attributes
     ----------
     case : str
-        ``peers`` or a key of `CASE_RANKS`; empty for all keys, each in its own job.
+        A key of `OWN_OPTIONS` or `CASE_RANKS`; empty for all the latter, each in a job.
     size : int
         Model size in bytes, except in the straggler case.
     seconds : float
-        Sleep per step of the fast ranks in the straggler case.
+        Sleep per step of the fast ranks in the cases ``straggler`` and ``balanced``.
+    steps : int
+        Mean steps per rank in an epoch of the case ``balanced``.
     machine : Path or None
-        Machine file, which defines how the ranks of the case ``peers`` are launched.
+        Machine file, which defines how the ranks are launched.
     models, pairs : sequence of str
         Keys of `MODELS` and of `PAIRS`.
     backward : float
@@ -104,6 +116,7 @@ class LoopOptions(BenchmarkOptions):
     case: str = ""
     size: int = 100 * 2**20
     seconds: float = 0.02
+    steps: int = 300
     machine: Path | None = None
     models: Sequence[str] = tuple(MODELS)
     pairs: Sequence[str] = tuple(PAIRS)
@@ -123,9 +136,9 @@ class LoopOptions(BenchmarkOptions):
         add = parser.add_argument
         add(
             "--case",
-            choices=(*CASE_RANKS, "peers"),
+            choices=(*CASE_RANKS, *OWN_OPTIONS),
             default="",
-            help="case to run (default: all but peers)",
+            help="case to run (default: all but peers and balanced)",
         )
         add(
             "-m",
@@ -138,15 +151,17 @@ class LoopOptions(BenchmarkOptions):
         add(
             "--seconds",
             type=parse_duration,
-            default=cls.seconds,
-            help="sleep per step in the straggler case (default: %(default)s)",
+            help=f"sleep per step in the straggler case (default: {cls.seconds}; "
+            f"balanced: {BALANCED_SECONDS})",
         )
+        _add_launch_options(parser)
         _add_peers_options(parser)
         return cls(**_with_case_defaults(parser, argv), argv=tuple(argv))
 
 
-def _add_peers_options(parser: argparse.ArgumentParser) -> None:
-    add = parser.add_argument_group("options of the case peers").add_argument
+def _add_launch_options(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group("options of the cases peers and balanced")
+    add = group.add_argument
     add(
         "-n",
         dest="ranks",
@@ -159,6 +174,17 @@ def _add_peers_options(parser: argparse.ArgumentParser) -> None:
         type=Path,
         help="machine file that defines how ranks are launched (default: this host)",
     )
+    add(
+        "--steps",
+        type=parse_count,
+        metavar="N",
+        help="mean steps per rank in an epoch of the case balanced (default: "
+        f"{LoopOptions.steps})",
+    )
+
+
+def _add_peers_options(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument_group("options of the case peers").add_argument
     add("--models", nargs="+", choices=MODELS, help="models to train (default: all)")
     add("--pairs", nargs="+", choices=PAIRS, help="pairs to time (default: all)")
     add(
@@ -180,15 +206,21 @@ def _with_case_defaults(
 ) -> dict[str, Any]:
     """Return the options in `argv`, and the defaults that depend on the case."""
     values = {k: v for k, v in vars(parser.parse_args(argv)).items() if v is not None}
-    if values.get("case") == "peers":
-        if values.get("ranks") == 1:
-            parser.error("the case peers needs at least 2 ranks: increase -n")
-        return {"ranks": PEERS_RANKS, "size": PEERS_MODEL_BYTES} | values
-    for name in PEERS_OPTIONS:
-        if name in values:
-            flag = "-n" if name == "ranks" else f"--{name}"
-            parser.error(f"{flag} is an option of the case peers: add --case peers")
-    return values | {"ranks": CASE_RANKS.get(values.get("case", ""), 0)}
+    case = values.get("case", "")
+    for owner, names in OWN_OPTIONS.items():
+        for name in names:
+            if name in values and name not in OWN_OPTIONS.get(case, ()):
+                flag = "-n" if name == "ranks" else f"--{name}"
+                parser.error(
+                    f"{flag} is an option of the case {owner}: add --case {owner}"
+                )
+    if case not in OWN_OPTIONS:
+        return values | {"ranks": CASE_RANKS.get(case, 0)}
+    if values.get("ranks") == 1:
+        parser.error(f"the case {case} needs at least 2 ranks: increase -n")
+    if case == "balanced":
+        return {"ranks": PEERS_RANKS, "seconds": BALANCED_SECONDS} | values
+    return {"ranks": PEERS_RANKS, "size": PEERS_MODEL_BYTES} | values
 
 
 def benchmark_loop(fabric: Fabric | None, options: LoopOptions) -> None:
@@ -198,8 +230,9 @@ def benchmark_loop(fabric: Fabric | None, options: LoopOptions) -> None:
     if fabric is None:
         _launch_cases(options)
         return
-    if options.case == "peers":
-        for lines in _compare_with_peers(fabric, options):
+    if options.case in OWN_OPTIONS:
+        compare = _compare_with_peers if options.case == "peers" else _compare_shares
+        for lines in compare(fabric, options):
             if fabric.rank == 0:
                 printing.print_lines(lines)
         return
@@ -248,6 +281,23 @@ def _compare_with_peers(fabric: Fabric, options: LoopOptions) -> Iterator[list[s
                 )
                 yield format_search(key, results[key])
             yield format_pairs(name, results, options)
+
+
+def _compare_shares(fabric: Fabric, options: LoopOptions) -> Iterator[list[str]]:
+    """Time epochs with balanced and with equal shares, and yield the output."""
+    from dsgd_bench.bench import torch_balancing, torch_loops
+
+    setup = {
+        "Command": format_command("loop", options.argv),
+        "Model": torch_balancing.SETUP,
+        "Compute": f"emulated by sleeping, {1e3 * options.seconds:g} ms per mean batch",
+        "Ratio": "the epoch's time relative to the ideal, at the sum of the speeds",
+    }
+    yield format_header(fabric, "training loop: balanced", setup)
+    with torch_loops.gloo_process_group(fabric):
+        yield from torch_balancing.compare_epochs(
+            fabric, options.steps, options.seconds
+        )
 
 
 def _launch_cases(options: LoopOptions) -> None:

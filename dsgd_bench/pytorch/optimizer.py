@@ -25,6 +25,7 @@ from dsgd_bench.pytorch.balancing.balancing import check_same_sampler
 from dsgd_bench.pytorch.balancing.idle_time import IdleTimer
 from dsgd_bench.pytorch.balancing.options import read_number
 from dsgd_bench.pytorch.balancing.sampler import BalancedSampler, balancing_of
+from dsgd_bench.pytorch.balancing.schedules import ScheduleCheck
 from dsgd_bench.pytorch.checkpoints import sharded_state
 from dsgd_bench.pytorch.checkpoints.gathered_state import (
     GatheredState,
@@ -278,6 +279,7 @@ class DistributedOptimizer(Optimizer):
         if (balancing := self._balancing) is None:
             return
         balancing.open(self._world, model, self._settings)
+        self._schedules = ScheduleCheck([self, *self.optimizers])
         is_early = self._settings.is_sharded or self._settings.ranks_per_worker > 1
         if isinstance(run, DistributedRun):
             run.on_state = balancing.agree
@@ -474,6 +476,7 @@ class DistributedOptimizer(Optimizer):
                     "DistributedOptimizer as sampler, or remove the weight"
                 )
             return nullcontext()
+        self._schedules.check(run.steps, self.global_steps // self.workers)
         self._guards.model.synchronize()  # the sampler reads the clock
         terms = (
             None if weight is None else read_number(weight, NonNegativeFloat, "weight")

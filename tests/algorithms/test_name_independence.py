@@ -46,6 +46,8 @@ EXCEPTIONS = {
     ("bench", "adpsgd-waitfree"),
     ("bench", "allreduce"),
     ("bench", "allreduce-compressed"),
+    ("bench", "dasgd"),
+    ("bench", "diloco"),
     ("bench", "dpsgd-atc"),
     ("bench", "localsgd"),
     ("bench", "powersgd"),

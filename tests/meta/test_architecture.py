@@ -62,6 +62,7 @@ ADAPTERS = {
     "pyarrow": {"problems/datafiles/arrow.py"},
     "sklearn": {"problems/formats.py"},
     "torch": {
+        "bench/torch_balancing.py",
         "bench/torch_loops.py",
         "bench/torch_peers.py",
         "bench/torch_reference.py",

@@ -352,6 +352,24 @@ def schedules_follow_all_ranks():
     assert loop.sampler.steps == total == 2 * len(loop.loader)
 
 
+def a_schedule_of_own_steps_is_reported():
+    schedules = torch.optim.lr_scheduler
+    for is_local in (True, False):
+        world.warn_once.cache_clear()
+        loop, printed = Loop(30 * 8, "adpsgd"), io.StringIO()
+        progress = loop.sampler if not is_local else None
+        schedule = schedules.LambdaLR(
+            loop.optimizer, lambda own, s=progress: 1 / (1 + (s.steps if s else own))
+        )
+        with contextlib.redirect_stderr(printed), loop.block():
+            for _ in loop.epoch():
+                schedule.step()
+                if RANK:  # rank 0 takes all other batches
+                    break
+        is_reported = "LambdaLR counts this rank's steps" in printed.getvalue()
+        assert is_reported == (is_local and RANK == 0)
+
+
 def warnings_of(algorithm, in_step=None):
     """Return the warnings of equally many steps, in which rank 0 is far slower."""
     world.warn_once.cache_clear()

@@ -71,20 +71,23 @@ class DataOrder:
 
     def from_state(self, state: Mapping[str, Any]) -> Position:
         """Read the result of `to_state`; raise `ConfigError` for another order."""
+        incomplete = ConfigError(
+            "the sampler's state is incomplete: load it as it was returned"
+        )
         try:
             differing = [key for key, own in vars(self).items() if state[key] != own]
             carried = tuple(map(int, state["carried"]))
             position = Position(int(state["epoch"]), int(state["offset"]), carried)
         except (KeyError, TypeError, ValueError):
-            raise ConfigError(
-                "the sampler's state is incomplete: load it as it was returned"
-            ) from None
+            raise incomplete from None
         for key in differing:
             raise ConfigError(
                 f"the sampler's state was saved with {key} {state[key]!r:.40}, but is "
                 f"loaded with {key} {vars(self)[key]}: use the same data set and seed, "
                 'or delete state["sampler"] to begin a new epoch'
             )
+        if min(*position[:2], *carried) < 0 or max((0, *carried)) >= self.samples:
+            raise incomplete
         return position
 
 

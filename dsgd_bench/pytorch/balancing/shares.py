@@ -19,9 +19,9 @@ from dsgd_bench.pytorch.balancing.epochs import Batching, Draw, EpochPlan, Posit
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-MAX_LAG_STEPS, STEPS_PER_LAG = 8, 16
-"""If ranks do not meet in every step, the times are read one step later for every 16
-steps without a change, and at most 8 steps late. A rank can lead by that many steps."""
+MAX_LAG_STEPS, STEPS_PER_LAG = 8, 8
+"""The times are read at once after a change, and one step later for every 8 steps
+without one. A rank can lead by this lag. It is at most 1 if ranks meet anyway."""
 
 
 class _Report(NamedTuple):
@@ -142,7 +142,7 @@ class MeasuredShares(SharedBatches):
         transfer = self._fabric.averaging(table.reshape(-1))
         transfer.__enter__()
         self._reports.append(_Report(table, transfer, draw.shares))
-        lag = min(1 + max(0, self._steps - self._due) // STEPS_PER_LAG, self._max_lag)
+        lag = min(max(0, self._steps - self._due) // STEPS_PER_LAG, self._max_lag)
         while len(self._reports) > lag:
             self._read(self._reports.popleft())
 

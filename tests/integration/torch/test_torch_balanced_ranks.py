@@ -19,6 +19,7 @@ CHECKS = (
     "a_checkpoint_resumes_with_other_ranks_and_batches",
     "an_epoch_may_end_early",
     "schedules_follow_all_ranks",
+    "a_schedule_of_own_steps_is_reported",
     "a_lost_gain_is_reported_once",
     "differing_samplers_are_rejected",
     "too_many_epochs_are_rejected",

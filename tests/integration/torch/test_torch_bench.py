@@ -94,6 +94,17 @@ def test_each_algorithm_does_the_work_of_its_peer(dsgd_bench):
     assert process.stdout.count("FOM loop_peers_large_") == len(PAIRS)
 
 
+@pytest.mark.slow
+def test_every_epoch_of_the_balanced_case_has_all_samples(dsgd_bench):
+    options = "--case balanced -n 2 --steps 6 --seconds 1ms"
+    process = dsgd_bench("bench", "loop", *options.split())
+    assert process.returncode == 0, process.stdout
+    rows = [line.split() for line in process.stdout.splitlines()]
+    samples = [int(row[2]) for row in rows if row[1:2] in (["balanced"], ["equal"])]
+    assert samples == [6 * 64] * 4 + [64] + [2 * 64] * 8
+    assert process.stdout.count("FOM loop_balanced_") == 9
+
+
 def test_sleeping_model_sleeps_between_the_gradients_of_its_layers(monkeypatch):
     from dsgd_bench.bench import torch_loops
 

@@ -1,0 +1,111 @@
+"""The case ``balanced`` of ``bench loop``: epochs with and without load balancing."""
+
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, NamedTuple
+
+import torch
+from torch import nn
+from torch.utils.data import DataLoader, DistributedSampler, TensorDataset
+
+from dsgd_bench.bench.output import OutputRow, fom, format_table
+from dsgd_bench.bench.torch_loops import Optimizer, make_ddp, make_sgd
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer
+
+ALGORITHMS = ("allreduce", "adpsgd", "dasgd", "diloco")
+
+DDP = "ddp"
+
+BATCH, WIDTH = 32, 128
+
+SLOWDOWN = 4.0
+"""Compute time of rank 0 per sample, relative to that of the other ranks."""
+
+EQUAL_DIVISOR, DDP_DIVISOR = 3, 6
+"""Epochs with constant shares have nothing to learn, and are shorter by this factor."""
+
+SETUP = f"2 linear layers of width {WIDTH}, mean batch {BATCH}, SGD"
+
+
+class Epoch(NamedTuple):
+    """An epoch of `steps` steps per rank, in which rank 0 is slower by `slowdown`."""
+
+    algorithm: str
+    is_balanced: bool
+    slowdown: float
+    steps: int
+
+
+def compare_epochs(fabric: Fabric, steps: int, seconds: float) -> Iterator[list[str]]:
+    """Yield the results with a straggler, and then the sampler's cost without one."""
+    epochs = [Epoch(name, True, SLOWDOWN, steps) for name in ALGORITHMS]
+    epochs.append(Epoch(DDP, False, SLOWDOWN, max(1, steps // DDP_DIVISOR)))
+    rows, foms = [], []
+    for epoch in epochs:
+        row, ratio = _measure(fabric, epoch, seconds)
+        rows.append(row)
+        foms.append(fom(f"loop_balanced_{epoch.algorithm}_time", ratio, "1"))
+    yield [f"# Rank 0 is {SLOWDOWN:g} times slower", *format_table(rows), *foms]
+    rows, foms, short = [], [], max(1, steps // EQUAL_DIVISOR)
+    for name in ALGORITHMS:
+        (equal, base), (balanced, ratio) = (
+            _measure(fabric, Epoch(name, is_balanced, 1.0, short), seconds)
+            for is_balanced in (False, True)
+        )
+        cost = 100 * (ratio / base - 1)
+        rows += [equal | {"Cost(%)": "-"}, balanced | {"Cost(%)": f"{cost:.1f}"}]
+        foms.append(fom(f"loop_balanced_{name}_cost", cost, "%"))
+    yield ["# No straggler", *format_table(rows), *foms]
+
+
+def _measure(fabric: Fabric, epoch: Epoch, seconds: float) -> tuple[OutputRow, float]:
+    """Return an epoch's row, and its time relative to that at the sum of the speeds."""
+    times, samples = zip(*fabric.gather(_train(fabric, epoch, seconds)), strict=True)
+    speed = fabric.size - 1 + 1 / epoch.slowdown
+    ideal = epoch.steps * seconds * fabric.size / speed
+    row = {
+        "Algorithm": epoch.algorithm,
+        "Shares": "balanced" if epoch.is_balanced else "equal",
+        "Samples": str(sum(samples)),
+        "Rank0(%)": f"{100 * samples[0] / sum(samples):.1f}",
+        "Epoch(s)": f"{max(times):.3f}",
+        "Ideal(s)": f"{ideal:.3f}",
+        "Ratio": f"{max(times) / ideal:.3f}",
+    }
+    return row, max(times) / ideal
+
+
+def _train(fabric: Fabric, epoch: Epoch, seconds: float) -> tuple[float, int]:
+    """Run an ordinary loop for an epoch; return this rank's seconds and samples."""
+    torch.manual_seed(0)
+    data = TensorDataset(torch.randn(epoch.steps * fabric.size * BATCH, WIDTH))
+    model: nn.Module = nn.Sequential(nn.Linear(WIDTH, WIDTH), nn.Linear(WIDTH, WIDTH))
+    sampler = BalancedSampler(data, BATCH) if epoch.is_balanced else None
+    if sampler is None:
+        equal: Any = DistributedSampler(data, fabric.size, fabric.rank)
+        loader = DataLoader(data, BATCH, sampler=equal)
+    else:
+        loader = DataLoader(data, batch_sampler=sampler)
+    sgd = make_sgd(model)
+    block: AbstractContextManager[Optimizer]
+    if epoch.algorithm == DDP:
+        model, block = make_ddp(model), nullcontext(sgd)
+    else:
+        block = DistributedOptimizer(model, sgd, epoch.algorithm, sampler=sampler)
+    per_sample = seconds / BATCH * (epoch.slowdown if fabric.rank == 0 else 1.0)
+    with block as optimizer:
+        fabric.barrier()
+        started, samples = time.perf_counter(), 0
+        for (x,) in loader:
+            until = time.perf_counter() + per_sample * len(x)
+            optimizer.zero_grad()
+            loss = model(x).square().mean()
+            if epoch.algorithm == DDP:  # its backward pass waits for the other ranks
+                time.sleep(max(0.0, until - time.perf_counter()))
+            loss.backward()
+            time.sleep(max(0.0, until - time.perf_counter()))
+            optimizer.step()
+            samples += len(x)
+        return time.perf_counter() - started, samples

@@ -1,0 +1,229 @@
+"""`BalancedSampler` in one process: its epochs, its bad input and its stored state."""
+
+from contextlib import contextmanager
+from itertools import product
+from types import SimpleNamespace
+
+import pytest
+
+from dsgd_bench.errors import ConfigError, LoopError
+
+torch = pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
+
+from torch.utils.data import DataLoader, DistributedSampler  # noqa: E402
+
+from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer  # noqa: E402
+from dsgd_bench.pytorch.balancing.claims import BatchCounter  # noqa: E402
+from dsgd_bench.pytorch.balancing.epochs import (  # noqa: E402
+    Batching,
+    DataOrder,
+    Position,
+)
+from dsgd_bench.pytorch.balancing.idle_time import RankTimes, describe_loss  # noqa: E402
+from dsgd_bench.pytorch.balancing.shares import SharedBatches  # noqa: E402
+
+DATA = torch.arange(50)
+
+STORED = {
+    "samples": 50,
+    "shuffle": False,
+    "seed": 0,
+    "epoch": 2,
+    "offset": 45,
+    "carried": [7, 3],
+}
+"""A position as releases store it. Never change it to make a test pass."""
+
+
+def wrap(sampler, **options):
+    model = torch.nn.Linear(1, 1)
+    sgd = torch.optim.SGD(model.parameters(), lr=0.1)
+    return DistributedOptimizer(model, sgd, sampler=sampler, **options)
+
+
+@contextmanager
+def block(**options):
+    sampler = BalancedSampler(DATA, 4, **options)
+    with wrap(sampler) as optimizer:
+        yield sampler, optimizer
+
+
+def train(sampler, optimizer):
+    used = []
+    for batch in DataLoader(DATA, batch_sampler=sampler):
+        used += batch.tolist()
+        optimizer.step()
+    return used
+
+
+@pytest.mark.parametrize(("batch_size", "passes"), list(product([1, 2, 5], [1, 3])))
+def test_every_pass_of_every_rank_has_samples_and_none_repeats(batch_size, passes):
+    for samples in range(3 * passes, 3 * passes * (2 * batch_size + 1)):
+        order = DataOrder(samples, False, 0)
+        batching, steps = Batching(order, samples, batch_size, passes, 3), []
+        for rank in range(3):
+            division = SharedBatches(batching, rank, [1, 2, 6], None)
+            division.begin(Position(), is_repeat=False)
+            steps.append(list(iter(lambda d=division: d.draw([]), None)))
+        used = []
+        for draws in zip(*steps, strict=True):
+            assert sum(draw.weight for draw in draws) == pytest.approx(3)
+            assert [len(draw.batches) for draw in draws] == [passes] * 3
+            used += [i for draw in draws for batch in draw.batches for i in batch]
+        assert used == list(range(samples))
+
+
+def test_epochs_have_the_order_of_distributed_sampler():
+    expected = DistributedSampler(DATA, 1, 0, seed=3)
+    with block(seed=3, drop_last=True) as (sampler, optimizer):
+        for epoch in range(2):
+            expected.set_epoch(epoch)
+            assert train(sampler, optimizer) == list(expected)[:48]
+    assert (len(sampler), sampler.steps, sampler.epoch) == (12, 24, 2)
+
+
+def test_stored_position_resumes():
+    sampler = BalancedSampler(DATA, 4, shuffle=False)
+    optimizer = wrap(sampler)
+    optimizer.load_state_dict(optimizer.state_dict() | {"sampler": STORED})
+    assert optimizer.state_dict()["sampler"] == STORED
+    epochs = []
+    with optimizer:
+        for epoch in range(1, 4):
+            sampler.set_epoch(epoch)
+            epochs.append(train(sampler, optimizer))
+    assert epochs == [[], [7, 3, 45, 46, 47, 48, 49], list(range(50))]
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"seed": 1}, "saved with seed 1"),
+        ({"samples": 51}, "saved with samples 51"),
+        ({"offset": "x"}, "incomplete"),
+        ({"carried": [50]}, "incomplete"),
+    ],
+)
+def test_position_of_other_data_is_rejected(change, message):
+    optimizer = wrap(BalancedSampler(DATA, 4, shuffle=False))
+    with pytest.raises(ConfigError, match=message):
+        optimizer.load_state_dict(optimizer.state_dict() | {"sampler": STORED | change})
+
+
+class Stream(torch.utils.data.IterableDataset):
+    def __iter__(self):
+        return iter(DATA)
+
+    def __len__(self):
+        return 50
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"dataset": Stream()}, "map-style"),
+        ({"dataset": iter(DATA)}, "map-style"),
+        ({"dataset": []}, "has 0 samples"),
+        ({"batch_size": 0}, "batch_size"),
+        ({"batch_size": 2.5}, "batch_size"),
+        ({"batch_size": 51, "drop_last": True}, "drop_last=False"),
+        ({"accumulation_steps": 51}, "needs 51"),
+        ({"seed": None}, "seed"),
+        ({"shares": [0]}, "shares"),
+        ({"shares": "fast"}, "one number per rank"),
+        ({"max_batch_size": 3}, "cannot hold a global batch of 4"),
+        ({"max_batch_size": [4, 4]}, "2 entries"),
+    ],
+)
+def test_bad_arguments_are_rejected(arguments, message):
+    with pytest.raises(ConfigError, match=message):
+        wrap(BalancedSampler(**{"dataset": DATA, "batch_size": 4} | arguments))
+
+
+def test_sampler_and_optimizer_need_each_other():
+    with pytest.raises(ConfigError, match="sampler is a DistributedSampler"):
+        wrap(DistributedSampler(DATA, 1, 0))
+    with wrap(None) as optimizer:
+        with pytest.raises(LoopError, match="not given to a DistributedOptimizer"):
+            train(BalancedSampler(DATA, 4), optimizer)
+        with pytest.raises(LoopError, match="needs a BalancedSampler"):
+            optimizer.step(weight=3)
+    with block() as (sampler, optimizer):
+        with pytest.raises(LoopError, match="as batch_sampler"):
+            optimizer.step()
+        with pytest.raises(LoopError, match="two DistributedOptimizer blocks"):
+            wrap(sampler)
+
+
+def test_undeclared_accumulation_is_rejected():
+    with block() as (sampler, optimizer):
+        steps = zip(*[iter(sampler)] * 3, strict=False)
+        with pytest.raises(LoopError, match="pass accumulation_steps=3"):
+            [optimizer.step() for _ in steps]
+    with block(accumulation_steps=2) as each, pytest.raises(LoopError, match="than 2"):
+        train(*each)
+
+
+def test_a_skipped_batch_counts_as_used():
+    with block(shuffle=False) as (sampler, optimizer):
+        for index, _ in zip(range(4), sampler, strict=False):
+            if index != 1:
+                optimizer.step()
+        assert optimizer.state_dict()["sampler"]["offset"] == 16
+
+
+def test_iterations_do_not_cross_each_other_or_the_start_of_the_block():
+    sampler = BalancedSampler(DATA, 4)
+    optimizer, early = wrap(sampler), iter(sampler)
+    next(early)
+    with optimizer:
+        with pytest.raises(LoopError, match="began before"):
+            next(early)
+        first, second = iter(sampler), iter(sampler)
+        assert next(first) == next(second)
+        with pytest.raises(LoopError, match="after another has begun"):
+            next(first)
+
+
+@pytest.mark.parametrize("depth", [0, 8])
+@pytest.mark.parametrize("is_one_node", [True, False])
+def test_a_slow_worker_does_not_hold_the_last_batches(depth, is_one_node):
+    """Simulate 4 workers whose loaders draw `depth` batches ahead."""
+    count, batches, costs = [0], 1300, [8, 1, 1, 1]
+
+    def add(value, *_):
+        count[0] += value
+        return count[0] - value
+
+    def adding(value, *_):
+        new = add(value) + value
+        return lambda: new
+
+    words = SimpleNamespace(add=add, adding=adding)
+    common = {"size": 4, "node_ranks": 4 if is_one_node else 1}
+    common |= {"words": lambda _: words, "until": lambda done: done()}
+    counters = [BatchCounter(SimpleNamespace(rank=r, **common), 1) for r in range(4)]
+    queues, clocks, used, active = [[] for _ in costs], [0] * 4, [], set(range(4))
+    for counter in counters:
+        counter.begin(0)
+    while active:
+        rank = min(active, key=clocks.__getitem__)
+        queue = queues[rank]
+        while len(queue) <= depth:
+            if (number := counters[rank].take(batches, len(queue))) is None:
+                break
+            queue.append(number)
+        if queue:
+            used.append(queue.pop(0))
+            clocks[rank] += costs[rank]
+        else:
+            active.remove(rank)
+    assert sorted(used) == list(range(batches))
+    assert max(clocks) <= batches / sum(1 / cost for cost in costs) + max(costs)
+
+
+def test_warning_has_the_idle_share_and_ignores_common_costs():
+    ranks = [RankTimes(100, 0, seconds) for seconds in (40.0, 10.0, 10.0, 10.0)]
+    assert "spent 56 % of" in describe_loss(ranks, "adpsgd", is_balanced=False)
+    slow_network = [RankTimes(100, 100, 40.0, in_calls=30.0)] * 4
+    assert not describe_loss(slow_network, "adpsgd", is_balanced=False)
