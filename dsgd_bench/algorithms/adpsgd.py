@@ -23,10 +23,9 @@ Fixed point  sum_i r_i g_i(x_i) = 0, with r_i the gradients per second of worker
              optimum for IID data, otherwise biased toward the fast workers' shards
 """
 
-import numpy as np
-
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
+from dsgd_bench.algorithms.buffers import gradient_buffer
 from dsgd_bench.algorithms.facts import Facts, PaperTimes
 from dsgd_bench.algorithms.partners import PartnerChoice, choose_partners
 from dsgd_bench.arrays import Array
@@ -75,7 +74,7 @@ def adpsgd(
         `uniform` draws a random neighbor, as in the paper. `matching` follows a
         schedule of matchings, so that workers seldom wait for a busy partner.
     """
-    g = np.zeros_like(x)
+    g = gradient_buffer(worker, x)
     with (
         choose_partners(worker, graph, partner) as neighbors,
         Replicas(worker.fabric, x, worker.update, worker.state) as replicas,

@@ -26,6 +26,7 @@ import numpy as np
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
+from dsgd_bench.algorithms.buffers import gradient_buffer
 from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.algorithms.own_update import optimizer_use, own_update
 from dsgd_bench.arrays import Array
@@ -80,8 +81,8 @@ def dasgd(x: Array, worker: Worker, *, every: NonNegativeInt = 1) -> Steps:
         Number K of gradients per sum. 0 selects the number of workers, as TensAIR
         recommends; a worker then sends about one model per gradient.
     """
-    g, update = np.zeros_like(x), np.zeros_like(x)
-    plain = optimizer_use(worker).plain
+    plain, update = optimizer_use(worker).plain, np.zeros_like(x)
+    g = np.zeros_like(x) if plain else gradient_buffer(worker, x)
     with SumReplicas(worker.fabric, x, worker.state) as replicas:
         while True:
             yield x

@@ -40,8 +40,9 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
+from dsgd_bench.algorithms.buffers import gradient_buffer, outer_gradient, outer_state
 from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup, one_per_period
-from dsgd_bench.arrays import Array, SgdRule, copy
+from dsgd_bench.arrays import Array, SgdRule
 from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.codecs import (
     SPARSE_CODECS,
@@ -148,10 +149,9 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     density : float
         Fraction of the elements that the sparsifying codecs `topk` and `stride` send.
     """
-    g, d = np.zeros_like(x), worker.fabric.zeros_like(x)
-    z = worker.state.keep("outer model", x.copy())
-    u = worker.state.keep("outer velocity", np.zeros_like(x))
-    worker.state.keep("outer gradient", d)
+    g, z = gradient_buffer(worker, x), outer_state(worker, "outer model", x)
+    u = outer_state(worker, "outer velocity", x, is_zero=True)
+    d = outer_gradient(worker, x, keeps_model=bool(tau or alpha or codec != "none"))
     rule = SgdRule(outer_lr, outer_momentum, 0.0, nesterov)
     scratch = ScratchPair.like(x)
     due, delay = fragment_schedule(x.size, fragments, every), min(tau, every - 1)
@@ -163,8 +163,7 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
             worker.update(x, g)
             for fragment in due(k):
                 with worker.updating:
-                    copy(z[fragment], d[fragment])
-                    d[fragment] -= x[fragment]
+                    np.subtract(z[fragment], x[fragment], out=d[fragment])
                 all_reduce.begin(fragment)
             for fragment in due(k - delay):
                 all_reduce.finish(fragment)

@@ -15,10 +15,9 @@ Fixed point  the optimum if all curvatures are equal, otherwise biased by O(lr (
 
 from itertools import count
 
-import numpy as np
-
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
+from dsgd_bench.algorithms.buffers import gradient_buffer
 from dsgd_bench.algorithms.facts import Facts, one_per_period, period
 from dsgd_bench.arrays import Array
 from dsgd_bench.spec.ranges import PositiveInt
@@ -56,7 +55,7 @@ def localsgd(x: Array, worker: Worker, *, every: PositiveInt = 8) -> Steps:
     every : int
         Steps H between two averagings; 1 is AllReduce-SGD if there is no momentum.
     """
-    g = np.zeros_like(x)
+    g = gradient_buffer(worker, x)
     for k in count(worker.state.step):
         yield x
         worker.gradient(x, out=g)

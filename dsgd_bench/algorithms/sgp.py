@@ -18,8 +18,8 @@ hybrid schemes (AR/1P-SGP, 2P/1P-SGP) use AllReduce-SGD or another graph in the 
 epochs, when the models differ most.
 
 Traffic      one model and weight to each of the step's out-neighbors
-Memory       five vectors (model, numerator, gradient, send buffer, receive buffer),
-             more if a worker sends or receives several messages
+Memory       five vectors (model, numerator, gradient, receive buffer, and a send
+             buffer unless all shares are equal); more with several messages
 Fixed point  sum_i g_i(z_i) = 0 on any static graph, and the models differ by O(lr);
              this does not hold without the weights
 """
@@ -28,6 +28,7 @@ from itertools import count
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
+from dsgd_bench.algorithms.buffers import gradient_buffer
 from dsgd_bench.algorithms.facts import (
     Bound,
     BoundInputs,
@@ -104,7 +105,7 @@ def sgp(  # noqa: PLR0913 (every setting is an argument)
         Whether z is de-biased as x / w. If false, z = x: an ablation that does not
         reach the true average on unbalanced graphs.
     """
-    g = worker.fabric.zeros_like(z)
+    g = worker.fabric.zeros_like(z) if early_all_reduce else gradient_buffer(worker, z)
     main_topology = worker.graph(graph)
     early_topology = worker.graph(early_graph) if early_graph else main_topology
     with push_sum(

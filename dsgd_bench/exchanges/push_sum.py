@@ -81,6 +81,11 @@ class PushSumPhase:
         """The destination ranks."""
         return tuple(target for _, targets in self.sends for target in targets)
 
+    @property
+    def is_even(self) -> bool:
+        """Whether every message equals the part that the rank keeps."""
+        return [share for share, _ in self.sends] == [self.kept]
+
 
 def push_sum_phases(graph: Graph, rank: int) -> tuple[PushSumPhase, ...]:
     """Return the phases of `rank` over the graph's cycle, using ``graph.shares``."""
@@ -194,7 +199,8 @@ class MessagePushSum(PushSumBase):
             graph.name: push_sum_phases(graph, fabric.rank) for graph in graphs
         }
         cycles = list(self._cycles.values())
-        super().__init__(fabric, z, cycles, weights, state or CheckpointState())
+        uneven = [[phase for phase in cycle if not phase.is_even] for cycle in cycles]
+        super().__init__(fabric, z, uneven, weights, state or CheckpointState())
         max_sources = max(len(phase.sources) for cycle in cycles for phase in cycle)
         self._received = [np.empty_like(self._sum.packet) for _ in range(max_sources)]
         self._exchange = NeighborExchange(fabric)
@@ -210,6 +216,16 @@ class MessagePushSum(PushSumBase):
             self._exchange.run(messages, arrivals)
         if arrivals:
             self._add_all([packet for packet, _ in arrivals])
+
+    def _split(self, phase: PushSumPhase) -> list[tuple[Array, int]]:
+        """Send even shares without a buffer, since `mix` waits for its messages."""
+        if not phase.is_even:
+            return super()._split(phase)
+        local = self._sum.packet
+        with self._ledger.updating:
+            local *= phase.kept
+            finish(local)
+        return [(local, target) for target in phase.targets]
 
     def _add_all(self, packets: Sequence[Array]) -> None:
         """Add `packets` in order, and de-bias the sum in the same pass."""

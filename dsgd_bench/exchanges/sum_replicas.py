@@ -14,7 +14,7 @@ from functools import partial
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, copy
+from dsgd_bench.arrays import Array, copy, finish, on_gpu
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.communication_thread import CommunicationThread
 from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
@@ -61,7 +61,8 @@ class SumReplicas(CollectiveResource):
         self._counters = fabric.words(2 * size)
         self._counter_slice = slice(2 * self._rank, 2 * self._rank + 2)
         self._others = [(self._rank + hop) % size for hop in range(1, size)]
-        self._sum, self._send_buffer = np.zeros_like(x), np.zeros_like(x)
+        self._is_staged = on_gpu(x) and not on_gpu(self._models.memory)
+        self._sum, self._send_buffer = np.zeros_like(x), self._create_send_buffer(x)
         self._message = np.array([0, 1], np.int64)
         self._arrived: NDArray[np.int64] = np.zeros((size, 2), np.int64)
         self.applied = self._arrived[:, 0]
@@ -75,6 +76,14 @@ class SumReplicas(CollectiveResource):
         self._counters.memory[::2] = resume_steps
         self._counters.sync()
         fabric.barrier()  # no rank may accumulate into an uninitialized window
+
+    def _create_send_buffer(self, x: Array) -> Array:
+        """Return the send buffer, in the kind of memory that the windows are in."""
+        if not self._is_staged:
+            return np.zeros_like(x)
+        from dsgd_bench.arrays import memory  # it loads CuPy
+
+        return memory.empty_pinned_like(x)
 
     def read(self, out: Array) -> None:
         """Copy this rank's replica, with all updates that have arrived, to `out`."""
@@ -119,7 +128,13 @@ class SumReplicas(CollectiveResource):
 
     def _swap_buffers(self) -> int:
         """Swap the sum into the send buffer; return the number of gradients in it."""
-        self._sum, self._send_buffer = self._send_buffer, self._sum
+        if self._is_staged:
+            with self._ledger.copying:
+                copy(self._sum, self._send_buffer)
+                self._sum.fill(0.0)
+                finish(self._sum)
+        else:
+            self._sum, self._send_buffer = self._send_buffer, self._sum
         gradients, self.unsent = self.unsent, 0
         return gradients
 

@@ -8,7 +8,7 @@ import numpy as np
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms.optimizers import OptimizerUse
-from dsgd_bench.arrays import Array, finish, rng
+from dsgd_bench.arrays import Array, finish, on_gpu, rng
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.bucketed_allreduce import GradientBuckets
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
@@ -19,10 +19,10 @@ from dsgd_bench.pytorch.driver.coroutine import GradientRequest, request_gradien
 from dsgd_bench.pytorch.parameters.guards import runs_user_code
 from dsgd_bench.pytorch.parameters.in_place import step_in_place
 from dsgd_bench.pytorch.parameters.mirror import Writes
-from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.parameters.model import OWN_GRADIENTS, LocalModel
 from dsgd_bench.pytorch.parameters.strided_step import StridedStep
 from dsgd_bench.pytorch.settings import LoopSettings
-from dsgd_bench.trial.optimizer import clip_factor
+from dsgd_bench.trial.optimizer import clip_factor_of_norm
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 from dsgd_bench.trial.worker import RandomNeighbors
 
@@ -54,6 +54,10 @@ class LoopOptimizer:
         algorithm provides its local model, with any lock held and no transfer pending.
     stepping_thread : int or None
         The thread that may use the module's parameters, because the user waits for it.
+    last_gradient : array or None
+        The vector of the latest gradient request, which the next one overwrites.
+    reads_own_gradients : bool
+        Whether the module's gradients are the worker's, and need no average first.
     """
 
     def __init__(
@@ -73,6 +77,8 @@ class LoopOptimizer:
         self._strided: dict[bool, StridedStep] = {}
         self.writes: Writes | None = None
         self.stepping_thread: int | None = None
+        self.last_gradient: Array | None = None
+        self.reads_own_gradients = settings.is_sharded or settings.ranks_per_worker == 1
         if "per-gradient-lr" in algorithm.traits:
             flat.lr_factor = 1 / self.workers
         self._rates = ServerRates(fabric, len(self._groups)) if servers else None
@@ -116,7 +122,10 @@ class LoopOptimizer:
         skip, scale = self._inspect(g)
         if len(skip) == len(model.parameters):
             return
-        if not self._needs_strided_step():
+        if g is OWN_GRADIENTS or (self._is_direct and g is self.last_gradient):
+            model.scale_gradient(g, scale)  # nothing reads it after this step
+            scale = 1.0
+        if not (g is OWN_GRADIENTS or self._needs_strided_step()):
             flat.update(x, g, scale, skip)
             return
         private = threading.get_ident() != self.stepping_thread
@@ -129,7 +138,9 @@ class LoopOptimizer:
 
     def _inspect(self, g: Array) -> tuple[list[int], float]:
         """Return the parameters without a gradient, and the clipping factor."""
-        return self._model.without_gradient(g), clip_factor(g, self._clip)
+        model, clip = self._model, self._clip
+        scale = clip_factor_of_norm(model.gradient_norm(g), clip) if clip else 1.0
+        return model.without_gradient(g), scale
 
     def _needs_strided_step(self) -> bool:
         return (
@@ -143,6 +154,7 @@ class LoopOptimizer:
         """Drop all views of the updated vectors, so that they can be freed."""
         self.flat.release()
         self._strided.clear()
+        self.last_gradient = None
 
     def descend(self, x: Array, g: Array, scale: float = 1.0) -> None:
         """Apply a plain SGD step of `scale` times the learning rate to `x`."""
@@ -193,11 +205,17 @@ class LoopWorker:
     def gradient(
         self, x: Array, out: Array, ready: Callable[[slice], None] | None = None
     ) -> float:
+        self.optimizer.last_gradient = out
         loss = request_gradient(GradientRequest(x, out, ready))
         stop = ready.ready_from if isinstance(ready, GradientBuckets) else out.size
         if ready is not None and stop:
             ready(slice(0, stop))
         return loss
+
+    def gradient_buffer(self, x: Array) -> Array:
+        """Implement `buffers.gradient_buffer`."""
+        is_spared = on_gpu(x) and self.optimizer.reads_own_gradients
+        return OWN_GRADIENTS if is_spared else np.zeros_like(x)
 
     def interruptible_gradient(self, *_: object, **__: object) -> bool:
         raise AlgorithmError(

@@ -4,6 +4,7 @@ The parameters keep the memory that the user gave them. They are never bound to 
 vector, because an algorithm swaps its vectors and frees them with their MPI windows.
 """
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any, cast
 
@@ -11,7 +12,7 @@ import numpy as np
 import torch
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import Array, Device
+from dsgd_bench.arrays import Array, Device, updates
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.problems.pytorch.memory import ParameterViews
 from dsgd_bench.pytorch.parameters import shards
@@ -21,6 +22,9 @@ DTYPES = {torch.float32: np.float32, torch.float64: np.float64}
 NO_GRADIENT = -0.0
 """Fills the gradient of an unused parameter. It acts as zero, and its sign survives an
 all-reduce only if no rank used the parameter, which the optimizer then skips."""
+
+OWN_GRADIENTS: Array = np.zeros(0)
+"""Stands for the parameters' ``.grad`` in place of a vector that holds their copy."""
 
 
 def copy_tensors(
@@ -220,6 +224,8 @@ class LocalModel:
         Gradients that were views of `out` would have to be zeroed and then accumulated,
         which costs more than one copy, and ``zero_grad`` would detach them.
         """
+        if out is OWN_GRADIENTS:
+            return
         indices = range(len(self.parameters)) if indices is None else indices
         parts, present = self.parts(out), []
         for index in indices:
@@ -236,6 +242,36 @@ class LocalModel:
                 parts[index].zero_()
                 self.synchronize()
 
+    def own_gradients(self) -> list[torch.Tensor]:
+        """Return the parameters' dense gradients; a missing one is an expanded zero."""
+        return [
+            value.new_zeros(()).expand(value.shape)
+            if self.parameters[index].grad is None
+            else self.gradient(index)
+            for index, value in enumerate(self.values)
+        ]
+
+    def _present_gradients(self) -> list[torch.Tensor]:
+        return [shards.local(p.grad) for p in self.parameters if p.grad is not None]
+
+    def gradient_norm(self, g: Array) -> float:
+        """Return the Euclidean norm of a gradient."""
+        if g is not OWN_GRADIENTS:
+            return updates.norm(g)
+        parts = [each.detach().to_dense() for each in self._present_gradients()]
+        norms = [torch.linalg.vector_norm(part) for part in parts]
+        return math.hypot(*torch.stack(norms).tolist()) if norms else 0.0
+
+    def scale_gradient(self, g: Array, factor: float) -> None:
+        """Multiply a gradient by `factor` in place."""
+        if factor == 1.0:
+            return
+        if g is not OWN_GRADIENTS:
+            g *= factor
+            return
+        for gradient in self._present_gradients():
+            gradient.detach().mul_(factor)
+
     def mark_without_gradient(self, out: Array) -> None:
         """Fill `out` with `NO_GRADIENT`, whose sign CuPy's own ``fill`` would drop."""
         arrays.finish(out)
@@ -244,6 +280,8 @@ class LocalModel:
 
     def without_gradient(self, g: Array, among: range | None = None) -> list[int]:
         """Return the indices of the parameters whose part of `g` is `NO_GRADIENT`."""
+        if g is OWN_GRADIENTS:
+            return [i for i, p in enumerate(self.parameters) if p.grad is None]
         first, slices = arrays.to_host(g[self._starts]), self._views.slices
         marked = np.flatnonzero(np.signbit(first) & (first == 0))
         candidates = [self._nonempty[position] for position in marked]

@@ -15,7 +15,7 @@ from torch.optim import Optimizer
 from dsgd_bench.arrays import Array, finish
 from dsgd_bench.pytorch.parameters import shards
 from dsgd_bench.pytorch.parameters.guards import runs_user_code, step_permitted
-from dsgd_bench.pytorch.parameters.model import LocalModel, copy_tensors
+from dsgd_bench.pytorch.parameters.model import OWN_GRADIENTS, LocalModel, copy_tensors
 from dsgd_bench.trial.pytorch.shadow import ShadowParameters
 
 
@@ -70,12 +70,12 @@ class StridedStep:
 
     def _set_gradients(self, g: Array, scale: float, skip: Collection[int]) -> None:
         copies_all = scale != 1.0 or any(map(needs_own_gradients, self._optimizers))
-        parts = self._parts(g)
+        parts = self._model.own_gradients() if g is OWN_GRADIENTS else self._parts(g)
         for index, (p, part) in enumerate(zip(self._parameters, parts, strict=True)):
             value = shards.local(p)
             if index in skip or not p.requires_grad:
                 p.grad = None
-            elif copies_all or not value.is_contiguous():
+            elif copies_all or not _have_same_layout(part, value):
                 own = self._gradients.get(index)
                 if own is None or own.stride() != value.stride():
                     own = self._gradients[index] = torch.empty_like(value.data)
@@ -97,6 +97,11 @@ class StridedStep:
         finally:
             for group, rate in zip(groups, rates, strict=True):
                 group["lr"] = rate
+
+
+def _have_same_layout(first: torch.Tensor, second: torch.Tensor) -> bool:
+    both_contiguous = first.is_contiguous() and second.is_contiguous()
+    return bool(both_contiguous or first.stride() == second.stride())
 
 
 def needs_own_gradients(optimizer: Optimizer) -> bool:

@@ -18,7 +18,7 @@ from typing import Any
 
 import torch
 
-from dsgd_bench.arrays import Array, updates
+from dsgd_bench.arrays import Array
 from dsgd_bench.errors import LoopError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -39,11 +39,11 @@ from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 _OPEN: list["ShardedRun"] = []
 
 
-def _clip_factor(group: MpiFabric, g: Array, clip: float) -> float:
+def _clip_factor(group: MpiFabric, model: LocalModel, g: Array, clip: float) -> float:
     """Return the factor that clips the whole gradient, of which `g` is a shard."""
     if not clip:
         return 1.0
-    return clip_factor_of_norm(math.hypot(*group.gather(updates.norm(g))), clip)
+    return clip_factor_of_norm(math.hypot(*group.gather(model.gradient_norm(g))), clip)
 
 
 class _ShardedOptimizer(LoopOptimizer):
@@ -67,7 +67,7 @@ class _ShardedOptimizer(LoopOptimizer):
         if not self._in_rounds:  # `ShardedRun` has clipped the gradient
             return list(self._all - used - self._empty if used else self._all), 1.0
         skip = self._all.difference(*self._group.gather(used))
-        return list(skip), _clip_factor(self._group, g, self._clip)
+        return list(skip), _clip_factor(self._group, self._model, g, self._clip)
 
 
 class ShardedRun(DistributedRun):
@@ -188,9 +188,8 @@ class ShardedRun(DistributedRun):
     def _reduce(self, g: Array) -> None:
         """Clip an asynchronous algorithm's gradient now, while no lock is held."""
         if not self._behavior.in_lockstep:
-            factor = _clip_factor(self._group, g, self._settings.max_grad_norm)
-            if factor != 1.0:
-                g *= factor
+            model, clip = self._model, self._settings.max_grad_norm
+            model.scale_gradient(g, _clip_factor(self._group, model, g, clip))
 
     def _checksum_if_written(self, writes: Writes) -> int | None:
         if not any(self._group.gather(bool(writes))):

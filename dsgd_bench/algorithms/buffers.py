@@ -1,0 +1,46 @@
+"""Vectors that a training loop need not keep in GPU memory.
+
+An algorithm that allocates a vector here promises to use it in a limited way. On the
+host each is an ordinary vector.
+"""
+
+from collections.abc import Callable
+
+import numpy as np
+
+from dsgd_bench.algorithms.base import Worker
+from dsgd_bench.arrays import Array, copy, on_gpu
+
+Allocator = Callable[[Array], Array]
+
+
+def gradient_buffer(worker: Worker, x: Array) -> Array:
+    """Return the vector for a gradient that only goes to one ``worker.update``.
+
+    The update must follow in the same step, and on the same thread. A loop on a GPU
+    returns a placeholder, and steps with the module's own gradients.
+    """
+    allocate: Allocator = getattr(worker, "gradient_buffer", np.zeros_like)
+    return allocate(x)
+
+
+def outer_state(worker: Worker, name: str, x: Array, *, is_zero: bool = False) -> Array:
+    """Return a copy of `x`, or zeros, that only outer steps use and checkpoints hold.
+
+    A loop may store it in host memory, which the GPU accesses over the bus.
+    """
+    allocate: Allocator = getattr(worker, "outer_buffer", np.zeros_like)
+    vector = allocate(x)
+    if not is_zero:
+        copy(x, vector)
+    return worker.state.keep(name, vector)
+
+
+def outer_gradient(worker: Worker, x: Array, *, keeps_model: bool) -> Array:
+    """Return the vector in which a pseudo-gradient is averaged.
+
+    On a GPU it is `x` itself, unless the algorithm needs its model meanwhile.
+    """
+    if on_gpu(x) and not keeps_model:
+        return x
+    return worker.state.keep("outer gradient", worker.fabric.zeros_like(x))
