@@ -8,7 +8,7 @@ the user's code does not return, so it is read from the PyTorch calls that it ma
 import math
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from itertools import permutations
 from typing import Any
@@ -67,15 +67,19 @@ class Denominators:
         return weights
 
 
+def uncompiled() -> AbstractContextManager[Any]:
+    """Return a context without compilation, which would include an observer."""
+    if "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance"):
+        stance: AbstractContextManager[Any] = torch.compiler.set_stance("force_eager")
+        return stance
+    return nullcontext()
+
+
 @contextmanager
 def observing() -> Iterator[Denominators]:
     """Record the denominators of the PyTorch calls in this context."""
     observed = Denominators()
-    with ExitStack() as stack:
-        if "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance"):
-            # A compiled model would be compiled again, with the observer in it.
-            stack.enter_context(torch.compiler.set_stance("force_eager"))
-        stack.enter_context(_Observer(observed))
+    with uncompiled(), _Observer(observed):
         yield observed
 
 

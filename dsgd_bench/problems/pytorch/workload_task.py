@@ -1,5 +1,6 @@
 """The task of the ``workload`` setting: the user's model, datasets, loss and metric."""
 
+from collections.abc import Iterator
 from numbers import Real
 from typing import Any
 
@@ -10,6 +11,7 @@ from torch.utils.data import Subset, TensorDataset
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.base import MetricInfo
+from dsgd_bench.problems.pytorch.broadcasting import find_broadcast
 from dsgd_bench.problems.pytorch.datasets import DatasetSamples
 from dsgd_bench.problems.pytorch.measurement import WorkloadMeter
 from dsgd_bench.problems.pytorch.scoring import Score
@@ -25,6 +27,9 @@ from dsgd_bench.problems.pytorch.task import (
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
 from dsgd_bench.problems.pytorch.workload_scoring import WorkloadScorer
+
+PROBED_SAMPLES = 7
+"""Size of the batch that reveals broadcasting; few other dimensions have this size."""
 
 PRIVATE_RANDOMNESS = (
     "The workload's samples differ between two readings with the same seeds, so "
@@ -113,7 +118,17 @@ class WorkloadTask:
             caveats.append(self._scorer.calibrate("metric", self._sets[1], tolerance))
         if not all(samples.is_reproducible() for samples in self._sets):
             caveats.append(PRIVATE_RANDOMNESS)
-        return list(filter(None, caveats))
+        return list(filter(None, [*self._find_broadcasts(), *caveats]))
+
+    def _find_broadcasts(self) -> Iterator[str]:
+        def first_batch(samples: DatasetSamples) -> Batch:
+            count = min(len(samples), samples.evaluation_batch, PROBED_SAMPLES)
+            return samples.fixed_batch(np.arange(count))
+
+        if not self.has_own_loss:
+            yield find_broadcast(self, first_batch(self._sets[0]), "loss")
+        if self.metric is not None:
+            yield find_broadcast(self, first_batch(self._sets[1]), "metric")
 
     def is_unlabeled(self, batch: Batch) -> bool:
         """Return whether the loss of a batch is a mean over nothing."""
