@@ -1,6 +1,7 @@
 """Sample factors from Python, and the efficiency file that the command also writes."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -57,7 +58,8 @@ def efficiency(  # noqa: PLR0913 (mirrors the command-line options)
     out : path-like, optional
         The CSV file to write. The default is ``NAME-efficiency.csv`` in `results`.
     figure : path-like, optional
-        The figure to write. By default none is drawn.
+        The figure to write. By default none is drawn. If drawing fails, the result has
+        a warning.
     jobs : int
         Number of searches to run in parallel. It does not affect the result.
     results : path-like
@@ -95,9 +97,17 @@ def efficiency(  # noqa: PLR0913 (mirrors the command-line options)
         announce=printing.print_stderr if progress else lambda _: None,
     )
     path = default_file(resolved, setup.results) if out is None else Path(out)
-    return measure_to_file(
-        resolved, setup, path, None if figure is None else Path(figure)
-    )
+    if figure is not None:
+        check_figure(Path(figure))
+    result = measure_to_file(resolved, setup, path)
+    if figure is not None:
+        try:
+            write_figure(result, Path(figure))
+        except ConfigError as error:  # the measurement does not depend on it
+            warning = str(error).removeprefix("--")
+            printing.print_stderr(f"warning: {warning}")
+            return replace(result, warnings=(*result.warnings, warning))
+    return result
 
 
 def default_file(study: Study, results: Path) -> Path:
@@ -105,37 +115,50 @@ def default_file(study: Study, results: Path) -> Path:
     return results / f"{study.name}{SUFFIX}.csv"
 
 
-def measure_to_file(
-    study: Study, setup: "TuningSetup", path: Path, figure: Path | None
-) -> "Efficiency":
-    """Measure a study's sample factors, and write the efficiency file and the figure.
+def measure_to_file(study: Study, setup: "TuningSetup", path: Path) -> "Efficiency":
+    """Measure a study's sample factors, and write the efficiency file.
 
     See `efficiency` for the exceptions.
     """
-    from dsgd_bench.report.figures import output_file
     from dsgd_bench.sample_factors.study_factors import EfficiencyStudy
 
-    if figure is not None:
-        output_file.check_extension(figure)
     try:
         with threadpool_limits(1):  # as on MPI ranks; see `limit_threads`
             planned = EfficiencyStudy(study, setup)
             _check_output(path)
-            if figure is not None:
-                files.check_writable(figure)
             if not setup.silent:
                 setup.announce(planned.describe_cost())
             result = planned.measure()
         _check_output(path)  # it may have been created during the measurement
         files.write_text(path, result.to_csv())
     except OSError as error:
-        raise TraceError(
-            f"cannot write {error.filename or path} ({error.strerror}): choose another "
-            "output file or results folder"
-        ) from None
-    if figure is not None:
-        output_file.write(figure, lambda: _draw(result))
+        raise _write_error(error, path) from None
     return result
+
+
+def check_figure(path: Path) -> None:
+    """Reject the name of a figure before the measurement; see `efficiency`."""
+    from dsgd_bench.report.figures import output_file
+
+    output_file.check_extension(path)
+    try:
+        files.check_writable(path)
+    except OSError as error:
+        raise _write_error(error, path) from None
+
+
+def write_figure(result: "Efficiency", path: Path) -> None:
+    """Draw the figure of a measurement; raise `ConfigError` if that fails."""
+    from dsgd_bench.report.figures import output_file
+
+    output_file.write(path, lambda: _draw(result))
+
+
+def _write_error(error: OSError, path: Path) -> TraceError:
+    return TraceError(
+        f"cannot write {error.filename or path} ({error.strerror}): choose another "
+        "output file or results folder"
+    )
 
 
 def _draw(result: "Efficiency") -> "Figure":

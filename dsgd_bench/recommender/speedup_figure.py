@@ -1,17 +1,22 @@
 """Figure of the predicted speedup against bandwidth, with intervals."""
 
 import math
+import textwrap
 
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter
 
 from dsgd_bench.analysis.comparison import REFERENCE
+from dsgd_bench.io.escape import printable
 from dsgd_bench.recommender.prediction import Speedup
 from dsgd_bench.recommender.thresholds import Sweep
 from dsgd_bench.report.figures import drawing, style
 
 MAX_ALGORITHMS = 4
+
+TITLE_CHARACTERS = 80
+"""Length of a line of the title; matplotlib's own wrapping parses "$" as a formula."""
 
 UNRANKED = Speedup(math.nan, math.nan, math.nan)
 
@@ -32,7 +37,7 @@ def draw(sweep: Sweep, title: str) -> Figure:
     axes.set_ylabel("speedup to the same loss, with the best settings")
     axes.xaxis.set_major_formatter(FuncFormatter(_format_tick))
     drawing.label_log_axis(axes.yaxis)
-    axes.set_title(title, wrap=True)
+    axes.set_title(textwrap.fill(printable(title), TITLE_CHARACTERS))
     color = style.TEXT_COLOR
     axes.fill_between([], [], color=color, alpha=0.15, lw=0, label="interval")
     axes.plot([], [], "o", color=color, ms=12, mfc="none", label="recommended")

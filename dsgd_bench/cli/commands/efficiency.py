@@ -3,6 +3,7 @@
 import argparse
 import importlib.util
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from dsgd_bench.cli import exit_codes, tune_option
 from dsgd_bench.cli.arguments import (
@@ -12,8 +13,12 @@ from dsgd_bench.cli.arguments import (
     add_study_arguments,
 )
 from dsgd_bench.cli.study_input import declared_node_sizes
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
+
+if TYPE_CHECKING:
+    from dsgd_bench.sample_factors.results import Efficiency
 
 DESCRIPTION = """\
 Measure each algorithm's sample factor: the samples that it needs for a
@@ -58,7 +63,11 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Measure the sample factors of a study, print them, and name the files."""
     environment.limit_threads()
-    from dsgd_bench.api.sample_factors import default_file, measure_to_file
+    from dsgd_bench.api.sample_factors import (
+        check_figure,
+        default_file,
+        measure_to_file,
+    )
     from dsgd_bench.sample_factors.study_factors import EfficiencyStudy
     from dsgd_bench.study import loader
 
@@ -69,14 +78,29 @@ def execute(arguments: argparse.Namespace) -> int:
         printing.print_line(EfficiencyStudy(study, setup).describe_cost())
         return 0
     path = arguments.out or default_file(study, arguments.results)
-    figure = arguments.figure
-    if figure is None and importlib.util.find_spec("matplotlib"):
-        figure = path.parent / f"{path.name.removesuffix('.csv')}.png"
-    result = measure_to_file(study, setup, path, figure)
+    if arguments.figure is not None:
+        check_figure(arguments.figure)
+    result = measure_to_file(study, setup, path)
     printing.print_lines(str(result).splitlines())
     printing.print_line(f"efficiency file: {path}")
-    printing.print_line(f"figure: {figure or 'none, as matplotlib is not installed'}")
+    printing.print_line(_write_figure(result, arguments.figure, path))
     statuses = {row.status for row in result.rows}
     if "failed" in statuses:
         return exit_codes.FAILED
     return exit_codes.TARGET_MISSED if "diverged" in statuses else 0
+
+
+def _write_figure(result: "Efficiency", requested: Path | None, table: Path) -> str:
+    """Write the figure and return a line on it; only a `requested` one must succeed."""
+    from dsgd_bench.api.sample_factors import write_figure
+
+    if requested is None and not importlib.util.find_spec("matplotlib"):
+        return "figure: none, as matplotlib is not installed"
+    path = requested or table.parent / f"{table.name.removesuffix('.csv')}.png"
+    try:
+        write_figure(result, path)
+    except ConfigError as error:
+        if requested:
+            raise
+        return str(error).removeprefix("--")
+    return f"figure: {path}"

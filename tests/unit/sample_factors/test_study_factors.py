@@ -8,6 +8,7 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
+from dsgd_bench.cli import main
 from dsgd_bench.errors import ConfigError, LaunchError, StoppedError, TraceError
 from dsgd_bench.sample_factors import runs
 from dsgd_bench.sample_factors.regime import Regime
@@ -17,6 +18,7 @@ from dsgd_bench.tuning.tuner import FIRST_SEARCH_SEED
 from tests.support.efficiency_studies import (
     measure,
     plan,
+    read_study,
     study_tables,
     write_plugins,
 )
@@ -287,6 +289,24 @@ def test_figure_labels_every_row_that_has_a_loss(tmp_path, formula):
     svg = (tmp_path / "k.svg").read_text()
     assert ("20.0  sgp" in svg, "0.500  dpsgd" in svg) == (True, True)
     assert ("]  localsgd" in svg, "adpsgd" in svg) == (True, False)
+
+
+def test_a_failed_figure_costs_no_result(tmp_path, formula, monkeypatch, capsys):
+    def fail(_result):
+        raise OSError("disk full")
+
+    monkeypatch.setattr("dsgd_bench.api.sample_factors._draw", fail)
+    monkeypatch.chdir(tmp_path)
+    study = read_study(study_tables())
+    result = db.efficiency(study_tables(), figure="k.svg", results=tmp_path)
+    assert result.rows
+    assert "k.svg cannot be written: disk full" in result.warnings[-1]
+    monkeypatch.setattr("dsgd_bench.study.loader.read_study", lambda *_, **__: study)
+    for options, status in ([], 0), (["--figure", "k.svg"], 2):
+        assert main(["efficiency", "s.toml", "-j", "1", *options]) == status
+        shown = capsys.readouterr()
+        assert "sample factor" in shown.out
+        assert "disk full" in shown.out + shown.err
 
 
 @pytest.mark.parametrize("gain", [0, 1])
