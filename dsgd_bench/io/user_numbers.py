@@ -18,6 +18,9 @@ MISSING_VALUES = frozenset(("", "na", "n/a", "nan", "null", "none", "?", "-", "<
 AMBIGUOUS = re.compile(r"[-+]?[1-9][0-9]{0,2}[.,][0-9]{3}")
 """A number whose only mark may be a decimal mark or a thousands separator."""
 
+DAY_AND_MONTH = re.compile(r"(?:0?[1-9]|[12][0-9]|3[01])\.(?:0[1-9]|1[0-2])")
+"""A number that may be a date, whose point is then no evidence of the decimal mark."""
+
 SPREADSHEET_SEPARATORS = (";", "\t")
 """Cell separators that spreadsheets use where the decimal mark is a comma."""
 

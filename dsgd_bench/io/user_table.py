@@ -9,7 +9,7 @@ import csv
 import math
 import unicodedata
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, NamedTuple
 
@@ -23,7 +23,13 @@ from dsgd_bench.io.table_layout import (
     is_comment,
     split_cells,
 )
-from dsgd_bench.io.user_numbers import NumberFormat, is_error_value, is_number
+from dsgd_bench.io.user_numbers import (
+    AMBIGUOUS,
+    DAY_AND_MONTH,
+    NumberFormat,
+    is_error_value,
+    is_number,
+)
 
 SEPARATORS = ",;\t"
 """The cell separators that spreadsheets write."""
@@ -31,7 +37,7 @@ SEPARATORS = ",;\t"
 MAX_CELL_LINES = 20
 """Maximum number of lines that a quoted cell may span."""
 
-INTEGER_KINDS = ("integer", "label")
+INTEGER_KINDS = ("integer", "count", "label")
 """The kinds of column whose numbers are integers."""
 
 INFINITY = ("inf", "infinity", "\N{INFINITY}")
@@ -48,21 +54,25 @@ class InputColumn:
         Header names in lower case, the preferred one first.
     kind : str
         A ``label`` is a name, an integer or a range of integers; ``text`` is kept as
-        it is. A ``limit`` is a number that may also be ``inf``.
+        it is. A ``limit`` is a number that may also be ``inf``. A ``count`` is an
+        integer that may have any thousands separator.
     minimum, maximum : float
         The range of a number. An optional column may also hold 0.
     expected : str
         Description of the valid values, for error messages.
     optional : bool
         Whether cells, or the whole column, may be missing.
+    is_small : bool
+        Whether values never reach 1000 in practice, so that ``1.250`` is a fraction.
     """
 
     names: tuple[str, ...]
-    kind: Literal["number", "integer", "label", "text", "limit"] = "number"
+    kind: Literal["number", "integer", "count", "label", "text", "limit"] = "number"
     minimum: float = 0.0
     maximum: float = math.inf
     expected: str = "a number that is not negative"
     optional: bool = False
+    is_small: bool = False
 
     def number(self, text: str) -> float:
         """Return the value of a cell in Python's notation.
@@ -335,11 +345,7 @@ def normalize(
     ConfigError
         If a cell is invalid or ambiguous.
     """
-    kinds = [column.kind for column in layout.columns]
-    numeric = [k for k, kind in enumerate(kinds) if kind not in ("label", "text")]
-    number_format = NumberFormat.infer(
-        (row.cells[k] for row in table_rows for k in numeric), separator
-    )
+    number_format = _infer_format(table_rows, layout, separator)
     for line, text, cells in table_rows:
         normalized = []
         for column, cell in zip(layout.columns, cells, strict=True):
@@ -354,6 +360,29 @@ def normalize(
         yield InputRow(line, text, normalized)
 
 
+def _infer_format(
+    table_rows: Sequence[InputRow], layout: InputLayout, separator: str
+) -> NumberFormat:
+    """Return the notation that the numeric columns show, or else all other cells."""
+    numbers = [
+        (column, cell)
+        for row in table_rows
+        for column, cell in zip(layout.columns, row.cells, strict=True)
+        if column.kind not in ("label", "text")
+    ]
+    found = NumberFormat.infer((cell for _, cell in numbers), separator)
+    ambiguous = [pair for pair in numbers if AMBIGUOUS.fullmatch(pair[1])]
+    if found.decimal or not ambiguous:
+        return found
+    marks = {cell[-4] for column, cell in ambiguous if column.is_small} or {
+        NumberFormat.infer([cell]).decimal
+        for row in table_rows
+        for cell in split_cells(row.text, separator)
+        if not DAY_AND_MONTH.fullmatch(cell)
+    } - {""}
+    return replace(found, decimal=marks.pop()) if len(marks) == 1 else found
+
+
 def _normalize_cell(cell: str, column: InputColumn, number_format: NumberFormat) -> str:
     if column.optional and cell in ("", "NA"):  # NA is R's empty cell
         return ""
@@ -365,6 +394,9 @@ def _normalize_cell(cell: str, column: InputColumn, number_format: NumberFormat)
         return "inf"
     if column.kind == "label" and not (is_number(cell) or is_error_value(cell)):
         return parse_label(cell)
+    is_grouped_count = column.kind == "count" and AMBIGUOUS.fullmatch(cell)
+    if is_grouped_count and not cell.endswith(f"{number_format.decimal or '.'}000"):
+        cell = cell[:-4] + cell[-3:]
     text = cell if cell.isdecimal() else number_format.normalize(cell)
     value = column.number(text)
     if column.kind in INTEGER_KINDS:
@@ -389,7 +421,7 @@ def parse_label(cell: str) -> str:
             "is not an integer or a range such as 0-15: begin a name with a letter, "
             "and format the column as text if a spreadsheet turns ranges into dates"
         )
-    if "\ufffd" in text:
+    if any(char == "\ufffd" or "\x80" <= char < "\xa0" for char in text):
         raise ValueError("is in an unknown encoding: save the file as UTF-8")
     if not (text[:1].isalpha() and text.isprintable()) or "," in text:
         raise ValueError(

@@ -36,6 +36,9 @@ BYTE_ORDER_MARKS = (  # UTF-32 first, because its little-endian BOM starts with 
     (codecs.BOM_UTF16_BE, "UTF-16"),
 )
 
+LEGACY_BYTES = "dsgd_bench.windows-1252"
+"""Name of the codec error handler that reads invalid bytes as Windows-1252."""
+
 LONG_NUMBER = re.compile(r"[0-9][0-9_]{4299}")
 """Pattern of a number at Python's digit limit for converting a string to an integer."""
 
@@ -47,6 +50,17 @@ DEEP_NESTING = re.compile(r"(?:[\[{]\s*(?:[\w.\"-]+\s*=\s*)?){50}")
 
 TOML_HEADER = re.compile(r"^[ \t]*\[+([^\[\]\n]+)\]+[ \t]*$", re.MULTILINE)
 TOML_KEY = re.compile(r"^[ \t]*([^\s=#\[\]]+)[ \t]*=", re.MULTILINE)
+
+
+def _decode_legacy_byte(error: UnicodeError) -> tuple[str, int]:
+    """Decode a byte; the five that Windows-1252 lacks stay distinct, as in Latin-1."""
+    if not isinstance(error, UnicodeDecodeError):
+        raise error
+    byte = error.object[error.start : error.start + 1]
+    return byte.decode("cp1252", "ignore") or byte.decode("latin-1"), error.start + 1
+
+
+codecs.register_error(LEGACY_BYTES, _decode_legacy_byte)
 
 
 def read(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
@@ -75,7 +89,7 @@ def read_export(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
     """Return the text of a table, which may also be UTF-16, UTF-32 or Windows-1252.
 
     Numbers and separators are ASCII in other code pages too, so decoding those as
-    Windows-1252 only changes the spelling of names.
+    Windows-1252 only changes the spelling of names. Joined files may mix it with UTF-8.
 
     Raises
     ------
@@ -93,7 +107,7 @@ def read_export(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
     except ConfigError:
         if b"\0" in content or _binary_type(content):
             raise
-        text = content.removeprefix(codecs.BOM_UTF8).decode("cp1252", errors="replace")
+        text = content.decode("utf-8", LEGACY_BYTES)
     return text.replace("\ufeff", "")  # concatenated files have several BOMs
 
 

@@ -2,15 +2,15 @@
 
 import json
 import math
-import re
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import formats
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_table, user_text
-from dsgd_bench.io.table_layout import MAX_QUOTED_CHARACTERS
+from dsgd_bench.io.table_layout import MAX_QUOTED_CHARACTERS, quote
 from dsgd_bench.io.user_table import InputColumn, InputLayout
 from dsgd_bench.sample_factors.results import SampleFactor
 
@@ -44,13 +44,21 @@ _USED = (
     InputColumn(("algorithm",), "text", expected="the name of an algorithm"),
     InputColumn(("workers",), "integer", 1, MAX_NUMBER, "a number of workers"),
     *(
-        InputColumn((name,), "limit", *FACTOR_RANGE, "a factor such as 1.4", True)
+        InputColumn(
+            (name,),
+            "limit",
+            *FACTOR_RANGE,
+            "a factor such as 1.4",
+            optional=True,
+            is_small=True,
+        )
         for name in FACTOR_COLUMNS
     ),
     _optional("period", "integer", 1),
     _optional("gradients_per_exchange", "limit", 0),
     _optional("staleness", "number", 0),
     _optional("compression_ratio", "number", 0),
+    InputColumn(("steps",), "count", expected="a number of steps", optional=True),
     _optional("rule", "integer", 1),
     _optional(formats.KEY, "integer", 1),
 )
@@ -76,6 +84,8 @@ class Row:
     value, low, high : float
         The factor and its interval. A row with only a bound has that bound as its
         value. All three are infinite for a run that diverged or failed.
+    ignored : tuple of str
+        The file's columns that efficiency files do not have.
     """
 
     path: Path
@@ -93,6 +103,7 @@ class Row:
     settings: dict[str, Any]
     rule: int | None
     steps: int | None = None
+    ignored: tuple[str, ...] = ()
 
 
 def read_efficiency_file(path: Path) -> list[Row]:
@@ -113,7 +124,7 @@ def read_efficiency_file(path: Path) -> list[Row]:
             f'line, followed by rows such as "{LAYOUT.example}"'
         )
     names = [column.names[0] for column in LAYOUT.columns]
-    rows = []
+    ignored, rows = _unknown_columns(path, header, names), []
     for line, _, values in table:
         cells, where = dict(zip(names, values, strict=True)), f"{path}, line {line}"
         if formats.KEY in header and not cells[formats.KEY]:
@@ -123,13 +134,31 @@ def read_efficiency_file(path: Path) -> list[Row]:
             )
         formats.EFFICIENCY.check(int(cells[formats.KEY] or 1), where)
         try:
-            rows.append(_parse_row(cells, path, line))
+            rows.append(_parse_row(cells, path, line, ignored))
         except ValueError as error:
             raise ConfigError(f"{where}: {error}") from None
     return rows
 
 
-def _parse_row(cells: dict[str, str], path: Path, line: int) -> Row:
+def _unknown_columns(
+    path: Path, header: list[str], known: list[str]
+) -> tuple[str, ...]:
+    """Return the names of other columns, none of which may be a setting."""
+    settings = {name for each in ALGORITHMS.values() for name in each.settings}
+    unknown = [name for name in header if name and name not in known]
+    for name in unknown:
+        if (setting := name.rpartition(".")[2]) in settings:
+            raise ConfigError(
+                f"{path} has a column {quote(name)}, which is a setting of an "
+                "algorithm: move its values to the column settings, like "
+                f'{{"{setting}": VALUE}}'
+            )
+    return tuple(name for name in unknown if not name.startswith("unnamed:"))
+
+
+def _parse_row(
+    cells: dict[str, str], path: Path, line: int, ignored: tuple[str, ...]
+) -> Row:
     def number(name: str) -> float | None:
         return float(cells[name]) if cells[name] else None
 
@@ -150,14 +179,9 @@ def _parse_row(cells: dict[str, str], path: Path, line: int) -> Row:
         compression_ratio=number("compression_ratio"),
         settings=_settings(cells["settings"]),
         rule=int(cells["rule"] or 0) or None,
-        steps=_steps(cells["steps"]),
+        steps=int(cells["steps"]) if cells["steps"] else None,
+        ignored=ignored,
     )
-
-
-def _steps(text: str) -> int | None:
-    """Return a count with any thousands separator; it is only needed for a note."""
-    is_count = re.fullmatch(r"\d{1,15}(\W\d{3}){0,4}", text)
-    return int(re.sub(r"\W", "", text)) if is_count else None
 
 
 def _interval(cells: dict[str, str], status: str) -> tuple[float, float, float]:

@@ -13,6 +13,7 @@ from typing import Any
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.table_layout import quote
 from dsgd_bench.report.short_runs import MIN_PERIODS, MIN_STEPS
 from dsgd_bench.sample_factors import published
 from dsgd_bench.sample_factors.efficiency_file import Row, read_efficiency_file
@@ -212,6 +213,7 @@ def _assumptions(algorithm: Algorithm, row: Row) -> list[str]:
             "the regime is not stated in full; missing settings are taken as the "
             "defaults, and a missing staleness or compression ratio as this run's"
         )
+    remarks += [f"the unknown column {quote(name)} is ignored" for name in row.ignored]
     interval = max(row.period or 1, row.gradients_per_exchange or 1)
     if row.steps and row.steps < max(MIN_STEPS, MIN_PERIODS * interval / TOLERANCE):
         remarks.append(

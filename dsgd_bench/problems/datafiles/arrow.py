@@ -4,6 +4,7 @@ Both read a block of rows at a time into one array per column, so the text of a 
 never in memory as a whole.
 """
 
+import base64
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -21,6 +22,7 @@ from dsgd_bench.io import table_layout
 from dsgd_bench.io.table_layout import PADDING, SAMPLE_ROWS, TableLayout, quote
 from dsgd_bench.io.user_numbers import AMBIGUOUS
 from dsgd_bench.problems.datafiles import csv_names, former_layout, notation, table
+from dsgd_bench.problems.datafiles.commented_rows import CommentedRows
 from dsgd_bench.problems.datafiles.notation import MarkSurvey, Notation
 from dsgd_bench.problems.datafiles.settings import FileSettings
 from dsgd_bench.problems.datafiles.table import Column, NumberColumn, Table, TextColumn
@@ -94,6 +96,8 @@ def read_csv(path: Path, settings: FileSettings) -> Table:
             table.ignored_columns(stored, names, settings),
             BLOCK_COPIES * rows.block_characters,
             rows.revised or names != rows.names,
+            corrected=rows.file.is_mixed or rows.comments.count > 0,
+            assumptions=rows.list_assumptions(),
         ),
     )
 
@@ -120,6 +124,7 @@ class _CsvRows:
         self._drops_headers = csv_names.is_header_distinct(self.layout)
         self._skipped: list[NDArray[np.intp]] = []
         self._repeated_headers = 0
+        self.comments = CommentedRows(self.layout)
 
     def describe(self) -> str:
         """Describe the dialect."""
@@ -133,6 +138,14 @@ class _CsvRows:
             f"{header}, samples from row {layout.sample[0].number}"
         )
 
+    def list_assumptions(self) -> tuple[str, ...]:
+        """Describe the choices about encoding and comments, after the last block."""
+        encoding = (
+            "bytes that are not UTF-8 are read as Windows-1252; save the file as UTF-8 "
+            "if it has another encoding"
+        )
+        return (encoding,) * self.file.is_mixed + self.comments.list_assumptions()
+
     def locate(self, index: int) -> str:
         """Describe the row of a sample that has been read."""
         skipped = np.concatenate(self._skipped)
@@ -142,6 +155,7 @@ class _CsvRows:
     def blocks(self) -> Iterator[Block]:
         """Read the file from its beginning, and yield the stripped cells."""
         self.count, self._skipped, self._repeated_headers = 0, [], 0
+        self.comments = CommentedRows(self.layout)
         position, skip = 0, self.layout.sample[0].start
         with self.file.reader() as stream:
             text = stream.read_lines(skip)
@@ -150,7 +164,7 @@ class _CsvRows:
             text = text[skip:]
             while text := text + stream.read_lines(self.block_characters):
                 first = self.layout.sample[0].number + position
-                while (parsed := _split_cells(text, self, first)) is None:
+                while (parsed := self._split_block(text, first)) is None:
                     if not (more := stream.read_lines(len(text))):
                         raise _open_quote_error(text, self.layout, first)
                     text += more
@@ -160,6 +174,15 @@ class _CsvRows:
                 self.count += len(columns[0])
                 if self.count > start:
                     yield start, columns
+
+    def _split_block(
+        self, text: str, first: int
+    ) -> tuple[list[Any], NDArray[np.bool_]] | None:
+        """Call `_split_cells` on a text without its commented rows."""
+        remaining, commented = self.comments.remove(text)
+        if parsed := _split_cells(remaining, self, first):
+            self.comments.record(commented)
+        return parsed
 
     def _select_samples(
         self, columns: list[Any], kept: NDArray[np.bool_], first: int
@@ -274,9 +297,7 @@ def _damaged(error: Exception) -> ConfigError:
 
 def _survey_marks(rows: _CsvRows, columns: Sequence[int]) -> Notation:
     """Read on until a number shows the decimal mark, usually in the first rows."""
-    texts = (row.text for row in rows.layout.sample)
-    is_quoted = any(re.search(f'"{AMBIGUOUS.pattern}"', text) for text in texts)
-    survey = MarkSurvey(is_plain=rows.layout.separator in ", " and not is_quoted)
+    survey = MarkSurvey(rows.layout.separator)
     ambiguous, integer = f"^(?:{AMBIGUOUS.pattern})$", "^[-+]?[0-9]+$"
     for start, block in rows.blocks():
         for k in columns:
@@ -458,12 +479,24 @@ def read_parquet(stream: BinaryIO, settings: FileSettings) -> Table:
         texts = [n for n in used if _is_text(schema.field(n).type) and n not in delta]
         file = parquet.ParquetFile(stream, read_dictionary=texts, buffer_size=2**20)
         columns = [_read_column(file, name) for name in used]
+        declared = _declared_categorical(metadata.metadata or {}, schema)
     except (pa.ArrowException, OSError, ValueError, KeyError) as error:
         raise _damaged(error) from None
     pa.default_memory_pool().release_unused()
     ignored = table.ignored_columns(schema.names, names, settings)
-    origin = table.Origin("Parquet", ignored, BLOCK_COPIES * 2**20, names != stored)
+    origin = table.Origin(
+        "Parquet", ignored, BLOCK_COPIES * 2**20, names != stored, categorical=declared
+    )
     return Table(columns[:-1], columns[-1], origin=origin)
+
+
+def _declared_categorical(metadata: dict[bytes, bytes], schema: Any) -> tuple[str, ...]:
+    """Return the names of the columns that pandas or Arrow stored as categories."""
+    described = (schema.pandas_metadata or {}).get("columns", [])
+    names = [str(c["name"]) for c in described if c["pandas_type"] == "categorical"]
+    if stored := metadata.get(b"ARROW:schema"):  # PyArrow restores only text as such
+        schema = pa.ipc.read_schema(pa.py_buffer(base64.b64decode(stored)))
+    return *names, *(f.name for f in schema if pa.types.is_dictionary(f.type))
 
 
 def _is_text(kind: Any) -> bool:

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.table_layout import quote
-from dsgd_bench.io.user_numbers import is_error_value, is_missing, is_number
+from dsgd_bench.io.user_numbers import is_error_value, is_missing, is_number, to_float
 from dsgd_bench.problems.datafiles import notation
 from dsgd_bench.problems.datafiles.notation import (
     FEW_VALUES,
@@ -58,10 +58,43 @@ def find_notation(table: Table, settings: FileSettings) -> Notation:
         return notation.declared_notation(settings.decimal)
     survey = notation.MarkSurvey()
     for column in (*table.features, table.label):
-        forced = column.name in settings.categorical
+        forced = column.name in _categorical(table, settings)
         if isinstance(column, TextColumn) and not forced and _holds_numbers(column):
             survey.add(column.name, column.texts, partial(_locate, table, column))
     return survey.conclude()
+
+
+def _categorical(table: Table, settings: FileSettings) -> tuple[str, ...]:
+    return *settings.categorical, *table.origin.categorical
+
+
+def select_declared_categories(table: Table, settings: FileSettings) -> Table:
+    """Keep the file's own categorical types only where they change the reading.
+
+    Other columns keep the order of their classes, and so the ids of their trials.
+    """
+    declared = set(table.origin.categorical) - set(settings.categorical)
+    names = [c.name for c in table.features if c.name in declared and _is_numeric(c)]
+    label = table.label
+    if label.name in declared and settings.task == "auto" and _is_measured(label):
+        names.append(label.name)
+    if not names:
+        return replace(table, origin=replace(table.origin, categorical=()))
+    origin = replace(table.origin, categorical=tuple(names), corrected=True)
+    return replace(table, origin=origin)
+
+
+def _is_numeric(column: Column) -> bool:
+    return isinstance(column, NumberColumn) or _holds_numbers(column)
+
+
+def _is_measured(label: Column) -> bool:
+    """Return whether the values of a label suggest a regression target."""
+    if isinstance(label, NumberColumn):
+        return _is_continuous(np.unique(label.values), len(label.values))
+    if not all(map(is_number, label.texts)) or any(map(CODE.fullmatch, label.texts)):
+        return False
+    return _is_continuous(np.unique([*map(to_float, label.texts)]), len(label.codes))
 
 
 def parse_feature(table: Table, column: Column, settings: FileSettings) -> Column:
@@ -73,9 +106,9 @@ def parse_feature(table: Table, column: Column, settings: FileSettings) -> Colum
         If a cell is missing or invalid, or there are too many categories.
     """
     fix = "add it to problem.drop, or convert it to numbers"
-    if column.name in settings.categorical:
+    if column.name in _categorical(table, settings):
         return _declared_categories(table, column)
-    if isinstance(column, NumberColumn) or _holds_numbers(column):
+    if _is_numeric(column):
         return _numbers(table, column)
     _check_count(column.name, len(column.texts), len(column.codes), fix)
     return _categories(table, column)
@@ -91,7 +124,7 @@ def parse_label(table: Table, settings: FileSettings) -> Column:
     """
     column, task = table.label, settings.task
     fix = "set problem.label to the column with the classes"
-    if column.name in settings.categorical:
+    if column.name in _categorical(table, settings):
         if task == "regression":
             raise ConfigError(
                 f"has its regression target in column {quote(column.name)}: remove "
@@ -194,14 +227,16 @@ def _numeric_categories(column: NumberColumn) -> TextColumn:
 
 
 def _declared_categories(table: Table, column: Column) -> TextColumn:
-    """Return a column in ``problem.categorical``, whose values need not repeat."""
+    """Return a column that is declared categorical, whose values need not repeat."""
     if isinstance(column, NumberColumn):
         column = _numeric_categories(_numbers(table, column))
     if len(column.texts) > MAX_CATEGORIES:
+        fix = "remove it from problem.categorical"
+        if column.name in table.origin.categorical:
+            fix = "store it as numbers and not as categories, or add it to problem.drop"
         raise ConfigError(
             f"has {len(column.texts)} distinct values in column {quote(column.name)}, "
-            f"and the limit for categories is {MAX_CATEGORIES}: remove it from "
-            "problem.categorical"
+            f"and the limit for categories is {MAX_CATEGORIES}: {fix}"
         )
     return _categories(table, column)
 

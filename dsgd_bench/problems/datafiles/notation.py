@@ -11,6 +11,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.table_layout import quote
 from dsgd_bench.io.user_numbers import (
     AMBIGUOUS,
+    DAY_AND_MONTH,
     NumberFormat,
     is_error_value,
     is_grouped,
@@ -87,7 +88,7 @@ class Notation:
         Whether a converted number had both a sign and thousands separators, which
         release a1bab741 took for text.
     assumption : str
-        The first number whose point was taken for the decimal mark without evidence.
+        The first number whose mark was taken for the decimal mark without evidence.
     """
 
     format: NumberFormat = NumberFormat()  # noqa: RUF009 (immutable)
@@ -120,7 +121,7 @@ class Notation:
     def _column_format(self, texts: Sequence[str]) -> NumberFormat:
         """Accept ``1.250`` beside decimal commas if its column is written that way."""
         known = self.format
-        if known.grouped or not known.decimal:
+        if known.grouped or self.assumption or not known.decimal:
             return known
         shown = NumberFormat.infer(texts)
         plain = (text.lstrip("-+") for text in texts if not AMBIGUOUS.fullmatch(text))
@@ -176,14 +177,17 @@ class MarkSurvey:
     """The search for a cell that shows the decimal mark of a file.
 
     Only ``1.250`` and the like can be read in two ways. If all marks are of that kind,
-    a point is accepted as the decimal mark only if the file `is_plain`: it has unquoted
-    numbers between commas or spaces, as programs write them.
+    the point is decimal between commas or spaces, as programs write it. With other
+    separators, a mark is taken as decimal only if no such column also has integers: the
+    other reading then differs by a factor of 1000, which standardization removes. A
+    comma also needs semicolons.
     """
 
-    def __init__(self, *, is_plain: bool = False) -> None:
-        self._is_plain = is_plain
+    def __init__(self, separator: str = "") -> None:
+        self._separator = separator
         self._padded: dict[str, tuple[str, str]] = {}
         self._with_fractions: set[str] = set()
+        self._may_be_dates = True
         self._ambiguous: dict[str, tuple[str, str]] = {}
         self._with_integers: set[str] = set()
         self.format = NumberFormat()
@@ -200,24 +204,31 @@ class MarkSurvey:
                 self._with_integers.add(name)
             elif not self.format.grouped:
                 self._with_fractions.add(name)
+                self._may_be_dates &= bool(DAY_AND_MONTH.fullmatch(text))
                 shown = NumberFormat.infer([text])
                 if self.format.decimal in ("", shown.decimal):
                     self.format = shown
 
     def conclude(self) -> Notation:
         """Return the notation, or raise `ConfigError` if it is ambiguous."""
-        for name, (text, position) in self._ambiguous.items():
-            doubt = not self._is_plain or "," in text or name in self._with_integers
-            if doubt and not self.format.decimal:
-                raise ambiguous_number_error(name, text, position)
-        if self.format == NumberFormat(".") and not self._is_plain:
-            # A program that writes 980 would write 1.25, so the point of another column
-            # may be that of a date or a code.
+        is_plain = self._separator in (",", " ")
+        if self._ambiguous and not self.format.decimal:
+            return self._assume_mark(is_plain=is_plain)
+        if self.format == NumberFormat(".") and self._may_be_dates and not is_plain:
+            # A program that writes 980 would write 1.25, and not 1.250.
             for name, cell in self._padded.items():
                 if name in self._with_integers - self._with_fractions:
                     raise ambiguous_number_error(name, *cell)
-        assumed = [] if self.format.decimal else [*self._ambiguous.values()]
-        return Notation(self.format, assumption=assumed[0][0] if assumed else "")
+        return Notation(self.format)
+
+    def _assume_mark(self, *, is_plain: bool) -> Notation:
+        first, _ = next(iter(self._ambiguous.values()))
+        mark = "," if "," in first and self._separator == ";" else "."
+        for name, (text, position) in self._ambiguous.items():
+            if mark not in text or (name in self._with_integers and not is_plain):
+                raise ambiguous_number_error(name, text, position)
+        assumed = NumberFormat(",") if mark == "," else self.format
+        return Notation(assumed, assumption=first)
 
 
 def declared_notation(decimal: str) -> Notation:

@@ -51,9 +51,8 @@ def read_samples(
     encoded = samples.encode(parsed, order, training, dtype, standardize=standardize)
     peak = reading.peak_bytes(kind, source_bytes, encoded) + origin.buffer_bytes
     libraries = reading.LIBRARY_BYTES.get(kind, 0)
-    record = Reading(
-        summary, described, peak, libraries, int(bool(revised)), assumptions
-    )
+    revision = 2 if origin.corrected else int(bool(revised))
+    record = Reading(summary, described, peak, libraries, revision, assumptions)
     return encoded, training, record
 
 
@@ -70,6 +69,7 @@ def _read_columns(
     content = _read_table(path, kind, settings)
     if content.rows < 2:
         raise ConfigError("has fewer than two samples: add one row for each sample")
+    content = columns.select_declared_categories(content, settings)
     if content.notation is None:
         content = replace(content, notation=columns.find_notation(content, settings))
     label = columns.parse_label(content, settings)

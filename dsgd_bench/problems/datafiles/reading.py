@@ -51,11 +51,12 @@ def list_assumptions(table: Table, settings: FileSettings) -> tuple[str, ...]:
             "selects another"
         )
     if number:
+        mark, other = ".," if "." in number else ",."
         assumptions.append(
-            f'{number} is read as {float(number):g}; set problem.decimal = "," if the '
-            "point separates thousands"
+            f"{number} is read as {float(number.replace(',', '.')):g}; set "
+            f'problem.decimal = "{other}" if the {MARK_NAMES[mark]} separates thousands'
         )
-    return tuple(assumptions)
+    return (*assumptions, *table.origin.assumptions)
 
 
 def _describe(column: Column) -> str:

@@ -76,8 +76,9 @@ class Reading:
     library_bytes : int
         Approximate memory of the libraries that it loads.
     revision : int
-        0 if release a1bab741 gave the same samples, or none. Other values become part
-        of the trial id, so a change that alters the samples of a file must raise it.
+        0 if release a1bab741 gave the same samples, or none, and 2 if release 7fa615a9
+        gave others. Values above 0 become part of the trial id, so a change that alters
+        the samples of a file must raise it.
     assumptions : tuple of str
         The choices that neither the file nor the settings determine.
     """

@@ -87,6 +87,12 @@ class Origin:
         Whether release a1bab741 may have selected other rows or columns.
     has_label : bool
         Whether the format itself says which values are the labels.
+    categorical : tuple of str
+        The columns that the file itself declares to be categorical.
+    corrected : bool
+        Whether release 7fa615a9 also gave other samples.
+    assumptions : tuple of str
+        The reader's choices that neither the file nor the settings determine.
     """
 
     dialect: str = ""
@@ -94,6 +100,9 @@ class Origin:
     buffer_bytes: int = 0
     revised: bool = False
     has_label: bool = False
+    categorical: tuple[str, ...] = ()
+    corrected: bool = False
+    assumptions: tuple[str, ...] = ()
 
 
 def counted_row(index: int) -> str:

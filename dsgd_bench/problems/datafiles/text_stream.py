@@ -18,6 +18,12 @@ from dsgd_bench.problems.datafiles import table
 SCAN_BYTES = 2**20
 """Number of bytes that are checked at a time."""
 
+MULTIBYTE = re.compile("[^\0-\x7f\ufeff\ufffd]")
+"""A character that was decoded from several valid bytes of UTF-8."""
+
+UNDEFINED_BYTE = re.compile(b"[\x81\x8d\x8f\x90\x9d]")
+"""A byte that Windows-1252 does not define."""
+
 OTHER_TEXT = {
     r"version https://git-lfs": "is a Git LFS pointer: fetch it with git lfs pull",
     r"(?i:<!doctype html|<html)": "is a web page: download the raw file",
@@ -69,11 +75,16 @@ def read_chunks(stream: BinaryIO) -> Iterator[bytes]:
 
 @dataclass(frozen=True)
 class TextFile:
-    """A text file with its encoding and an upper bound on its number of lines."""
+    """A text file with its encoding and an upper bound on its number of lines.
+
+    A file `is_mixed` if it is neither UTF-8 nor Windows-1252 throughout. Only its bytes
+    that are invalid in UTF-8 are then read as Windows-1252.
+    """
 
     path: Path
     encoding: str
     max_lines: int
+    is_mixed: bool = False
 
     @classmethod
     def scan(cls, path: Path) -> "TextFile":
@@ -91,8 +102,12 @@ class TextFile:
             marked = next((name for mark, name in marks if head.startswith(mark)), "")
             decoder = codecs.getincrementaldecoder(marked or "UTF-8")("replace")
             strict, lines, encoding = codecs.getincrementaldecoder("UTF-8")(), 1, marked
+            is_foreign = False  # to Windows-1252
             for chunk in read_chunks(stream):
                 text = decoder.decode(chunk)
+                if not (is_foreign or text.isascii()):
+                    found = MULTIBYTE.search(text) or UNDEFINED_BYTE.search(chunk)
+                    is_foreign = bool(found)
                 if "\0" in text:
                     raise _nul_error(head, text, lines)
                 lines += text.count("\n") + text.count("\r") - text.count("\r\n")
@@ -104,6 +119,8 @@ class TextFile:
             encoding = "Windows-1252"
         if encoding and not marked and (binary := file_types.describe(head)):
             raise ConfigError(binary)
+        if encoding and not marked and is_foreign:
+            return cls(path, "UTF-8", lines, is_mixed=True)
         return cls(path, encoding or "UTF-8", lines)
 
     @contextmanager
@@ -112,7 +129,8 @@ class TextFile:
         with open_binary(self.path) as stream:
             if stream.read(len(codecs.BOM_UTF8)) != codecs.BOM_UTF8:
                 stream.seek(0)
-            with io.TextIOWrapper(stream, self.encoding, errors="replace") as text:
+            errors = user_text.LEGACY_BYTES if self.is_mixed else "replace"
+            with io.TextIOWrapper(stream, self.encoding, errors) as text:
                 yield TextReader(text)
 
 

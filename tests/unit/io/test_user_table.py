@@ -106,6 +106,19 @@ def test_other_cells_resolve_an_ambiguous_number(tmp_path):
     assert rows == ["1200,3,1000000"]
 
 
+def test_an_unused_column_shows_the_decimal_mark_unless_it_may_be_a_date(tmp_path):
+    text = "seconds;rank;factor;other\n0;3;{};{}\n"
+    assert read(tmp_path, text.format("1,125", "61,5")) == ["0,3,1.125"]
+    assert read(tmp_path, text.format("1.125", "61.5")) == ["0,3,1.125"]
+    with pytest.raises(ConfigError, match="ambiguous"):
+        read(tmp_path, text.format("1.125", "24.12"))
+
+
+def test_a_name_is_the_same_in_joined_files_of_two_encodings(tmp_path):
+    content = "from,to\n0,Z\xfcrich\n".encode() + "1,Z\xfcrich\n".encode("cp1252")
+    assert read(tmp_path, content, CABLES) == ["0,Z\xfcrich", "1,Z\xfcrich"]
+
+
 def test_plain_numbers_keep_their_spelling_and_so_the_trial_id(tmp_path):
     rows = read(tmp_path, "seconds;node;rate\n060.50;03;10e+9\n1.200;1;1 000\n", RATES)
     assert rows == ["060.50,03,10e+9", "1.200,1,1000"]

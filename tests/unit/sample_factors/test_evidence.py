@@ -305,6 +305,28 @@ def test_a_spreadsheet_export_gives_the_same_rows(tmp_path):
         assert read_efficiency_file(path) == expected
 
 
+@pytest.mark.parametrize("separator", ",;\t")
+@pytest.mark.parametrize("mark", ".,")
+@pytest.mark.parametrize("steps", ["60", "60.0", "60.000", "6E+01"])
+def test_a_row_of_four_digit_factors_is_read_again(tmp_path, separator, mark, steps):
+    numbers = {"sample_factor_low": "1.075", "sample_factor_high": "2.054"}
+    cells = row("sgp", 1.693, steps=steps, **numbers)
+    local = {name: str(value).replace(".", mark) for name, value in cells.items()}
+    (found,) = read_efficiency_file(write(tmp_path / "k", local, delimiter=separator))
+    assert (found.value, found.low, found.high) == (1.693, 1.075, 2.054)
+    assert found.steps == 60
+
+
+def test_no_column_is_ignored_silently(own):
+    for name in ("codec", "Every", "algorithm.codec"):
+        with pytest.raises(ConfigError, match=f'"{name.lower()}".* column settings'):
+            own(row("diloco", 1.1, **{name: "x"}))
+    with pytest.raises(ConfigError, match='"many" at line 2 in column steps'):
+        own(row("sgp", 1.1, steps="many"))
+    notes = own(row("sgp", 1.1, network="b")).notes(8)
+    assert 'column "network" is ignored' in " ".join(notes)
+
+
 def test_a_damaged_file_gets_one_line_that_names_the_fault(tmp_path):
     path = tmp_path / "k.csv"
     whole = write(path, row("sgp", 1.5)).read_text()

@@ -33,12 +33,15 @@ batch = 1
 
 
 def read_following_advice(path, keys):
-    """Read a file, and set only the keys that the error messages name."""
+    """Read a file, and set only the keys that errors or stated assumptions name."""
     chosen = {}
     while True:
         settings = FileSettings(scaling="none", **chosen)
         try:
-            return data.load_file(path, np.dtype(float), settings), chosen
+            dataset = data.load_file(path, np.dtype(float), settings)
+            if "problem.decimal" not in " ".join(dataset.reading.assumptions):
+                return dataset, chosen
+            chosen["decimal"] = keys["decimal"]
         except ConfigError as error:
             named = [
                 k for k in keys if f"problem.{k}" in str(error) and k not in chosen
@@ -105,6 +108,7 @@ WEATHER = "rain,windy,yes\nrain,calm,no\nsunny,calm,yes\n" * 4
         ("q;n;y\n0,14;20.630;a\n0,5;980;b\n", {"q": 0.14, "n": 20630}, 0),
         ('q,n,y\n0.14,"20,111",a\n0.5,980,b\n', {"q": 0.14, "n": 20111}, 0),
         ("n,y\n1.250,a\n2.125,b\n", {"n": 1.25}, 0),
+        ("n;q;y\n1.250;7.77;a\n980;3.25;b\n", {"n": 1.25}, 0),
         ('n,y\n"-1,029.88",a\n5.5,b\n', {"n": -1029.88}, 1),
         ('n,y\n1,"-1,029.88"\n2,"-2,000.50"\n', {"y": -1029.88}, 1),
         ("\N{MINUS SIGN}1.5,a\n2,b\n3,a\n", {"column1": -1.5}, 1),
@@ -127,15 +131,13 @@ def test_unambiguous_files_need_no_key(read, text, first, revision):
     ("text", "keys", "expected"),
     [
         ("n;y\n1.250;a\n980;b\n", {"decimal": ","}, [1250, 980]),
-        ("n\ty\n1.250\ta\n2.125\tb\n", {"decimal": "."}, [1.25, 2.125]),
-        ("n,y\n1.250,a\n980,b\n", {"decimal": ","}, [1250, 980]),
+        ("n\ty\n1.250\ta\n980\tb\n", {"decimal": "."}, [1.25, 980]),
+        ("n;y\n1,250;a\n980;b\n", {"decimal": ","}, [1.25, 980]),
         ('n,y\n"-1,250",a\n980,b\n', {"decimal": "."}, [-1250, 980]),
         ('n,y\n0.5,a\n"1,250",b\n', {"decimal": "."}, [0.5, 1250]),
         (WEATHER, {"header": False}, ["rain", "rain", "sunny"] * 4),
         ("0,1,2\n4,5,0\n6,7,1\n", {"header": False}, [0, 4, 6]),
         ("Source,UCI\nn,y\n4,a\n5,b\n6,a\n", {"header": 2}, [4, 5, 6]),
-        ("n|y\n1.250|a\n2.125|b\n", {"decimal": ","}, [1250, 2125]),
-        ('n,y\n"1.250",a\n"2.125",b\n', {"decimal": ","}, [1250, 2125]),
         ("n;day;y\n1.250;24.12;a\n980;31.12;b\n", {"decimal": "."}, [1.25, 980]),
         ("n,y\n18_24,a\n25_34,b\n", {"categorical": ("n",)}, ["18_24", "25_34"]),
         ("n:y\n4:a\n5:b\n", {"separator": ":"}, [4, 5]),
@@ -147,6 +149,48 @@ def test_an_ambiguous_file_names_the_key_that_settles_it(read, text, keys, expec
     with pytest.raises(ConfigError, match=rf"problem\.{next(iter(keys))}"):
         read(text)
     assert next(iter(recover_columns(read(text, **keys)).values())) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "second"),
+    [
+        *((f"n{s}y\n1.250{s}a\n2.125{s}b\n", 2.125) for s in ",;\t| "),
+        ('n,y\n"1.250",a\n"2.125",b\n', 2.125),
+        ("n,y\n1.250,a\n0,b\n", 0),
+        ("n y\n1.250 a\n980 b\n", 980),
+        ("n;y\n1,250;a\n2,125;b\n", 2.125),
+    ],
+)
+def test_three_decimals_are_read_with_a_stated_assumption(read, text, second):
+    dataset = read(text, label="y")
+    assert recover_columns(dataset)["n"] == [1.25, second]
+    (assumption,) = dataset.reading.assumptions
+    assert "250 is read as 1.25; set problem.decimal" in assumption
+    assert dataset.reading.revision == 0
+
+
+@pytest.mark.parametrize("separator", ",;\t ")
+@pytest.mark.parametrize("first", ["north", "17"])
+@pytest.mark.parametrize("drop", [(), ("a",)])
+@pytest.mark.parametrize("at", [0, 7, 30])
+def test_a_commented_row_is_skipped_and_stated(read, separator, first, drop, at):
+    rows = [f"{first},{k}.5,{'uv'[k % 2]}" for k in range(30)]
+    rows[at:at] = [f"#{first},99.5,u", f"# {first},98.5,v", '# a 5" remark']
+    text = "\n".join(["a,n,y", *rows]).replace("# ", "#" if separator == " " else "# ")
+    dataset = read(text.replace(",", separator), label="y", drop=drop)
+    assert recover_columns(dataset)["n"] == [k + 0.5 for k in range(30)]
+    assert "skipped as comments" in dataset.reading.assumptions[0]
+    assert dataset.reading.revision == 2
+
+
+@pytest.mark.parametrize(
+    "cells", [("#1", "#2", "#3"), ("red", "#ff0000", "blue"), ("a", '"#b"', '"c\n#d"')]
+)
+def test_a_value_may_begin_with_a_number_sign(read, cells):
+    rows = (f"{cells[k % 3]},{k}.5,{'uv'[k % 2]}\n" for k in range(30))
+    dataset = read("a,n,y\n" + "".join(rows), label="y", drop=("a",))
+    assert len(recover_columns(dataset)["n"]) == 30
+    assert (dataset.reading.assumptions, dataset.reading.revision) == ((), 0)
 
 
 def lines(row, count=50):

@@ -131,6 +131,47 @@ def test_parquet_text_in_any_encoding_beside_a_leftover_index(load, encoding):
     assert dataset.reading.revision == 1
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [int, float, str])
+@pytest.mark.parametrize("writer", ["pandas", "arrow"])
+def test_a_declared_categorical_is_not_a_number(load, kind, writer):
+    import pandas as pd
+    import pyarrow as pa
+    from pyarrow.parquet import write_table
+
+    columns = {
+        "store": [kind((101, 205, 990)[k % 3]) for k in range(75)],
+        "y": [kind(7 * (k % 25)) for k in range(75)],
+    }
+    if writer == "pandas":
+        content = parquet(**{k: pd.Categorical(v) for k, v in columns.items()})
+    else:
+        arrays = {k: pa.array(v).dictionary_encode() for k, v in columns.items()}
+        content = saved(lambda file: write_table(pa.table(arrays), file))
+    dataset = load(content)
+    names = dataset.preprocessing["feature_names"].tolist()
+    assert names == ["store=101", "store=205", "store=990"]
+    assert (dataset.classes, dataset.reading.revision) == (25, 2)
+    assert load(content, task="regression").regression
+
+
+@pytest.mark.parametrize(
+    ("labels", "classes"),
+    [
+        (["grün".encode(), b"rot", "grün".encode("cp1252")], ["grün", "rot"]),
+        ([b"a\x81", b"a\x8d", b"b"], ["a\x81", "a\x8d", "b"]),
+    ],
+)
+def test_bytes_of_other_encodings_neither_split_nor_merge_classes(
+    load, labels, classes
+):
+    rows = (b"%d.5,%s\n" % (k, labels[k // 10]) for k in range(30))
+    dataset = load(b"a,y\n" + b"".join(rows), label="y")
+    assert dataset.preprocessing["class_names"].tolist() == classes
+    assert "read as Windows-1252" in dataset.reading.assumptions[0]
+    assert dataset.reading.revision == 2
+
+
 def test_a_matrix_is_a_table_without_a_header(load):
     matrix = saved(np.save, np.column_stack([CODES, X]))
     record = load(gzip.compress(matrix), label="column1").preprocessing
@@ -231,7 +272,7 @@ def test_libsvm_is_recognized_and_not_scaled(load):
         (CSV + "1e300,1,iris\n" * 9, 'column "a", too large'),
         (CSV + "1,1,Iris.\n", 'row 26 .* resembles the class "iris"'),
         (CSV + "1,1,#N/A\n", "row 26 .* spreadsheet error"),
-        ("a;y\n1,234;0\n2,345;1\n", "row 2 .* ambiguous"),
+        ("a;y\n1,234;0\n345;1\n", "row 2 .* ambiguous"),
         (CSV + "1,2\n", "2 cells at row 26 .* but 3 columns"),
         ("a,y\n" + BODY, "3 cells at row 2 .* but 2 columns"),
         (CSV + '1,2,"iris\n3,4,iris\n', "quote at row 26 that is never closed"),
