@@ -108,7 +108,7 @@ def parse_feature(table: Table, column: Column, settings: FileSettings) -> Colum
     fix = "add it to problem.drop, or convert it to numbers"
     if column.name in _categorical(table, settings):
         return _declared_categories(table, column)
-    if _is_numeric(column):
+    if isinstance(column, NumberColumn) or _holds_numbers(column):
         return _numbers(table, column)
     _check_count(column.name, len(column.texts), len(column.codes), fix)
     return _categories(table, column)
