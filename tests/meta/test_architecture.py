@@ -69,6 +69,7 @@ ADAPTERS = {
         "pytorch",
         "trial/pytorch",
         "problems/pytorch/buffers.py",
+        "problems/pytorch/broadcasting.py",
         "problems/pytorch/denominators.py",
         "problems/pytorch/measurement.py",
         "problems/pytorch/wrappers.py",
