@@ -5,6 +5,8 @@ import inspect
 import torch
 from torch.optim import Optimizer
 
+from dsgd_bench.pytorch.internals import overflow_flags
+
 
 def unscale_gradients(optimizer: Optimizer) -> None:
     """Divide the gradients by the scale, unless the user has already done so."""
@@ -27,8 +29,7 @@ def report_overflow(optimizer: Optimizer) -> None:
     while frame is not None:
         scaler = frame.f_locals.get("self")
         if isinstance(scaler, torch.amp.GradScaler):
-            state = scaler._per_optimizer_states[id(optimizer)]
-            for found_inf in state["found_inf_per_device"].values():
+            for found_inf in overflow_flags(scaler, optimizer):
                 found_inf.fill_(1.0)
             return
         frame = frame.f_back

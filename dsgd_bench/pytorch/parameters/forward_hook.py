@@ -6,6 +6,8 @@ from typing import Any
 
 import torch
 
+from dsgd_bench.pytorch.internals import forward_pre_hooks
+
 
 class TrainingForwardHook:
     """Calls `callback` before each forward pass that can lead to a training step."""
@@ -26,18 +28,18 @@ class TrainingForwardHook:
 
         self._handle = module.register_forward_pre_hook(hook, prepend=True)
         # Both pickle and deepcopy look this method up on the instance.
-        vars(module._forward_pre_hooks)["__reduce_ex__"] = self._reduce_hooks
+        vars(forward_pre_hooks(module))["__reduce_ex__"] = self._reduce_hooks
 
     def note_step(self) -> None:
         """Record the mode in which the module has just been trained."""
         self._trains_in_eval_mode = not self._module.training
 
     def _reduce_hooks(self, _protocol: int) -> tuple[Any, ...]:
-        hooks = self._module._forward_pre_hooks.items()
+        hooks = forward_pre_hooks(self._module).items()
         others = [(key, hook) for key, hook in hooks if key != self._handle.id]
         return OrderedDict, (), None, None, iter(others)
 
     def remove(self) -> None:
         """Leave the module as it was."""
         self._handle.remove()
-        vars(self._module._forward_pre_hooks).pop("__reduce_ex__", None)
+        vars(forward_pre_hooks(self._module)).pop("__reduce_ex__", None)

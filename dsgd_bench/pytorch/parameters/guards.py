@@ -9,9 +9,9 @@ import torch
 from torch.nn.modules.module import register_module_module_registration_hook
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
-from torch.optim import optimizer as torch_optimizer
 
 from dsgd_bench.errors import LoopError
+from dsgd_bench.pytorch import internals
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.parameters.model import LocalModel
 
@@ -44,7 +44,7 @@ class _StepGuard:
 @contextmanager
 def step_permitted(optimizer: Optimizer) -> Iterator[None]:
     """Let the library call a wrapped optimizer's ``step`` within this context."""
-    hooks = optimizer._optimizer_step_pre_hooks.values()
+    hooks = internals.step_pre_hooks(optimizer).values()
     guards = [hook for hook in hooks if isinstance(hook, _StepGuard)]
     for guard in guards:
         guard.is_permitted = True
@@ -57,20 +57,18 @@ def step_permitted(optimizer: Optimizer) -> Iterator[None]:
 
 def is_wrapped_optimizer(optimizer: Optimizer) -> bool:
     """Return whether an open block has wrapped the optimizer."""
-    hooks = optimizer._optimizer_step_pre_hooks.values()
+    hooks = internals.step_pre_hooks(optimizer).values()
     return any(isinstance(hook, _StepGuard) for hook in hooks)
 
 
 def runs_user_code(optimizer: Optimizer) -> bool:
     """Return whether a step runs anything but one of PyTorch's own optimizers."""
     kind = type(optimizer)
-    pre_hooks = optimizer._optimizer_step_pre_hooks.values()
+    pre_hooks = internals.step_pre_hooks(optimizer).values()
     return bool(
         getattr(torch.optim, kind.__name__, None) is not kind
         or any(not isinstance(hook, _StepGuard) for hook in pre_hooks)
-        or optimizer._optimizer_step_post_hooks
-        or torch_optimizer._global_optimizer_pre_hooks
-        or torch_optimizer._global_optimizer_post_hooks
+        or internals.has_other_step_hooks(optimizer)
     )
 
 
@@ -94,7 +92,7 @@ class Guards:
         for optimizer in self._optimizers:
             guard = _StepGuard(optimizer, only_warns=self._is_alone)
             handle = self._hooks.enter_context(optimizer.register_step_pre_hook(guard))
-            optimizer._optimizer_step_pre_hooks.move_to_end(handle.id, last=False)
+            internals.step_pre_hooks(optimizer).move_to_end(handle.id, last=False)
         if self._is_alone:
             return
         self._hooks.enter_context(

@@ -11,6 +11,7 @@ from torch.optim import Optimizer
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.wrapped import WrappedFabric
+from dsgd_bench.pytorch.internals import versions
 from dsgd_bench.pytorch.parameters.guards import step_permitted
 from dsgd_bench.pytorch.parameters.mirror import DirectParameters, Writes
 from dsgd_bench.pytorch.parameters.model import LocalModel
@@ -40,12 +41,12 @@ class InPlaceParameters(DirectParameters):
 
     def show(self, x: Array, writes: Writes | None = None) -> None:  # noqa: ARG002
         """Record the version counters."""
-        self._versions = [parameter._version for parameter in self._model.parameters]
+        self._versions = versions(self._model.parameters)
 
     def count_written(self, writes: Writes) -> int:  # noqa: ARG002
         """Return how many parameters were written to, except through ``.data``."""
-        pairs = zip(self._model.parameters, self._versions, strict=True)
-        return sum(parameter._version != version for parameter, version in pairs)
+        pairs = zip(versions(self._model.parameters), self._versions, strict=True)
+        return sum(new != old for new, old in pairs)
 
 
 def step_in_place(optimizers: Sequence[Optimizer]) -> bool:

@@ -6,7 +6,7 @@ vector, because an algorithm swaps its vectors and frees them with their MPI win
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from typing import cast
 
 import numpy as np
 import torch
@@ -15,6 +15,7 @@ from dsgd_bench import arrays
 from dsgd_bench.arrays import Array, Device, updates
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.problems.pytorch.memory import ParameterViews
+from dsgd_bench.pytorch.internals import copy_tensors, member_tables
 from dsgd_bench.pytorch.parameters import shards
 
 DTYPES = {torch.float32: np.float32, torch.float64: np.float64}
@@ -25,14 +26,6 @@ all-reduce only if no rank used the parameter, which the optimizer then skips.""
 
 OWN_GRADIENTS: Array = np.zeros(0)
 """Stands for the parameters' ``.grad`` in place of a vector that holds their copy."""
-
-
-def copy_tensors(
-    targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]
-) -> None:
-    """Copy each source into its target, in one call that releases the GIL once."""
-    if targets:
-        torch._foreach_copy_(list(targets), list(sources))
 
 
 class LocalModel:
@@ -163,9 +156,7 @@ class LocalModel:
         self._views.clear_cache()
 
     def _record_structure(self) -> None:
-        modules = list(self.module.modules())
-        self._tables: list[Mapping[str, Any]] = [m._parameters for m in modules]
-        self._tables += [m._modules for m in modules]
+        self._tables = member_tables(self.module)
         self._members = [each for table in self._tables for each in table.values()]
         self._member_ids = list(map(id, self._members))
         trained = set(map(id, self.parameters))

@@ -10,9 +10,12 @@ from copy import deepcopy
 from typing import Any
 
 import torch
-from torch.utils._pytree import tree_leaves, tree_map
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.pytorch import internals
+from dsgd_bench.pytorch.internals import tree_leaves, tree_map
+
+is_shard, local, like = internals.is_shard, internals.local, internals.like
 
 EXAMPLE = 'fully_shard(model, mesh=mesh["shard"])'
 
@@ -20,28 +23,9 @@ STORED_KEYS = {"shard", "dim", "shape"}
 """The keys of the dictionary that stands for a DTensor in a saved optimizer state."""
 
 
-def is_shard(tensor: object) -> bool:
-    """Return whether `tensor` is a DTensor."""
-    return hasattr(tensor, "_local_tensor")
-
-
 def is_sharded(module: torch.nn.Module) -> bool:
     """Return whether any parameter of `module` is a DTensor."""
     return any(map(is_shard, module.parameters()))
-
-
-def local(tensor: torch.Tensor) -> torch.Tensor:
-    """Return this rank's part of a tensor; FSDP may rebind it, so do not keep it."""
-    return getattr(tensor, "_local_tensor", tensor)
-
-
-def like(parameter: Any, values: torch.Tensor) -> torch.Tensor:
-    """Return a tensor that is sharded as `parameter`, and whose shard is `values`."""
-    if not is_shard(parameter):
-        return values
-    # `DTensor.from_local` would move the shard of an offloaded parameter to the GPU.
-    tensor: torch.Tensor = type(parameter)(values, parameter._spec, requires_grad=False)
-    return tensor
 
 
 def _instances(module: torch.nn.Module, name: str) -> list[Any]:
@@ -72,7 +56,7 @@ def mesh_size(module: torch.nn.Module, rank: int, size: int) -> int | None:
     """
     managed = {id(p) for owner in reshard(module) for p in owner.parameters()}
     named = dict(module.named_parameters())
-    is_flattened = any(hasattr(p, "_fsdp_flattened") for p in named.values())
+    is_flattened = any(map(internals.is_flattened, named.values()))
     if is_flattened or _instances(module, "FullyShardedDataParallel"):
         raise ConfigError(
             "the model is wrapped in FullyShardedDataParallel, which is not supported: "

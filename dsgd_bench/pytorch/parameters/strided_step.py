@@ -13,9 +13,10 @@ import torch
 from torch.optim import Optimizer
 
 from dsgd_bench.arrays import Array, finish
+from dsgd_bench.pytorch.internals import copy_tensors
 from dsgd_bench.pytorch.parameters import shards
 from dsgd_bench.pytorch.parameters.guards import runs_user_code, step_permitted
-from dsgd_bench.pytorch.parameters.model import OWN_GRADIENTS, LocalModel, copy_tensors
+from dsgd_bench.pytorch.parameters.model import OWN_GRADIENTS, LocalModel
 from dsgd_bench.trial.pytorch.shadow import ShadowParameters
 
 

@@ -7,7 +7,6 @@ group meet in every call, so a rank that makes another call is detected.
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from enum import Enum
 from typing import Any, cast
 
 import torch
@@ -28,49 +27,15 @@ from dsgd_bench.pytorch.parameters.forward_hook import TrainingForwardHook
 from dsgd_bench.pytorch.parameters.mirror import ParameterMirror
 from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy
 from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
+from dsgd_bench.pytorch.runs.calls import Call, OpenBlocks, check_same_call
 from dsgd_bench.pytorch.runs.distributed import DistributedRun
 from dsgd_bench.pytorch.settings import TRANSPORTS, LoopSettings
 from dsgd_bench.trial import devices
 
-
-class Call(Enum):
-    """A call in which a group meets; the value completes an error message."""
-
-    FORWARD = "began a training forward pass"
-    EVALUATE = "began a forward pass without gradients"
-    STEP = "called step()"
-    SCALED_STEP = "called step() through a GradScaler"
-    AVERAGE = "entered averaged()"
-    RETURN = "left averaged()"
-    EXCHANGE = "called average_metric() or broadcast_value()"
-    SAVE = "called state_dict()"
-    GATHER = "called gather_state_dict()"
-    LOAD = "called load_state_dict()"
-    FINISH = "left the DistributedOptimizer block"
-
-
-CALLS = tuple(Call)
-
 MIN_OVERLAPPED_RANKS = 4
 """Ranks of a worker from which its average costs more than the checks of an overlap."""
 
-_OPEN: list["GroupLink"] = []
-
-
-def check_same_call(places: Sequence[int], leader: int) -> None:
-    """Raise `LoopError` if the ranks of the worker that starts at `leader` disagree.
-
-    A place is the index of a block times the number of `CALLS`, plus that of a call.
-    """
-    for index, other in enumerate(places):
-        if other != places[0]:
-            first, second = (CALLS[each % len(CALLS)] for each in (places[0], other))
-            where = " in another block" * (first is second)
-            raise LoopError(
-                f"rank {leader} {first.value}, but rank {leader + index} of the "
-                f"same worker {second.value}{where}: give the ranks of a worker "
-                "equally many batches, and make the same calls on all of them"
-            )
+_OPEN: OpenBlocks["GroupLink"] = OpenBlocks()
 
 
 def create_group_run(
@@ -116,10 +81,9 @@ class GroupLink:
     def meet(self, call: Call, loss: float = 0.0, written: str = "") -> float:
         """Return the group's mean `loss`; raise `LoopError` if its calls differ.
 
-        `written` names a parameter that a member has written to. All open blocks meet
-        in the same place, so that no rank waits for one that is in another block.
+        `written` names a parameter that a member has written to.
         """
-        place = _OPEN.index(self) * len(CALLS) + CALLS.index(call)
+        place = _OPEN.place(self, call)
         with self.group.timed(), world.reported_if_overdue(call.value):
             met = _OPEN[0].group.exchange(2 * place + bool(written), loss)
         leader = self._fabric.rank - self.group.index

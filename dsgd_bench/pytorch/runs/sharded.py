@@ -29,14 +29,14 @@ from dsgd_bench.pytorch.job.world import Contribution
 from dsgd_bench.pytorch.parameters import averaging, shards
 from dsgd_bench.pytorch.parameters.mirror import Writes
 from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.runs.calls import Call, OpenBlocks, check_same_call
 from dsgd_bench.pytorch.runs.distributed import DistributedRun, Pause
 from dsgd_bench.pytorch.runs.meeting import Vote
-from dsgd_bench.pytorch.runs.replicated import CALLS, Call, check_same_call
 from dsgd_bench.pytorch.settings import LoopSettings
 from dsgd_bench.trial.optimizer import clip_factor_of_norm
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 
-_OPEN: list["ShardedRun"] = []
+_OPEN: OpenBlocks["ShardedRun"] = OpenBlocks()
 
 
 def _clip_factor(group: MpiFabric, model: LocalModel, g: Array, clip: float) -> float:
@@ -125,12 +125,9 @@ class ShardedRun(DistributedRun):
             return values
 
     def _meet(self, call: Call, value: object = None) -> list[Any]:
-        """Return the values of the worker's ranks; raise if their calls differ.
-
-        All open blocks meet in the same place, so that no rank waits in another block.
-        """
+        """Return the values of the worker's ranks; raise if their calls differ."""
         self._count_compute()
-        place = _OPEN.index(self) * len(CALLS) + CALLS.index(call)
+        place = _OPEN.place(self, call)
         with self._in_library(), world.reported_if_overdue(call.value):
             met = self._gather((place, value), _OPEN[0]._group)
             leader = self._everyone.rank - self._group.rank

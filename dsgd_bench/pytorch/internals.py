@@ -1,0 +1,87 @@
+"""The private attributes of PyTorch's objects that a training loop needs.
+
+They have no public equivalent, so check this module against each new PyTorch release.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+from torch.optim import optimizer as torch_optimizer
+from torch.utils import _pytree
+
+Hooks = OrderedDict[int, Callable[..., Any]]
+
+tree_leaves, tree_map = _pytree.tree_leaves, _pytree.tree_map
+
+
+def copy_tensors(
+    targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]
+) -> None:
+    """Copy each source into its target, in one call that releases the GIL once."""
+    if targets:
+        torch._foreach_copy_(list(targets), list(sources))
+
+
+def versions(tensors: Iterable[torch.Tensor]) -> list[int]:
+    """Return the counters of the tensors' in-place writes."""
+    return [tensor._version for tensor in tensors]
+
+
+def is_shard(tensor: object) -> bool:
+    """Return whether `tensor` is a DTensor."""
+    return hasattr(tensor, "_local_tensor")
+
+
+def local(tensor: torch.Tensor) -> torch.Tensor:
+    """Return this rank's part of a tensor; FSDP may rebind it, so do not keep it."""
+    return getattr(tensor, "_local_tensor", tensor)
+
+
+def like(parameter: Any, values: torch.Tensor) -> torch.Tensor:
+    """Return a tensor that is sharded as `parameter`, and whose shard is `values`."""
+    if not is_shard(parameter):
+        return values
+    # `DTensor.from_local` would move the shard of an offloaded parameter to the GPU.
+    tensor: torch.Tensor = type(parameter)(values, parameter._spec, requires_grad=False)
+    return tensor
+
+
+def is_flattened(parameter: torch.Tensor) -> bool:
+    """Return whether ``FullyShardedDataParallel`` has flattened a parameter."""
+    return hasattr(parameter, "_fsdp_flattened")
+
+
+def member_tables(module: torch.nn.Module) -> list[Mapping[str, Any]]:
+    """Return the live tables of parameters and of children, for all submodules."""
+    modules = list(module.modules())
+    return [m._parameters for m in modules] + [m._modules for m in modules]
+
+
+def forward_pre_hooks(module: torch.nn.Module) -> Hooks:
+    """Return a module's live table of forward pre-hooks."""
+    hooks: Hooks = module._forward_pre_hooks
+    return hooks
+
+
+def step_pre_hooks(optimizer: Optimizer) -> Hooks:
+    """Return an optimizer's live table of step pre-hooks."""
+    hooks: Hooks = optimizer._optimizer_step_pre_hooks
+    return hooks
+
+
+def has_other_step_hooks(optimizer: Optimizer) -> bool:
+    """Return whether a step runs post-hooks or global hooks."""
+    return bool(
+        optimizer._optimizer_step_post_hooks
+        or torch_optimizer._global_optimizer_pre_hooks
+        or torch_optimizer._global_optimizer_post_hooks
+    )
+
+
+def overflow_flags(scaler: Any, optimizer: Optimizer) -> list[torch.Tensor]:
+    """Return the tensors in which a ``GradScaler`` records an optimizer's overflow."""
+    state = scaler._per_optimizer_states[id(optimizer)]
+    return list(state["found_inf_per_device"].values())
