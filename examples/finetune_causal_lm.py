@@ -5,7 +5,8 @@ r"""Fine-tune a Hugging Face causal language model on a text file, on several ra
         --algorithm diloco --set every=10 --checkpoint state.pt
 
 The script needs `transformers`. It prints the loss on the last tenth of the text before
-and after training, and saves the averaged model for `from_pretrained`.
+and after training, and saves the averaged model for `from_pretrained`. With
+--checkpoint, SIGTERM makes it save and stop.
 """
 
 import argparse
@@ -20,6 +21,8 @@ from dsgd_bench.pytorch import (
     get_local_rank,
     get_rank,
     get_world_size,
+    load_checkpoint,
+    save_checkpoint,
 )
 
 MAX_VALIDATION_SEQUENCES = 32
@@ -75,15 +78,6 @@ def print_validation_loss(label, model, sequences):
         print(f"validation loss {label}: {loss:.3f}", flush=True)
 
 
-def save_checkpoint(optimizer, path):
-    """Write the state of all ranks; a crash meanwhile leaves the earlier file."""
-    state = optimizer.gather_state_dict()  # on every rank
-    if state is not None:
-        partial = path.with_name(f"{path.name}.partial")
-        torch.save(state, partial)
-        partial.replace(path)
-
-
 def main():
     """Train, evaluate and save the model."""
     arguments = parse_arguments()
@@ -100,11 +94,12 @@ def main():
         torch.optim.AdamW(model.parameters(), lr=arguments.lr),
         algorithm=arguments.algorithm,
         trace=arguments.trace,
+        stop_signals=["SIGTERM"] if arguments.checkpoint else [],
         **dict(arguments.set),
     )
     checkpoint = arguments.checkpoint
     if checkpoint and checkpoint.exists():
-        optimizer.load_state_dict(torch.load(checkpoint, weights_only=True))
+        optimizer.load_state_dict(load_checkpoint(checkpoint))
     with optimizer:
         for step in range(optimizer.steps, arguments.steps):
             torch.manual_seed(step * get_world_size() + get_rank())
@@ -113,8 +108,11 @@ def main():
             loss = model(batch, labels=batch).loss
             loss.backward()
             optimizer.step(loss=loss)
-            if checkpoint and optimizer.steps % CHECKPOINT_STEPS == 0:
-                save_checkpoint(optimizer, checkpoint)
+            is_due = optimizer.should_stop or optimizer.steps % CHECKPOINT_STEPS == 0
+            if checkpoint and is_due:
+                save_checkpoint(optimizer.gather_state_dict(), checkpoint)
+            if optimizer.should_stop:
+                break
 
     # Every rank now holds the average of all models.
     print_validation_loss("after", model, validation)

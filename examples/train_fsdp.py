@@ -65,6 +65,12 @@ def print_validation_loss(label, model, device):
         print(f"validation loss {label}: {loss:.4f}", flush=True)
 
 
+def complete_checkpoints(out):
+    """Return the checkpoints in order; `dcp.save` writes the metadata last."""
+    folders = [out, *sorted(out.glob("step-*"))]
+    return [folder for folder in folders if (folder / "state/.metadata").exists()]
+
+
 def main():
     """Resume if possible, train, and save."""
     arguments = parse_arguments()
@@ -76,8 +82,8 @@ def main():
     adamw = torch.optim.AdamW(model.parameters(), lr=0.01)
     settings = {"every": arguments.every} if arguments.every else {}
     optimizer = DistributedOptimizer(model, adamw, arguments.algorithm, **settings)
-    if (arguments.out / "state").exists():
-        dcp.load({"optimizer": optimizer}, checkpoint_id=arguments.out / "state")
+    if saved := complete_checkpoints(arguments.out):
+        dcp.load({"optimizer": optimizer}, checkpoint_id=saved[-1] / "state")
 
     with optimizer:
         with optimizer.averaged():
@@ -89,8 +95,10 @@ def main():
 
     # The model is now the average, and the optimizer's state has each worker's own.
     print_validation_loss(f"at step {optimizer.steps}", model, device)
-    dcp.save({"optimizer": optimizer}, checkpoint_id=arguments.out / "state")
-    dcp.save(model.state_dict(), checkpoint_id=arguments.out / "model")
+    folder = arguments.out / f"step-{optimizer.global_steps:012}"
+    if folder not in saved:  # a crash while overwriting it would destroy it
+        dcp.save(model.state_dict(), checkpoint_id=folder / "model")
+        dcp.save({"optimizer": optimizer}, checkpoint_id=folder / "state")
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import copy
+from dsgd_bench.errors import ConfigError
 
 ArrayT = TypeVar("ArrayT", bound=NDArray[Any])
 
@@ -60,6 +61,12 @@ class CheckpointState:
             It must be updated in place only, and be final once its owner is closed.
         """
         if name in self.saved:
+            if self.saved[name].shape != array.shape:
+                raise ConfigError(
+                    f"the saved array '{name}' has the shape {self.saved[name].shape}, "
+                    f"but the algorithm needs {array.shape}: resume with the model and "
+                    "the settings with which the state was saved"
+                )
             copy(self.saved[name], array)
         self.arrays[name] = array
         return array
@@ -77,3 +84,13 @@ class CheckpointState:
         for export in self._exporters:
             arrays.update(export())
         return arrays
+
+
+class ConsumedState(CheckpointState):
+    """A state that frees each saved array once `keep` has restored it."""
+
+    def keep(self, name: str, array: ArrayT) -> ArrayT:
+        super().keep(name, array)
+        if name in self.saved and isinstance(self.saved, dict):
+            self.saved[name] = array
+        return array

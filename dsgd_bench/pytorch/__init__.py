@@ -4,8 +4,9 @@
 ranks less work. `get_rank`, `get_world_size` and `get_local_rank` describe the MPI job,
 and `init_process_group` gives the same ranks to ``torch.distributed``.
 `optimizer_settings` reads a tuned learning rate. `average_metric` and `broadcast_value`
-let the ranks agree. `Workload` describes a model and its data to a study. These names
-are imported on first use.
+let the ranks agree. `save_checkpoint` and `load_checkpoint` write and read a state.
+`Workload` describes a model and its data to a study. These names are imported on first
+use.
 """
 
 from importlib import import_module
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from dsgd_bench.problems.pytorch.workload import Workload
     from dsgd_bench.pytorch.balancing.sampler import BalancedSampler
+    from dsgd_bench.pytorch.checkpoints.files import load_checkpoint, save_checkpoint
     from dsgd_bench.pytorch.job.process_group import init_process_group
     from dsgd_bench.pytorch.job.values import average_metric, broadcast_value
     from dsgd_bench.pytorch.job.world import get_local_rank, get_rank, get_world_size
@@ -30,7 +32,9 @@ _EXPORTS = {
     "get_rank": "dsgd_bench.pytorch.job.world",
     "get_world_size": "dsgd_bench.pytorch.job.world",
     "init_process_group": "dsgd_bench.pytorch.job.process_group",
+    "load_checkpoint": "dsgd_bench.pytorch.checkpoints.files",
     "optimizer_settings": "dsgd_bench.pytorch.settings",
+    "save_checkpoint": "dsgd_bench.pytorch.checkpoints.files",
 }
 """The module that defines each public name."""
 
@@ -44,7 +48,9 @@ __all__ = [
     "get_rank",
     "get_world_size",
     "init_process_group",
+    "load_checkpoint",
     "optimizer_settings",
+    "save_checkpoint",
 ]
 
 if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled names

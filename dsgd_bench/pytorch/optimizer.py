@@ -26,7 +26,7 @@ from dsgd_bench.pytorch.balancing.idle_time import IdleTimer
 from dsgd_bench.pytorch.balancing.options import read_number
 from dsgd_bench.pytorch.balancing.sampler import BalancedSampler, balancing_of
 from dsgd_bench.pytorch.balancing.schedules import ScheduleCheck
-from dsgd_bench.pytorch.checkpoints import sharded_state
+from dsgd_bench.pytorch.checkpoints import saved_settings, sharded_state
 from dsgd_bench.pytorch.checkpoints.gathered_state import (
     GatheredState,
     Layout,
@@ -36,6 +36,7 @@ from dsgd_bench.pytorch.checkpoints.gathered_state import (
 from dsgd_bench.pytorch.checkpoints.state import RankState
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.job.failure import PeerInterrupt
+from dsgd_bench.pytorch.job.stop_signals import StopSignals
 from dsgd_bench.pytorch.job.world import Contribution
 from dsgd_bench.pytorch.overlap.bucket_choice import check_overlap
 from dsgd_bench.pytorch.parameters import shards
@@ -111,6 +112,9 @@ class DistributedOptimizer(Optimizer):
         The library for collectives on a GPU.
     timeout : float
         Seconds for which a rank waits for the others in NCCL.
+    stop_signals : sequence of signals or of their names
+        Signals, such as ``"SIGTERM"``, that set `should_stop` on all ranks if any rank
+        receives one inside the block.
     **settings
         The algorithm's settings, as in a study file. They override those of `study`.
 
@@ -152,10 +156,11 @@ class DistributedOptimizer(Optimizer):
         transport: Transport | None = None,
         collectives: Collectives | None = None,
         timeout: float | None = None,
+        stop_signals: Sequence[int | str] = (),
         **settings: Any,
     ) -> None:
         self._module, self.optimizers = model, _as_list(model, optimizer)
-        self._world = world.connect()
+        self._world, self._stop = world.connect(), StopSignals(stop_signals)
         self.rank, self.size = self._world.rank, self._world.size
         mesh = shards.mesh_size(model, self.rank, self.size)
         group = _group_size(ranks_per_worker, self.size, mesh)
@@ -245,6 +250,21 @@ class DistributedOptimizer(Optimizer):
         steps = self._global_steps if self._run is None else self._run.global_steps
         return steps + self._offset
 
+    @property
+    def should_stop(self) -> bool:
+        """Whether to save and leave the loop now, after one of the `stop_signals`.
+
+        Ranks that step together see it after the same step. Reading it never waits.
+        """
+        return self._stop.is_due
+
+    @property
+    def _stop_cohort(self) -> int:
+        """The number of consecutive ranks that must stop after the same step."""
+        settings = self._settings
+        in_lockstep = settings.algorithm.end_together
+        return self.size if in_lockstep else settings.ranks_per_worker
+
     def start(self) -> Self:
         """Begin the block without ``with``; collective. `finish` ends it."""
         world.check_peers()
@@ -267,6 +287,7 @@ class DistributedOptimizer(Optimizer):
         try:
             run.start(self._saved)
             self._start_balancing(run, model)
+            self._stop.open(self._stop_cohort)
         except BaseException as error:
             run.fail(error)
             raise
@@ -321,6 +342,7 @@ class DistributedOptimizer(Optimizer):
             self._guards.check_finish()
             saved = run.finish()
             self._finish_balancing()
+            self._stop.close()
         except BaseException as error:
             self._fail(error)
             raise
@@ -347,6 +369,7 @@ class DistributedOptimizer(Optimizer):
         if (run := self._run) is not None:
             self._close(RankState(run.steps, run.steps))
             self._lacks_arrays = run.has_arrays
+            self._stop.close(has_failed=True)
             if self._balancing is not None:
                 self._balancing.fail()
             run.fail(error)
@@ -437,6 +460,7 @@ class DistributedOptimizer(Optimizer):
         for pre_hook in self._optimizer_step_pre_hooks.values():
             args, kwargs = pre_hook(self, args, kwargs) or (args, kwargs)
         result = self._step(*args[1:], **kwargs)
+        self._stop.count_step()
         for post_hook in self._optimizer_step_post_hooks.values():
             post_hook(self, args, kwargs)
         return result
@@ -504,7 +528,7 @@ class DistributedOptimizer(Optimizer):
         for pre_hook in self._optimizer_state_dict_pre_hooks.values():
             pre_hook(self)
         state = replace(self._completed(self._current_state()), offset=self._offset)
-        saved = self._with_position(state.to_dict(self._owner()))
+        saved = self._with_position(state.to_dict(self._with_settings(self._owner())))
         if self._settings.is_sharded:
             saved = sharded_state.wrap_state(saved, self.rank)
         return self._after_hooks(saved)
@@ -524,7 +548,8 @@ class DistributedOptimizer(Optimizer):
         names = set(LocalModel(self._module).names)
         mixes = self._settings.buffers in (None, "average")
         gathered = GatheredState.of(self._layout, states, names, mixes=mixes)
-        return self._after_hooks(gathered.to_dict(self._method()) | position)
+        saved = gathered.to_dict(self._with_settings(self._method()))
+        return self._after_hooks(saved | position)
 
     def _with_position(self, state: dict[str, Any]) -> dict[str, Any]:
         return state if self._balancing is None else self._balancing.add_position(state)
@@ -561,6 +586,10 @@ class DistributedOptimizer(Optimizer):
             model = LocalModel(self._module).snapshot()
         return replace(state, model=model, optimizers=states)
 
+    def _with_settings(self, owner: dict[str, Any]) -> dict[str, Any]:
+        recorded = saved_settings.record_settings(self._settings)
+        return owner | {saved_settings.KEY: recorded}
+
     def _after_hooks(self, saved: dict[str, Any]) -> dict[str, Any]:
         for post_hook in self._optimizer_state_dict_post_hooks.values():
             result = post_hook(self, saved)
@@ -592,8 +621,9 @@ class DistributedOptimizer(Optimizer):
         Raises
         ------
         ConfigError
-            If the state is from another algorithm, optimizer or model, or if a single
-            rank's state is from another rank or number of ranks.
+            If the state is from another algorithm, optimizer or model, if a setting on
+            which its arrays depend has changed, or if a single rank's state is from
+            another rank or number of ranks.
         """
         for pre_hook in self._optimizer_load_state_dict_pre_hooks.values():
             state_dict = dict(state_dict)
@@ -603,14 +633,19 @@ class DistributedOptimizer(Optimizer):
             state_dict = sharded_state.unwrap_state(state_dict, self._owner())
         with self._balancing.resuming(state_dict) if self._balancing else nullcontext():
             if GatheredState.is_saved_in(state_dict):
-                self._load_gathered(GatheredState.from_dict(state_dict, self._method()))
+                self._load_gathered(state_dict)
             else:
-                self._load(RankState.from_dict(state_dict, self._owner()))
+                state = RankState.from_dict(state_dict, self._owner())
+                saved_settings.check_settings(state_dict, state, self._settings)
+                self._load(state)
         for post_hook in self._optimizer_load_state_dict_post_hooks.values():
             post_hook(self)
 
-    def _load_gathered(self, gathered: GatheredState) -> None:
-        layout = self._layout
+    def _load_gathered(self, saved: Mapping[str, Any]) -> None:
+        gathered, layout = GatheredState.from_dict(saved, self._method()), self._layout
+        if layout == gathered.layout:
+            for each in gathered.ranks.values():
+                saved_settings.check_settings(saved, each, self._settings)
         state = gathered.state_for(layout, self.rank)
         self._load(state)
         self._global_steps = gathered.global_steps - state.offset

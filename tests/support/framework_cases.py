@@ -5,6 +5,7 @@ import copy
 import io
 import os
 import pickle
+import signal
 import sys
 from contextlib import contextmanager, redirect_stderr
 from functools import partial
@@ -489,6 +490,70 @@ def what_cannot_be_honored_is_rejected(folder):
     accelerator.free_memory()
 
 
+def signal_in_step(run, count):
+    """Send SIGTERM to rank 1 alone, in its training forward pass `count`."""
+
+    def hook(model, _inputs):
+        if get_rank() == 1 and model.training and len(run.model.batches) == count:
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    run.model.layers.register_forward_pre_hook(hook)
+    return run
+
+
+def a_signal_leads_to_one_checkpoint(folder):
+    for algorithm in ("allreduce", "adpsgd"):
+        run = signal_in_step(Run(folder / algorithm / "trainer", algorithm), 1)
+        options = {"save_strategy": "no", "enable_jit_checkpoint": True}
+        runs.create_trainer(run, **options).train()
+        (saved,) = run.folder.glob("checkpoint-*")
+        assert len(list(saved.glob("rng_state_*"))) == 2
+        assert len(run.model.batches) < 12
+        torch.distributed.barrier()
+        (run.folder / "checkpoint-99").mkdir(exist_ok=True)  # as after a crash
+        resumed = Run(run.folder, algorithm)
+        runs.create_trainer(resumed, **options).train(True)
+        assert len(run.model.batches) + len(resumed.model.batches) == 12
+
+        run = signal_in_step(Run(folder / algorithm / "lightning", algorithm), 1)
+        with pytest.raises(SystemExit):
+            runs.create_lightning_trainer(run).fit(run.model, *runs.loaders())
+        assert len(list(run.folder.glob("hpc_ckpt_*"))) == 1
+        trainer = runs.create_lightning_trainer(resumed := Run(run.folder, algorithm))
+        trainer.fit(resumed.model, *runs.loaders(), ckpt_path="hpc")
+        assert len(run.model.batches) + len(resumed.model.batches) == 12
+
+        run = Run(folder / algorithm / "own", algorithm, {"stop_signals": "SIGTERM"})
+        accelerator = runs.create_accelerator(signal_in_step(run, 1))
+        adamw = run.model.optimizer_and_schedule()[0]
+        model, optimizer = accelerator.prepare(run.model, adamw)
+        while not accelerator.should_stop:
+            accelerator.backward(model(**next(iter(runs.loaders()[0])))["loss"])
+            optimizer.step()
+        for _ in range(2):
+            accelerator.save_state(run.folder)
+        accelerator.load_state(run.folder)
+        assert is_common(torch.tensor(len(run.model.batches)))
+        accelerator.free_memory()
+        torch.distributed.barrier()
+        os.truncate(run.folder / "optimizer.bin", 100)
+        with rejected("optimizer.bin is cut short"):
+            accelerator.load_state(run.folder)
+
+
+def a_head_trains_on_a_bfloat16_base(folder):
+    run = Run(folder, "sgp", model=Model().bfloat16())
+    run.model.layers[:2].requires_grad_(requires_grad=False)
+    run.model.layers[1] = torch.nn.Identity()
+    run.model.layers.register_forward_pre_hook(lambda _, x: (x[0].float(),))
+    before = weights(run.model.layers[2])
+    options = {"precision": "bf16-mixed", "max_epochs": 1}
+    runs.create_lightning_trainer(run, **options).fit(run.model, *runs.loaders())
+    assert run.model.layers[0].weight.dtype == torch.bfloat16
+    assert run.model.layers[2].weight.dtype == torch.float32
+    assert not torch.equal(weights(run.model.layers[2]), before)
+
+
 def fail_on_one_rank(out):
     """Raise in a training step of rank 1, which must end the job."""
 
@@ -534,4 +599,6 @@ CHECKS = [
     lightning_tunes_and_optimizes_manually,
     other_parallelism_is_rejected,
     what_cannot_be_honored_is_rejected,
+    a_signal_leads_to_one_checkpoint,
+    a_head_trains_on_a_bfloat16_base,
 ]

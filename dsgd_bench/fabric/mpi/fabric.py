@@ -291,6 +291,14 @@ class MpiFabric(Communicator):
                 yield pickle.loads(data)
         self.barrier()
 
+    def send_bytes(self, data: NDArray[np.uint8], rank: int) -> None:
+        """Send `data` to the `receive_bytes` of `rank`; for the harness only."""
+        self.wait(self.comm.Isend(data, rank))
+
+    def receive_bytes(self, data: NDArray[np.uint8], rank: int) -> None:
+        """Fill `data` from the `send_bytes` of `rank`."""
+        self.wait(self.comm.Irecv(data, rank))
+
     def agree(self, value: T, rule: Callable[[list[T]], R]) -> R:
         """All-gather `value` and return `rule` applied to the list, on every rank."""
         return rule(self.gather(value))

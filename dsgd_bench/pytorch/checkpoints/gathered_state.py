@@ -8,6 +8,7 @@ import torch
 
 from dsgd_bench.compat import formats
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.pytorch.checkpoints import storage, transfer
 from dsgd_bench.pytorch.checkpoints.state import RankState, check_owner
 from dsgd_bench.pytorch.driver.worker import NEIGHBOR_DRAWS
 
@@ -19,45 +20,21 @@ States = dict[int, RankState]
 
 Tensors = dict[str, torch.Tensor]
 
+MEAN_ELEMENTS = 2**17
+"""Elements of a tensor that are summed at a time, in double precision."""
+
 
 def collect_states(fabric: "MpiFabric", own: States, root: int) -> States | None:
     """Return the union of all ranks' states on `root`, in host memory; collective.
 
-    Tensors that equal those of the previous rank are shared, so that the replicas of
-    an all-reduce take the memory and the disk space of one.
+    The result is a copy, so `own` may refer to live tensors on any device. Tensors that
+    equal those of the previous rank are shared, so that the replicas of an all-reduce
+    take the memory and the disk space of one.
     """
-    sent = {
-        rank: _shared(vars(replace(state, server=None)), None)
-        for rank, state in own.items()
-    }
-    states, previous = {}, None
-    for received in fabric.collect(sent, root):
-        for rank, state in received.items():
-            previous = _shared(state, previous)
-            states[rank] = RankState(**previous)
+    sent = {rank: vars(replace(state, server=None)) for rank, state in own.items()}
+    received = transfer.collect(fabric, sent, root)
+    states = {rank: RankState(**state) for rank, state in received.items()}
     return states if fabric.rank == root else None
-
-
-def _shared(value: Any, other: Any) -> Any:
-    """Return `value` in host memory, with those tensors of `other` that are equal."""
-    if isinstance(value, torch.Tensor):
-        value = value.cpu()
-        return other if _have_same_bits(value, other) else value
-    if type(value) is dict:
-        others = other if type(other) is dict else {}
-        return {key: _shared(each, others.get(key)) for key, each in value.items()}
-    if type(value) is list:
-        by_index = dict(enumerate(other if type(other) is list else ()))
-        return [_shared(each, by_index.get(i)) for i, each in enumerate(value)]
-    return value
-
-
-def _have_same_bits(a: Any, b: Any) -> bool:
-    if not all(type(t) is torch.Tensor and t.layout == torch.strided for t in (a, b)):
-        return False
-    return (a.dtype, a.shape) == (b.dtype, b.shape) and torch.equal(
-        *(t.flatten().contiguous().view(torch.uint8) for t in (a, b))
-    )
 
 
 @dataclass(frozen=True)
@@ -209,9 +186,17 @@ def _mean(values: Iterable[torch.Tensor]) -> torch.Tensor:
     is_dense = first.layout == torch.strided and first.is_floating_point()
     if not is_dense or any(each.shape != first.shape for each in others):
         return first
-    if all(each is first or torch.equal(each, first) for each in others):
+    if all(each is first for each in others):
         return first
-    total = first.to(torch.float64, copy=True)
-    for each in others:
-        total += each
-    return total.div_(1 + len(others)).to(first.dtype)
+    mean = storage.allocate(first.shape, first.dtype)
+    rows = max(1, MEAN_ELEMENTS * len(torch.atleast_1d(first)) // max(1, first.numel()))
+    blocks = (torch.atleast_1d(each).split(rows) for each in (mean, first, *others))
+    are_equal = True
+    for out, head, *rest in zip(*blocks, strict=True):
+        total = head.to(torch.float64, copy=True)
+        for each in rest:
+            total += each
+            are_equal = are_equal and torch.equal(each, head)
+        out.copy_(total.div_(1 + len(rest)))
+        storage.release_pages()
+    return first if are_equal else mean

@@ -151,8 +151,8 @@ class Segment:
         if self._counters is not None:
             self._counters.close()
         kept = self._worker.state.arrays
-        state = {name: host_vector_copy(array) for name, array in kept.items()}
-        kept.clear()  # before the next segment allocates its own
+        self._worker.state.saved = {}  # it refers to the same arrays
+        state = {name: host_vector_copy(kept.pop(name)) for name in list(kept)}
         self._worker.fabric.reclaim()
         return state
 

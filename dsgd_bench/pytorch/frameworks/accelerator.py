@@ -1,10 +1,12 @@
 """`DistributedAccelerator`: the adapter for Hugging Face's Accelerate."""
 
 import atexit
+import shutil
 import weakref
 from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -18,7 +20,8 @@ from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, LoopError
 from dsgd_bench.io import printing
-from dsgd_bench.pytorch.frameworks import unsupported
+from dsgd_bench.pytorch.checkpoints import files, storage
+from dsgd_bench.pytorch.frameworks import folders, unsupported
 from dsgd_bench.pytorch.frameworks.managed import Method
 from dsgd_bench.pytorch.frameworks.replicas import ReplicaAccelerator
 from dsgd_bench.pytorch.job import world
@@ -81,6 +84,11 @@ class DistributedAccelerator(ReplicaAccelerator):
             )
         self._training_loader: object = None
         self._step_guard: Any = None
+
+    @property
+    def should_stop(self) -> bool:
+        """Whether to save and stop, after one of the ``stop_signals`` in `settings`."""
+        return self._managed is not None and self._managed.should_stop
 
     def prepare(self, *args: Any, device_placement: Any = None) -> Any:
         """Prepare the objects; the models come first, since an optimizer needs them."""
@@ -172,18 +180,70 @@ class DistributedAccelerator(ReplicaAccelerator):
         self._show_average()
         super().save_model(*args, **kwargs)
 
-    def save_state(self, *args: Any, **kwargs: Any) -> Any:
-        """Save the averaged model and the state of all ranks; collective."""
+    def save_state(self, output_dir: Any = None, *args: Any, **kwargs: Any) -> Any:
+        """Save the averaged model and the state of all ranks; collective.
+
+        An earlier checkpoint is replaced or deleted only when the new one is complete.
+        """
         self._show_average()
-        folder = super().save_state(*args, **kwargs)
-        super().wait_for_everyone()  # a rank may load the files next
+        project = self.project_configuration
+        is_named = project.automatic_checkpoint_naming
+        folder = self._next_folder() if is_named else Path(output_dir)
+        with (
+            files.reporting_write_errors(folder),
+            folders.staged(folder, super().wait_for_everyone) as stage,
+        ):
+            optimizers, self._optimizers = self._optimizers, []
+            project.automatic_checkpoint_naming = False
+            try:
+                super().save_state(str(stage), *args, **kwargs)
+            finally:
+                self._optimizers = optimizers
+                project.automatic_checkpoint_naming = is_named
+            self._save_optimizers(stage)
+        if is_named and project.total_limit is not None and self.is_main_process:
+            for old in self._named_folders()[: -max(project.total_limit, 1)]:
+                shutil.rmtree(old)
         return folder
 
-    def load_state(self, *args: Any, **kwargs: Any) -> None:
+    def _named_folders(self) -> list[Path]:
+        parent = Path(self.project_dir, "checkpoints")
+        return folders.numbered_folders(parent, "checkpoint_")
+
+    def _next_folder(self) -> Path:
+        """Return the folder that Accelerate's automatic naming would write next."""
+        name = f"checkpoint_{self.save_iteration}"
+        folder = Path(self.project_dir, "checkpoints", name)
+        if folder.exists():
+            raise ConfigError(
+                f"the checkpoint {folder} exists already: set "
+                "accelerator.project_configuration.iteration to a later number"
+            )
+        return folder
+
+    def _save_optimizers(self, folder: Path) -> None:
+        """Write Accelerate's files, without all ranks' states in memory at once."""
+        on_each_node = self.project_configuration.save_on_each_node
+        for index, optimizer in enumerate(self._optimizers):
+            with storage.on_disk(folder):
+                state = optimizer.state_dict()
+            if self.is_local_main_process if on_each_node else self.is_main_process:
+                name = f"optimizer_{index}.bin" if index else "optimizer.bin"
+                files.save_checkpoint(state, folder / name)
+
+    def load_state(
+        self, input_dir: Any = None, load_kwargs: Any = None, **kwargs: Any
+    ) -> None:
         """Resume from `save_state`, and show the average that it saved; collective."""
-        kwargs.setdefault("map_location", "cpu")  # it holds the state of every rank
+        if input_dir is None and self.project_configuration.automatic_checkpoint_naming:
+            input_dir = next(reversed(self._named_folders()), None)
+        if input_dir is not None:
+            folders.check_folder(Path(input_dir).expanduser())
+        # The optimizer's file holds the state of every rank.
+        kwargs.setdefault("map_location", "cpu")
+        load_kwargs = {"mmap": True, **(load_kwargs or {})}
         with nullcontext() if self._managed is None else self._managed.loading():
-            super().load_state(*args, **kwargs)
+            super().load_state(input_dir, load_kwargs, **kwargs)
         self._show_average()
 
     def join_uneven_inputs(self, *_args: Any, **_kwargs: Any) -> Any:

@@ -1,6 +1,7 @@
 """The `DistributedOptimizer` of an adapter, whose block a framework's hooks drive."""
 
 import math
+import signal
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -12,13 +13,13 @@ from torch.optim import Optimizer
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import printable
 from dsgd_bench.pytorch.behavior import Behavior
+from dsgd_bench.pytorch.checkpoints import transfer
 from dsgd_bench.pytorch.checkpoints.gathered_state import GatheredState
 from dsgd_bench.pytorch.checkpoints.state import RankState
-from dsgd_bench.pytorch.frameworks import unsupported
+from dsgd_bench.pytorch.frameworks import precision, unsupported
 from dsgd_bench.pytorch.frameworks.deadlock import DeadlockDetector
 from dsgd_bench.pytorch.frameworks.hooks import ForwardHook, StateDictHook
 from dsgd_bench.pytorch.job import world
-from dsgd_bench.pytorch.job.values import broadcast_value
 from dsgd_bench.pytorch.optimizer import DistributedOptimizer, Run
 from dsgd_bench.pytorch.parameters import averaging
 from dsgd_bench.pytorch.parameters.model import LocalModel
@@ -65,7 +66,7 @@ class ManagedOptimizer(DistributedOptimizer):
     was_skipped : bool
         Whether the last step was skipped, because a scaled gradient overflowed.
     saves_on_each_node : bool
-        Whether all ranks need the result of `state_dict`.
+        Whether the first rank of every node needs the result of `state_dict`.
     """
 
     def __init__(
@@ -74,7 +75,7 @@ class ManagedOptimizer(DistributedOptimizer):
         unsupported.check_model(model)
         unsupported.check_optimizer(optimizer)
         if world.get_world_size() > 1:
-            unsupported.check_precision(model)
+            precision.check_precision(model)
         super().__init__(model, optimizer, method.algorithm, **method.settings)
         if self.workers < self.size:
             raise ConfigError(
@@ -144,6 +145,17 @@ class ManagedOptimizer(DistributedOptimizer):
                 hook = StateDictHook(self._warn_of_own_model)
                 self._hooks.enter_context(module.register_state_dict_pre_hook(hook))
         return self
+
+    @property
+    def _stop_cohort(self) -> int:
+        """All ranks, since a framework's checkpoint has a single step."""
+        return self.size
+
+    def note_sigterm(self) -> bool:
+        """Pass on a SIGTERM that the framework has caught; return if it is awaited."""
+        is_awaited = signal.SIGTERM in self._stop.signals
+        self._stop.is_received |= is_awaited
+        return is_awaited
 
     def _begin(self) -> None:
         super().start()
@@ -290,7 +302,7 @@ class ManagedOptimizer(DistributedOptimizer):
         self.show_own_model()
         state = self.gather_state_dict()
         if self.saves_on_each_node:
-            state = broadcast_value(state)
+            state = self._copy_to_nodes(state)
         if showed_average:  # the weights of a checkpoint may not be written yet
             self.show_average()
         if state is None:
@@ -301,6 +313,17 @@ class ManagedOptimizer(DistributedOptimizer):
             checksums = self._final_checksums
         plain: dict[str, Any] = state["ranks"][0]["optimizers"][0]
         return state | plain | {CHECKSUMS: checksums}
+
+    def _copy_to_nodes(self, state: dict[str, Any] | None) -> dict[str, Any] | None:
+        """Return the gathered `state` on the first rank of each node; collective."""
+        fabric, nodes = self._world, self._world.nodes()
+        has_state = fabric.gather(state is not None)
+        for rank in map(nodes.index, dict.fromkeys(nodes)):
+            if not has_state[rank]:
+                is_source = self.rank == has_state.index(True)
+                copy = transfer.collect(fabric, {0: state} if is_source else {}, rank)
+                state = copy.get(0, state)
+        return state
 
     def _checksum(self) -> int:
         parameters = self._module.parameters()

@@ -10,7 +10,7 @@ from accelerate.optimizer import AcceleratedOptimizer
 from torch.optim import Optimizer
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.pytorch.frameworks import unsupported
+from dsgd_bench.pytorch.frameworks import precision, unsupported
 from dsgd_bench.pytorch.frameworks.managed import ManagedOptimizer, Method
 from dsgd_bench.pytorch.job import world
 
@@ -51,6 +51,8 @@ class ReplicaAccelerator(Accelerator):
             raise unsupported.second_optimizer_error()
         models = [getattr(m, "_orig_mod", m) for m in self._trained_models(optimizer)]
         model = models[0] if len(models) == 1 else torch.nn.ModuleList(models)
+        if self.native_amp:
+            precision.upcast_trainable(model)
         managed = ManagedOptimizer(model, optimizer, self._method, self._remedy)
         if optimizer.state:  # this moves the state to the devices of the parameters
             optimizer.load_state_dict(optimizer.state_dict())

@@ -1,25 +1,33 @@
 """`DistributedStrategy`: the adapter for Lightning."""
 
 import os
+import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
 from itertools import cycle, islice
+from pathlib import Path
 from typing import Any
 
 from lightning.pytorch import Callback, callbacks
 from lightning.pytorch.plugins import precision
 from lightning.pytorch.plugins.environments import ClusterEnvironment
+from lightning.pytorch.plugins.io import TorchCheckpointIO
 from lightning.pytorch.strategies import DDPStrategy
+from lightning.pytorch.utilities.exceptions import SIGTERMException
 from torch.optim import Optimizer
 
 from dsgd_bench.errors import ConfigError, LaunchError
+from dsgd_bench.io import printing
+from dsgd_bench.pytorch.checkpoints import files, storage
 from dsgd_bench.pytorch.frameworks import unsupported
 from dsgd_bench.pytorch.frameworks.managed import ManagedOptimizer, Method
+from dsgd_bench.pytorch.frameworks.precision import upcast_trainable
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.job.process_group import init_process_group
 from dsgd_bench.pytorch.settings import AlgorithmArgument
+from dsgd_bench.study.rank_process import MESSAGE_PREFIX
 
 REMEDY = "do it in a validation hook, or call trainer.save_checkpoint() on all ranks"
 
@@ -67,11 +75,22 @@ class _MpiEnvironment(ClusterEnvironment):
 
 
 class _BlockCallback(Callback):
-    """Switches the weights, and ends the block, before all other hooks."""
+    """Switches the weights, saves on a signal, and ends the block; the first hook."""
 
     def on_train_batch_start(self, trainer: Any, *_: object) -> None:
         if managed := _managed(trainer):
             managed.show_own_model()
+
+    def on_train_batch_end(self, trainer: Any, *_: object) -> None:
+        if (managed := _managed(trainer)) and managed.should_stop:
+            path = trainer._checkpoint_connector.hpc_save_path(trainer.default_root_dir)
+            trainer.save_checkpoint(path)
+            trainer._signal_connector.received_sigterm = True  # Lightning then exits
+            if trainer.is_global_zero:
+                printing.print_stderr(
+                    f"{MESSAGE_PREFIX}stopped by a signal: resume from {path} with "
+                    'ckpt_path="hpc"'
+                )
 
     def on_validation_start(self, trainer: Any, *_: object) -> None:
         if managed := _managed(trainer):
@@ -82,7 +101,11 @@ class _BlockCallback(Callback):
             managed.finish()
 
     def on_exception(self, trainer: Any, _module: object, error: BaseException) -> None:
-        if managed := _managed(trainer):
+        if (managed := _managed(trainer)) is None:
+            return
+        if isinstance(error, SIGTERMException) and managed.should_stop:  # on all ranks
+            managed.finish()
+        else:
             managed.abandon(error)
 
 
@@ -130,6 +153,7 @@ class DistributedStrategy(DDPStrategy):
                 "import lightning.pytorch in its place"
             )
         self._method = Method(algorithm, settings)
+        self._method.settings.setdefault("stop_signals", [signal.SIGTERM])
         self._managed: ManagedOptimizer | None = None
         super().__init__(
             cluster_environment=environment,
@@ -174,7 +198,17 @@ class DistributedStrategy(DDPStrategy):
             if isinstance(self.precision_plugin, plugin):
                 raise unsupported.reject_parallelism(kind, plugin.__name__)
         unsupported.check_model(self.lightning_module)
+        self._upcast()
         super().setup(trainer)
+
+    def _upcast(self) -> None:
+        if isinstance(self.precision_plugin, precision.MixedPrecision):
+            upcast_trainable(self.lightning_module)
+
+    def load_model_state_dict(self, *args: Any, **kwargs: Any) -> None:
+        """Load the weights, which Lightning does before `setup`."""
+        self._upcast()
+        super().load_model_state_dict(*args, **kwargs)
 
     def setup_optimizers(self, trainer: Any) -> None:
         """Create the optimizer, which stays unwrapped in ``trainer.optimizers``."""
@@ -187,6 +221,15 @@ class DistributedStrategy(DDPStrategy):
         trainer.callbacks = [_BlockCallback(), *others]
         # This broadcast of rank 0's SIGTERM would make every step synchronous.
         trainer.fit_loop.epoch_loop._broadcast_sigterm_tensor = _do_nothing
+        trainer._signal_connector._sigterm_notifier_fn = self._note_sigterm
+
+    def _note_sigterm(self, *_: object) -> None:
+        """Replace Lightning's handler, which would start a collective on one rank."""
+        managed, trainer = self._managed, self.lightning_module.trainer
+        will_train = managed and (managed.is_running or managed.can_start)
+        if managed and will_train and managed.note_sigterm():
+            return
+        trainer._signal_connector.received_sigterm = True
 
     def _unstarted(self) -> ManagedOptimizer:
         """Return a wrapper that can start; the Tuner trains several times in a fit."""
@@ -237,7 +280,36 @@ class DistributedStrategy(DDPStrategy):
         """Return the state of all ranks on rank 0; collective."""
         if self._managed is None:
             return super().optimizer_state(optimizer)
-        return self._managed.state_dict()
+        trainer = self.lightning_module.trainer
+        saver = trainer.checkpoint_callback
+        folder = getattr(saver, "dirpath", None) or trainer.default_root_dir
+        with (
+            files.reporting_write_errors(f"in {folder}"),
+            storage.on_disk(Path(folder) if _is_local(folder) else None),
+        ):
+            return self._managed.state_dict()
+
+    def _is_plain_file(self, path: object) -> bool:
+        return type(self.checkpoint_io) is TorchCheckpointIO and _is_local(path)
+
+    def save_checkpoint(
+        self, checkpoint: dict[str, Any], filepath: Any, storage_options: Any = None
+    ) -> None:
+        """Write a checkpoint, which Lightning would first copy twice in memory."""
+        if storage_options is not None or not self._is_plain_file(filepath):
+            super().save_checkpoint(checkpoint, filepath, storage_options)
+        elif self.is_global_zero:
+            files.save_checkpoint(checkpoint, filepath)
+
+    def load_checkpoint(
+        self, checkpoint_path: Any, weights_only: bool | None = None
+    ) -> Any:
+        """Map a checkpoint, so that this rank reads only its own part."""
+        if not (
+            self._is_plain_file(checkpoint_path) and Path(checkpoint_path).exists()
+        ):
+            return super().load_checkpoint(checkpoint_path, weights_only)
+        return files.load_checkpoint(checkpoint_path, weights_only=weights_only)
 
     def load_optimizer_state_dict(self, checkpoint: Mapping[str, Any]) -> None:
         """Load this rank's part of the checkpoint."""
@@ -248,6 +320,10 @@ class DistributedStrategy(DDPStrategy):
 
 def _do_nothing(*_: object) -> None:
     pass
+
+
+def _is_local(path: object) -> bool:
+    return isinstance(path, str | Path) and "://" not in str(path)
 
 
 def _clips_by_norm(trainer: Any) -> bool:

@@ -1,5 +1,6 @@
 """`DistributedTrainer`: the adapter for Hugging Face's Trainer."""
 
+import signal
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -7,9 +8,11 @@ from typing import Any
 import torch
 from transformers import Trainer, TrainerCallback
 from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME
+from transformers.trainer_jit_checkpoint import JITCheckpointCallback
 
 from dsgd_bench.errors import ConfigError, LaunchError
-from dsgd_bench.pytorch.frameworks import unsupported
+from dsgd_bench.pytorch.checkpoints import files, storage
+from dsgd_bench.pytorch.frameworks import folders, precision, unsupported
 from dsgd_bench.pytorch.frameworks.managed import Method
 from dsgd_bench.pytorch.frameworks.replicas import PreparedOptimizer, ReplicaAccelerator
 from dsgd_bench.pytorch.job import world
@@ -23,7 +26,7 @@ PARALLELISM = {
 
 
 class _BlockCallback(TrainerCallback):
-    """Begins the block, and each step; it follows the user's callbacks."""
+    """Begins the block and each step, and saves on a signal; the last callback."""
 
     def on_train_begin(self, args: Any, *_: object, optimizer: Any, **__: Any) -> None:
         managed = optimizer.optimizer
@@ -35,6 +38,17 @@ class _BlockCallback(TrainerCallback):
 
     def on_step_begin(self, *_: object, optimizer: Any, **__: Any) -> None:
         optimizer.optimizer.show_own_model()
+
+    def on_step_end(self, *args: Any, optimizer: Any, **_: Any) -> None:
+        if optimizer.optimizer.should_stop:
+            control = args[2]
+            control.should_save = control.should_training_stop = True
+            control.should_evaluate = False
+
+    def on_epoch_end(self, *args: Any, optimizer: Any, **_: Any) -> None:
+        if optimizer.optimizer.should_stop:
+            control = args[2]
+            control.should_save = control.should_evaluate = False
 
 
 class DistributedTrainer(Trainer):
@@ -63,7 +77,12 @@ class DistributedTrainer(Trainer):
         **kwargs: Any,
     ) -> None:
         self._method = Method(algorithm, settings)
+        handler = signal.getsignal(signal.SIGTERM)
         super().__init__(*args, **kwargs)
+        # That callback saves by each rank's own clock, and so at different steps.
+        if self.pop_callback(JITCheckpointCallback):
+            signal.signal(signal.SIGTERM, handler)
+            self._method.settings.setdefault("stop_signals", [signal.SIGTERM])
 
     def create_accelerator_and_postprocess(self) -> None:
         """Check the arguments, and create an accelerator without DDP."""
@@ -93,14 +112,21 @@ class DistributedTrainer(Trainer):
                 "it, and set per_device_train_batch_size"
             )
 
-    def train(self, *args: Any, **kwargs: Any) -> Any:
+    def train(
+        self, resume_from_checkpoint: Any = None, *args: Any, **kwargs: Any
+    ) -> Any:
         """Train, and leave the averaged or the best model on every rank."""
         if isinstance(self.optimizer, PreparedOptimizer):  # of an earlier call
             self.optimizer = self.optimizer.optimizer.optimizers[0]
+        if self.accelerator.native_amp and self.model is not None:
+            precision.upcast_trainable(self.model)
+        checkpoint = folders.select_checkpoint(
+            resume_from_checkpoint, Path(self.args.output_dir or "")
+        )
         averages_tokens = self.args.average_tokens_across_devices
         self.add_callback(callback := _BlockCallback())
         try:
-            output = super().train(*args, **kwargs)
+            output = super().train(checkpoint, *args, **kwargs)
             self.accelerator._finish()
         except BaseException as error:
             if self.accelerator._managed is not None:
@@ -126,18 +152,30 @@ class DistributedTrainer(Trainer):
         self.accelerator._show_average()
         super().save_model(*args, **kwargs)
 
+    def _save_checkpoint(self, *args: Any, **kwargs: Any) -> None:
+        folder = Path(
+            self.args.output_dir or "", f"checkpoint-{self.state.global_step}"
+        )
+        with files.reporting_write_errors(folder):
+            super()._save_checkpoint(*args, **kwargs)
+
+    def _save_rng_state(self, output_dir: str) -> None:
+        """Wait for all ranks' files, since the next file marks the folder complete."""
+        super()._save_rng_state(output_dir)
+        self.accelerator.wait_for_everyone()
+
     def _save_optimizer_and_scheduler(self, output_dir: str) -> None:
         """Save the state of all ranks, of which Trainer would ask only rank 0."""
-        state = self.optimizer.state_dict()
+        with storage.on_disk(Path(output_dir)):
+            state = self.optimizer.state_dict()
         if self.args.should_save:
-            torch.save(state, Path(output_dir, OPTIMIZER_NAME))
+            files.save_checkpoint(state, Path(output_dir, OPTIMIZER_NAME))
             torch.save(self.lr_scheduler.state_dict(), Path(output_dir, SCHEDULER_NAME))
 
     def _load_optimizer_and_scheduler(self, checkpoint: str | None) -> None:
-        """Load through host memory, where Trainer would put all ranks on each GPU."""
+        """Read only this rank's part, where Trainer would put all ranks on each GPU."""
         owners = {OPTIMIZER_NAME: self.optimizer, SCHEDULER_NAME: self.lr_scheduler}
         if checkpoint and all(Path(checkpoint, name).is_file() for name in owners):
             for name, owner in owners.items():
-                path = Path(checkpoint, name)
                 with self.accelerator._managed.loading():
-                    owner.load_state_dict(torch.load(path, "cpu", weights_only=True))
+                    owner.load_state_dict(files.load_checkpoint(Path(checkpoint, name)))

@@ -55,17 +55,6 @@ def check_model(model: torch.nn.Module) -> None:
             )
 
 
-def check_precision(model: torch.nn.Module) -> None:
-    """Raise `ConfigError` for half-precision weights, with the frameworks' remedies."""
-    for name, parameter in model.named_parameters():
-        if parameter.requires_grad and parameter.element_size() == 2:
-            raise ConfigError(
-                f"parameter {name} is {parameter.dtype}, but the algorithms need "
-                "float32: pass dtype=torch.float32 to from_pretrained(), and train in "
-                'mixed precision, such as with bf16=True or precision="bf16-mixed"'
-            )
-
-
 def check_optimizer(optimizer: object) -> None:
     """Raise `ConfigError` for a wrapper, or an optimizer that swaps the weights."""
     if isinstance(optimizer, DistributedOptimizer):

@@ -135,10 +135,13 @@ class ParameterMirror:
 
     def differences(self, x: Array) -> dict[str, torch.Tensor]:
         """Return, by name, host copies of the parts of `x` that the parameters lack."""
+        return {name: host_copy(part) for name, part in self.differing_parts(x).items()}
+
+    def differing_parts(self, x: Array) -> dict[str, torch.Tensor]:
+        """Return the `differences` as views of `x`."""
         model = self._model
         parts = model.parts(x)
-        indices = differing(model.values, parts)
-        return {model.names[index]: host_copy(parts[index]) for index in indices}
+        return {model.names[i]: parts[i] for i in differing(model.values, parts)}
 
     def rebuild(self, differences: Mapping[str, torch.Tensor], out: Array) -> None:
         """Set `out` to the vector for which `differences` were returned."""
@@ -163,7 +166,7 @@ class DirectParameters(ParameterMirror):
     def detach(self) -> None:
         """Do nothing."""
 
-    def differences(self, x: Array) -> dict[str, torch.Tensor]:  # noqa: ARG002
+    def differing_parts(self, x: Array) -> dict[str, torch.Tensor]:  # noqa: ARG002
         """Return no differences."""
         return {}
 

@@ -16,7 +16,7 @@ import torch
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError, LoopError
-from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.checkpoint_state import ConsumedState
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.pytorch.behavior import Behavior
@@ -94,7 +94,12 @@ class Pause:
     @property
     def needs_state(self) -> bool:
         """Whether the ranks must complete their states."""
-        return self.is_last or self.saves or Purpose.LOAD in self.purposes
+        return self.keeps_state or self.saves
+
+    @property
+    def keeps_state(self) -> bool:
+        """Whether any rank's state outlives the pause, and must thus be a copy."""
+        return self.is_last or bool({Purpose.SAVE, Purpose.LOAD} & self.purposes)
 
     @property
     def needs_mean(self) -> bool:
@@ -294,7 +299,7 @@ class DistributedRun:
         if keeps_parameters:
             mirror.detach()
         mirror.rebuild(state.algorithm_model or {}, out=self._x)
-        self._resume(state)
+        self._resume(replace(state))
         mirror.show(mirror.source if keeps_parameters else self._segment.point, writes)
         has_run = bool(state.steps and state.algorithm_steps)
         is_bare = has_run and not state.arrays.keys() - {NEIGHBOR_DRAWS}
@@ -311,7 +316,7 @@ class DistributedRun:
         return self._behavior.in_lockstep or self._serves
 
     def _resume(self, state: RankState) -> None:
-        """Start the algorithm from the model vector and `state`; collective."""
+        """Start the algorithm from the model vector, consuming `state`; collective."""
         counts = self._mpi.gather(state.steps)[: self._workers]
         if self._behavior.in_lockstep and len(set(counts)) > 1:
             raise ConfigError(
@@ -320,7 +325,8 @@ class DistributedRun:
             )
         self.steps, self._ledger.steps = state.steps, state.algorithm_steps
         saved = {name: array.cpu().numpy() for name, array in state.arrays.items()}
-        checkpoint = CheckpointState(state.algorithm_steps, 0.0, saved)
+        state.arrays = {}  # so that each is freed once it is restored
+        checkpoint = ConsumedState(state.algorithm_steps, 0.0, saved)
         model, total = self._model, sum(counts)
         fabric = self._fabric
         if self._behavior.in_place:
@@ -575,7 +581,11 @@ class DistributedRun:
             mirror.show(self._x)
         if pause.needs_state:
             self.on_state(self._mpi)
-            state = pause.state = self._completed(state, writes, pause.is_last)
+            state = pause.state = (
+                self._completed(state, writes, pause.is_last)
+                if pause.keeps_state
+                else self._with_live_tensors(state, writes)
+            )
         if Purpose.GATHER in pause.purposes:
             root = [each.purpose for each in pause.votes].index(Purpose.GATHER)
             pause.states = collect_states(self._mpi, self._worker_states(state), root)
@@ -584,7 +594,7 @@ class DistributedRun:
         elif Purpose.LOAD in pause.purposes:
             self._load(loaded or state)
         else:
-            self._resume(state)
+            self._resume(replace(state) if vote.purpose is Purpose.SAVE else state)
             self._show_after_pause(writes)
 
     def _show_after_pause(self, writes: Writes) -> None:
@@ -653,6 +663,17 @@ class DistributedRun:
                 "only some ranks have replaced their weights, which are now averaged "
                 "with the others: load weights on all ranks, or after the block"
             )
+
+    def _with_live_tensors(self, state: RankState, writes: Writes) -> RankState:
+        """Add the model and the optimizers to a state that is sent, without a copy."""
+        model = self._model
+        return replace(
+            state,
+            model={name: t.detach() for name, t in model._changing().items()},
+            optimizers=list(map(shards.stored_state, self._optimizers)),
+            algorithm_model=self._mirror.differing_parts(self._x),
+            before_writes={model.names[i]: w[0] for i, w in writes.changes.items()},
+        )
 
     def _completed(self, state: RankState, writes: Writes, is_last: bool) -> RankState:
         """Add the model, the optimizers and the server to a state; collective."""

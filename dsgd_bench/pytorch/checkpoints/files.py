@@ -1,0 +1,118 @@
+"""Checkpoint files: atomic writing, and clear errors for full disks and damage."""
+
+import errno
+import io
+import os
+import pickle
+import re
+import zipfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from dsgd_bench.errors import ConfigError, LoopError
+from dsgd_bench.io import files
+from dsgd_bench.pytorch.checkpoints import storage
+
+FilePath = str | os.PathLike[str]
+
+SHORT_WRITE = re.compile("PytorchStreamWriter failed|unexpected pos|os error")
+"""How PyTorch and safetensors, which raise no `OSError`, report a failed write."""
+
+ZIP_MAGIC = b"PK\x03\x04"
+
+
+class _ReleasingWriter(io.BufferedWriter):
+    """A file that does not let the pages of scratch files accumulate in memory."""
+
+    def write(self, data: Any) -> int:
+        count = super().write(data)
+        if count >= io.DEFAULT_BUFFER_SIZE:
+            storage.release_pages()
+        return count
+
+
+def save_checkpoint(state: object, path: FilePath) -> None:
+    """Save `state` like ``torch.save``, but replace `path` only with a complete file.
+
+    A state of None is not saved, so all ranks can pass their ``gather_state_dict()``.
+
+    Raises
+    ------
+    LoopError
+        If the file cannot be written. An earlier file at `path` is then unchanged.
+    """
+    if state is None:
+        return
+    with reporting_write_errors(path):
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        with (
+            files.atomic_replace(Path(path)) as scratch,
+            _ReleasingWriter(io.FileIO(scratch, "w")) as file,
+        ):
+            torch.save(state, file)
+            file.flush()
+            os.fsync(file.fileno())
+
+
+def load_checkpoint(path: FilePath, *, weights_only: bool | None = True) -> Any:
+    """Load a file like ``torch.load``; a tensor takes host memory only once it is read.
+
+    Raises
+    ------
+    ConfigError
+        If the file is missing, cut short, or not a checkpoint.
+    """
+    try:
+        files.size(Path(path))
+        check_complete(Path(path))
+        can_map = zipfile.is_zipfile(path)
+        return torch.load(path, "cpu", weights_only=weights_only, mmap=can_map)
+    except OSError as error:
+        raise ConfigError(
+            f"cannot read the checkpoint {path} ({error.strerror}): check the path"
+        ) from None
+    except (RuntimeError, EOFError, LookupError, pickle.UnpicklingError) as error:
+        if "Unsupported global" in str(error):  # PyTorch explains what to allow
+            raise
+        raise damage_error(path) from error
+
+
+def check_complete(path: Path) -> None:
+    """Raise `ConfigError` if a file of ``torch.save`` is cut short."""
+    with path.open("rb") as file:
+        is_archive = ZIP_MAGIC.startswith(file.read(len(ZIP_MAGIC)))
+    if is_archive and not zipfile.is_zipfile(path):
+        raise damage_error(path)
+
+
+def damage_error(path: FilePath) -> ConfigError:
+    """Return the error for a checkpoint that cannot be parsed."""
+    return ConfigError(
+        f"the checkpoint {path} is cut short or damaged: resume from an earlier one"
+    )
+
+
+@contextmanager
+def reporting_write_errors(path: FilePath) -> Iterator[None]:
+    """Turn a library's failure to write the checkpoint `path` into `LoopError`."""
+    try:
+        yield
+    except Exception as error:
+        causes = [e for e in (error, error.__context__) if isinstance(e, OSError)]
+        if isinstance(error, LoopError) or not (
+            causes or SHORT_WRITE.search(str(error))
+        ):
+            raise
+        number = causes[0].errno if causes else errno.ENOSPC
+        reason = causes[0].strerror if causes else "a write failed"
+        remedy = "choose another path"
+        if number in (*files.DISK_FULL_ERRNOS, errno.EFBIG):
+            remedy = f"free some space there, or {remedy}"
+        raise LoopError(
+            f"cannot write the checkpoint {path} ({reason}), but earlier checkpoints "
+            f"are intact: {remedy}"
+        ) from error
