@@ -195,7 +195,9 @@ def a_checkpoint_takes_little_memory():
             optimizer.gather_state_dict()  # an algorithm touches its vectors lazily
             step(model, optimizer)
             state, added = peak_bytes(optimizer.gather_state_dict)
-            limit = model_bytes if RANK else 1.2 * distinct_bytes(state)
+            # DiLoCo's pseudo-gradient stays allocated in shared memory during a pause.
+            own = model_bytes * (2 if algorithm == "diloco" else 1)
+            limit = own if RANK else 1.2 * distinct_bytes(state)
             assert added <= limit + slack_bytes, (algorithm, added, limit)
             del state
             step(model, optimizer)
@@ -203,7 +205,7 @@ def a_checkpoint_takes_little_memory():
             print(
                 f"{algorithm} {RANK}: {added / limit:.2f} {streamed / model_bytes:.2f}"
             )
-            assert streamed <= model_bytes + slack_bytes, (algorithm, streamed)
+            assert streamed <= own + slack_bytes, (algorithm, streamed)
 
 
 @contextmanager

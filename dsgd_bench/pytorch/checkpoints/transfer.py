@@ -52,7 +52,7 @@ def collect(fabric: "MpiFabric", values: dict[int, Any], root: int) -> dict[int,
     return collected
 
 
-def _is_dense(value: object) -> bool:
+def _is_dense(value: Any) -> bool:
     return type(value) is torch.Tensor and value.layout == torch.strided
 
 

@@ -152,7 +152,9 @@ class Segment:
             self._counters.close()
         kept = self._worker.state.arrays
         self._worker.state.saved = {}  # it refers to the same arrays
-        state = {name: host_vector_copy(kept.pop(name)) for name in list(kept)}
+        state: dict[str, NDArray[np.generic]] = {
+            name: host_vector_copy(kept.pop(name)) for name in list(kept)
+        }
         self._worker.fabric.reclaim()
         return state
 

@@ -59,6 +59,7 @@ class DistributedAccelerator(ReplicaAccelerator):
     """
 
     _remedy = "call accelerator.wait_for_everyone() on all ranks first"
+    _optimizers: list[Any]
 
     def __init__(
         self,

@@ -275,6 +275,7 @@ class ManagedOptimizer(DistributedOptimizer):
         closure: Callable[[], Any] | None = None,
         *,
         loss: torch.Tensor | float | None = None,
+        weight: torch.Tensor | float | None = None,
     ) -> Any:
         """Take a step from this rank's own model."""
         self.show_own_model()
@@ -285,7 +286,7 @@ class ManagedOptimizer(DistributedOptimizer):
             self.show_own_model()  # the closure may have unfrozen parameters
             return result
 
-        result = super().step(closure and compute, loss=loss)
+        result = super().step(closure and compute, loss=loss, weight=weight)
         self.was_skipped = self.steps == steps
         return result
 
