@@ -63,7 +63,8 @@ class DataOrder:
         if not self.shuffle:
             return np.arange(self.samples)
         generator = torch.Generator().manual_seed(self.seed + epoch)
-        return torch.randperm(self.samples, generator=generator, device="cpu").numpy()
+        order = torch.randperm(self.samples, generator=generator, device="cpu")
+        return np.asarray(order.numpy())
 
     def to_state(self, position: Position) -> dict[str, Any]:
         """Return a position as built-in types that also identify this order."""
