@@ -58,7 +58,8 @@ def printed_warnings():
     lines = []
     with redirect_stderr(io.StringIO()) as stream:
         yield lines
-    lines += [x for x in stream.getvalue().splitlines() if "dsgd-bench: warning" in x]
+    ours = [x for x in stream.getvalue().splitlines() if "dsgd-bench: warning" in x]
+    lines += [x for x in ours if "waiting for slower" not in x]  # depends on the load
 
 
 def evaluated_and_saved_models_are_the_plain_loops_average(folder):

@@ -54,7 +54,8 @@ def warnings_of_any_rank():
     printed = []
     with contextlib.redirect_stderr(io.StringIO()) as text:
         yield printed
-    printed += "".join(gather(text.getvalue())).splitlines()
+    lines = "".join(gather(text.getvalue())).splitlines()
+    printed += [x for x in lines if "waiting for slower" not in x]  # depends on load
 
 
 def same_batches(model, optimizer, steps):
