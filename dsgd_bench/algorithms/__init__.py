@@ -9,6 +9,7 @@ ALGORITHMS = Registry[Algorithm](
     {
         "allreduce": "allreduce.allreduce",
         "allreduce-bucketed": "allreduce_bucketed.allreduce_bucketed",
+        "allreduce-balanced": "allreduce_balanced.allreduce_balanced",
         "allreduce-compressed": "allreduce_compressed.allreduce_compressed",
         "ef21": "ef21.ef21",
         "powersgd": "powersgd.powersgd",
@@ -58,3 +59,6 @@ ALGORITHMS = Registry[Algorithm](
 
 OVERLAPPED_BASELINE = "allreduce-bucketed"
 """AllReduce-SGD with its all-reduce overlapped with the backward pass."""
+
+BALANCED_BASELINE = "allreduce-balanced"
+"""AllReduce-SGD that gives a straggler less work."""

@@ -127,6 +127,21 @@ class Worker(Protocol):
         """Return a random sampler of this rank's neighbors in `graph`."""
 
 
+class BalancingWorker(Worker, Protocol):
+    """The `Worker` of an algorithm that divides each global batch unequally."""
+
+    @property
+    def batch(self) -> int:
+        """Mean number of samples per worker and step."""
+
+    def weighted_gradient(self, x: Array, out: Array, shares: Sequence[int]) -> float:
+        """Compute the gradient of this worker's share; return its measured seconds.
+
+        `shares` holds each worker's number of samples. `out` is weighted such that its
+        mean over the workers is the mean gradient of the next global batch.
+        """
+
+
 class UntimedOptimizer(Protocol):
     """The optimizer's update rule, without timing."""
 

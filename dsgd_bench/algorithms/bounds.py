@@ -38,6 +38,12 @@ def after_all_reduce(case: BoundInputs) -> Bound:
     return Bound(seconds, "t + 2(n-1)/n·M/B")
 
 
+def balanced_all_reduce(case: BoundInputs) -> Bound:
+    """Return the bound for a perfectly divided batch, followed by a ring all-reduce."""
+    seconds = 1 / (1 / case.compute).mean() + ring_seconds(case).max()
+    return Bound(seconds, "1/mean(1/t) + 2(n-1)/n·M/B")
+
+
 def overlapped_all_reduce(case: BoundInputs) -> Bound:
     """Return the bound for a ring all-reduce overlapped with the backward pass.
 

@@ -285,6 +285,8 @@ class Facts:
         never lets the order of arrival decide for whom a worker waits. A user's loop
         may then run it on each shard of a sharded model. Built-in algorithms are listed
         in `dsgd_bench.pytorch.elementwise` instead.
+    balances : bool
+        Whether it divides each global batch unequally, as a `BalancingWorker`.
     in_place : bool
         Whether a built-in algorithm uses its gradient only in ``worker.update``, and
         its model otherwise only in ``fabric.average``. A user's loop then copies
@@ -369,6 +371,7 @@ class Facts:
     needs_every_worker: bool = False
     elementwise: bool = False
     in_place: bool = False
+    balances: bool = False
 
     def __post_init__(self) -> None:
         for name, values, valid in (
@@ -410,7 +413,7 @@ class Facts:
     @property
     def keeps_step(self) -> bool | None:
         """Whether one straggler eventually slows all workers; None if unknown."""
-        return STRAGGLER_SLOWS_ALL.get(self.waits_for)
+        return None if self.balances else STRAGGLER_SLOWS_ALL.get(self.waits_for)
 
     @property
     def unsaid(self) -> tuple[str, ...]:

@@ -13,6 +13,9 @@ from dsgd_bench.spec.trial import DECAYING_SCHEDULES, BudgetSpec, Trial
 DEVICE_KEYS = ("device", "precision")
 """Keys of [compute] that apply in every mode."""
 
+PADDED_KEYS = ("fixed_fraction", *DEVICE_KEYS)
+"""Keys of [compute] that apply to both emulated and resampled times."""
+
 ADAM_KINDS = ("adam", "adamw")
 
 COMMON_OPTIMIZER_KEYS = ("lr", "clip", "weight_decay", "schedule", "raw_lr")
@@ -28,8 +31,8 @@ EFFECTIVE_KEYS: dict[str, tuple[str, dict[str, tuple[str, ...]]]] = {
         "mode",
         {
             "measured": DEVICE_KEYS,
-            "emulated": ("seconds", "distribution", "variation", *DEVICE_KEYS),
-            "resampled": ("trace", *DEVICE_KEYS),
+            "emulated": ("seconds", "distribution", "variation", *PADDED_KEYS),
+            "resampled": ("trace", *PADDED_KEYS),
         },
     ),
     "slowdown": ("kind", {}),  # each kind declares its own settings
@@ -71,6 +74,7 @@ def check_trial(trial: Trial) -> None:
         _plain_sgd_rules,
         _clipping_rules,
         _server_rules,
+        _balancing_rules,
         _slowdown_rules,
         _gradient_time_rules,
         _precision_rules,
@@ -228,6 +232,28 @@ def _server_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     )
 
 
+def _balancing_rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    kind, batch = trial.algorithm.kind, trial.problem.batch
+    if not algorithms.ALGORITHMS[kind].balances:
+        return
+    yield (
+        trial.problem.shards.by != "even",
+        f"algorithm {kind} moves samples between workers, so it needs "
+        "problem.shards.by even: remove problem.shards, or exclude the algorithm",
+    )
+    yield (
+        trial.ranks_per_worker > 1,
+        f"algorithm {kind} needs workers of one rank: set study.ranks_per_worker to 1, "
+        "or exclude the algorithm",
+    )
+    limit = trial.algorithm.settings.get("max_batch") or batch
+    yield (
+        limit < batch,
+        f"algorithm.max_batch is {limit}, so the workers cannot hold the global batch: "
+        f"set it to at least problem.batch, which is {batch}",
+    )
+
+
 def _slowdown_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     slowdown, compute = trial.slowdown, trial.compute
     missing = slowdowns.kind_of(slowdown).missing
@@ -247,6 +273,11 @@ def _slowdown_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     yield (
         missing,
         f"slowdown.{missing} is missing for kind {slowdown.kind}: set it above 0",
+    )
+    yield (
+        0 < slowdown.period <= slowdown.duration,
+        "slowdown.period must exceed slowdown.duration, or the pause never ends: "
+        "raise the period, or remove it for a single pause",
     )
     yield (
         slowdown.kind != "none"

@@ -15,7 +15,14 @@ from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Trial
 
 STRING_FACTS = ("waits_for", "traffic", "staleness", "overlapped_form_of")
 NUMERIC_FACTS = ("all_reduced", "warm_up", "summed", "weighted")
-BOOLEAN_FACTS = ("one_sided", "loses_messages", "in_turn", "reference", "control")
+BOOLEAN_FACTS = (
+    "one_sided",
+    "loses_messages",
+    "in_turn",
+    "reference",
+    "control",
+    "balances",
+)
 
 
 def algorithm_plugins(spec: AlgorithmSpec) -> list[str]:

@@ -101,6 +101,13 @@ class Batches:
         start = (k * self._batches_per_round + self._position_in_round) * self._batch
         return self._order[start : start + self._batch]
 
+    def global_indices(self, step: int) -> Indices:
+        """Return the indices of all ranks in a step, in rank order; ``"even"`` only."""
+        self.indices(step)
+        size = self._batches_per_round * self._batch
+        start = step % self._rounds_per_pass * size
+        return self._order[start : start + size]
+
     def _shuffle(self, epoch: int) -> Indices:
         if self._shard is None:
             return _shared_permutation(self._samples, self._seed, epoch)

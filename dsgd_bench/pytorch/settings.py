@@ -95,6 +95,11 @@ class LoopSettings:
     def check(self, ranks: int) -> None:
         """Raise `ConfigError` unless these settings work in a training loop."""
         kind, settings = self.spec.kind, self.spec.settings
+        if self.algorithm.balances:
+            raise ConfigError(
+                f"algorithm {kind} chooses each rank's samples, which is the job of a "
+                "training loop's sampler: use allreduce with a BalancedSampler"
+            )
         if not is_supported(self.algorithm):
             raise ConfigError(
                 f"algorithm {kind} abandons gradients, which a training loop cannot "
@@ -135,7 +140,7 @@ class LoopSettings:
 
 def is_supported(algorithm: Algorithm) -> bool:
     """Return whether an algorithm can run in a training loop."""
-    return "restarts" not in algorithm.traits
+    return "restarts" not in algorithm.traits and not algorithm.balances
 
 
 def read_settings(

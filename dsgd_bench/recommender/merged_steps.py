@@ -167,11 +167,12 @@ def sample_gradients(trial: Trial) -> GradientSamples:
     factors, gradient = np.ones_like(seconds), float(seconds.mean())
     kind = kind_of(trial.slowdown)
     span = kind.last if isinstance(kind, RecordedSlowdown) else 0.0
+    work = gradient if span else 0.0  # a recorded factor can end during a gradient
     for worker in slowed_workers(trial, trial.ranks):
         member = SlowestMember(trial, worker)
         for step in range(SAMPLED_STEPS):
             position = (step * SAMPLE_STRIDE % SAMPLED_STEPS + 1) / SAMPLED_STEPS
-            factors[worker, step] = member.factor(step, position * span)
+            factors[worker, step] = member.mean_factor(step, position * span, work)
     if not span or not gradient:
         return GradientSamples(seconds, factors)
     in_order = factors[

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
+from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.metrics import trace_metrics
 from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.errors import TraceError
@@ -191,6 +192,11 @@ def _check_trace(trace: Trace) -> None:
     if trace.status == "crashed":
         raise TraceError(
             f"{trace.path} is from a crashed run: use the trace of a finished run"
+        )
+    if (facts := algorithm_facts(trace.trial)) and facts.balances:
+        raise TraceError(
+            f"{trace.path} is from a run whose batch sizes followed its timing, so a "
+            "replay cannot keep its gradient times: use dsgd-bench simulate instead"
         )
     for name, actual, expected in value_ranges.find_invalid_values(trace):
         if name in (*STEP_VARIABLES, *RANK_VARIABLES):

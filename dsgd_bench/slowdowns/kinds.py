@@ -97,6 +97,19 @@ class SlowdownKind(ABC):
         del rank, seconds  # by default the factor depends on neither
         return self.factor(u)
 
+    def mean_factor(self, u: float, rank: int, start: float, work: float) -> float:
+        """Return the factor of a whole gradient that needs `work` > 0 seconds unslowed.
+
+        By default a gradient keeps the factor that it has at its `start`.
+        """
+        del work
+        return self.at(u, rank, start)
+
+    def longest_seconds(self, rank: int, work: float) -> float:
+        """Return the longest duration of such a gradient, if nothing is random."""
+        del rank
+        return work * self.factor(0.0)
+
 
 class NoSlowdown(SlowdownKind):
     """No gradient is slowed."""
@@ -217,6 +230,7 @@ KINDS = Registry[type[SlowdownKind]](
         "transient": "kinds.Transient",
         "heavy-tailed": "kinds.HeavyTailed",
         "recorded": "recorded.RecordedSlowdown",
+        "pause": "pause.Pause",
     },
     _adapt_plugin,
 )

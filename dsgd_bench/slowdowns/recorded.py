@@ -116,6 +116,24 @@ class RecordedSlowdown(SlowdownKind):
         times = self._times.get(rank, [])
         return self._factors[rank][bisect_right(times, seconds)] if times else 1.0
 
+    def mean_factor(self, u: float, rank: int, start: float, work: float) -> float:
+        """Return the factor of a gradient whose speed follows the recording."""
+        del u
+        times, factors = self._times.get(rank, []), self._factors.get(rank, [1.0])
+        entry, now, left = bisect_right(times, start), start, work
+        while entry < len(times) and now + left * factors[entry] > times[entry]:
+            left -= (times[entry] - now) / factors[entry]
+            now, entry = times[entry], entry + 1
+        if now == start:
+            return factors[entry]
+        return max(1.0, (now - start + left * factors[entry]) / work)
+
+    def longest_seconds(self, rank: int, work: float) -> float:
+        """Return the longest duration of a gradient that begins with an entry."""
+        starts = self._times.get(rank, []) if work else []
+        factors = (self.mean_factor(0.0, rank, start, work) for start in starts)
+        return work * max(factors, default=1.0)
+
 
 def _parse_entry(line: str) -> tuple[float, int, float]:
     """Parse a line of the form "seconds,rank,factor".

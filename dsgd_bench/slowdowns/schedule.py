@@ -3,6 +3,8 @@
 All algorithms in a repeat see the same slowdowns, so comparisons are paired.
 """
 
+from collections.abc import Sequence
+
 from dsgd_bench.arrays import rng
 from dsgd_bench.slowdowns.kinds import NoSlowdown, kind_of
 from dsgd_bench.spec.trial import SlowdownSpec
@@ -48,3 +50,19 @@ class Slowdown:
         if seconds is None:
             return self._kind.factor(u)
         return self._kind.at(u, self._rank, seconds)
+
+    def mean_factor(self, step: int, start: float, work: float) -> float:
+        """Return the factor of a gradient that needs `work` seconds from `start` on.
+
+        It differs from `factor` if the slowdown changes during the gradient.
+        """
+        if work <= 0.0:
+            return self.factor(step, start)
+        u = self._draws[step] if self._kind.random else 0.0
+        return self._kind.mean_factor(u, self._rank, start, work)
+
+    def longest_seconds(self, works: Sequence[float]) -> float:
+        """Return the longest duration of gradients with these unslowed times."""
+        if self._kind.random:
+            return max(work * self.factor(step) for step, work in enumerate(works))
+        return self._kind.longest_seconds(self._rank, max(works))

@@ -54,6 +54,7 @@ class AlgorithmFacts(Struct, frozen=True, kw_only=True, omit_defaults=True):
     paper_times: tuple[str, tuple[tuple[PositiveFloat, PositiveFloat], ...]] | None = (
         None
     )
+    balances: bool = False
 
 
 class SlowdownFacts(Struct, frozen=True, kw_only=True):

@@ -36,6 +36,7 @@ from dsgd_bench.spec.ranges import (
     RankCount,
     RankIndex,
     SampleSize,
+    Seconds,
     Seed,
     SlowdownFactor,
     SnapshotCount,
@@ -56,7 +57,7 @@ if TYPE_CHECKING:
     from numpy.typing import ArrayLike, NDArray
 
 SlowdownKind: Any = one_of_or_plugin(
-    ("none", "constant", "transient", "heavy-tailed", "recorded")
+    ("none", "constant", "transient", "heavy-tailed", "recorded", "pause")
 )
 
 USER_LOOP = "user-loop"
@@ -329,6 +330,9 @@ class ComputeSpec(
     precision : str
         Precision at which a GPU multiplies float32 matrices; sums are always
         accumulated in float32.
+    fixed_fraction : float
+        Fraction of an emulated or resampled gradient time that does not depend on the
+        number of samples. It matters only if an algorithm changes a worker's batch.
     """
 
     mode: Literal["measured", "emulated", "resampled"] = "measured"
@@ -338,6 +342,7 @@ class ComputeSpec(
     trace: str = ""
     device: Literal["cpu", "cuda"] = "cpu"
     precision: Literal["float32", "tf32", "bfloat16"] = "float32"
+    fixed_fraction: Fraction = 0.0
 
 
 class SlowLinksSpec(
@@ -391,8 +396,8 @@ class SlowdownSpec(
     ----------
     kind : str
         ``constant`` slows every gradient, ``transient`` slows each with `probability`,
-        ``heavy-tailed`` draws each factor from a Pareto tail, and ``recorded`` replays
-        `speeds`.
+        ``heavy-tailed`` draws each factor from a Pareto tail, ``recorded`` replays
+        `speeds`, and ``pause`` stops the computation for `duration`.
     ranks : tuple of int
         MPI ranks of the stragglers; empty selects all ranks.
     factor : float
@@ -409,6 +414,12 @@ class SlowdownSpec(
         name of a file instead.
     links : SlowLinksSpec
         Slow links emulated in software.
+    start : float
+        Seconds from the start of the run to the first pause, for kind ``pause``.
+    duration : float
+        Length of a pause in seconds.
+    period : float
+        Seconds from the start of one pause to the next; 0 gives a single pause.
     """
 
     kind: SlowdownKind = "none"
@@ -419,6 +430,9 @@ class SlowdownSpec(
     mode: Literal["minimum", "added"] = "minimum"
     speeds: tuple[str, ...] = ()
     links: SlowLinksSpec = SlowLinksSpec()
+    start: Seconds = 0.0
+    duration: DelaySeconds = 0.0
+    period: Seconds = 0.0
 
 
 class BudgetSpec(

@@ -396,6 +396,8 @@ def _estimate_seconds(
         m = len(slowed_workers(trial, n)) or n
         slow_ranks = len(kind.named) or n * trial.ranks_per_worker
         synchronous = algorithm.end_together or bool(algorithm.keeps_step)
+        if algorithm.balances and kind.constant:
+            synchronous = False
         s = kind.slowest(slow_ranks if synchronous else math.ceil(slow_ranks / m))
         step_factor = s if synchronous else 1 / ((n - m) / n + m / (n * s))
         estimates += [r * gradient_seconds * step_factor for r in limits]
@@ -523,10 +525,8 @@ def _step_exceeding_watchdog(trial: Trial, watchdog: float) -> float:
     for rank in range(min(trial.mpi_ranks, MAX_SAMPLED)):
         times = gradient_time.for_rank(spec, seed=trial.seed, rank=rank)
         factors = slowdowns.Slowdown(slowdown, seed=trial.seed, rank=rank)
-        durations = (
-            times.seconds(step) * factors.factor(step) for step in range(steps)
-        )
-        longest = max(longest, *durations)
+        unslowed = [times.seconds(step) for step in range(steps)]
+        longest = max(longest, factors.longest_seconds(unslowed))
     longest += slowdown.links.seconds
     return longest if longest >= watchdog else 0.0
 

@@ -4,6 +4,8 @@ Each rank draws its own times and slowdowns, exactly as it does without groups. 
 and flat trials of one repeat therefore run under the same conditions.
 """
 
+from collections.abc import Iterator
+
 from dsgd_bench.slowdowns import Slowdown
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.trial import Trial
@@ -46,12 +48,22 @@ class SlowestMember:
 
         See `Slowdown.factor` for the parameters.
         """
-        if not self._stragglers:
-            return 1.0
-        longest = self.seconds(step)
         factors = (
-            slowdown.factor(step, seconds)
-            * (times.seconds(step) / longest if longest else 1.0)
-            for times, slowdown in self._stragglers
+            slowdown.factor(step, seconds) * part
+            for slowdown, part in self._parts(step)
         )
-        return max(1.0, *factors)
+        return max([1.0, *factors])
+
+    def mean_factor(self, step: int, start: float, work: float) -> float:
+        """Return the group's `Slowdown.mean_factor`."""
+        factors = (
+            slowdown.mean_factor(step, start, work * part) * part
+            for slowdown, part in self._parts(step)
+        )
+        return max([1.0, *factors])
+
+    def _parts(self, step: int) -> Iterator[tuple[Slowdown, float]]:
+        """Yield each straggler with its unslowed time, as a fraction of the longest."""
+        longest = self.seconds(step) if self._stragglers else 0.0
+        for times, slowdown in self._stragglers:
+            yield slowdown, times.seconds(step) / longest if longest else 1.0

@@ -75,6 +75,9 @@ class TrialWorker:
     last_yielded: Array
     """The array that the algorithm yielded last; set when `run_steps` returns."""
 
+    samples: int
+    """The number of samples in the latest gradient."""
+
     def __init__(
         self,
         trial: Trial,
@@ -107,6 +110,8 @@ class TrialWorker:
             seed=trial.seed,
         )
         self._indices: Callable[[int], NDArray[np.intp]] = self._batches.indices
+        self.batch = self.samples = trial.problem.batch
+        self._fixed_fraction = trial.compute.fixed_fraction
         self._seed = trial.seed
         self._set_step = step_setter(problem)
         self._mpi_rank = self.rank * trial.ranks_per_worker
@@ -189,6 +194,25 @@ class TrialWorker:
             self.loss = self._delayed_gradient(x, out, step, started, ready=ready)
         return self.loss
 
+    def weighted_gradient(self, x: Array, out: Array, shares: Sequence[int]) -> float:
+        """Compute the gradient of this worker's share; return its measured seconds.
+
+        See `BalancingWorker`. Emulated time grows with the share, except for its
+        ``compute.fixed_fraction``.
+        """
+        first, self.samples = sum(shares[: self.rank]), shares[self.rank]
+        share = slice(first, first + self.samples)
+        self._indices = lambda step: self._batches.global_indices(step)[share]
+        self._batcher = None  # it needs batches of one size
+        started = self.fabric.now()
+        self.gradient(x, out)
+        seconds = self.fabric.now() - started
+        if self.samples != self.batch:
+            with self.fabric.ledger.copying:
+                out *= self.samples / self.batch
+                finish(out)
+        return seconds
+
     def interruptible_gradient(
         self, x: Array, out: Array, interrupted: Callable[[float], bool]
     ) -> bool:
@@ -255,13 +279,16 @@ class TrialWorker:
         attempt = step if pause is None else step + self._abandoned.item(0)
         # a trace has the durations of completed gradients only
         seconds = self._seconds(step if self._replays else attempt)
-        factor = self._slowdown.factor(attempt, started - ledger.origin)
+        if self.samples != self.batch:
+            fixed = self._fixed_fraction
+            seconds *= fixed + (1 - fixed) * self.samples / self.batch
         began = ledger.free_since if seconds and not self._replays else started
         if seconds and self._stagger:
             (pause or fabric.pause)(seconds * self._stagger)
         loss = notifier = pending = None
         with ledger.computing:
             if ready is not None:
+                factor = self._slowdown.factor(attempt, started - ledger.origin)
                 deferred = self._padded or factor != 1.0
                 notifier = ReadyNotifier(fabric, ready, deferred=deferred)
                 with notifier:
@@ -270,7 +297,7 @@ class TrialWorker:
                 pending = self._batcher.start(x, indices, out)
             elif pause is None or fabric.kind == "mpi":
                 loss = self._compute(step, x, indices, out)
-            self._pad(started, began, seconds, factor, notifier, pause=pause)
+            self._pad(started, began, seconds, attempt, notifier, pause=pause)
             if self._batcher is not None and pending is not None:
                 return self._batcher.finish(pending)
         # Arithmetic takes no virtual time, so it is skipped for an abandoned gradient.
@@ -294,7 +321,7 @@ class TrialWorker:
         started: float,
         began: float,
         seconds: float,
-        factor: float,
+        attempt: int,
         notifier: "ReadyNotifier | None",
         *,
         pause: Callable[[float], None] | None,
@@ -306,10 +333,9 @@ class TrialWorker:
         fabric, ledger = self.fabric, self.fabric.ledger
         computed = fabric.now()
         unslowed = max(computed, began + seconds)
-        if self._minimum:
-            end = max(computed, began + seconds * factor)
-        else:
-            end = began + (unslowed - began) * factor
+        work = seconds if self._minimum else unslowed - began
+        factor = self._slowdown.mean_factor(attempt, began - ledger.origin, work)
+        end = max(computed, began + work * factor)
         callback_seconds = 0.0
         if notifier is not None:
             notifier.notify_queued(began, end, pause or self._pause_between_parts)
@@ -492,13 +518,14 @@ def run_steps(
     fabric.barrier()
     ledger.open(first_step, elapsed)
     spans = ledger.training
-    samples = 0 if worker.serves else batch
+    batch = 0 if worker.serves else batch
     while budget.allows_step(ledger.steps, elapsed):
         worker.schedule(budget.epochs)
         if (model := next(steps, None)) is None:
             _require_server(worker)
             break
         x, previous = model, elapsed
+        samples = batch if worker.samples == worker.batch else worker.samples
         elapsed = ledger.close_step(loss=worker.loss, samples=samples)
         zero_time_steps = zero_time_steps + 1 if elapsed == previous else 0
         if zero_time_steps > MAX_ZERO_TIME_STEPS:

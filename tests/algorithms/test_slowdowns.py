@@ -17,6 +17,7 @@ SLOWDOWNS = {
     "transient": SlowdownSpec("transient", factor=3.0, probability=0.75),
     "heavy-tailed": SlowdownSpec("heavy-tailed", factor=2.0, alpha=3.0),
     "recorded": SlowdownSpec("recorded", speeds=("0,0,2", "0,1,3", "0,2,4")),
+    "pause": SlowdownSpec("pause", duration=3 * SECONDS),
 }
 
 
@@ -41,6 +42,8 @@ def test_gradients_are_delayed_by_their_factors(algorithm):
             slowdown = Slowdown(spec, seed=0, rank=rank)
             attempts = STEPS + record.counts.get("abandoned", 0)
             draws = (slowdown.factor(step, 0.0) for step in range(attempts))
+            if spec.kind == "pause":  # only the first gradient meets it
+                draws = iter([1 + spec.duration / SECONDS, *[1.0] * attempts])
             assert len(record.rows) == STEPS
             for injected in record.column("injected"):
                 factor = 1 + injected / SECONDS

@@ -149,9 +149,9 @@ def _check_gradient_counts(context: _CheckContext) -> Iterator[CheckResult]:
     )
     if context.trial.is_user_loop:  # a step may be completed without a gradient
         return
-    errors = np.abs(
-        samples - np.where(context.is_worker, context.trace["steps_done"] * batch, 0.0)
-    )
+    expected = np.where(context.is_worker, context.trace["steps_done"] * batch, 0.0)
+    errors = samples - expected
+    errors = np.abs(errors.sum() if context.algorithm.balances else errors)
     yield check_at_most(
         "every gradient counted",
         errors.max(),

@@ -30,8 +30,9 @@ pytestmark = [pytest.mark.mpi(min_size=4), pytest.mark.slow, pytest.mark.timeout
 
 RANKS, STEPS = 4, 9
 
-SYNCHRONOUS = [kind for kind, algorithm in ALGORITHMS.items() if algorithm.end_together]
-ASYNCHRONOUS = [kind for kind in ALGORITHMS if kind not in SYNCHRONOUS]
+KINDS = [kind for kind, algorithm in ALGORITHMS.items() if not algorithm.balances]
+SYNCHRONOUS = [kind for kind in KINDS if ALGORITHMS[kind].end_together]
+ASYNCHRONOUS = [kind for kind in KINDS if kind not in SYNCHRONOUS]
 
 
 @pytest.fixture(scope="module")

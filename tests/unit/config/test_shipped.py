@@ -41,7 +41,7 @@ def test_bare_name_selects_a_bundled_study():
 
 def test_local_file_takes_precedence_but_a_folder_does_not(tmp_path):
     Path("straggler").mkdir()
-    assert len(read_study("straggler").trials) == 16
+    assert len(read_study("straggler").trials) == 24
     text = (ROOT / "configs" / "smoke.toml").read_text()
     Path("smoke").write_text(text.replace("factor = [1, 10]", "factor = 1"))
     assert len(read_study("smoke").trials) == 5
@@ -78,7 +78,7 @@ def test_new_copies_without_overwriting(capsys):
     )
     assert dispatch.main(["new", "study", "straggler.toml"]) == 2
     assert "already exists: choose another file" in capsys.readouterr().err
-    assert len(read_study("straggler.toml").trials) == 16
+    assert len(read_study("straggler.toml").trials) == 24
 
 
 def test_new_copies_into_a_folder_and_quotes_the_path(capsys):

@@ -41,7 +41,7 @@ def test_smoke_study_compares_algorithms_with_and_without_a_straggler():
 
 def test_straggler_study_matches_the_paper():
     trials = read_study(REPOSITORY / "configs" / "straggler.toml").trials
-    assert len(trials) == 2 * 4 * 2
+    assert len(trials) == 3 * 4 * 2
     assert {t.slowdown.factor for t in trials} == {1.0, 2.0, 10.0, 100.0}
     assert {(t.ranks, len(t.slowdown.ranks)) for t in trials} == {(16, 1)}
     assert sum(t.budget.seconds + 10 for t in trials) < 600

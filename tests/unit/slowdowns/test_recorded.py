@@ -73,7 +73,7 @@ def test_gradient_times_follow_the_file(trial: Trial) -> None:
 
     fast, slow = World(2).run(work)
     assert fast == pytest.approx([0.1, 0.2, 0.3, 0.4, 0.5, 0.6])
-    assert slow == pytest.approx([0.2, 0.4, 0.6, 1.0, 1.1, 1.2])
+    assert slow == pytest.approx([0.2, 0.4, 0.7, 1.025, 1.125, 1.225])
 
 
 @pytest.mark.parametrize(

@@ -27,8 +27,9 @@ from tests.support.grouped_studies import (
     simulate_all,
 )
 
-SYNCHRONOUS = [kind for kind in ALGORITHMS if ALGORITHMS[kind].synchronous]
-ASYNCHRONOUS = [kind for kind in ALGORITHMS if kind not in SYNCHRONOUS]
+KINDS = [kind for kind, algorithm in ALGORITHMS.items() if not algorithm.balances]
+SYNCHRONOUS = [kind for kind in KINDS if ALGORITHMS[kind].synchronous]
+ASYNCHRONOUS = [kind for kind in KINDS if kind not in SYNCHRONOUS]
 
 STRAGGLER = {"slowdown.kind": "constant", "slowdown.ranks": [3], "slowdown.factor": 4}
 LOGNORMAL = {"compute.distribution": "lognormal", "compute.variation": 0.3}

@@ -1,0 +1,66 @@
+"""AllReduce-SGD, balanced: each global batch is divided by the workers' measured speed.
+
+This is LB-BSP (C. Chen, Q. Weng, W. Wang, B. Li and B. Li, "Semi-dynamic load
+balancing: efficient distributed learning in non-dedicated environments", SoCC 2020,
+arXiv:1806.02508), with this package's own rule for the batch sizes. Worker i computes
+the gradient g_i of b_i of the B samples in the global batch:
+
+    x  <-  x - lr sum_i (b_i / B) g_i(x)
+
+These are the steps of `allreduce` on the same global batches, up to rounding, if the
+loss is a mean over samples. Batch normalization and random layers see other batches.
+The shares b_i follow the measured gradient times; see `exchanges.batch_shares`. This is
+the baseline that an asynchronous algorithm has to beat under a lasting straggler.
+
+Traffic      one all-reduce of the gradient in every step, and one of the workers'
+             gradient times in every fifth
+Memory       same as `allreduce`
+Fixed point  same as `allreduce`; every worker must be able to read every sample
+"""
+
+from dsgd_bench.algorithms import bounds
+from dsgd_bench.algorithms.base import BalancingWorker, Steps, algorithm
+from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.measured_shares import MeasuredShares
+from dsgd_bench.spec.ranges import PositiveInt
+
+
+@algorithm(
+    "allreduce-balanced",
+    Facts(
+        paper="arXiv:1806.02508",
+        traits={"synchronous", "mean-preserving", "identical"},
+        vectors=3,
+        peer_bytes=400,
+        waits_for="all",
+        balances=True,
+        max_skew=1,
+        models_sent=(1, 2),  # the gradient times matter only beside a tiny model
+        traffic="all-reduce",
+        bound=bounds.balanced_all_reduce,
+        all_reduced=1.0,
+    ),
+)
+def allreduce_balanced(
+    x: Array, worker: BalancingWorker, *, max_batch: PositiveInt | None = None
+) -> Steps:
+    """Yield the model before the first step and after every step.
+
+    Parameters
+    ----------
+    x : array of shape (dim,)
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
+    worker : BalancingWorker
+        Provides this rank's gradients, optimizer and fabric.
+    max_batch : int, optional
+        Largest number of samples that a worker takes in a step; by default unlimited.
+    """
+    g = worker.fabric.zeros_like(x)
+    measured = MeasuredShares(worker.fabric, worker.batch, max_batch, worker.state)
+    while True:
+        yield x
+        seconds = worker.weighted_gradient(x, out=g, shares=measured.shares)
+        worker.fabric.average(g)
+        measured.record(seconds)
+        worker.update(x, g)
