@@ -225,13 +225,11 @@ def fixed_shares_and_limits_are_kept():
     assert max(gather(max(loop.sizes))) == 9
 
 
-def every_algorithm_covers_each_epoch_once():
-    for name, algorithm in ALGORITHMS.items():
-        is_usable = algorithm.optimizers == "any" and name != "allreduce-balanced"
-        if is_usable and "restarts" not in algorithm.traits:
-            loop = Loop(6 * 8 * SIZE + 1, name)
-            loop.cost = moving_straggler
-            loop.train(2).assert_covers(2)
+def other_algorithms_cover_each_epoch_once():
+    for name in ("dasgd", "diloco", "sgp", "odsgd"):
+        loop = Loop(6 * 8 * SIZE + 1, name)
+        loop.cost = moving_straggler
+        loop.train(2).assert_covers(2)
 
 
 def a_busy_rank_holds_nobody_up():

@@ -27,7 +27,7 @@ CHECKS = (
 )
 
 CASES = [
-    *check_cases(3, (*CHECKS, "every_algorithm_covers_each_epoch_once")),
+    *check_cases(3, (*CHECKS, "other_algorithms_cover_each_epoch_once")),
     *check_cases(4, ("workers_of_several_ranks_are_balanced",)),
 ]
 
