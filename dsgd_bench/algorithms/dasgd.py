@@ -56,6 +56,7 @@ def models_sent(setup: Setup) -> tuple[float, float]:
             "per-gradient-lr",
         },
         vectors=6,
+        gpu_vectors=3,
         peer_bytes=200,
         waits_for="none",
         models_sent=models_sent,

@@ -47,6 +47,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         paper="arXiv:1805.11454",
         traits={"synchronous", "mean-preserving", "consensus", "undirected"},
         vectors=4,
+        gpu_vectors=8,
         waits_for="neighbors",
         models_sent=lambda setup: 2 * to_neighbors(setup),
         traffic="neighbors",

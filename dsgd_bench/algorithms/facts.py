@@ -239,6 +239,11 @@ class Facts:
         Guaranteed properties, from `TRAITS`.
     vectors : int or callable
         Number of model-sized vectors that a worker holds.
+    gpu_vectors : int or callable, optional
+        Number of vectors that a training loop holds on a GPU besides the module and its
+        optimizer, if `vectors` does not give it; see `dsgd_bench.pytorch.gpu_memory`.
+    outer_vectors : int
+        Number of those that come from `buffers.outer_state`.
     server_vectors : int or callable
         Number of shard-sized vectors that a server holds, if more than `vectors`.
     peer_bytes : int
@@ -369,6 +374,8 @@ class Facts:
         default_factory=SearchSpace
     )
     needs_every_worker: bool = False
+    gpu_vectors: Amount | None = None
+    outer_vectors: int = 0
     elementwise: bool = False
     in_place: bool = False
     balances: bool = False

@@ -30,6 +30,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
         paper="arXiv:1805.09767, Algorithm 1",
         traits={"synchronous", "mean-preserving", "consensus"},
         vectors=3,
+        gpu_vectors=1,
         waits_for="all",
         models_sent=one_per_period,
         traffic="all-reduce",

@@ -51,6 +51,7 @@ from dsgd_bench.spec.search_space import Linear, Log, SearchSpace
         paper="arXiv:2005.06728",
         traits={"synchronous", "center"},
         vectors=7,
+        gpu_vectors=8,
         waits_for="all",
         models_sent=1,
         traffic="server",

@@ -28,6 +28,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
         paper="arXiv:1808.07217",
         traits={"synchronous", "mean-preserving"},
         vectors=3,
+        gpu_vectors=2,
         waits_for="all",
         models_sent=lambda setup: (1.0 / setup.every, 1.0),
         traffic="all-reduce",

@@ -38,7 +38,7 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.push_sum import push_sum
+from dsgd_bench.exchanges.push_sum import count_buffers, push_sum
 from dsgd_bench.spec.ranges import GraphName, NonNegativeFloat
 
 
@@ -51,6 +51,12 @@ def models_sent(setup: Setup) -> float | tuple[float, float]:
     if setup.settings["early_all_reduce"]:
         early = 1.0
     return min(early, later), max(early, later)
+
+
+def gpu_vectors(setup: Setup) -> int:
+    """Return the vectors of a training loop: model, numerator and message buffers."""
+    gradient = int(setup.settings["early_all_reduce"])
+    return 2 + gradient + count_buffers(list(setup.graphs.values()))
 
 
 def lower_bound(case: BoundInputs) -> Bound | None:
@@ -66,6 +72,7 @@ def lower_bound(case: BoundInputs) -> Bound | None:
         paper="arXiv:1811.10792, Algorithm 1",
         traits={"synchronous", "push-sum", "mean-preserving"},
         vectors=5,
+        gpu_vectors=gpu_vectors,
         waits_for="neighbors",
         models_sent=models_sent,
         traffic="ring",

@@ -50,6 +50,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         paper="this suite; after EXO Gym's SPARTA",
         traits={"synchronous", "mean-preserving", "consensus"},
         vectors=3,
+        gpu_vectors=2,
         waits_for="all",
         max_skew=1,
         models_sent=(0.0, 1.0),  # rounded up to whole elements, at most a full model

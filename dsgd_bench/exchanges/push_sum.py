@@ -102,6 +102,18 @@ def push_sum_phases(graph: Graph, rank: int) -> tuple[PushSumPhase, ...]:
     return tuple(cycle)
 
 
+def count_buffers(graphs: Sequence[Graph]) -> int:
+    """Return the most message buffers that a rank's `MessagePushSum` can need."""
+    phases = [
+        phase
+        for graph in graphs
+        for rank in range(graph.size)
+        for phase in push_sum_phases(graph, rank)
+    ]
+    sends = max(0 if phase.is_even else len(phase.sends) for phase in phases)
+    return sends + max(len(phase.sources) for phase in phases)
+
+
 class PushSumBase(CollectiveResource):
     """Base class for push-sum by messages: numerator, weight, send buffers, timing."""
 

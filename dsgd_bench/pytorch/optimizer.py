@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias
+from typing import Any, Literal, Self
 
 import torch
 from torch.optim import Optimizer, SparseAdam
@@ -44,6 +44,7 @@ from dsgd_bench.pytorch.parameters.guards import DDP_MESSAGE, Guards
 from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
 from dsgd_bench.pytorch.runs.distributed import DistributedRun, check_same_setup
+from dsgd_bench.pytorch.runs.protocol import Run
 from dsgd_bench.pytorch.runs.single import SingleRun
 from dsgd_bench.pytorch.settings import (
     AlgorithmArgument,
@@ -57,11 +58,6 @@ from dsgd_bench.pytorch.settings import (
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.ranges import NonNegativeFloat, NonNegativeInt
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
-
-if TYPE_CHECKING:
-    from dsgd_bench.pytorch.runs.replicated import MemberRun
-
-Run: TypeAlias = "DistributedRun | SingleRun | MemberRun"
 
 
 class DistributedOptimizer(Optimizer):
@@ -105,6 +101,9 @@ class DistributedOptimizer(Optimizer):
     overlap_backward : bool, optional
         Whether the gradient is averaged during the backward pass, in buckets. By
         default it is where that is faster on CPUs. The loop needs no change.
+    offload_outer_state : bool, optional
+        Whether the outer model and momentum of ``diloco`` are stored in host memory
+        instead of on the GPU.
     transport : str
         How vectors travel: ``shared`` or ``mpi`` on the CPU, and ``staged``,
         ``gpu-aware`` or ``ipc`` on a GPU. ``auto`` picks the best that passes a test.
@@ -153,6 +152,7 @@ class DistributedOptimizer(Optimizer):
         ranks_per_worker: int | Literal["node"] = 1,
         buffers: BufferRule | None = None,
         overlap_backward: bool | None = None,
+        offload_outer_state: bool | None = None,
         transport: Transport | None = None,
         collectives: Collectives | None = None,
         timeout: float | None = None,
@@ -167,6 +167,7 @@ class DistributedOptimizer(Optimizer):
         options: dict[str, object] = {"buffers": buffers, "transport": transport}
         options |= {"collectives": collectives, "timeout": timeout}
         options["overlap_backward"] = overlap_backward
+        options["offload_outer_state"] = offload_outer_state
         self._settings = chosen = replace(
             read_with_options(algorithm, study, settings, (self.size, group), options),
             trace=_as_folder(trace),

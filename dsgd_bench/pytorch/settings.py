@@ -31,6 +31,7 @@ TRANSPORTS = {"cpu": ("shared", "mpi"), "cuda": ("staged", "gpu-aware", "ipc")}
 OPTION_TYPES: dict[str, Any] = {
     "buffers": BufferRule,
     "overlap_backward": bool,
+    "offload_outer_state": bool,
     "transport": Transport,
     "collectives": Collectives,
     "timeout": PositiveSeconds,
@@ -68,6 +69,8 @@ class LoopSettings:
         How the ranks' buffers are combined; None if the user has not chosen.
     overlap_backward : bool or None
         Whether the gradient is averaged during the backward pass; None for automatic.
+    offload_outer_state : bool
+        Whether the state of an outer optimizer is in host memory.
     transport : str
         How vectors travel, as `Machine.transport` or `GpuSpec.transport`.
     gpu : GpuSpec
@@ -84,6 +87,7 @@ class LoopSettings:
     is_sharded: bool = False
     buffers: BufferRule | None = None
     overlap_backward: bool | None = None
+    offload_outer_state: bool = False
     transport: Transport = "auto"
     gpu: GpuSpec = field(default_factory=GpuSpec)
 
@@ -114,6 +118,11 @@ class LoopSettings:
             raise ConfigError(
                 f"algorithm {kind} has its own update rule and cannot use "
                 "max_grad_norm: call torch.nn.utils.clip_grad_norm_ before step()"
+            )
+        if self.offload_outer_state and not self.algorithm.outer_vectors:
+            raise ConfigError(
+                f"offload_outer_state is True, but {kind} has no outer state that can "
+                "be offloaded, as diloco has: remove the argument"
             )
         for key in EPOCH_SETTINGS:
             if kind in [*ALGORITHMS] and settings.get(key) and not self.steps_per_epoch:

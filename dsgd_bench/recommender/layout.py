@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.facts import Setup, evaluate_amount
 from dsgd_bench.config.conditions import (
     Conditions,
     has_estimated_gradient_time,
@@ -15,6 +14,7 @@ from dsgd_bench.config.conditions import (
 )
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.network import Interconnect, exposed_seconds
+from dsgd_bench.pytorch import gpu_memory
 from dsgd_bench.spec import model_size
 from dsgd_bench.spec.model_size import DEFAULT_GPU, TRAINING_BYTES, Gpu
 from dsgd_bench.spec.network import PRESET_SOURCES, AllReduceSpec, NetworkSpec
@@ -23,12 +23,6 @@ from dsgd_bench.trial.worker import FORWARD_FRACTION
 
 ACTIVATION_SHARE = 0.2
 """Assumed share of a GPU's memory for activations and FSDP's gathered layers."""
-
-BASELINE_VECTORS = 3
-"""`Facts.vectors` of AllReduce-SGD, which `TRAINING_BYTES` includes."""
-
-COPY_BYTES = 4
-"""Bytes per parameter of each further vector that an algorithm holds, in float32."""
 
 
 @dataclass(frozen=True)
@@ -109,12 +103,14 @@ def choose(conditions: Conditions, algorithm: AlgorithmSpec | None = None) -> La
         If the state does not fit, even if it is sharded.
     """
     parameters, gpu = conditions.parameters or 0, known_gpu(conditions)
-    copies = _extra_vectors(algorithm, conditions.workers) if algorithm else 0
-    state = parameters * (TRAINING_BYTES + COPY_BYTES * copies)
     group = conditions.group_size
+    state = parameters * _peak_bytes(algorithm, conditions.workers, is_replicated=False)
+    whole = _peak_bytes(algorithm, conditions.workers, is_replicated=group > 1)
     replicated = Layout(conditions.workers, group, 1, False, parameters, gpu, state)
-    if gpu is None or (needed := _gpus_needed(state, gpu)) == 1:
+    if gpu is None or _gpus_needed(parameters * whole, gpu) == 1:
         return replicated
+    if (needed := _gpus_needed(state, gpu)) == 1:  # only a group's own vectors overflow
+        replicated = replace(replicated, state_bytes=parameters * whole)
     fewest_workers = 2 if algorithm else 1
     for size in _worker_sizes(conditions):
         if size >= needed and conditions.ranks // size >= fewest_workers:
@@ -167,10 +163,17 @@ def _gpus_needed(state_bytes: float, gpu: Gpu) -> int:
     return math.ceil(state_bytes / ((1 - ACTIVATION_SHARE) * gpu.memory))
 
 
-def _extra_vectors(spec: AlgorithmSpec, workers: int) -> int:
+def _peak_bytes(
+    spec: AlgorithmSpec | None, workers: int, *, is_replicated: bool
+) -> int:
+    """Return the bytes per parameter of a training loop, or else of plain PyTorch."""
+    if spec is None:
+        return TRAINING_BYTES
     algorithm = ALGORITHMS[spec.kind]
-    setup: Setup = algorithm.setup(spec.settings, workers)
-    return max(0, round(evaluate_amount(algorithm.vectors, setup)) - BASELINE_VECTORS)
+    setup = algorithm.setup(spec.settings, workers)
+    return math.ceil(
+        gpu_memory.peak_bytes(algorithm, setup, is_replicated=is_replicated)
+    )
 
 
 def _worker_sizes(conditions: Conditions) -> Iterator[int]:

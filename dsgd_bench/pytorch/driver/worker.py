@@ -1,6 +1,8 @@
 """The `Worker` of an algorithm whose gradients come from the user's training loop."""
 
+import gc
 import threading
+import weakref
 from collections.abc import Callable
 from typing import Any
 
@@ -58,6 +60,8 @@ class LoopOptimizer:
         The vector of the latest gradient request, which the next one overwrites.
     reads_own_gradients : bool
         Whether the module's gradients are the worker's, and need no average first.
+    offloads : bool
+        Whether the algorithm's outer state is in host memory.
     """
 
     def __init__(
@@ -77,6 +81,7 @@ class LoopOptimizer:
         self._strided: dict[bool, StridedStep] = {}
         self.writes: Writes | None = None
         self.stepping_thread: int | None = None
+        self.offloads = settings.offload_outer_state
         self.last_gradient: Array | None = None
         self.reads_own_gradients = settings.is_sharded or settings.ranks_per_worker == 1
         if "per-gradient-lr" in algorithm.traits:
@@ -155,6 +160,8 @@ class LoopOptimizer:
         self.flat.release()
         self._strided.clear()
         self.last_gradient = None
+        if self._model.parameters[0].is_cuda:
+            gc.collect()  # an exchange may be part of a reference cycle
 
     def descend(self, x: Array, g: Array, scale: float = 1.0) -> None:
         """Apply a plain SGD step of `scale` times the learning rate to `x`."""
@@ -193,6 +200,7 @@ class LoopWorker:
         self.serves = self.rank >= self.workers
         self.updating = fabric.ledger.updating
         self.epochs = 0.0
+        self._offloaded: list[Array] = []
 
     @property
     def lr(self) -> float:
@@ -216,6 +224,17 @@ class LoopWorker:
         """Implement `buffers.gradient_buffer`."""
         is_spared = on_gpu(x) and self.optimizer.reads_own_gradients
         return OWN_GRADIENTS if is_spared else np.zeros_like(x)
+
+    def outer_buffer(self, x: Array) -> Array:
+        """Allocate for `buffers.outer_state`."""
+        if not (self.optimizer.offloads and on_gpu(x)):
+            return np.zeros_like(x)
+        from dsgd_bench.arrays import memory  # it loads CuPy
+
+        self._offloaded.append(np.zeros(x.size, x.dtype))
+        mapped = memory.MappedHostMemory(self._offloaded[-1])
+        weakref.finalize(self, mapped.close).atexit = False
+        return mapped.view
 
     def interruptible_gradient(self, *_: object, **__: object) -> bool:
         raise AlgorithmError(

@@ -45,7 +45,8 @@ from dsgd_bench.pytorch.parameters.mirror import (
 )
 from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy, host_vector_copy
 from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
-from dsgd_bench.pytorch.runs.meeting import Meeting, Purpose, Vote
+from dsgd_bench.pytorch.runs.calls import Call
+from dsgd_bench.pytorch.runs.meeting import Meeting, Vote
 from dsgd_bench.pytorch.runs.tracing import create_trace
 from dsgd_bench.pytorch.settings import LoopSettings
 from dsgd_bench.trial import devices
@@ -77,9 +78,9 @@ class Pause:
     states: States | None = None
 
     @property
-    def purposes(self) -> set[Purpose]:
+    def purposes(self) -> set[Call]:
         """The purposes of the ranks that have not finished."""
-        return {vote.purpose for vote in self.votes} - {Purpose.FINISH}
+        return {vote.purpose for vote in self.votes} - {Call.FINISH}
 
     @property
     def is_last(self) -> bool:
@@ -89,7 +90,7 @@ class Pause:
     @property
     def saves(self) -> bool:
         """Whether any rank saves a state."""
-        return bool({Purpose.SAVE, Purpose.GATHER} & self.purposes)
+        return bool({Call.SAVE, Call.GATHER} & self.purposes)
 
     @property
     def needs_state(self) -> bool:
@@ -99,12 +100,12 @@ class Pause:
     @property
     def keeps_state(self) -> bool:
         """Whether any rank's state outlives the pause, and must thus be a copy."""
-        return self.is_last or bool({Purpose.SAVE, Purpose.LOAD} & self.purposes)
+        return self.is_last or bool({Call.SAVE, Call.LOAD} & self.purposes)
 
     @property
     def needs_mean(self) -> bool:
         """Whether any rank needs the averaged model."""
-        return self.is_last or Purpose.AVERAGE in self.purposes
+        return self.is_last or Call.AVERAGE in self.purposes
 
 
 _PREFLIGHT_RESULTS: dict[int, preflight.PreflightResult] = {}
@@ -456,7 +457,7 @@ class DistributedRun:
     def averaged(self) -> Iterator[None]:
         """Give the module the averaged model within this context; collective."""
         self._require_own_model("averaged()")
-        mean, buffers = self._pause(Purpose.AVERAGE).mean or (self._x, {})
+        mean, buffers = self._pause(Call.AVERAGE).mean or (self._x, {})
         self._view = AveragedView(self._model, mean)
         try:
             with self._view, averaging.buffers_replaced(self._model.module, buffers):
@@ -467,18 +468,18 @@ class DistributedRun:
 
     def exchange(self, *values: Contribution) -> list[Contribution]:
         """Return the values of all ranks that make this call; collective."""
-        pause = self._pause(Purpose.EXCHANGE, values=values)
+        pause = self._pause(Call.EXCHANGE, values=values)
         return [value for vote in pause.votes for value in vote.values]
 
     def save(self) -> RankState:
         """Return this rank's state; collective."""
         self._require_own_model("state_dict()")
-        return cast(RankState, self._pause(Purpose.SAVE).state)
+        return cast(RankState, self._pause(Call.SAVE).state)
 
     def gather_states(self) -> States | None:
         """Return all ranks' states on the first rank that calls this; collective."""
         self._require_own_model("gather_state_dict()")
-        return self._pause(Purpose.GATHER).states
+        return self._pause(Call.GATHER).states
 
     def _worker_states(self, own: RankState) -> States:
         """Return the states of the worker's ranks, of which this class has only one."""
@@ -487,12 +488,12 @@ class DistributedRun:
     def load(self, state: RankState) -> None:
         """Continue from a saved state; collective."""
         self._require_own_model("load_state_dict()")
-        self._pause(Purpose.LOAD, loaded=state)
+        self._pause(Call.LOAD, loaded=state)
 
     def finish(self) -> RankState:
         """Wait for all ranks, leave the averaged model, and return the last state."""
         self._require_own_model("finish()")
-        while not (pause := self._pause(Purpose.FINISH)).is_last:
+        while not (pause := self._pause(Call.FINISH)).is_last:
             pass
         mean, tensors = pause.mean or (self._x, {})
         self._remove_hook()
@@ -528,21 +529,21 @@ class DistributedRun:
 
     def _pause(
         self,
-        purpose: Purpose,
+        purpose: Call,
         loaded: RankState | None = None,
         values: tuple[Contribution, ...] = (),
     ) -> Pause:
         """Meet the other ranks, whatever their purposes are; collective."""
         self._model.synchronize()
         with self._in_library(), ExitStack() as stack:
-            if not (self._serves or purpose is Purpose.FINISH):
+            if not (self._serves or purpose is Call.FINISH):
                 stack.enter_context(world.reported_if_overdue(purpose.value))
             have_met = self._meeting.wait_for_workers(purpose, self.steps, self._relay)
             vote, pause = Vote(purpose, self._segment.in_step, values), Pause()
             if have_met:
                 pause.votes = self._meeting.gather(vote)
                 stack.close()
-            if not self._servers and pause.purposes == {Purpose.EXCHANGE}:
+            if not self._servers and pause.purposes == {Call.EXCHANGE}:
                 return pause
             if self.overlap:
                 self.overlap.cancel()
@@ -586,15 +587,15 @@ class DistributedRun:
                 if pause.keeps_state
                 else self._with_live_tensors(state, writes)
             )
-        if Purpose.GATHER in pause.purposes:
-            root = [each.purpose for each in pause.votes].index(Purpose.GATHER)
+        if Call.GATHER in pause.purposes:
+            root = [each.purpose for each in pause.votes].index(Call.GATHER)
             pause.states = collect_states(self._mpi, self._worker_states(state), root)
         if pause.is_last:
             self._segment.global_steps = sum(self._mpi.gather(self.steps))
-        elif Purpose.LOAD in pause.purposes:
+        elif Call.LOAD in pause.purposes:
             self._load(loaded or state)
         else:
-            self._resume(replace(state) if vote.purpose is Purpose.SAVE else state)
+            self._resume(replace(state) if vote.purpose is Call.SAVE else state)
             self._show_after_pause(writes)
 
     def _show_after_pause(self, writes: Writes) -> None:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -12,6 +11,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.pytorch.behavior import Behavior
 from dsgd_bench.pytorch.driver.control import StepCounts
 from dsgd_bench.pytorch.job.world import Contribution
+from dsgd_bench.pytorch.runs.calls import Call
 from dsgd_bench.pytorch.settings import LoopSettings
 
 if TYPE_CHECKING:
@@ -21,22 +21,11 @@ MIN_POLL_SECONDS, MAX_POLL_SECONDS, POLL_FRACTION = 1e-4, 5e-3, 0.02
 """A waiting worker sleeps for a fraction of the time that it has already waited."""
 
 
-class Purpose(Enum):
-    """A rank's reason for a pause; the value completes an error message."""
-
-    AVERAGE = "entered averaged()"
-    SAVE = "called state_dict()"
-    GATHER = "called gather_state_dict()"
-    LOAD = "called load_state_dict()"
-    EXCHANGE = "called average_metric() or broadcast_value()"
-    FINISH = "left the DistributedOptimizer block"
-
-
 @dataclass(frozen=True)
 class Vote:
     """What a rank tells the others in a pause."""
 
-    purpose: Purpose
+    purpose: Call
     in_step: bool = False
     values: tuple[Contribution, ...] = ()
 
@@ -80,7 +69,7 @@ class Meeting:
         return bool(flags[0])
 
     def wait_for_workers(
-        self, purpose: Purpose, steps: int, relay: Callable[[], bool]
+        self, purpose: Call, steps: int, relay: Callable[[], bool]
     ) -> bool:
         """Wait until all workers have paused; return whether they may `gather` now.
 
@@ -95,7 +84,7 @@ class Meeting:
             return False
         counts, behavior, fabric = self.counts, self._behavior, self._fabric
         counts.count_pause()
-        is_idle = purpose is Purpose.FINISH and not steps
+        is_idle = purpose is Call.FINISH and not steps
         may_wait, started = not behavior.must_close_to_wait, fabric.now()
         while True:
             if may_wait:
@@ -116,7 +105,7 @@ class Meeting:
         group = self._settings.ranks_per_worker
         return self._fabric.rank * group, self.counts.next_rank * group
 
-    def _check_other_blocks(self, purpose: Purpose) -> None:
+    def _check_other_blocks(self, purpose: Call) -> None:
         for block in _OPEN:
             if block is self:
                 continue
@@ -132,7 +121,7 @@ class Meeting:
                 )
 
     def _uneven_steps_error(
-        self, purpose: Purpose, steps: int, is_idle: bool
+        self, purpose: Call, steps: int, is_idle: bool
     ) -> LoopError:
         rank, other = self._ranks()
         if is_idle:
@@ -141,7 +130,7 @@ class Meeting:
                 "give every rank at least one batch, or use fewer ranks"
             )
         remedy = "make this call on all ranks, after the same step"
-        if purpose is Purpose.FINISH:
+        if purpose is Call.FINISH:
             remedy = (
                 "give all ranks equally many batches, as DistributedSampler does, or "
                 "use an asynchronous algorithm such as adpsgd"

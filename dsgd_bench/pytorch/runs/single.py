@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class SingleRun:
-    """`DistributedRun` for one rank, which steps the user's optimizers directly."""
+    """`Run` of a single rank, which steps the user's optimizers directly."""
 
     is_damaged = has_arrays = False
 

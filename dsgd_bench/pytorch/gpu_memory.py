@@ -1,0 +1,39 @@
+"""The peak GPU memory of a training loop, for the manual and for `recommend`.
+
+This module does not import PyTorch.
+"""
+
+from dsgd_bench.algorithms.facts import Facts, Setup, evaluate_amount
+from dsgd_bench.spec.model_size import TRAINING_BYTES
+
+VECTOR_BYTES = 4
+"""Bytes per parameter of one vector, in float32."""
+
+REPLICATED_VECTORS = 2
+"""Further vectors in a worker of unsharded ranks: their gradient and their model."""
+
+
+def peak_bytes(
+    facts: Facts, setup: Setup, *, is_replicated: bool = False, offloads: bool = False
+) -> float:
+    """Return a worker's peak GPU bytes per parameter with AdamW, before sharding.
+
+    It includes clipping, checkpoints and averages, but not activations or IPC windows.
+
+    Parameters
+    ----------
+    facts, setup : Facts, Setup
+        The algorithm and its settings.
+    is_replicated : bool
+        Whether the worker has several ranks that each hold the whole model.
+    offloads : bool
+        Whether the outer state is in host memory.
+    """
+    if facts.gpu_vectors is not None:
+        vectors = evaluate_amount(facts.gpu_vectors, setup)
+    elif "identical" in facts.traits:  # the parameters are the only model
+        vectors = evaluate_amount(facts.vectors, setup) - 2
+    else:
+        vectors = evaluate_amount(facts.vectors, setup)
+    vectors += REPLICATED_VECTORS * is_replicated - facts.outer_vectors * offloads
+    return TRAINING_BYTES + VECTOR_BYTES * vectors
