@@ -68,6 +68,10 @@ class RunGroup:
         """The first run, whose settings and labels represent the group."""
         return self.rows[0]
 
+    def at_first_crossing(self) -> "RunGroup":
+        """Return the group with its times to target read at the first crossing."""
+        return RunGroup(tuple(row.at_first_crossing() for row in self.rows))
+
     @property
     def tuning(self) -> "SearchRecord | None":
         """The search that chose the settings; None if they are untuned."""

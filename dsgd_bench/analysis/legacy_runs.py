@@ -44,6 +44,18 @@ def mark_if_legacy(text: str, rows: Iterable[RunMetrics]) -> str:
     return f"{text} {LEGACY_SUFFIX}" if has_legacy(rows) else text
 
 
+def lacks_sustained_time(row: RunMetrics) -> bool:
+    """Return whether a causal run has only the time of its first crossing."""
+    return target_definition(row) == CAUSAL and not row.target.is_sustained
+
+
+def with_common_crossing(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+    """Read all runs of a study at the first crossing, if some have no other time."""
+    if any(map(lacks_sustained_time, rows)):
+        return [row.at_first_crossing() for row in rows]
+    return list(rows)
+
+
 def separate_legacy_runs(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
     """Add `DEFINITION_KEY` to a study's legacy runs if both kinds of run occur.
 

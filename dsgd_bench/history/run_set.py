@@ -57,6 +57,8 @@ def pluralize(count: int, noun: str) -> str:
 def read_runs(folder: Path) -> RunSet:
     """Read every trial under a results folder.
 
+    Times to target are those of the first crossing, which all versions store.
+
     Raises
     ------
     TraceError
@@ -74,7 +76,7 @@ def read_runs(folder: Path) -> RunSet:
             )
         valid = {trial.trial_id for trial in study.verified if not trial.failed}
         completed = (row for row in study.rows if row.status != "crashed")
-        rows += [row for row in completed if row.trial.id in valid]
+        rows += [row.at_first_crossing() for row in completed if row.trial.id in valid]
         states += study.states.values()
         traces |= study.traces
     failed, finished = (

@@ -259,6 +259,22 @@ def check_target_partly_missed(context: WarningContext) -> Iterator[str]:
             )
 
 
+def check_target_not_sustained(context: WarningContext) -> Iterator[str]:
+    """Warn about runs that met the target but did not stay there."""
+    for config in context.configs:
+        runs = [
+            run
+            for run in config.group.rows
+            if run.at_first_crossing().reached and not run.reached
+        ]
+        if runs and not config.is_control:
+            yield (
+                f"{_config_label(config)}: {_count_runs(runs, config)} met the target"
+                " but did not stay there, which counts as a miss. Lower optimizer.lr,"
+                " let it decay, or set an easier target."
+            )
+
+
 def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
     """Warn if the runs of one table differ in their hosts or software."""
     # Compare each rank count separately, because more ranks may need more hosts.
@@ -585,6 +601,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     NO_TRAFFIC: check_no_traffic,
     "unreached": check_target_never_reached,
     "flatters": check_target_partly_missed,
+    "not-sustained": check_target_not_sustained,
     "partly-tuned": _adapt_check(tuning_warnings.check_partly_tuned, "configs"),
     "unequal-tuning": _adapt_check(tuning_warnings.check_unequal_effort, "configs"),
     "range-edge": _adapt_check(tuning_warnings.check_range_edges, "configs"),

@@ -4,27 +4,29 @@ It is the earlier of two times. The first is when the average model meets the ta
 plus one all-reduce to form that average unless all workers or the servers hold it
 already. The second is when the median worker's local model meets the target.
 
-The first evaluation point that meets the target counts even if the loss rises again,
-because a user could have kept that model. Between this point and the previous one, the
-margin to the target is interpolated linearly in the number of gradients. The result is
-the end of the step that completes that number of gradients: models change only when a
-step ends, so a time within a step would be too early.
+A trace stores this time for two crossings: the first evaluation point that meets the
+target, and the point from which the target is sustained (`trace.sustained`). Between
+such a point and the previous one, the margin to the target is interpolated linearly in
+the number of gradients. The result is the end of the step that completes that number of
+gradients: models change only when a step ends, so a time within a step would be too
+early.
 
 If memory limited the snapshots, they may be so far apart that interpolation would give
 a time before the crossing. The result is then the first point at the target.
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Literal
 
 import numpy as np
-from msgspec import Struct
+from msgspec import Struct, structs
 from numpy.typing import NDArray
 
 from dsgd_bench.spec.target_margins import average_margins, local_margins
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace.sustained import sustained_index
 
 Floats = NDArray[np.float64]
 
@@ -55,6 +57,9 @@ class TimeToTarget(Struct, frozen=True):
         None if it was not measured.
     interpolated : bool
         Whether the crossing is interpolated, rather than the end of its interval.
+    sustained : TimeToTarget or None
+        The same fields for the sustained crossing, while those above describe the first
+        one. None in traces of earlier versions.
     """
 
     seconds: float | None = None
@@ -64,6 +69,7 @@ class TimeToTarget(Struct, frozen=True):
     free_average: float | None = None
     all_reduce: float | None = None
     interpolated: bool = True
+    sustained: "TimeToTarget | None" = None
 
 
 class _Crossing(Struct, frozen=True):
@@ -94,15 +100,32 @@ def compute(
     arrays: Mapping[str, Floats], trial: Trial, *, interpolate: bool = True
 ) -> TimeToTarget:
     """Return the time to target of a trace, given its variables by name."""
+    first = _time_of_crossing(arrays, trial, _first_index, interpolate)
+    sustained = _time_of_crossing(arrays, trial, sustained_index, interpolate)
+    return structs.replace(first, sustained=sustained)
+
+
+def _first_index(_times: Floats, margins: Floats) -> int | None:
+    met = margins <= 0.0
+    return int(met.argmax()) if met.any() else None
+
+
+def _time_of_crossing(
+    arrays: Mapping[str, Floats],
+    trial: Trial,
+    find: Callable[[Floats, Floats], int | None],
+    interpolate: bool,
+) -> TimeToTarget:
+    """Return the time to target; `find` selects a point by its time and margin."""
     measured = float(arrays["final_all_reduce"][0])
     all_reduce = measured if math.isfinite(measured) else None
-    margins = average_margins(trial.measure, arrays)
+    times, margins = arrays["moment_time"], average_margins(trial.measure, arrays)
     options: list[tuple[float, TargetRule, _Crossing]] = []
     free_average = None
     locate = partial(_locate_crossing, arrays, interpolate=interpolate)
-    if (margins <= 0.0).any():
-        rule = _model_holder(arrays, trial, int((margins <= 0.0).argmax()))
-        average = locate(np.arange(len(margins)), margins, rule)
+    if (index := find(times, margins)) is not None:
+        rule = _model_holder(arrays, trial, index)
+        average = locate(np.arange(len(margins)), margins, index, rule)
         free_average = average.seconds
         if trial.measure.final_average == "free":
             rule = "free-average"
@@ -111,8 +134,8 @@ def compute(
     identical = any(rule == "all-workers" for _, rule, _ in options)
     if trial.measure.final_average == "charged" and not identical:
         points, margins = _median_worker_margins(arrays, trial)
-        if (margins <= 0.0).any():
-            local = locate(points, margins, "median-worker")
+        if (index := find(times[points], margins)) is not None:
+            local = locate(points, margins, index, "median-worker")
             options.append((local.seconds, "median-worker", local))
     if not options:
         return TimeToTarget(all_reduce=all_reduce, interpolated=interpolate)
@@ -159,12 +182,12 @@ def _locate_crossing(
     arrays: Mapping[str, Floats],
     points: NDArray[np.intp],
     margins: Floats,
+    first: int,
     rule: TargetRule,
     *,
     interpolate: bool,
 ) -> _Crossing:
-    """Locate the crossing between the first point at the target and the one before."""
-    first = int((margins <= 0.0).argmax())
+    """Locate the crossing between ``points[first]`` and the point before."""
     if points[first] == 0:
         return _Crossing(0.0, 0.0, 0.0)
     after, before = int(points[first]), int(points[first - 1]) if first else 0

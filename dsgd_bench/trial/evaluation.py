@@ -25,6 +25,7 @@ from dsgd_bench.trace import grid
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.time_to_target import median_margin, median_worker
 from dsgd_bench.trial.evaluation_limits import EvaluationLimits
+from dsgd_bench.trial.outdated_copies import current_copies, shares_replicas
 from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.target_search import EvaluationPoint, TargetSearch
 
@@ -74,6 +75,8 @@ class EvaluationSettings(Struct, frozen=True):
         Called on rank 0 before each batch of points.
     saver : ModelSaver, optional
         Receives the final model and the models that meet the target.
+    shared_replicas : bool
+        Whether workers write to each other's replicas; see `trial.outdated_copies`.
     """
 
     measure: MeasureSpec
@@ -83,6 +86,7 @@ class EvaluationSettings(Struct, frozen=True):
     all_reduce_seconds: float = 0.0
     progress: ProgressCallback | None = None
     saver: "ModelSaver | None" = None
+    shared_replicas: bool = False
 
     @classmethod
     def for_trial(cls, trial: Trial, all_reduce_seconds: float) -> "EvaluationSettings":
@@ -95,6 +99,7 @@ class EvaluationSettings(Struct, frozen=True):
             servers=servers,
             identical=identical and not servers,  # servers are ahead of the workers
             all_reduce_seconds=float(np.nan_to_num(all_reduce_seconds)),
+            shared_replicas=shares_replicas(algorithm),
         )
 
 
@@ -103,12 +108,13 @@ class _Candidate(Struct, frozen=True):
 
     If all workers have identical models, `steps` is the last step that all of them have
     reached, and `holders` is the number of workers with a snapshot of that step.
-    Otherwise `holders` is 0.
+    Otherwise `holders` is 0, and the average omits the ranks in `outdated`.
     """
 
     time: float
     steps: int = 0
     holders: int = 0
+    outdated: tuple[int, ...] = ()
 
 
 def evaluate(
@@ -200,18 +206,32 @@ def _candidates(
         grid.time_after(time) for history in histories for time, _ in history[:-1]
     }
     times = sorted(time for time in grid_times if time < end or not time)
+    workers = [history[:-1] for history in histories]
+    if settings.shared_replicas and not settings.identical:
+        return [*(_without_outdated(workers, time) for time in times), _Candidate(end)]
     if not settings.identical:
         return [*map(_Candidate, times), _Candidate(end)]
-    workers = [history[:-1] for history in histories]
     by_steps: dict[int, _Candidate] = {}
     for time in times:
-        steps = [
-            history[bisect.bisect(history, (time, math.inf)) - 1][1]
-            for history in workers
-        ]
+        steps = [count for _, count in _latest_snapshots(workers, time)]
         reached = min(steps)
         by_steps.setdefault(reached, _Candidate(time, reached, steps.count(reached)))
     return [*by_steps.values(), _Candidate(end)]
+
+
+def _latest_snapshots(
+    histories: list[list[tuple[float, int]]], time: float
+) -> list[tuple[float, int]]:
+    """Return (time, steps) of each rank's latest snapshot at a time."""
+    return [each[bisect.bisect(each, (time, math.inf)) - 1] for each in histories]
+
+
+def _without_outdated(
+    histories: list[list[tuple[float, int]]], time: float
+) -> _Candidate:
+    times, steps = zip(*_latest_snapshots(histories, time), strict=True)
+    outdated = np.flatnonzero(~current_copies(times, steps))
+    return _Candidate(time, outdated=tuple(outdated.tolist()))
 
 
 def _curve_points(
@@ -337,9 +357,11 @@ class _SnapshotEvaluator:
         if candidate.holders:
             contributes = model.steps == candidate.steps
             divisor = candidate.holders
+        elif self._settings.servers:
+            contributes, divisor = self._serves, 1  # their parts add up
         else:
-            contributes = self._serves or not self._settings.servers
-            divisor = 1 if self._settings.servers else size  # servers' parts add up
+            contributes = self._fabric.rank not in candidate.outdated
+            divisor = size - len(candidate.outdated)
         distance_squared = 0.0
         for start in range(0, model.x.size, self._block.size):
             local = model.x[start : start + self._block.size]

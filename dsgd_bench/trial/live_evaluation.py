@@ -32,6 +32,7 @@ from dsgd_bench.trial.evaluation import (
 )
 from dsgd_bench.trial.evaluation_limits import choose_limits
 from dsgd_bench.trial.model_saver import ModelSaver
+from dsgd_bench.trial.outdated_copies import current_copies
 from dsgd_bench.trial.target_search import BLOCK_RATIO, EvaluationPoint, TargetSearch
 
 FRAMES_BYTES = 256 * 2**20
@@ -240,6 +241,8 @@ class LiveEvaluation:
             steps[:workers] = steps[:workers].min()
         elif self._settings.servers:
             mean = frame.models[workers:].sum(axis=0)
+        elif self._settings.shared_replicas and point != self._final:
+            mean = frame.models[current_copies(times, steps)].mean(axis=0)
         else:
             mean = frame.models.mean(axis=0)
         (result,) = self._problem.evaluate([mean], self._limits.sample)

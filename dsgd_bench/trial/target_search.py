@@ -1,4 +1,4 @@
-"""Time-to-target search: the first grid time at which a model meets the target.
+"""Time-to-target search: the grid times at which a model reaches the target.
 
 Evaluating every grid time would cost more than the trial, so the search divides a run
 into blocks and evaluates the end of each. If evaluation is cheap and the curve is close
@@ -6,6 +6,10 @@ to the target, the block is scanned point by point, which also detects a noisy c
 that dips below the target and rises again. Otherwise a block is bisected if its end
 meets the target. Two curves are searched: one for the average model and one for the
 median worker.
+
+After a crossing, the search follows the curve until the crossing has held
+(`trace.sustained`): at every point if evaluation is cheap, and otherwise at the ends of
+the blocks. If the crossing does not hold, the search goes on.
 
 The search never looks back by more than one block, so the simulator can run it while a
 trial is in progress.
@@ -16,6 +20,8 @@ import math
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import NamedTuple, Protocol
+
+from dsgd_bench.trace.sustained import HOLD_FACTOR, sustained_index
 
 BLOCK_RATIO = 2 ** (1 / 4)
 """Ratio of a block's end time to its start time, if evaluation is cheap."""
@@ -61,15 +67,24 @@ class _CurveSearch:
     Attributes
     ----------
     crossing : EvaluationPoint or None
-        The first point found to meet the target.
+        The first point found to meet the target, among those that have held so far.
+    confirmed : bool
+        Whether the crossing has held long enough to be sustained.
     """
 
     def __init__(
         self, margins: Callable[[Sequence[EvaluationPoint]], list[float]], batch: int
     ) -> None:
-        self._margins, self._batch = margins, batch
+        self._evaluate, self._batch = margins, batch
+        self._known: dict[EvaluationPoint, float] = {}
         self._history: list[float] = []
         self.crossing: EvaluationPoint | None = None
+        self.confirmed = False
+
+    def _margins(self, points: Sequence[EvaluationPoint]) -> list[float]:
+        margins = self._evaluate(points)
+        self._known.update(zip(points, margins, strict=True))
+        return margins
 
     def margin(self, point: EvaluationPoint) -> float:
         """Return the margin at a point."""
@@ -84,6 +99,21 @@ class _CurveSearch:
         elif margin <= 0.0:
             first = bisect.bisect(block[:-1], False, key=lambda p: self.margin(p) <= 0)
             self.crossing = block[first]
+
+    def follow(self, block: Sequence[EvaluationPoint], *, scan: bool) -> None:
+        """Check that the crossing holds in a block; else move it, or discard it."""
+        if self.crossing is None or self.confirmed:
+            return
+        if scan:
+            self._margins([point for point in block if point > self.crossing])
+        self._history = [*self._history[:-1], self.margin(block[-1])]
+        points = sorted(point for point in self._known if point >= self.crossing)
+        index = sustained_index(
+            [point.time for point in points], [self._known[point] for point in points]
+        )
+        self.crossing = None if index is None else points[index]
+        if self.crossing is not None:
+            self.confirmed = block[-1].time >= HOLD_FACTOR * self.crossing.time
 
     def _is_close(self) -> bool:
         finite = [margin for margin in self._history if math.isfinite(margin)]
@@ -121,12 +151,15 @@ class TargetSearch:
         self._cheap, self._all_reduce_seconds = cheap, all_reduce_seconds
         self._block_start = self._workers_seen = -math.inf
         self._workers_lead = False
-        self._workers_open = True
+        self._raced: EvaluationPoint | None = None
 
     @property
     def done(self) -> bool:
         """Whether no later point can change the result."""
-        return self._average.crossing is not None and not self._workers_open
+        average, workers = self._average, self._workers
+        if workers.crossing is not None:
+            return average.confirmed and workers.confirmed
+        return average.confirmed and self._raced == average.crossing
 
     def ends_block(self, point: EvaluationPoint) -> bool:
         """Return whether a block must end at a point; any curve point ends one too."""
@@ -137,14 +170,20 @@ class TargetSearch:
         self._block_start = block[-1].time
         if self._average.crossing is None:
             self._average.search(block, scan=self._cheap)
-        if not self._workers_open:
+        crossing = self._average.crossing
+        self._search_workers(block)
+        self._average.follow(block, scan=self._cheap)
+        if self._average.crossing not in (None, crossing):
+            self._search_workers(block)
+        self._workers.follow(block, scan=self._cheap)
+
+    def _search_workers(self, block: Sequence[EvaluationPoint]) -> None:
+        if self._workers.crossing is not None:
             return
         if self._average.crossing is None:
             self._watch_workers(block)
-        else:
+        elif self._raced != self._average.crossing:
             self._race_workers(block, self._average.crossing)
-        if self._workers.crossing is not None:
-            self._workers_open = False
 
     def _watch_workers(self, block: Sequence[EvaluationPoint]) -> None:
         """Follow the median worker, which is rarely better than the average model."""
@@ -166,4 +205,5 @@ class TargetSearch:
         last = bisect.bisect_left(block, deadline, key=lambda point: point.time)
         if self._workers.crossing is None:
             self._workers.search(block[: last + 1], scan=self._cheap)
-        self._workers_open = last >= len(block)
+        if last < len(block):
+            self._raced = crossing

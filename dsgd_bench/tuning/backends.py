@@ -53,8 +53,8 @@ class SimulatorBackend:
         trial = structs.replace(trial, measure=measure)
         variables = merging.assemble(simulation.simulate_search_run(trial, limit))
         with np.errstate(all="ignore"):  # divergence is a valid result
-            seconds = time_to_target.compute(variables, trial).seconds
-        return _result(trial, variables, seconds)
+            target = time_to_target.compute(variables, trial)
+        return _result(trial, variables, _sustained_seconds(target))
 
 
 @dataclass(frozen=True)
@@ -90,8 +90,7 @@ class MpiBackend:
         trial = structs.replace(trial, measure=measure)
         with self.launch(trial) as trace:
             variables = {name: trace[name] for name in VARIABLES}
-            target = trace.time_to_target
-            return _result(trial, variables, target.seconds if target else None)
+            return _result(trial, variables, _sustained_seconds(trace.time_to_target))
 
     @contextmanager
     def launch(self, trial: Trial) -> Iterator[Trace]:
@@ -120,6 +119,11 @@ class MpiBackend:
         folder = TrialFolder(outcome.folder / trial_id(trial))
         yield open_trace(folder.trace)
         shutil.rmtree(folder.path)
+
+
+def _sustained_seconds(target: time_to_target.TimeToTarget | None) -> float | None:
+    """Return the time that a search minimizes; the first crossing would favor noise."""
+    return target.sustained.seconds if target and target.sustained else None
 
 
 def _result(

@@ -15,6 +15,7 @@ from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.study import simulation
 from dsgd_bench.trace import grid, reader
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
+from dsgd_bench.trial.outdated_copies import shares_replicas
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
 
@@ -145,6 +146,19 @@ def test_bisection_gives_same_time_on_large_problem(live, tmp_path):
     assert len(traced["moment_time"]) <= 30 < len(exact["moment_time"])
     expected = exact.time_to_target.seconds
     assert traced.time_to_target.seconds == pytest.approx(expected, rel=0.02)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("live", [True, False])
+@pytest.mark.parametrize(
+    "kind", [kind for kind, facts in ALGORITHMS.items() if shares_replicas(facts)]
+)
+def test_straggler_does_not_hold_back_average_model(kind, live, tmp_path):
+    """The straggler ends its only gradient after the others have stopped."""
+    study = {"ranks": 4, "budget": {"seconds": 0.95}}
+    trial = make_trial(kind, factor=100, study=study)
+    *_, before, final = simulate(trial, tmp_path, live=live)[0]["loss_of_mean"]
+    assert before == pytest.approx(final, rel=0.08)
 
 
 NEVER_AVERAGING = {"kind": "localsgd", "every": 10**6}

@@ -6,7 +6,7 @@ JSON and FOM output are different and are defined in `report.export.metrics`.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any
 
@@ -162,6 +162,9 @@ class TargetMetrics:
         models and an untimed average, and is not comparable with the current one.
     steps : float or None
         Gradients per worker until the target, on average.
+    first : TargetMetrics or None
+        The first crossing, if the fields above describe the sustained one. If it is
+        None, they describe the first crossing, as in traces of earlier versions.
     """
 
     seconds: float | None = None
@@ -172,6 +175,17 @@ class TargetMetrics:
     all_reduce: float | None = None
     legacy: bool = False
     steps: float | None = None
+    first: "TargetMetrics | None" = None
+
+    @property
+    def first_crossing(self) -> "TargetMetrics":
+        """The metrics of the first evaluation point that met the target."""
+        return self.first or self
+
+    @property
+    def is_sustained(self) -> bool:
+        """Whether the fields describe the sustained crossing."""
+        return self.first is not None
 
 
 @dataclass(frozen=True)
@@ -429,6 +443,10 @@ class RunMetrics:
     def reached(self) -> bool:
         """Whether the run met its target."""
         return self.target.seconds is not None
+
+    def at_first_crossing(self) -> "RunMetrics":
+        """Return the run with its time to target read at the first crossing."""
+        return replace(self, target=self.target.first_crossing)
 
     @property
     def stopped_at_target(self) -> bool:

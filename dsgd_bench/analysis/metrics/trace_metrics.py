@@ -6,6 +6,7 @@ parameter servers is reported separately.
 
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -31,6 +32,7 @@ from dsgd_bench.spec.target_margins import average_margins
 
 if TYPE_CHECKING:
     from dsgd_bench.trace.reader import Trace
+    from dsgd_bench.trace.time_to_target import TimeToTarget
 
 MAX_EXACT_COUNT = 2.0**53
 """Upper limit of all counts: above it, a float64 cannot represent every integer."""
@@ -110,6 +112,13 @@ def target_metrics(trace: "Trace") -> TargetMetrics:
         return TargetMetrics()
     if stored is None:
         return _legacy_target_metrics(trace)
+    first = _stored_target_metrics(trace, stored)
+    if stored.sustained is None:
+        return first
+    return replace(_stored_target_metrics(trace, stored.sustained), first=first)
+
+
+def _stored_target_metrics(trace: "Trace", stored: "TimeToTarget") -> TargetMetrics:
     return TargetMetrics(
         seconds=stored.seconds,
         epochs=None if stored.samples is None else stored.samples / trace.epoch_samples,

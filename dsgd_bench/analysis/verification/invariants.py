@@ -11,6 +11,7 @@ from math import ceil, inf, sqrt
 from typing import TYPE_CHECKING
 
 import numpy as np
+from msgspec import structs
 
 from dsgd_bench.algorithms.base import Algorithm, placeholder_algorithm
 from dsgd_bench.algorithms.facts import Floats
@@ -401,7 +402,7 @@ def _check_evaluation_points(context: _CheckContext) -> Iterator[CheckResult]:
         )
     met = bool(trace_metrics.target_met_mask(context.trace).any())
     met |= (
-        trace_metrics.target_metrics(context.trace).seconds is not None
+        trace_metrics.target_metrics(context.trace).first_crossing.seconds is not None
     )  # by the median worker
     reported = context.trace.status == "reached"
     if context.is_finite:
@@ -449,6 +450,8 @@ def _check_causality(context: _CheckContext) -> Iterator[CheckResult]:
     arrays = {name: trace[name] for name in VARIABLES}
     compute = time_to_target.compute
     expected = compute(arrays, context.trial, interpolate=stored.interpolated)
+    if stored.sustained is None:  # a trace of an earlier version
+        expected = structs.replace(expected, sustained=None)
     yield CheckResult(
         "time to target",
         passed=stored == expected,

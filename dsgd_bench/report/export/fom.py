@@ -22,6 +22,7 @@ from dsgd_bench.report.export.metrics import (
     ALL_REDUCE,
     FOM_METRICS,
     FREE_AVERAGE,
+    SUSTAINED_TIME,
     TARGET_RESOLUTION,
 )
 
@@ -166,6 +167,7 @@ def _format_setting(row: RunMetrics, name: str) -> str:
 
 
 def _metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
+    sustained, row = row.target, row.at_first_crossing()
     if row.trial.target:
         never = float("inf")
         reached = row.target.seconds
@@ -178,6 +180,9 @@ def _metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
         yield "waiting", row.times.shares["waiting"], "1"
     if row.trial.target:
         yield from _target_metrics(row)
+    if row.trial.target and sustained.is_sustained:
+        seconds = sustained.seconds
+        yield SUSTAINED_TIME.name, never if seconds is None else seconds, "s"
 
 
 def _target_metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:

@@ -49,6 +49,11 @@ FREE_AVERAGE = ExportedMetric(
 ALL_REDUCE = ExportedMetric("final_all_reduce", "s", lambda row: row.target.all_reduce)
 RULE = ExportedMetric("target_rule", "", lambda row: row.target.rule)
 DEFINITION = ExportedMetric("target_definition", "", target_definition)
+SUSTAINED_TIME = ExportedMetric(
+    "sustained_time_to_target",
+    "s",
+    lambda row: row.target.seconds if row.target.is_sustained else None,
+)
 
 FOM_METRICS = (
     ExportedMetric("time_per_epoch", "s", lambda row: row.times.per_epoch),
@@ -219,8 +224,11 @@ COLUMN_DESCRIPTIONS = {
     "crashed": "Number of runs that crashed.",
     "unreadable": "Number of runs whose trace cannot be read.",
     "diverged": "Number of runs that diverged.",
-    "time_to_target": "Time until a rank holds a model that meets the target, "
-    "including a final all-reduce if one is needed.",
+    "time_to_target": "Time until a rank first holds a model that meets the target, "
+    "including a final all-reduce if one is needed. The other columns on the target "
+    "describe this first crossing too.",
+    "sustained_time_to_target": "Time from which the model stays at the target. "
+    "Reports show this time and rank by it. Empty for traces of earlier versions.",
     "time_to_target_bound": "Lower bound on `time_to_target`, if misses make it "
     "infinite.",
     "epochs_to_target": "Epochs processed by all workers until the target was reached.",
@@ -234,7 +242,7 @@ COLUMN_DESCRIPTIONS = {
     "`all-reduce`, `median-worker` or `free-average`; joined by `+` if runs differ.",
     "target_definition": "Definition of the time to target: `causal`, or `legacy` for "
     "trace formats 1 to 8.",
-    "against_reference": "Time to target divided by the reference algorithm's "
+    "against_reference": "Sustained time to target divided by the reference's "
     "(AllReduce-SGD), paired by repeat; below 1 is faster. Without a target, the time "
     "per epoch is compared.",
     "against_reference_bound": "Lower bound on `against_reference` if misses make it "

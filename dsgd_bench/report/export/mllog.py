@@ -44,7 +44,7 @@ def mllog_lines(trace: "Trace") -> Iterator[str]:
     trace : Trace
         A merged trace.
     """
-    log, row = _LogFormatter(_wall_clock(trace)), summarize(trace)
+    log, row = _LogFormatter(_wall_clock(trace)), summarize(trace).at_first_crossing()
     yield from _init_events(log, trace)
     yield log.event(START, "run_start", 0.0)
     # MLPerf scores run_stop - run_start, and takes the last evaluation as the one that

@@ -24,6 +24,7 @@ from dsgd_bench.report.export.metrics import (
     RELEASED_SPANS,
     RULE,
     RUN_METRICS,
+    SUSTAINED_TIME,
     TARGET_RESOLUTION,
     TO_TARGET_METRICS,
     ExportedMetric,
@@ -103,6 +104,7 @@ def target_details(group: RunGroup) -> Record:
     The resolution is the coarsest of its runs. Rules that differ between the runs are
     joined by ``+``.
     """
+    group = group.at_first_crossing()
     rules = {row.target.rule for row in group.rows if row.target.rule}
     values = {
         TARGET_RESOLUTION: group.maximum(TARGET_RESOLUTION.of),
@@ -119,6 +121,7 @@ def target_details(group: RunGroup) -> Record:
 
 def medians(group: RunGroup) -> dict[ExportedMetric, float | None]:
     """Return the `MEDIAN_METRICS`; in `TO_TARGET_METRICS`, a miss is infinite."""
+    group = group.at_first_crossing()
     return {
         metric: (
             group.median_to_target if metric in TO_TARGET_METRICS else group.median
@@ -127,15 +130,24 @@ def medians(group: RunGroup) -> dict[ExportedMetric, float | None]:
     }
 
 
+def sustained_time(group: RunGroup) -> Estimate | None:
+    """Return the median sustained time to target, if the traces store it."""
+    is_stored = any(row.target.is_sustained for row in group.rows)
+    return group.time_to_target if is_stored else None
+
+
 def added_columns(summary: ConfigSummary) -> Record:
     """Return the newer columns, which go last so that released ones do not move."""
+    group = summary.group
+    first_crossing = group.at_first_crossing().time_to_target
     estimates = {
-        FieldHeading("time_to_target_bound", "s"): summary.group.time_to_target,
+        FieldHeading("time_to_target_bound", "s"): first_crossing,
         FieldHeading("against_reference_bound", "1"): summary.relative_to_reference,
     }
     limits = {name: value.bound if value else None for name, value in estimates.items()}
-    tuned = {TUNED: summary.group.tuning is not None}
-    return target_details(summary.group) | limits | tuned | _group_fields(summary.group)
+    tuned = {TUNED: group.tuning is not None}
+    sustained = estimate_fields(SUSTAINED_TIME.name, "s", sustained_time(group))
+    return target_details(group) | limits | tuned | _group_fields(group) | sustained
 
 
 def _group_fields(group: RunGroup) -> Record:
@@ -157,13 +169,14 @@ def run_records(studies: Sequence[StudyReport]) -> list[Record]:
             FieldHeading("slowdown"): row.trial.slowdown,
         }
         | {
-            FieldHeading(metric.name, metric.unit): metric.of(row)
+            FieldHeading(metric.name, metric.unit): metric.of(row.at_first_crossing())
             for metric in RUN_METRICS
         }
         | {FieldHeading("valid"): row.trial.id in _valid_trial_ids(study)}
         | _setting_fields(row, differing)
         | {TUNED: row.trial.tuning is not None}
         | _group_fields(RunGroup((row,)))
+        | {FieldHeading(SUSTAINED_TIME.name, "s"): SUSTAINED_TIME.of(row)}
         for study in studies
         for row in study.rows
     ]
@@ -206,7 +219,7 @@ def _config_record(study: StudyReport, summary: ConfigSummary) -> Record:
 
 def _comparison_fields(study: StudyReport, summary: ConfigSummary) -> Record:
     """Return a configuration's identity, its times, and their ratios to others."""
-    group, row = summary.group, summary.group.first
+    group, row = summary.group.at_first_crossing(), summary.group.first
     significance = summary.significance
     return {
         FieldHeading("study"): study.name,

@@ -167,7 +167,7 @@ def _json_verdict(label: str) -> str:
 
 
 def _config_json(summary: ConfigSummary) -> dict[str, Any]:
-    group, row = summary.group, summary.group.first
+    group, row = summary.group.at_first_crossing(), summary.group.first
     former = former_settings.flat_switches(row.trial.algorithm, row.trial.settings)
     both = (former_names.respell(row, former=each) for each in (False, True))
     others = {name: x for each in both for name, x in each.trial.factors.items()}
@@ -185,6 +185,9 @@ def _config_json(summary: ConfigSummary) -> dict[str, Any]:
         "reached": group.reached,
         "statuses": dict(group.statuses),
         "time_to_target_s": _estimate_json(group.time_to_target),
+        "sustained_time_to_target_s": _estimate_json(
+            records.sustained_time(summary.group)
+        ),
         **{name: value for (name, _), value in records.target_details(group).items()},
         "time_per_epoch_s": _estimate_json(group.time_per_epoch),
         "against_reference": _estimate_json(summary.relative_to_reference),
