@@ -25,6 +25,7 @@ from dsgd_bench.analysis.aggregation import (
     censored_time_to_target,
     seconds_per_epoch,
 )
+from dsgd_bench.analysis.mechanism import InitialPhase, unfinished_phase
 from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import (
@@ -105,6 +106,17 @@ class ConfigSummary:
         """Whether this is the control, whose workers never communicate."""
         facts = self.group.first.trial.facts
         return facts is not None and facts.control
+
+    @property
+    def unfinished_phase(self) -> InitialPhase | None:
+        """The initial phase, if most runs ended or reached the target within it."""
+        phases = list(filter(None, map(unfinished_phase, self.group.rows)))
+        return phases[0] if 2 * len(phases) > len(self.group.rows) else None
+
+    @property
+    def can_win(self) -> bool:
+        """Whether it is no control, and its runs exercised the algorithm."""
+        return not (self.is_control or self.unfinished_phase)
 
     @property
     def reference_missed_target(self) -> bool:

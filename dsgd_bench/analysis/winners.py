@@ -153,7 +153,7 @@ class WinnerMap:
 
 def winner_map(summaries: Sequence[ConfigSummary]) -> WinnerMap | None:
     """Return the map of a study's winners; None if it does not vary two conditions."""
-    summaries = [summary for summary in summaries if not summary.is_control]
+    summaries = [summary for summary in summaries if summary.can_win]
     factors = [summary.group.first.trial.factors for summary in summaries]
     keys = labels.varying_keys(factors, exclude=TUNED_PREFIXES)
     if len(keys) != 2 or not all(key.startswith(CONDITION_PREFIXES) for key in keys):

@@ -59,7 +59,7 @@ class Verdict:
     sentence : str
         The result in one sentence of plain text.
     winner : ConfigSummary or None
-        The fastest configuration that is not a control. None if there is no ranking:
+        The fastest configuration that `can_win`. None if there is no ranking:
         the target is missed or met at the start, or all trials failed.
     certainty : Certainty
         Whether the lead over all other algorithms is statistically significant.
@@ -233,7 +233,7 @@ def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Ver
         f"; not ranked because of failed trials: {_list_names(failed)}"
         if failed
         else ""
-    )
+    ) + _describe_unexercised(configs)
     if not rivals:
         predicate = "reaches the target in" if _has_target(winner) else "takes"
         unit = "" if _has_target(winner) else " per epoch"
@@ -260,9 +260,17 @@ def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Ver
     return Verdict(condition, configs, sentence, winner, certainty, tied)
 
 
+def _describe_unexercised(configs: Sequence[ConfigSummary]) -> str:
+    """Return a clause that names the algorithms whose mechanism never acted."""
+    names = [config.algorithm for config in configs if config.unfinished_phase]
+    return f"; not ranked because not exercised: {_list_names(names)}" if names else ""
+
+
 def _no_winner_reason(configs: Sequence[ConfigSummary]) -> str:
     """Return the reason why a condition has no winner, or ``""`` if it has one."""
     contenders = _contenders(configs)
+    if not contenders and not all(config.is_control for config in configs):
+        return "No run exercised its algorithm, so there is no winner."
     if not contenders:
         return "Only the control ran, so there is no winner."
     if not any(map(_has_result, contenders)):
@@ -285,6 +293,8 @@ def _describe_miss(configs: Sequence[ConfigSummary]) -> str:
     if not _has_target(best):
         return "Every algorithm has failed or diverged runs, so there is no winner."
     subject = "No algorithm"
+    if any(config.unfinished_phase and config.group.reached for config in configs):
+        subject = "No exercised algorithm"
     if not all(map(_has_result, contenders)):
         subject += " without failed trials"
     if any(config.is_control and config.group.reached for config in configs):
@@ -477,7 +487,7 @@ def _final_loss(config: ConfigSummary) -> float:
 
 
 def _contenders(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
-    return [config for config in configs if not config.is_control]
+    return [config for config in configs if config.can_win]
 
 
 def _has_target(config: ConfigSummary) -> bool:

@@ -207,6 +207,19 @@ def check_diverged(context: WarningContext) -> Iterator[str]:
         )
 
 
+def check_not_exercised(context: WarningContext) -> Iterator[str]:
+    """Warn about runs that ended before the algorithm's mechanism acted."""
+    messages = (
+        f"{config.algorithm}"
+        f" {'reached the target' if config.group.reached else 'ended'} within"
+        f" {phase.name}, so those runs say nothing about the algorithm and cannot win."
+        " Shorten that phase in the algorithm's settings, or train for longer."
+        for config in context.configs
+        if (phase := config.unfinished_phase)
+    )
+    yield from dict.fromkeys(messages)
+
+
 def check_no_traffic(context: WarningContext) -> Iterator[str]:
     """Warn about algorithms that send nothing yet come close to the best time."""
     names = [
@@ -598,6 +611,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "obsolete-rule": check_obsolete_rule,
     "workload": check_workload,
     "diverged": check_diverged,
+    "not-exercised": check_not_exercised,
     NO_TRAFFIC: check_no_traffic,
     "unreached": check_target_never_reached,
     "flatters": check_target_partly_missed,

@@ -6,6 +6,7 @@ from functools import partial
 
 from msgspec import structs
 
+from dsgd_bench.analysis.mechanism import budget_warning
 from dsgd_bench.config import networks, tuned
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
@@ -232,6 +233,8 @@ def _search_warnings(task: SearchTask, measurement: Measurement) -> Iterator[str
     if measurement.failure:
         yield f"{task.label} {measurement.failure}"
         return
+    if warning := budget_warning(measurement.trial, task.label):
+        yield warning
     if measurement.raised:
         yield (
             f"{task.label} raised an exception with some settings, which count as "

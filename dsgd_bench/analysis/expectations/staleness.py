@@ -49,6 +49,9 @@ def check_staleness_bound(
         # The lower bound applies only after the warm-up and one step with no message.
         warm_up = evaluate_amount(algorithm.warm_up, setup)
         past_warm_up = warm_up + 1 < min(row.times.steps_per_rank, default=0)
+        if warm_up and not past_warm_up:
+            yield not_checked(summary, "the run ended within the warm-up")
+            continue
         low = minimum if minimum and past_warm_up and row.trial.workers > 1 else None
         yield check_range(
             summary,

@@ -447,12 +447,18 @@ def _check_causality(context: _CheckContext) -> Iterator[CheckResult]:
         "s from the grid",
         "all trials are evaluated at times of the same grid, and at their end",
     )
-    arrays = {name: trace[name] for name in VARIABLES}
+    yield _check_time_to_target(context, stored)
+
+
+def _check_time_to_target(
+    context: _CheckContext, stored: time_to_target.TimeToTarget
+) -> CheckResult:
+    arrays = {name: context.trace[name] for name in VARIABLES}
     compute = time_to_target.compute
     expected = compute(arrays, context.trial, interpolate=stored.interpolated)
     if stored.sustained is None:  # a trace of an earlier version
         expected = structs.replace(expected, sustained=None)
-    yield CheckResult(
+    return CheckResult(
         "time to target",
         passed=stored == expected,
         found=f"{stored.seconds} s by rule {stored.rule}",

@@ -114,6 +114,7 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
         )
     warnings = [message for cost in costs for message in _recording_warnings(cost)]
     warnings += filter(None, map(_describe_snapshots, costs))
+    warnings += filter(None, map(_describe_short_budget, study.trials))
     for lines in dict.fromkeys(_describe_data(cost) for cost in costs if cost.task):
         for line in lines:
             console.print(line, soft_wrap=True)
@@ -247,6 +248,13 @@ def _describe_snapshots(cost: plan.TrialCost) -> str:
             f"before they allocate, and may keep fewer than {budget.kept}"
         )
     return ""
+
+
+def _describe_short_budget(trial: Trial) -> str:
+    """Return a warning if a trial ends before its algorithm acts, or ``""``."""
+    from dsgd_bench.analysis.mechanism import budget_warning
+
+    return budget_warning(trial, naming.label(trial.algorithm))
 
 
 def _recording_warnings(cost: plan.TrialCost) -> list[str]:

@@ -1,0 +1,54 @@
+"""Runs that end before their algorithm's mechanism acts."""
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.expectations.findings import NOT_CHECKED
+from dsgd_bench.analysis.mechanism import budget_warning
+from dsgd_bench.cli.commands.plan import print_plan
+
+
+def make_study(algorithm, steps):
+    return {
+        "study": {"ranks": 4, "budget": {"steps": steps}},
+        "problem": {"kind": "softmax", "data": "digits", "batch": 16},
+        "optimizer": {"lr": 0.3},
+        "algorithm": algorithm,
+        "compute": {"mode": "emulated", "seconds": 0.01},
+        "measure": {"target": {"loss": 1.5}, "snapshots": 8},
+    }
+
+
+@pytest.mark.parametrize("kind", ALGORITHMS)
+def test_only_budget_within_warm_up_or_period_gets_warning(kind):
+    phase = {key: 20 for key in ("every", "warmup") if key in ALGORITHMS[kind].settings}
+    for steps, expected in ((19, bool(phase)), (21, False)):
+        (trial,) = db.read_study(make_study({"kind": kind, **phase}, steps)).trials
+        assert bool(budget_warning(trial, kind)) == expected
+
+
+def test_plan_names_warm_up(capsys):
+    print_plan(db.read_study(make_study({"kind": "odsgd"}, 150)))
+    assert "150 steps ends within its warm-up of 200" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_target_within_initial_phase_cannot_win(tmp_path):
+    algorithms = [
+        {"kind": "odsgd", "warmup": [2, 200]},
+        {"kind": "localsgd", "every": [2, 25]},
+    ]
+    results = db.simulate(make_study(algorithms, 30), results=tmp_path, progress=False)
+    (study,) = results.report.studies
+    notices = [each.text for each in study.warnings if each.kind == "not-exercised"]
+    assert len(notices) == 2
+    assert "reached the target within its first period of 25 steps" in "".join(notices)
+    assert "reached the target within its warm-up of 200 steps" in "".join(notices)
+    (verdict,) = study.verdicts
+    assert verdict.winner.algorithm in ("odsgd, warmup 2", "localsgd, every 2")
+    assert "not ranked because not exercised" in verdict.sentence
+    unchecked = [
+        f for answer in study.answers for f in answer.with_verdict(NOT_CHECKED)
+    ]
+    assert sum("within the warm-up" in finding.why for finding in unchecked) == 1
