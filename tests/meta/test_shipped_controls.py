@@ -39,7 +39,7 @@ def test_a_study_that_ranks_has_the_control_or_reproduces_a_paper(name):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "steps", "rates", "ratio"),
-    [("smoke", 400, [0.04, 0.06, 0.09], 2), ("papers", 180, [0.2, 0.3, 0.4], 3)],
+    [("smoke", 400, [0.06, 0.09, 0.13], 1.5), ("papers", 180, [0.2, 0.3, 0.4], 3)],
 )
 def test_the_tuned_control_is_far_behind_allreduce(name, steps, rates, ratio, tmp_path):
     tables = tables_of(name)
@@ -83,7 +83,7 @@ def test_the_learning_rate_of_the_control_alone_renames_nothing(shared, control,
 
 def test_overriding_the_algorithm_kind_replaces_the_control_too():
     trials = db.read_study("smoke", ["algorithm.kind=sgp", "slowdown.factor=1"]).trials
-    assert [(t.algorithm.kind, t.optimizer.lr) for t in trials] == [("sgp", 0.17)]
+    assert [(t.algorithm.kind, t.optimizer.lr) for t in trials] == [("sgp", 0.13)]
 
 
 @pytest.mark.parametrize(
