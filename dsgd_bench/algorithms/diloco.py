@@ -21,12 +21,9 @@ rate and multiplies u by it, which is equivalent for a constant rate.
 
 Streaming DiLoCo (A. Douillard et al., arXiv:2501.18512, Algorithm 2) splits the model
 into `fragments` whose outer steps are staggered, and completes each all-reduce `tau`
-steps after starting it. A worker then keeps a fraction `alpha` of its local model:
-
-    x_i  <-  (1 - alpha) z + alpha x_i
-
-The inner optimizer's momentum stays local and persists across outer steps. With a
-`codec`, d is averaged as in `allreduce-compressed`, with error feedback.
+steps after starting it. A worker then keeps a fraction `alpha` of its local model, as
+x_i <- (1 - alpha) z + alpha x_i. The inner optimizer's state stays local and persists.
+With a `codec`, d is averaged as in `allreduce-compressed`, with error feedback.
 
 Traffic      one all-reduce of the model every H steps, split into the fragments
 Memory       six vectors (model, gradient, z, u, d, initial model); nine with a codec
@@ -51,19 +48,20 @@ from dsgd_bench.exchanges.codecs import (
     compressed_fraction,
 )
 from dsgd_bench.exchanges.fragments import fragment_all_reduce, fragment_schedule
-from dsgd_bench.spec import ranges as limits
+from dsgd_bench.spec.ranges import (
+    Fraction,
+    FractionBelowOne,
+    NonNegativeInt,
+    PositiveFloat,
+    PositiveInt,
+    SmallPositiveInt,
+)
 from dsgd_bench.spec.search_space import Linear, Log, Momentum, SearchSpace
 
 
 def compresses(setup: Setup) -> bool:
     """Return whether the pseudo-gradients are compressed."""
     return codec_settings(setup.settings)[0] != "none"
-
-
-def gpu_vectors(setup: Setup) -> int:
-    """Return the vectors of a training loop: x, z, u, and d unless x can hold it."""
-    tau, alpha = setup.settings["tau"], setup.settings["alpha"]
-    return 7 if compresses(setup) else 4 if tau or alpha else 3
 
 
 def search_space(setup: Setup) -> SearchSpace:
@@ -95,7 +93,9 @@ def lower_bound(case: BoundInputs) -> Bound:
         paper="arXiv:2311.08105, Algorithm 1",
         traits={"synchronous"},
         vectors=lambda setup: 9 if compresses(setup) else 6,
-        gpu_vectors=gpu_vectors,
+        gpu_vectors=lambda s: (
+            7 if compresses(s) else 4 if s.settings["tau"] or s.settings["alpha"] else 3
+        ),
         outer_vectors=2,
         waits_for="all",
         models_sent=lambda s: (0, 4 / s.every) if compresses(s) else one_per_period(s),
@@ -113,15 +113,15 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     x: Array,
     worker: Worker,
     *,
-    every: limits.PositiveInt = 50,
-    outer_lr: limits.PositiveFloat = 0.7,
-    outer_momentum: limits.FractionBelowOne = 0.9,
+    every: PositiveInt = 50,
+    outer_lr: PositiveFloat = 0.7,
+    outer_momentum: FractionBelowOne = 0.9,
     nesterov: bool = True,
-    fragments: limits.SmallPositiveInt = 1,
-    tau: limits.NonNegativeInt = 0,
-    alpha: limits.Fraction = 0.0,
+    fragments: SmallPositiveInt = 1,
+    tau: NonNegativeInt = 0,
+    alpha: Fraction = 0.0,
     codec: CodecName = "none",
-    density: limits.Fraction = 0.01,
+    density: Fraction = 0.01,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

@@ -11,6 +11,7 @@ it needs.
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
+from dsgd_bench.algorithms.buffers import gradient_buffer, outer_gradient, outer_state
 from dsgd_bench.algorithms.facts import (
     Bound,
     BoundInputs,
@@ -49,7 +50,7 @@ from dsgd_bench.exchanges.parameter_server import (
     ParameterServer,
     SynchronousParameterServer,
 )
-from dsgd_bench.exchanges.push_sum import push_sum
+from dsgd_bench.exchanges.push_sum import count_buffers, push_sum
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.exchanges.restarting_server import RestartingParameterServer
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
@@ -113,13 +114,17 @@ __all__ = [
     "codec_settings",
     "compressed_buckets",
     "compressed_fraction",
+    "count_buffers",
     "create_mixer",
     "dissemination_time",
     "fragment_all_reduce",
     "fragment_schedule",
+    "gradient_buffer",
     "low_rank_buckets",
     "one_per_period",
     "optimizer_use",
+    "outer_gradient",
+    "outer_state",
     "own_update",
     "period",
     "push_sum",

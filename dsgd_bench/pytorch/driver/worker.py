@@ -59,7 +59,7 @@ class LoopOptimizer:
     last_gradient : array or None
         The vector of the latest gradient request, which the next one overwrites.
     reads_own_gradients : bool
-        Whether the module's gradients are the worker's, and need no average first.
+        Whether a built-in algorithm may step with the module's gradients, uncopied.
     offloads : bool
         Whether the algorithm's outer state is in host memory.
     """
@@ -83,7 +83,8 @@ class LoopOptimizer:
         self.stepping_thread: int | None = None
         self.offloads = settings.offload_outer_state
         self.last_gradient: Array | None = None
-        self.reads_own_gradients = settings.is_sharded or settings.ranks_per_worker == 1
+        needs_average = settings.ranks_per_worker > 1 and not settings.is_sharded
+        self.reads_own_gradients = not (needs_average or behavior.is_plugin)
         if "per-gradient-lr" in algorithm.traits:
             flat.lr_factor = 1 / self.workers
         self._rates = ServerRates(fabric, len(self._groups)) if servers else None
