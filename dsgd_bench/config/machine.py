@@ -29,7 +29,7 @@ def read_machine(path: str | PathLike[str]) -> Machine:
     try:
         tables = current_tables(load_toml(path), MACHINE_KEYS)
         env = env_sweep.read_env(tables.pop("env", {}))
-        _check_template_is_given(tables.get("slurm"))
+        _check_slurm_table(tables.get("slurm"))
         values = schema.read_table(tables, schema.keys_of(Machine), "")
         machine = structs.replace(Machine(**values), env=env)
         _check_env_names(machine)
@@ -48,12 +48,23 @@ def read_machine(path: str | PathLike[str]) -> Machine:
         raise ConfigError(f"{path}: {error}") from None
 
 
-def _check_template_is_given(slurm: object) -> None:
-    """Reject a ``[slurm]`` table without a template, naming the shipped ones."""
-    if isinstance(slurm, dict) and "template" not in slurm:
+def _check_slurm_table(slurm: object) -> None:
+    """Reject the mistakes in ``[slurm]`` that the general messages do not explain."""
+    if not isinstance(slurm, dict):
+        return
+    if "template" not in slurm:
         raise ConfigError(
             "the key slurm.template is missing: set it to the template for your MPI "
             'library, such as "mpich.sbatch.j2"; openmpi, intel and cray also exist'
+        )
+    limits = slurm.get("partitions", {})
+    if isinstance(slurm.get("partition"), dict) or not (
+        isinstance(limits, dict)
+        and all(type(nodes) is int and nodes > 0 for nodes in limits.values())
+    ):
+        raise ConfigError(
+            "slurm.partition takes one name, and slurm.partitions a positive number of "
+            "nodes for each name: write partitions = { small = 2, large = 64 }"
         )
 
 

@@ -3,6 +3,7 @@
 import shlex
 import zlib
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -138,7 +139,9 @@ def describe_map(
     """Predict the winners on a grid of two conditions; draw and describe them."""
     given = scenario.conditions
     grid, position = prediction_map.predict_map(given, axes, setup.jobs)
-    folder = _make_folder(setup.results)
+    folder = setup.results / FOLDER
+    with suppress(TraceError):  # the lines on the files say so; the table remains
+        _make_folder(setup.results)
     table = winners_table.build_table(grid)
 
     def draw() -> "Figure":

@@ -149,8 +149,3 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
     def templates(self) -> tuple[Path, ...]:
         """The ``*.j2`` files in the template's directory, which it may extend."""
         return tuple(filter(Path.is_file, Path(self.template).parent.glob("*.j2")))
-
-    def partition_for(self, nodes: int) -> str | None:
-        """Return the partition of a job on `nodes` nodes; None for the default."""
-        fitting = [name for name, limit in self.partitions.items() if nodes <= limit]
-        return min(fitting, key=self.partitions.__getitem__, default=self.partition)

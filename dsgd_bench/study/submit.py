@@ -201,6 +201,8 @@ def submit_groups(
     """
     system = registry.SYSTEMS[submission.batch.system]
     jobs = submission.folder / JOBS_FOLDER
+    for group in groups:  # a mistake in the machine file must not leave half a sweep
+        system.render(submission, group, jobs)
     rejected: dict[str, list[str]] = {}
     for group in groups:
         number = max(_job_folder_numbers(jobs), default=0) + 1

@@ -17,6 +17,7 @@ from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import STARTED_FILES
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.trace.trials import TrialLocator
@@ -79,6 +80,12 @@ def read(folder: Path) -> dict[str, str]:
     for path in sorted((folder / JOBS_FOLDER).glob(f"*/{TRIALS_FILE}")):
         listed |= _read_list(path)
     return {name: x for name, x in listed.items() if not _has_started(folder / name)}
+
+
+def describe(missing: Mapping[str, str]) -> str:
+    """Return a clause that counts and names the trials that `read` has returned."""
+    count, names = len(missing), "; ".join(summarize(missing.values()))
+    return f"{count} trial{'s are' if count > 1 else ' is'} missing, {printable(names)}"
 
 
 def summarize(descriptions: Iterable[str]) -> list[str]:

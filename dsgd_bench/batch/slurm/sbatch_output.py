@@ -46,18 +46,22 @@ REMEDIES = {
     r"max\w*wall|grpwall|time limit is invalid|partitiontimelimit|maximum time": (
         "lower slurm.time, or choose a slurm.qos or a partition that allows it"
     ),
-    r"min(node|cpu|gres|tres|mem)": f"the job is below a minimum size: {BY_SIZE}",
-    r"(max|grp)(node|cpu|gres|tres|mem)": (
+    r"(min|max|grp)gres": f"check slurm.gpus_per_node, or {BY_SIZE}",
+    r"more processors": (
+        f"lower slurm.ranks_per_node or slurm.cores_per_rank, or {BY_SIZE}"
+    ),
+    r"min(node|cpu|tres|mem)": f"the job is below a minimum size: {BY_SIZE}",
+    r"(max|grp)(node|cpu|tres|mem)": (
         f"the job is above a maximum size: check slurm.qos, or {BY_SIZE}"
     ),
-    r"node count|partitionnodelimit|partition's limits|more processors": (
+    r"node count|partitionnodelimit|partition's limits": (
         f"the partition does not allow this number of nodes: {BY_SIZE}"
     ),
     r"accounting/qos policy": (
         "a limit on the number, size or time of your jobs applies: see "
         "`sacctmgr show qos`, and wait or change the machine file"
     ),
-    r"\baccount\b": "check slurm.account",
+    r"\baccount\b": "check slurm.account, and that it may use the partition",
     r"partition": "check slurm.partition and slurm.partitions",
     r"qos": "check slurm.qos",
     r"feature": "check slurm.constraint",

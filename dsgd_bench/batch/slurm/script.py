@@ -52,7 +52,7 @@ def _template_variables(
             "job_name": _check_sbatch_value(
                 f"{submission.study.name}-{group.ranks}", "the study's name"
             ),
-            "partition": cast(SlurmSpec, group.batch).partition_for(group.nodes),
+            "partition": _partition(group),
             "nodes": group.nodes,
             "ranks_per_node": group.ranks_per_node,
             "plane": _plane_size(group),
@@ -62,6 +62,24 @@ def _template_variables(
             "log": f"{log_folder}/{log}",
         }
     )
+
+
+def _partition(group: TrialGroup) -> str | None:
+    """Return the partition of a job, or None for the site's default.
+
+    Raises
+    ------
+    ConfigError
+        If the machine file lists partitions, but none for a job of this size.
+    """
+    spec = cast(SlurmSpec, group.batch)
+    fitting = [name for name, nodes in spec.partitions.items() if group.nodes <= nodes]
+    if spec.partitions and not fitting and spec.partition is None:
+        raise ConfigError(
+            f"no entry of slurm.partitions fits the job of {group.ranks} ranks on "
+            f"{group.nodes} nodes: add one, or set slurm.partition for larger jobs"
+        )
+    return min(fitting, key=spec.partitions.__getitem__, default=spec.partition)
 
 
 def _plane_size(group: TrialGroup) -> int:

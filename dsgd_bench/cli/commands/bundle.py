@@ -3,10 +3,12 @@
 import argparse
 import shlex
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
+from dsgd_bench.errors import TraceError
 from dsgd_bench.io import printing
 
 DESCRIPTION = """\
@@ -60,6 +62,7 @@ def execute(arguments: argparse.Namespace) -> int:
     size = out.stat().st_size / 1e6
     names = ", ".join(study.name for study in studies)
     printing.print_line(f"bundle: {out}, {size:.1f} MB, {runs} trials of {names}")
+    _warn_about_missing_trials(arguments.results)
     printing.print_lines(_format_members(written.members))
     printing.print_lines(policy.describe())
     if policy.errors:
@@ -75,6 +78,20 @@ def execute(arguments: argparse.Namespace) -> int:
         )
     printing.print_line(f"dsgd-bench verify {shlex.quote(str(out))}")
     return 0
+
+
+def _warn_about_missing_trials(folders: Sequence[Path]) -> None:
+    """Name the requested trials that have not started, which the bundle lacks."""
+    from dsgd_bench.trace import pending, trials
+
+    studies = {trial.path.parent for folder in folders for trial in trials.find(folder)}
+    for study in sorted(studies):
+        with suppress(TraceError):
+            if missing := pending.read(study):
+                printing.print_stderr(
+                    f"dsgd-bench: warning: {study} is incomplete, and its bundle does "
+                    f"not say so: {pending.describe(missing)}"
+                )
 
 
 def _format_members(members: Mapping[str, int]) -> Iterator[str]:

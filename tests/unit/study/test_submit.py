@@ -12,6 +12,7 @@ from dsgd_bench import cli, config
 from dsgd_bench.batch import records
 from dsgd_bench.batch.base import SubmitResponse
 from dsgd_bench.batch.slurm.system import Slurm
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import naming, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
@@ -200,6 +201,8 @@ def test_a_rejected_job_stops_no_other_and_stays_missing(
     assert summary.counts == {"queued": 3, "missing": 3}
     (missing,) = summary.missing
     assert missing.startswith("on 1 rank: ")
+    assert dispatch.main(["report", "results/study"]) == cli.USAGE_ERROR
+    assert f"6 trials are missing, {missing}" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -207,13 +210,23 @@ def test_a_rejected_job_stops_no_other_and_stays_missing(
     [
         ("partitions = { large = 64, small = 1 }", ["small", "large"]),
         ('partitions = { small = 1 }\npartition = "other"', ["small", "other"]),
-        ("partitions = { small = 1 }", ["small"]),
     ],
 )
 def test_the_partition_depends_on_the_size(keys, partitions, submit_folder, capsys):
     replace_in_file(submit_folder / "machine.toml", ("[slurm]", f"[slurm]\n{keys}"))
     run_submit("--dry-run")
     assert re.findall("--partition=(.*)", capsys.readouterr().out) == partitions
+
+
+@pytest.mark.parametrize(
+    "keys",
+    ["partitions = { a = 1 }", "partitions = { a = 0 }", "partition = { a = 4 }"],
+)
+def test_unusable_partitions_submit_nothing(keys, submit_folder, slurm_control, capsys):
+    replace_in_file(submit_folder / "machine.toml", ("[slurm]", f"[slurm]\n{keys}"))
+    run_submit(expected=cli.USAGE_ERROR)
+    assert "slurm.partitions" in capsys.readouterr().err
+    assert submitted_folders(slurm_control) == []
 
 
 def test_the_output_of_a_dry_run_says_that_it_cannot_run(submit_folder, capsys):
