@@ -317,7 +317,8 @@ def _extra_ranks(nodes: NDArray[np.int64]) -> NDArray[np.int64]:
     is_regular = len(counts).bit_count() == 1 and counts.min() == counts.max()
     block = int(counts[0]) if is_regular else size
     within_block = 2 * np.arange(block - 2 ** _floor_log2(block))
-    return np.add.outer(np.arange(0, size, block), within_block).ravel()
+    first_ranks = np.arange(0, size, block)
+    return np.add.outer(first_ranks, within_block).ravel().astype(np.int64)
 
 
 def _floor_log2(size: int) -> int:

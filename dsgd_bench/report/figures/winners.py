@@ -17,6 +17,7 @@ from dsgd_bench.analysis.winners import WinnerCell, WinnerMap
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind
 from dsgd_bench.report.tables import winners as winners_table
+from dsgd_bench.report.tables.winners import records
 
 CAPTION = (
     "the fastest algorithm for each pair of settings, and its speedup vs."
@@ -102,6 +103,6 @@ FIGURE = FigureKind(
     "winners",
     CAPTION,
     plot_winner_map,
-    winners_table.records,
+    records,
     winners_table.study_winner_map,
 )
