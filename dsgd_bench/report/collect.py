@@ -278,6 +278,12 @@ def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:
     remedy = "specify a results folder written by dsgd-bench run"
     if not folder.exists():
         return f"{folder} does not exist: {remedy}"
+    with suppress(TraceError, OSError):
+        if missing := pending.read(folder):
+            return (
+                f"no trial in {folder} has finished, and {pending.describe(missing)}:"
+                " wait for queued jobs (dsgd-bench status), or run or submit the study"
+            )
     unfinished = sum(len(study.unfinished) for study in studies)
     if unfinished:
         return (

@@ -274,7 +274,9 @@ def _no_winner_reason(configs: Sequence[ConfigSummary]) -> str:
     if not contenders:
         return "Only the control ran, so there is no winner."
     if not any(map(_has_result, contenders)):
-        return "Every algorithm has failed trials, so there is no winner."
+        statuses = {run.status for config in contenders for run in config.group.rows}
+        kind = "failed" if "crashed" in statuses else "unreadable"
+        return f"Every algorithm has {kind} trials, so there is no winner."
     best = contenders[0]
     if median_seconds(best) == 0.0 and _has_target(best):
         return (

@@ -142,11 +142,9 @@ def check_unreadable(context: WarningContext) -> Iterator[str]:
 def check_missing(context: WarningContext) -> Iterator[str]:
     """Name the trials that were requested or submitted, but have not started."""
     if missing := context.collected.missing:
-        count, names = len(missing), "; ".join(pending.summarize(missing.values()))
         yield (
-            f"The study is incomplete: {count} trial{'s are' if count > 1 else ' is'}"
-            f" missing, {printable(names)}. Wait for queued jobs (dsgd-bench status),"
-            " or run or submit the study again."
+            f"The study is incomplete: {pending.describe(missing)}. Wait for queued"
+            " jobs (dsgd-bench status), or run or submit the study again."
         )
 
 
