@@ -565,6 +565,20 @@ def fail_on_one_rank(out):
     runs.with_lightning(Run(out, *DILOCO, model=Failing()))
 
 
+def metrics_of_a_training_step_make_no_rank_wait(folder):
+    class GatheringTrainer(DistributedTrainer):
+        def compute_loss(self, model, inputs, *args, **kwargs):
+            gathered = self.accelerator.gather_for_metrics(torch.tensor(get_rank()))
+            seen.add((model.training, *gathered.tolist()))
+            return super().compute_loss(model, inputs, *args, **kwargs)
+
+    for algorithm, in_step in {"adpsgd": [get_rank()] * 2, "allreduce": [0, 1]}.items():
+        seen = set()
+        run = Run(folder / algorithm, algorithm)
+        runs.create_trainer(run, GatheringTrainer, save_strategy="no").train()
+        assert seen == {(True, *in_step), (False, 0, 1)}
+
+
 def released_checkpoints_resume(folder):
     stored = unpack("adapter-states-7fa615a9", folder / f"stored-{get_rank()}")
     for train in runs.FRAMEWORKS:
@@ -582,6 +596,7 @@ def the_public_interface_is_offered(_folder):
 CHECKS = [
     the_public_interface_is_offered,
     released_checkpoints_resume,
+    metrics_of_a_training_step_make_no_rank_wait,
     evaluated_and_saved_models_are_the_plain_loops_average,
     a_run_resumes_to_the_same_weights,
     asynchronous_algorithms_evaluate_and_save_one_model,

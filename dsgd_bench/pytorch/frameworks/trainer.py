@@ -12,7 +12,7 @@ from transformers.trainer_jit_checkpoint import JITCheckpointCallback
 
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.pytorch.checkpoints import files, storage
-from dsgd_bench.pytorch.frameworks import folders, precision, unsupported
+from dsgd_bench.pytorch.frameworks import folders, local_metrics, precision, unsupported
 from dsgd_bench.pytorch.frameworks.managed import Method
 from dsgd_bench.pytorch.frameworks.replicas import PreparedOptimizer, ReplicaAccelerator
 from dsgd_bench.pytorch.job import world
@@ -136,6 +136,14 @@ class DistributedTrainer(Trainer):
             self.pop_callback(callback)
             self.args.average_tokens_across_devices = averages_tokens
         return output
+
+    def training_step(self, *args: Any, **kwargs: Any) -> Any:
+        """Compute a gradient, without waiting for other ranks' metrics."""
+        managed = self.accelerator._managed
+        if managed is None or managed.has_identical_models:
+            return super().training_step(*args, **kwargs)
+        with local_metrics.estimated_locally(self):
+            return super().training_step(*args, **kwargs)
 
     def _finalize_training(self, *args: Any, **kwargs: Any) -> Any:
         """End the block before the best model is loaded, which no callback precedes."""

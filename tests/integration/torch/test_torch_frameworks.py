@@ -14,6 +14,7 @@ MISSING = [x for x in ("accelerate", "lightning", "transformers") if not find_sp
 CORE = {
     "the_public_interface_is_offered",
     "released_checkpoints_resume",
+    "metrics_of_a_training_step_make_no_rank_wait",
     "a_signal_leads_to_one_checkpoint",
     "a_head_trains_on_a_bfloat16_base",
     "evaluated_and_saved_models_are_the_plain_loops_average",
