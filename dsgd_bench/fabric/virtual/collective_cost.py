@@ -318,7 +318,7 @@ def _extra_ranks(nodes: NDArray[np.int64]) -> NDArray[np.int64]:
     block = int(counts[0]) if is_regular else size
     within_block = 2 * np.arange(block - 2 ** _floor_log2(block))
     first_ranks = np.arange(0, size, block)
-    return np.add.outer(first_ranks, within_block).ravel().astype(np.int64)
+    return np.asarray(first_ranks[:, None] + within_block, np.int64).ravel()
 
 
 def _floor_log2(size: int) -> int:

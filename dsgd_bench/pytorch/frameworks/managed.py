@@ -20,10 +20,11 @@ from dsgd_bench.pytorch.frameworks import precision, unsupported
 from dsgd_bench.pytorch.frameworks.deadlock import DeadlockDetector
 from dsgd_bench.pytorch.frameworks.hooks import ForwardHook, StateDictHook
 from dsgd_bench.pytorch.job import world
-from dsgd_bench.pytorch.optimizer import DistributedOptimizer, Run
+from dsgd_bench.pytorch.optimizer import DistributedOptimizer
 from dsgd_bench.pytorch.parameters import averaging
 from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
+from dsgd_bench.pytorch.runs.protocol import Run
 from dsgd_bench.pytorch.settings import AlgorithmArgument
 
 CHECKSUMS = "weight_checksums"
