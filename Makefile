@@ -67,7 +67,7 @@ test-slow: install ## run the slow tests, which make test omits
 test-ranks: install ## run the tests whose outcome depends on the MPI library
 	$(BIN)/python tests/run.py $(if $(SAMPLE),library-sample,mpi-library cli-library)
 
-test-torch: $(VENV)/torch-tests ## install PyTorch and run the tests that need it
+test-torch: $(VENV)/torch-tests ## install PyTorch and run the tests that need it, also on emulated GPUs
 	$(BIN)/python tests/run.py $(if $(SAMPLE),torch-sample,torch)
 
 test-kernels: $(VENV)/kernels ## test the C kernels under sanitizers, and the CUDA kernels on the CPU

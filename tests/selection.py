@@ -54,7 +54,7 @@ def describe(item: pytest.Item) -> CollectedCase:
 
 
 def add_derived_markers(items: Sequence[pytest.Item]) -> None:
-    """Add the markers that follow from a case's file, parameters and function."""
+    """Add the markers that follow from a case's file, parameters and fixtures."""
     cases = [describe(item) for item in items]
     quick = {case.function for case in cases if "slow" not in case.markers}
     for item, case in zip(items, cases, strict=True):
@@ -65,6 +65,7 @@ def add_derived_markers(items: Sequence[pytest.Item]) -> None:
             "contract": case.path == CONTRACTS,
             "core": core and not {"slow", "one_rank"} & case.markers,
             "four_ranks": case.min_ranks > 3,
+            "gpu": "gpu_job" in getattr(item, "fixturenames", ()),
             "only_slow": case.function not in quick,
         }
         for name in filter(applies.get, applies):

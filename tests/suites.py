@@ -166,7 +166,7 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     # make test-gpu
     "gpu": (
         Launch(
-            ("integration/gpu", "integration/kernels"),
+            ("integration/gpu", "integration/kernels", *TORCH.paths),
             "gpu",
             parallel=False,
             torch=True,

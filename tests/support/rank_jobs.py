@@ -30,15 +30,19 @@ def check_cases(ranks: int, checks: Sequence[str], ci: bool = True) -> list[obje
 
 
 class RankJob:
-    """A module of `tests.support` on several ranks, started without ``-m mpi4py``."""
+    """A module of `tests.support` on several ranks, started without ``-m mpi4py``.
 
-    def __init__(self, ranks: int, module: str) -> None:
+    With `on_gpus`, the ranks have emulated GPUs unless PyTorch supports real ones.
+    """
+
+    def __init__(self, ranks: int, module: str, on_gpus: bool = False) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="rank-job-")
         self._path = Path(self._folder.name)
         self._requests = 0
         machine, python = Machine(), sys.executable
         command = launch.launcher_command(ranks, machine, python)
-        command += [python, "-m", f"tests.support.{module}", "--serve", str(self._path)]
+        command += [python, "-m", *["tests.support.emulated_cuda"] * on_gpus]
+        command += [f"tests.support.{module}", "--serve", str(self._path)]
         logs = self._path / "stdout", self._path / "stderr"
         with logs[0].open("w") as stdout, logs[1].open("w") as stderr:
             self._process = subprocess.Popen(
@@ -110,11 +114,13 @@ class SharedJob:
         self._key: tuple[object, ...] = ()
         self._job: RankJob | None = None
 
-    def get(self, owner: Callable[..., None], ranks: int, module: str) -> RankJob:
-        key = owner, ranks, module
+    def get(
+        self, owner: Callable[..., None], ranks: int, module: str, on_gpus: bool = False
+    ) -> RankJob:
+        key = owner, ranks, module, on_gpus
         if self._job is None or not self._job.is_alive or key != self._key:
             self.close()
-            self._key, self._job = key, RankJob(ranks, module)
+            self._key, self._job = key, RankJob(ranks, module, on_gpus)
         return self._job
 
     def close(self) -> None:

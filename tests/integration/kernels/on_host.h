@@ -51,9 +51,15 @@ template <typename T> T atomicAdd(T* address, T value)
     *address += value;
     return old;
 }
+// Other processes may add to the same address, through emulated CUDA IPC.
 template <typename T> T atomicAdd_system(T* address, T value)
 {
-    return atomicAdd(address, value);
+    T old = *address, sum;
+    do
+        sum = old + value;
+    while (!__atomic_compare_exchange(address, &old, &sum, false, __ATOMIC_SEQ_CST,
+                                      __ATOMIC_SEQ_CST));
+    return old;
 }
 
 // --- fibers

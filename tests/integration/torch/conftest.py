@@ -1,4 +1,4 @@
-"""Fixture that runs checks on MPI ranks; see `tests.support.rank_jobs`."""
+"""Fixtures that run checks on MPI ranks; see `tests.support.rank_jobs`."""
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from tests.support import emulated_cuda
 from tests.support.rank_jobs import RankJob, SharedJob
 
 
@@ -21,3 +22,19 @@ def job(
 ) -> Callable[[int, str], RankJob]:
     """Return ``job(ranks, module)``, one launch for all cases of a test function."""
     return partial(shared_job.get, request.function)
+
+
+@pytest.fixture
+def gpu_job(
+    request: pytest.FixtureRequest, shared_job: SharedJob
+) -> Callable[[int, str], RankJob]:
+    """Return a function like `job`, whose ranks have a real or emulated GPU each."""
+    torch = pytest.importorskip("torch", reason="PyTorch is not installed")
+
+    def get(ranks: int, module: str) -> RankJob:
+        gpus, reason = torch.cuda.device_count(), emulated_cuda.why_unavailable()
+        if reason and gpus < ranks:
+            pytest.skip(f"there are {gpus} GPUs for {ranks} ranks, and {reason}")
+        return shared_job.get(request.function, ranks, module, on_gpus=True)
+
+    return get

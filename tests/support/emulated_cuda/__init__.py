@@ -1,0 +1,38 @@
+"""Eight emulated CUDA devices, for the CPU build of PyTorch and without CuPy.
+
+The package runs unchanged on tensors of device ``cuda:N``: PyTorch dispatches to
+`torch_backend.cpp`, and ``import cupy`` finds a stand-in that runs the package's own
+CUDA kernels on the CPU. Both report to `driver.cpp`, which counts memory and
+synchronizations and detects missing ones. Tests read the counts from `support.gpus`.
+
+CUDA graphs, GPU-aware MPI and reduced-precision cuBLAS are not emulated, and Gloo
+replaces NCCL in PyTorch's process groups.
+"""
+
+import runpy
+import shutil
+import sys
+
+from tests.support.emulated_cuda import build
+
+
+def is_cuda_build() -> bool:
+    """Return whether PyTorch has its own CUDA backend, without importing it."""
+    return bool(runpy.run_path(str(build.torch_folder() / "version.py"))["cuda"])
+
+
+def why_unavailable() -> str:
+    """Return why the devices cannot be emulated here; empty if they can."""
+    if sys.platform != "linux" or not shutil.which("g++"):
+        return "emulated GPUs need Linux and g++"
+    return "emulated GPUs need the CPU build of PyTorch" if is_cuda_build() else ""
+
+
+def install() -> None:
+    """Add the devices to this process, which must not have imported PyTorch yet."""
+    backend = build.load_backend()
+
+    from tests.support.emulated_cuda import cupy_modules, torch_cuda
+
+    torch_cuda.install(backend)
+    cupy_modules.install()

@@ -1,0 +1,74 @@
+"""The modules ``cupy`` and ``cupyx``, assembled from their emulated parts."""
+
+import sys
+from functools import partial
+from importlib.machinery import ModuleSpec
+from importlib.util import module_from_spec
+from types import ModuleType, SimpleNamespace
+
+import numpy as np
+
+from dsgd_bench.arrays import cublas
+from tests.support.emulated_cuda import arrays, driver, kernels, nccl, runtime, streams
+
+FUNCTIONS = "copyto empty empty_like full multiply ones zeros zeros_like"
+"""Those that the package calls by name; it reaches the others through NumPy."""
+
+
+class Device:
+    compute_capability = "90"
+
+    def __init__(self, number):
+        self.id, self.pci_bus_id = number, f"0000:{number:02}:00.0"
+
+    def use(self):
+        driver.set_device(self.id)
+
+
+class MemoryPool:
+    """Memory is not pooled, and has no limit."""
+
+    def get_limit(self):
+        return 0
+
+    def set_limit(self, size):
+        pass
+
+    def free_all_blocks(self):
+        pass
+
+
+def _add_module(name: str, **members: object) -> ModuleType:
+    module = sys.modules[name] = module_from_spec(ModuleSpec(name, None))
+    vars(module).update(members)
+    return module
+
+
+def install() -> None:
+    cuda = _add_module(
+        "cupy.cuda",
+        is_available=lambda: True,
+        Device=Device,
+        Event=streams.Event,
+        Stream=streams.Stream,
+        get_current_stream=streams.get_current_stream,
+        MemoryHook=object,
+        MemoryPointer=lambda memory, offset: memory + offset,
+        UnownedMemory=lambda address, nbytes, owner, device: address,
+        device=SimpleNamespace(get_cublas_handle=lambda: 0),
+        memory=SimpleNamespace(OutOfMemoryError=MemoryError),
+        nccl=nccl,
+        runtime=runtime,
+    )
+    _add_module(
+        "cupy",
+        __version__="14.0",
+        cuda=cuda,
+        array=arrays.array,
+        ndarray=arrays.ndarray,
+        RawModule=kernels.RawModule,
+        get_default_memory_pool=MemoryPool,
+        **{name: partial(arrays.call, getattr(np, name)) for name in FUNCTIONS.split()},
+    )
+    _add_module("cupyx", empty_pinned=runtime.empty_pinned)
+    cublas.Cublas = kernels.Cublas

@@ -1,0 +1,109 @@
+"""``cupy.cuda.runtime``, with CUDA's names: copies, pinned memory and IPC."""
+# ruff: noqa: N802, N816
+
+import ctypes
+import mmap
+import os
+import weakref
+from dataclasses import dataclass
+
+import numpy as np
+
+from tests.support.emulated_cuda import arrays, driver
+
+memcpyHostToDevice, memcpyDefault = 1, 4
+
+getDevice, streamWaitEvent = driver.get_device, driver.wait_event
+
+
+class CUDARuntimeError(RuntimeError):
+    pass
+
+
+def getDeviceCount():
+    return driver.DEVICES
+
+
+def getDeviceProperties(number):
+    return {"name": b"emulated", "totalGlobalMem": driver.DEVICE_BYTES}
+
+
+def runtimeGetVersion():
+    return 13000
+
+
+driverGetVersion = runtimeGetVersion
+
+
+def memGetInfo():
+    return driver.DEVICE_BYTES - driver.live_bytes(getDevice()), driver.DEVICE_BYTES
+
+
+def memcpyAsync(target, source, nbytes, kind, stream):
+    """Copy at once. The driver withholds the result if the target is pinned."""
+    reads, writes = ([arrays.view_memory(at, nbytes, "B")] for at in (source, target))
+    arrays.launch("memcpyAsync", reads, writes, stream)
+    ctypes.memmove(target, source, nbytes)
+    if driver.is_pinned(target):
+        driver.copied_to_host(stream, target, nbytes)
+    driver.copied_from_host(stream, source, nbytes)
+
+
+def empty_pinned(length, dtype):
+    values = np.empty(length, dtype)
+    driver.pin(values.ctypes.data, values.nbytes)
+    weakref.finalize(values, driver.unpin, values.ctypes.data)
+    return values
+
+
+def hostRegister(address, nbytes, flags):
+    """Map host memory. Other ranks may write to it, so it counts as device memory."""
+
+
+def hostUnregister(address):
+    pass
+
+
+@dataclass
+class _SharedBlock:
+    """Memory that other processes can open by the path of its descriptor."""
+
+    descriptor: int
+    memory: mmap.mmap
+    counted_bytes: int
+
+
+_blocks: dict[int, _SharedBlock] = {}
+
+
+def _map(descriptor: int, counted_bytes: int) -> int:
+    memory = mmap.mmap(descriptor, 0)
+    address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+    _blocks[address] = _SharedBlock(descriptor, memory, counted_bytes)
+    driver.allocated(getDevice(), counted_bytes)
+    return address
+
+
+def malloc(nbytes):
+    descriptor = os.memfd_create("emulated-cuda")
+    os.ftruncate(descriptor, nbytes)
+    return _map(descriptor, nbytes)
+
+
+def ipcGetMemHandle(address):
+    return f"/proc/{os.getpid()}/fd/{_blocks[address].descriptor}".encode()
+
+
+def ipcOpenMemHandle(handle, flags):
+    return _map(os.open(handle, os.O_RDWR), 0)
+
+
+def free(address):
+    driver.synchronize_device()
+    block = _blocks.pop(address)
+    driver.freed(getDevice(), address, block.counted_bytes)
+    block.memory.close()
+    os.close(block.descriptor)
+
+
+ipcCloseMemHandle = free

@@ -1,0 +1,103 @@
+"""Checks that the emulated GPU follows CUDA's rules of ordering; see `gpus`."""
+
+import numpy as np
+import pytest
+import torch
+
+from dsgd_bench import arrays
+from dsgd_bench.arrays import cuda, memory
+from tests.support import gpus
+
+
+def ones():
+    """Return a finished CuPy vector, and a tensor over its memory."""
+    x = cuda.cupy.ones(8, np.float32)
+    tensor = torch.from_dlpack(x)
+    torch.cuda.synchronize()
+    return x, tensor
+
+
+def unordered_streams_race():
+    (_, tensor), side = ones(), torch.cuda.Stream()
+    orderings = {
+        "nothing": lambda: None,
+        "the other stream": torch.cuda.Stream().synchronize,
+        "stream": side.synchronize,
+        "event": lambda: side.record_event().synchronize(),
+        "wait": lambda: torch.cuda.current_stream().wait_stream(side),
+        "device": torch.cuda.synchronize,
+    }
+    for name, order in orderings.items():
+        with torch.cuda.stream(side):
+            tensor.add_(1)
+        order()
+        tensor.sum().item()
+        assert bool(gpus.take_races()) == (name in ("nothing", "the other stream"))
+        torch.cuda.synchronize()
+
+
+def reads_and_disjoint_writes_do_not_race():
+    _, tensor = ones()
+    for part in tensor[:2], tensor[2:4]:
+        with torch.cuda.stream(torch.cuda.Stream()):
+            part.add_(tensor[4:].sum())
+
+
+def only_the_default_streams_wait_for_each_other():
+    x, tensor = ones()
+    tensor.add_(1)
+    arrays.axpy(1.0, x, x, arrays.Scratch(x))
+    assert tensor.tolist() == [4] * 8
+    assert not gpus.take_races()
+    with torch.cuda.stream(torch.cuda.Stream()):
+        tensor.sum()
+    arrays.axpy(1.0, x, x, arrays.Scratch(x))
+    (race,) = gpus.take_races()
+    assert race == (
+        "axpy writes on a per-thread default stream "
+        "while aten::sum reads on a non-blocking stream"
+    )
+
+
+def a_copy_reaches_the_host_only_when_awaited():
+    x, tensor = ones()
+    host = memory.empty_pinned_like(x)
+    cuda.start_copy(x, host)
+    assert np.isnan(host).all()
+    cuda.finish()
+    assert (host == 1).all()
+    copy = tensor.to("cpu", non_blocking=True)
+    assert np.isnan(copy.numpy()).all()
+    torch.cuda.current_stream().synchronize()
+    assert copy.tolist() == [1] * 8
+
+
+def the_source_of_a_copy_must_not_change():
+    x, _ = ones()
+    host = memory.empty_pinned_like(x)
+    host[:] = 2
+    cuda.start_copy(host, x)
+    host[:] = 3
+    cuda.finish()
+    assert gpus.take_races() == ["the host writes to the source of an unfinished copy"]
+
+
+def memory_and_synchronizations_are_counted():
+    with gpus.measure() as usage:
+        x = cuda.cupy.zeros(1000, np.float64)
+        for _ in range(3):
+            torch.zeros(500, device="cuda").cpu()
+        x[:10].reshape(2, 5).get()
+    assert (usage.peak_bytes, usage.synchronizations) == (8000 + 2000, 4)
+
+
+def host_and_device_operands_do_not_mix():
+    x, tensor = ones()
+    with pytest.raises(RuntimeError, match="same device"):
+        tensor + torch.ones(8)
+    with pytest.raises(TypeError):
+        x + np.ones(8)
+
+
+if __name__ == "__main__":
+    gpus.main(globals())
