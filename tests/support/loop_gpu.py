@@ -1,0 +1,39 @@
+"""Checks of `DistributedOptimizer` on GPUs, real or emulated; see `gpus`."""
+
+import numpy as np
+import torch
+
+from dsgd_bench.pytorch import DistributedOptimizer
+from tests.support import gpus
+from tests.support.loop_cases import ASYNCHRONOUS, RANK, SYNCHRONOUS, flat, sgd_for
+
+
+def train_on(device, name, settings):
+    """Return the final model. A side stream gets no implicit order from CUDA."""
+    torch.manual_seed(RANK)
+    model, batches = torch.nn.Linear(6, 4).double(), torch.randn(5, 8, 6).double()
+    with torch.cuda.stream(torch.cuda.Stream()):
+        inner = sgd_for(name, model.to(device))
+        with DistributedOptimizer(
+            model, inner, name, steps_per_epoch=4, **settings
+        ) as optimizer:
+            for batch in () if optimizer.serves else batches:
+                optimizer.zero_grad()
+                model(batch.to(device)).square().mean().backward()
+                optimizer.step()
+        return flat(model.cpu())
+
+
+def synchronous_algorithms_equal_the_cpu():
+    for name, settings in SYNCHRONOUS:
+        on_gpu, on_cpu = (train_on(each, name, settings) for each in ("cuda", "cpu"))
+        np.testing.assert_allclose(on_gpu, on_cpu, rtol=0, atol=1e-9, err_msg=name)
+
+
+def asynchronous_algorithms_run():
+    for name in ASYNCHRONOUS:
+        assert np.isfinite(train_on("cuda", name, {})).all(), name
+
+
+if __name__ == "__main__":
+    gpus.main(globals())
