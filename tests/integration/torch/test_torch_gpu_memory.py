@@ -1,0 +1,25 @@
+"""The peak GPU memory of a training loop: the manual's table, and the formula."""
+
+import pytest
+
+from tests.support.rank_jobs import check_cases
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(660)]
+
+CHECKS = (
+    "allreduce",
+    "localsgd",
+    "adpsgd",
+    "sgp",
+    "dasgd",
+    "diloco",
+    "diloco_offloaded",
+    "diloco_streaming",
+    "spared_vectors_change_no_result",
+    "no_rank_allocates_on_the_gpu_of_the_server",
+)
+
+
+@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS))
+def test_peak_memory(gpu_job, ranks, check):
+    gpu_job(ranks, "loop_gpu_memory").check(check)

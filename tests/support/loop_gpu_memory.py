@@ -1,0 +1,106 @@
+"""Checks of a training loop's peak GPU memory against `gpu_memory.peak_bytes`."""
+
+from functools import partial
+
+import torch
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.pytorch import DistributedOptimizer, get_rank, get_world_size
+from dsgd_bench.pytorch.gpu_memory import peak_bytes
+from dsgd_bench.pytorch.settings import read_settings
+from tests.support import gpus
+
+LAYERS, WIDTH = 8, 128
+PARAMETERS = LAYERS * WIDTH * (WIDTH + 1)
+
+SLACK_BYTES = 1.5
+"""Allowance per parameter for activations, and for temporaries of one layer's size."""
+
+ADAMW_BYTES = 8
+CLIPPED = {"max_grad_norm": 1e-6}
+
+
+def train(kind, device="cuda", **options):
+    """Train with every kind of pause, and return the final parameters."""
+    torch.manual_seed(0)
+    layers = [torch.nn.Linear(WIDTH, WIDTH) for _ in range(LAYERS)]
+    model = torch.nn.Sequential(*layers).to(device)
+    create = torch.optim.AdamW if takes_adamw(kind) else torch.optim.SGD
+    inner = create(model.parameters(), lr=1e-3, fused=True)
+    torch.manual_seed(get_rank())
+
+    def take_steps():
+        for _ in range(2):
+            optimizer.zero_grad()
+            model(torch.randn(1, WIDTH).to(device)).square().mean().backward()
+            optimizer.step()
+
+    with DistributedOptimizer(model, inner, kind, **options) as optimizer:
+        if not optimizer.serves:
+            take_steps()
+            optimizer.load_state_dict(optimizer.state_dict())
+            take_steps()
+            optimizer.gather_state_dict()
+            with optimizer.averaged():
+                pass
+    return torch.cat([each.detach().cpu().flatten() for each in model.parameters()])
+
+
+def takes_adamw(kind):
+    return ALGORITHMS[kind].optimizers == "any"
+
+
+def frequent(kind):
+    """Return settings with which an algorithm communicates within two steps."""
+    return {"every": 2} if "every" in ALGORITHMS[kind].settings else {}
+
+
+def measure(kind, **options):
+    with gpus.measure() as usage:
+        train(kind, transport="staged", steps_per_epoch=2, **frequent(kind), **options)
+    return usage.peak_bytes / PARAMETERS + (0 if takes_adamw(kind) else ADAMW_BYTES)
+
+
+def formula(kind, settings, **layout):
+    algorithm, size = ALGORITHMS[kind], get_world_size()
+    spec = read_settings(kind, None, frequent(kind) | settings, size).spec
+    return peak_bytes(algorithm, algorithm.setup(spec.settings, size), **layout)
+
+
+def check_row(kind, expected, settings=None, *, offloads=False):
+    settings = settings or {}
+    assert formula(kind, settings, offloads=offloads) == expected
+    counted = measure(kind, offload_outer_state=offloads, **CLIPPED, **settings)
+    assert expected <= counted < expected + SLACK_BYTES, counted
+
+
+def spared_vectors_change_no_result():
+    for kind, options in [
+        ("allreduce", {}),
+        ("sgp", {}),
+        ("diloco", {"fragments": 2}),
+        ("diloco", {"offload_outer_state": True}),
+    ]:
+        run = partial(train, kind, **frequent(kind), **options, max_grad_norm=0.01)
+        torch.testing.assert_close(run(), run("cpu"), rtol=0, atol=1e-5)
+
+
+def no_rank_allocates_on_the_gpu_of_the_server():
+    with gpus.measure(1) as usage:
+        train("asgd")
+    assert get_rank() == 1 or usage.peak_bytes == 0
+
+
+CHECKS = {
+    "allreduce": partial(check_row, "allreduce", 20),
+    "localsgd": partial(check_row, "localsgd", 20),
+    "adpsgd": partial(check_row, "adpsgd", 20),
+    "sgp": partial(check_row, "sgp", 28),
+    "dasgd": partial(check_row, "dasgd", 28),
+    "diloco": partial(check_row, "diloco", 28),
+    "diloco_offloaded": partial(check_row, "diloco", 20, offloads=True),
+    "diloco_streaming": partial(check_row, "diloco", 32, {"tau": 1}),
+}
+
+if __name__ == "__main__":
+    gpus.main(globals() | CHECKS)
