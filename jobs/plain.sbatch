@@ -16,7 +16,7 @@
 # module load YOUR_MPI    # if dsgd-bench was installed for the site's library
 
 # --mpi must suit the MPI library: pmi2 for MPICH and Intel MPI, pmix for Open MPI.
-# -K1 and `-m mpi4py` end all ranks when one fails. Arguments go to `dsgd-bench run`.
+# -K1 and mpi4py's runner end all ranks when one fails. Arguments go to `dsgd-bench run`.
 srun --mpi="${MPI_PLUGIN:-pmi2}" -K1 python -P -m mpi4py -m dsgd_bench run "${@:-smoke}"
 status=$?
 

@@ -48,6 +48,7 @@ ADAPTERS = {
     },
     "accelerate": {
         "pytorch/frameworks/accelerator.py",
+        "pytorch/frameworks/local_metrics.py",
         "pytorch/frameworks/replicas.py",
     },
     "lightning": {"pytorch/frameworks/strategy.py"},

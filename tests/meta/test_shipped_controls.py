@@ -39,7 +39,7 @@ def test_a_study_that_ranks_has_the_control_or_reproduces_a_paper(name):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "steps", "rates", "ratio"),
-    [("smoke", 400, [0.06, 0.09, 0.13], 1.5), ("papers", 180, [0.2, 0.3, 0.4], 3)],
+    [("smoke", 400, [0.06, 0.08, 0.11], 1.5), ("papers", 180, [0.2, 0.3, 0.4], 3)],
 )
 def test_the_tuned_control_is_far_behind_allreduce(name, steps, rates, ratio, tmp_path):
     tables = tables_of(name)

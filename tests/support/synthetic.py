@@ -187,7 +187,8 @@ def make_trace(spec: Trial, *, noise: float = 0.0, moments: int = 20) -> Any:
     arrays["loss_error"] = np.zeros(moments)
     arrays["accuracy_of_mean"] = 1.0 - arrays["loss_of_mean"] / 2.4
     arrays["norm_of_mean"] = np.ones(moments)
-    arrays["consensus_distance"] = np.zeros(moments) if waits else 0.1 + 0.0 * times
+    is_identical = waits or "identical" in ALGORITHMS[spec.algorithm.kind].traits
+    arrays["consensus_distance"] = np.full(moments, 0.0 if is_identical else 0.1)
     arrays["consensus_distance"][-1] *= 1e-7 if settles else 1.0
     _fill_missing(arrays, spec.ranks, moments)
     status = "exhausted"

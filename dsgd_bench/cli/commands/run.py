@@ -113,10 +113,12 @@ def _record_pending(
     study: "Study", arguments: argparse.Namespace
 ) -> AbstractContextManager[None]:
     """Record the trials that are to run, unless ``submit`` has listed them."""
+    from dsgd_bench.study import stopping
     from dsgd_bench.trace import pending
 
     if arguments.trials:
         return nullcontext()
+    stopping.check_job_not_ended()  # before anything is written
     return pending.recorded(study, arguments.results, is_part=bool(arguments.ranks))
 
 

@@ -92,7 +92,7 @@ def test_exact_algorithms_reach_the_loss_of_allreduce_with_adam(tmp_path):
                 tune={"fixed": []},
             )
             losses[kind] = run_to_end(SimulatorBackend(), trial, ()).loss
-    assert len(losses) == 5
+    assert len(losses) == 6
     assert losses == pytest.approx(dict.fromkeys(losses, losses["allreduce"]), 1e-4)
 
 
