@@ -50,8 +50,7 @@ try:
     import cupyx
 except ImportError as error:
     raise ConfigError(
-        f"compute.device is 'cuda', but CuPy cannot be imported ({error}): "
-        + INSTALL_HINT
+        f"the device is 'cuda', but CuPy cannot be imported ({error}): " + INSTALL_HINT
     ) from None
 
 

@@ -6,6 +6,7 @@ import torch
 from dsgd_bench.pytorch import DistributedOptimizer
 from tests.support import gpus
 from tests.support.loop_cases import ASYNCHRONOUS, RANK, SYNCHRONOUS, flat, sgd_for
+from tests.support.loop_habits import warnings_of_any_rank
 
 
 def train_on(device, name, settings):
@@ -33,6 +34,14 @@ def synchronous_algorithms_equal_the_cpu():
 def asynchronous_algorithms_run():
     for name in ASYNCHRONOUS:
         assert np.isfinite(train_on("cuda", name, {})).all(), name
+
+
+def ranks_on_one_gpu_get_one_warning():
+    for collectives, count in (("auto", 1), ("mpi", 0)):
+        with warnings_of_any_rank() as printed, torch.cuda.device(0):
+            train_on("cuda", "allreduce", {"collectives": collectives})
+        assert len(printed) == count, printed
+        assert all("2 ranks share a GPU" in line for line in printed)
 
 
 if __name__ == "__main__":

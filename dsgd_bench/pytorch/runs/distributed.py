@@ -8,8 +8,8 @@ part in pauses until all ranks have finished, and a server serves between them.
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, cast
+from dataclasses import asdict, dataclass, field, replace
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 import torch
@@ -46,6 +46,7 @@ from dsgd_bench.pytorch.parameters.mirror import (
 from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy, host_vector_copy
 from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
 from dsgd_bench.pytorch.runs.calls import Call
+from dsgd_bench.pytorch.runs.fallback import warn_of_fallback
 from dsgd_bench.pytorch.runs.meeting import Meeting, Vote
 from dsgd_bench.pytorch.runs.tracing import create_trace
 from dsgd_bench.pytorch.settings import LoopSettings
@@ -246,6 +247,8 @@ class DistributedRun:
             self._mpi, device, settings.transport, self._x.nbytes, settings.gpu
         )
         self._fabric, self._ledger = fabric, fabric.ledger
+        if device.kind != "cpu" and ranks.rank == 0:
+            warn_of_fallback(asdict(cast(Any, fabric).collectives))
         self._meeting = Meeting(self._mpi, fabric, self._workers, settings)
         model = self._model
         flat = FlatOptimizer(model.parameters, self._optimizers, device, model.values)

@@ -29,6 +29,7 @@ from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy
 from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
 from dsgd_bench.pytorch.runs.calls import Call, OpenBlocks, check_same_call
 from dsgd_bench.pytorch.runs.distributed import DistributedRun
+from dsgd_bench.pytorch.runs.fallback import warn_of_fallback
 from dsgd_bench.pytorch.settings import TRANSPORTS, LoopSettings
 from dsgd_bench.trial import devices
 
@@ -76,6 +77,8 @@ class GroupLink:
         self.group.vectors = devices.group_vectors(
             self.group, model.device(), x.size, x.dtype, transport, settings.gpu
         )
+        if self._fabric.rank == 0:
+            warn_of_fallback(self.group.provenance.get("gpu_group_collectives"))
         _OPEN.append(self)
 
     def meet(self, call: Call, loss: float = 0.0, written: str = "") -> float:

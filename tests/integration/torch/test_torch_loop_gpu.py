@@ -6,7 +6,11 @@ from tests.support.rank_jobs import check_cases
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(660)]
 
-CHECKS = ("synchronous_algorithms_equal_the_cpu", "asynchronous_algorithms_run")
+CHECKS = (
+    "synchronous_algorithms_equal_the_cpu",
+    "asynchronous_algorithms_run",
+    "ranks_on_one_gpu_get_one_warning",
+)
 
 
 @pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS))

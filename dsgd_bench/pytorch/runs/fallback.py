@@ -1,0 +1,20 @@
+"""The warning that a loop on GPUs communicates through MPI in place of NCCL."""
+
+from collections.abc import Mapping
+
+from dsgd_bench.pytorch.job import world
+
+DELIBERATE_REASONS = ("requested", "a single rank does not communicate")
+
+
+def warn_of_fallback(choice: Mapping[str, str] | None) -> None:
+    """Warn once if `choice`, a `CollectivesLibrary` as a mapping, is a fallback."""
+    if not choice or choice["library"] == "nccl" or choice["why"] in DELIBERATE_REASONS:
+        return
+    remedy = "fix this"
+    if "share a GPU" in choice["why"]:
+        remedy = "move each rank's model to its own GPU"
+    world.warn_once(
+        f"collectives use MPI, which is usually much slower than NCCL, because "
+        f'{choice["why"]}: {remedy}, or pass collectives="mpi"'
+    )
