@@ -288,7 +288,7 @@ class DistributedOptimizer(Optimizer):
         try:
             run.start(self._saved)
             self._start_balancing(run, model)
-            self._stop.open(self._stop_cohort)
+            self._stop.attach(self._stop_cohort)
         except BaseException as error:
             run.fail(error)
             raise
@@ -300,7 +300,7 @@ class DistributedOptimizer(Optimizer):
     def _start_balancing(self, run: Run, model: LocalModel) -> None:
         if (balancing := self._balancing) is None:
             return
-        balancing.open(self._world, model, self._settings)
+        balancing.attach(self._world, model, self._settings)
         self._schedules = ScheduleCheck([self, *self.optimizers])
         is_early = self._settings.is_sharded or self._settings.ranks_per_worker > 1
         if isinstance(run, DistributedRun):

@@ -99,7 +99,7 @@ class Balancing:
         contents = {"the checksum of the data set": fingerprint(self._dataset)}
         return {"sampler=": "given"} | self.options.describe() | contents
 
-    def open(
+    def attach(
         self, everyone: "MpiFabric", model: LocalModel, settings: LoopSettings
     ) -> None:
         """Begin a block; collective."""

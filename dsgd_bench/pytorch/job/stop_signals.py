@@ -50,7 +50,7 @@ class StopSignals:
         self._has_applied = False
         _INSTANCES.add(self)
 
-    def open(self, cohort: int) -> None:
+    def attach(self, cohort: int) -> None:
         """Handle the signals; collective. `cohort` consecutive ranks stop together."""
         if not self.signals:
             return
