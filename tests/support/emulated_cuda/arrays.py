@@ -1,4 +1,4 @@
-"""CuPy's arrays: NumPy arrays whose memory is counted, and whose use is declared."""
+"""Emulated CuPy arrays: NumPy arrays with memory accounting and access tracking."""
 
 import ctypes
 import weakref
