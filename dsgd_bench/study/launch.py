@@ -42,12 +42,15 @@ Source: mpi4py's continuous integration, ``.ci/env.*``.
 """
 
 
-WHEEL_PMI2_VARIABLES = {"MPIR_CVAR_CH4_NETMOD": "ofi"}
+WHEEL_PMI2_VARIABLES = {"MPIR_CVAR_CH4_NETMOD": "ofi", "FI_PROVIDER": "^sockets"}
 """Settings for the MPICH wheel under Slurm's PMI2, which limits lines to 1,023 bytes.
 
 A rank's UCX address is sent in lines of up to 1,077 bytes, whereas its libfabric
 address has 16 bytes. Other MPICH builds may lack libfabric and would fail to start with
 this setting.
+
+Without RDMA, MPICH 5.0.2 prefers libfabric's provider ``sockets``, with which
+``MPI_Init`` intermittently hangs. Excluding it selects ``tcp``.
 """
 
 UCX_TCP_VARIABLES = {"UCX_RNDV_SCHEME": "am"}

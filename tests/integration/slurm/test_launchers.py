@@ -1,11 +1,18 @@
 """Every launcher of every MPI library starts one MPI world across two nodes."""
 
+import re
+import shlex
+import sys
+
 import pytest
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.machine import read_machine
 from dsgd_bench.io.trial_folder import ERROR, READY
+from dsgd_bench.study import launch
 from dsgd_bench.trace.reader import open_trace
+from tests.integration.slurm.virtual_cluster import FAMILY, LAUNCHERS, ROOT
 from tests.support.small_study import on_two_nodes
 
 
@@ -33,6 +40,20 @@ def test_a_tiny_study_runs_over_two_nodes(slurm, launcher):
     trace = open_trace(folder / "trace.h5")
     assert (trace["steps_done"] > 0).all()
     assert list(trace["node"]) == [0, 0, 1, 1]
+
+
+@pytest.mark.skipif(FAMILY != "mpich", reason="this Slurm has only the pmi2 plugin")
+def test_the_core_contracts_hold_on_the_provider_chosen_for_srun(slurm):
+    job = 4, read_machine(slurm.machine(LAUNCHERS["srun"])), sys.executable
+    variables = launch.launcher_environment(*job, {"MPIR_CVAR_DEBUG_SUMMARY": "1"})
+    words = ["env", *map("=".join, variables.items()), *launch.launcher_command(*job)]
+    words += [sys.executable, "-m", "mpi4py", f"{ROOT}/tests/run.py", "rank", "4", "."]
+    words += ["-m", "core", f"{ROOT}/tests/algorithms/test_contracts.py"]
+    number = slurm.submit(shlex.join(words))
+    assert slurm.wait(number)["JobState"] == "COMPLETED", slurm.output(number)
+    output = slurm.output(number)
+    assert re.search(r"\d+ passed", output)
+    assert re.search(r"libfabric provider: (\S+)", output)[1] != "sockets"
 
 
 @pytest.mark.library

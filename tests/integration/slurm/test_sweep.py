@@ -1,7 +1,9 @@
-"""A sweep over partitions of different sizes, and the script for plain sbatch."""
+"""The README's sweep, a sweep over two partitions, and the script for plain sbatch."""
 
 import json
 import os
+import re
+import shlex
 import sys
 from pathlib import Path
 
@@ -15,6 +17,7 @@ from tests.integration.slurm.virtual_cluster import (
     Slurm,
     wait_until,
 )
+from tests.support.manual import README, shell_blocks
 
 STUDY = """\
 study = { ranks = [2, 4, 6], budget = { steps = 4 }, repeats = 1 }
@@ -30,6 +33,26 @@ template = "{FAMILY}.sbatch.j2"
 time = "10"
 ranks_per_node = 2
 """
+
+
+@pytest.mark.skipif(FAMILY != "mpich", reason="the README installs MPICH")
+def test_the_sweep_of_the_readme_ends_in_a_report(slurm: Slurm):
+    def run(line, *options):
+        _, *words = shlex.split(line, comments=True)
+        return slurm.check_output(sys.executable, "-m", "dsgd_bench", *words, *options)
+
+    _, _, (new, submit, status, report), *_ = shell_blocks(README)
+    changes = (
+        "algorithm.kind=allreduce",
+        "slowdown.factor=1",
+        "study.budget={steps=200}",
+    )
+    run(new)
+    run(submit, *(f"--set={change}" for change in changes))
+    wait_until(lambda: not slurm.jobs(), 3 * JOB_SECONDS, slurm.printed)
+    assert re.search(r"3 +finished", run(status)), slurm.printed()
+    run(report)
+    assert (slurm.folder / report.partition("# writes ")[2]).is_file()
 
 
 @pytest.fixture

@@ -196,13 +196,15 @@ def test_machine_file_overrides_environment_overrides_defaults(host):
 PMI2_MACHINE = Machine(launcher=("srun", "--mpi=pmi2", "-n", "{ranks}"))
 
 
-def test_mpich_wheel_uses_libfabric_under_pmi2(host, tmp_path):
-    name = "MPIR_CVAR_CH4_NETMOD"
+@pytest.mark.parametrize(
+    ("name", "default", "own"),
+    [("MPIR_CVAR_CH4_NETMOD", "ofi", "ucx"), ("FI_PROVIDER", "^sockets", "verbs")],
+)
+def test_mpich_wheel_uses_libfabric_under_pmi2(name, default, own, host, tmp_path):
     _, python = host("mpich")
-    assert launch.launcher_environment(4, PMI2_MACHINE, python, {})[name] == "ofi"
+    assert launch.launcher_environment(4, PMI2_MACHINE, python, {})[name] == default
     assert (
-        launch.launcher_environment(4, PMI2_MACHINE, python, {name: "ucx"})[name]
-        == "ucx"
+        launch.launcher_environment(4, PMI2_MACHINE, python, {name: own})[name] == own
     )
     assert name not in launch.launcher_environment(4, Machine(), python, {})
     site = str(tmp_path / "no-mpiexec-here" / "python")
