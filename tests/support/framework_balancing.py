@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from unittest import mock
 
 import accelerate
 import lightning
@@ -303,7 +304,7 @@ def check_global_progress(train, folder, algorithm, **options):
     if not run.workers:
         assert_covered(run.used[INTERVAL], INTERVAL)
         assert not claims or len(run.used[INTERVAL]) == (8, 72)[get_rank()]
-    for step in (INTERVAL, 2 * INTERVAL):
+    for step in (2 * INTERVAL, INTERVAL):  # a resumed run replaces later checkpoints
         train(resumed := Run(folder, algorithm, resume=step, **options))
         assert resumed.steps == run.steps[step:]
         assert_covered(run.used[step] + resumed.samples)
@@ -319,6 +320,16 @@ def balance_works_with_loader_processes_and_other_algorithms(folder):
         path = folder / train.__name__
         check_global_progress(train, path / "dasgd", "dasgd", workers=1, passes=1)
         check_global_progress(train, path / "diloco", "diloco")
+
+
+def a_rank_without_a_batch_evaluates_and_saves(folder):
+    """An epoch has three batches, so its second global step has only one."""
+    with mock.patch.dict(globals(), DATA=DATA[:24], INTERVAL=1):
+        for train in SCRIPTS[:2]:
+            for resume, samples in (0, 48), (3, 8), (1, 32):
+                train(run := Run(folder / train.__name__, "adpsgd", resume=resume))
+                assert run.steps == list(range(resume + 1, 5))
+                assert WORLD.allreduce(len(run.samples)) == samples
 
 
 def claiming_ranks_stop_at_the_same_step(folder):
@@ -446,6 +457,7 @@ CHECKS = [
     trainer_evaluates_over_the_tokens_of_all_ranks,
     frameworks_follow_global_progress_past_a_stalled_rank,
     balance_works_with_loader_processes_and_other_algorithms,
+    a_rank_without_a_batch_evaluates_and_saves,
     claiming_ranks_stop_at_the_same_step,
     a_balanced_epoch_continues_after_unfreezing,
     balance_can_be_switched_at_a_checkpoint,

@@ -84,6 +84,8 @@ class ClaimedEpoch:
         with local_metrics.without_gathering(trainer.accelerator):
             for inputs in self._batches:
                 trainer._track_num_input_tokens(inputs)
+        # Trainer resets the count to an int, but all ranks must gather the same type.
+        trainer.current_flos = float(trainer.current_flos)
         self._rate = trainer._get_learning_rate()
         if not isinstance(trainer.lr_scheduler, ReduceLROnPlateau | GreedyLR):
             trainer.lr_scheduler.step()
