@@ -199,7 +199,7 @@ def distinct_bytes(state):
 
 
 def a_checkpoint_takes_little_memory():
-    model_bytes, slack_bytes = 16 * 4 * 512**2, 4 * 2**20
+    model_bytes = 16 * 4 * 512**2
 
     ctypes.CDLL(None).mallopt(M_MMAP_THRESHOLD, 2**16)  # freed tensors leave at once
 
@@ -212,6 +212,9 @@ def a_checkpoint_takes_little_memory():
         ("diloco", {"every": 2, "tau": 1, "codec": "int4"}),
     ]:
         model, optimizer = create(algorithm, 512, 16, **settings)
+        # Reading a late message maps shared pages that its sender has already filled.
+        messages = optimizer.size - 1 if algorithm == "dasgd" else 0
+        slack_bytes = 4 * 2**20 + messages * model_bytes
         with shared_folder() as folder, optimizer:
             step(model, optimizer)
             optimizer.gather_state_dict()  # an algorithm touches its vectors lazily

@@ -112,7 +112,8 @@ def never_finished():
 def missed_hook():
     model, optimizer = create("eamsgd")
     with optimizer:
-        train(model.forward, optimizer, range(1))
+        model.forward(torch.ones(8, 6, dtype=torch.float64)).sum().backward()
+        optimizer.step()
 
 
 def nested(outer, inner, **options):
