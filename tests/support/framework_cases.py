@@ -502,6 +502,8 @@ def misplaced_arguments_are_explained(_folder):
         for name, remedy in remedies.items():
             with rejected(remedy):
                 adapter(**{name: 1})
+    with rejected("pass a timedelta"):
+        DistributedStrategy(timeout=60)
 
 
 def remove_file(path):
@@ -622,6 +624,15 @@ def metrics_of_a_training_step_make_no_rank_wait(folder):
         run = Run(folder / algorithm, algorithm)
         runs.create_trainer(run, GatheringTrainer, save_strategy="no").train()
         assert seen == {(True, *in_step), (False, 0, 1)}
+
+    class BalancedTrainer(GatheringTrainer):
+        def __init__(self, **arguments):
+            super().__init__(balance=True, **arguments)
+
+    run = Run(folder / "balanced", "allreduce")
+    with printed_warnings() as lines:
+        runs.create_trainer(run, BalancedTrainer, save_strategy="no").train()
+    assert "".join(lines).count("num_tokens are inexact") == (get_rank() == 0)
 
 
 def released_checkpoints_resume(folder):

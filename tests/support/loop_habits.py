@@ -22,7 +22,7 @@ from torch.utils.data import DataLoader
 
 from dsgd_bench import trace
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.errors import ConfigError, LoopError
+from dsgd_bench.errors import ConfigError, LaunchError, LoopError
 from dsgd_bench.pytorch import (
     DistributedOptimizer,
     average_metric,
@@ -475,6 +475,11 @@ def loader_processes_know_their_rank():
         loader = DataLoader(RankDataset(), None, num_workers=1)
         loader.multiprocessing_context = "spawn"
         assert list(loader) == [[RANK, SIZE]]
+    if SIZE > 1:
+        with mock.patch("multiprocessing.parent_process"), mock.patch.dict(os.environ):
+            del os.environ[world.RANKS_VARIABLE]
+            with pytest.raises(LaunchError, match="call it once in the main process"):
+                world.get_rank()
 
 
 def a_failing_trace_does_not_end_the_training():

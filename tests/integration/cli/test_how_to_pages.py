@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+import dsgd_bench as db
 from tests.support.manual import HOW_TO, README, code_blocks, commands
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -65,6 +66,15 @@ def simulation_and_tuning(follow):
     return "results/smoke-tuned/report.html"
 
 
+def recommendations(follow):
+    _, wide_area, grid, *_ = commands(HOW_TO / "recommend.md")
+    follow(*wide_area)
+    follow(*grid)
+    (code,) = code_blocks(HOW_TO / "recommend.md", "python")
+    exec(code, {"db": db})
+    return "results/recommend-*/figures/winners.csv"
+
+
 @pytest.mark.parametrize(
     "steps",
     [
@@ -72,6 +82,7 @@ def simulation_and_tuning(follow):
         regression_tracking,
         saving_sharing_and_reading,
         simulation_and_tuning,
+        recommendations,
     ],
 )
 def test_documented_commands_write_their_files(steps, follow, tmp_path):

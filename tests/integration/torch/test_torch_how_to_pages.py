@@ -44,10 +44,28 @@ def optimizers(_command):
     assert adamw.param_groups[0]["params"] == [model.layers.bias]
 
 
+def optimizer_studies(command):
+    _, table = code_blocks(HOW_TO / "optimizers.md", "toml")
+    others = 'study.ranks = 2\nproblem.kind = "mlp"\nalgorithm.kind = "adpsgd"\n'
+    Path("mine.toml").write_text(others + table)
+    short = "--set=study.budget={steps=20}", "--set=measure.target={loss=100.0}"
+    ((_, shipped),) = commands(HOW_TO / "optimizers.md")
+    for study, trials in {"mine.toml": 2, shipped: 4}.items():
+        status, errors = command(*IN_PROCESS["run"], study, *short)
+        assert status == 0, errors
+        assert len(list(Path("results", Path(study).stem).glob("*/READY"))) == trials
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
-    "example", [pytest.param(optimizers, marks=pytest.mark.ci), workloads, efficiency]
+    "example",
+    [
+        pytest.param(optimizers, marks=pytest.mark.ci),
+        optimizer_studies,
+        workloads,
+        efficiency,
+    ],
 )
 def test_example_works(example, command):
     example(command)

@@ -183,14 +183,15 @@ needs_repository = pytest.mark.skipif(
 
 @pytest.mark.skipif(not find_spec("torch"), reason="PyTorch is not installed here")
 @pytest.mark.parametrize(
-    "install",
+    ("install", "extent"),
     [
-        pytest.param(from_wheel, marks=pytest.mark.ci),
-        pytest.param(from_git_url, marks=needs_repository),
-        pytest.param(from_checkout, marks=needs_repository),
+        pytest.param(from_wheel, "short", marks=pytest.mark.ci),
+        pytest.param(from_wheel, "whole"),
+        pytest.param(from_git_url, "whole", marks=needs_repository),
+        pytest.param(from_checkout, "whole", marks=needs_repository),
     ],
 )
-def test_the_commands_of_the_readme_work(install, tmp_path, request):
+def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
     place = Elsewhere(tmp_path)
     environment = install(place, request)
     start = (
@@ -198,7 +199,7 @@ def test_the_commands_of_the_readme_work(install, tmp_path, request):
         f". {shlex.quote(str(environment))}/bin/activate",
     )
     _, (_, papers), _, (predict,), (train,) = shell_blocks(README)
-    if install is from_wheel:  # CI's case has fewer ranks, and omits two commands
+    if extent == "short":
         train = train.replace("-n 4", "-n 2")
     else:
         assert "reproduced" in place.shell(*start, papers)
@@ -214,7 +215,7 @@ def test_the_commands_of_the_readme_work(install, tmp_path, request):
     request.addfinalizer(link.unlink)
     first, *_, last = re.findall(r"loss (\S+)", place.shell(*start, train))
     assert float(last) < float(first) / 2  # even if the other ranks start late
-    if install is not from_wheel:
+    if extent == "whole":
         place.shell(*start, "mpiexec -n 4 python plan.py --steps 10 --shards 2")
         assert list(tmp_path.glob("model/*.distcp"))
 
