@@ -13,29 +13,30 @@ HEADLINES = {
         "network, and converges as well.",
         "With a tenfold straggler it is {1[here]} times as fast as all-reduce, and "
         "{1[over_strongest]} times as fast as all-reduce without that worker. On a "
-        "shared network it is {2[here]} times as fast (fitted), but 16 workers need "
-        "{shared_factor} times the samples there. With 128 workers on a fast network, "
-        "accuracy changes by {5[here]} points.",
+        "shared network its wait-free form is {2[here]} times as fast as all-reduce "
+        "(fitted), but 16 workers need {shared_factor} times the samples there. With "
+        "128 workers on a fast network, accuracy changes by {5[here]} points.",
     ),
     "dasgd": (
         "It converges with unequal speeds and delays, at a rate bounded by its "
         "staleness.",
-        "With a straggler, accuracy differs from all-reduce's by {1[here]} points. The "
-        "samples needed grow as staleness to the power {2[here]}.",
+        "On 4 workers with a straggler, accuracy differs from all-reduce's by "
+        "{1[here]} points. The samples needed grow as staleness to the power "
+        "{2[here]}, to {delayed_factor} times all-reduce's at the longest delay.",
     ),
     "sgp": (
         "It is about 3 times as fast as all-reduce on 32 Ethernet nodes, within 1.2 "
         "points of accuracy.",
-        "It is {0[here]} times as fast as the paper's all-reduce (fitted), but "
+        "It is {0[here]} times as fast as the paper's all-reduce (fitted), but only "
         "{1[over_strongest]} times as fast as an overlapped one. Accuracy changes by "
         "{3[here]} points. On text it needs {5[here]} times the samples.",
     ),
     "odsgd": (
         "It is faster than a synchronous (SSGD) or asynchronous (ASGD) server, at "
         "SSGD's accuracy.",
-        "It is {0[here]} times as fast as SSGD, {1[here]} times as fast as ASGD, and "
-        "{0[over_strongest]} times as fast as an overlapped all-reduce. Accuracy "
-        "differs from SSGD's by {2[here]} points.",
+        "It is {0[here]} times as fast as SSGD and {1[here]} times as fast as ASGD, "
+        "but only {0[over_strongest]} times as fast as an overlapped all-reduce. "
+        "Accuracy differs from SSGD's by {2[here]} points.",
     ),
 }
 """The README's claim and result by paper; a number selects one of its claims."""
@@ -63,12 +64,17 @@ def papers_table() -> str:
     """Return one row per paper."""
     training = read_rows("reference/papers-training.csv")
     (shared,) = (row for row in training if row["network"].endswith("shared"))
+    delayed = max(training, key=lambda row: float(row["latency"]))
+    factors = {
+        "shared_factor": number(shared, "sample_factor"),
+        "delayed_factor": f"{float(delayed['sample_factor']):.0f}",
+    }
     lines = []
     for key, (claim, result) in HEADLINES.items():
         rows = claims_of(key)
         values = [{c: number(r, c) for c in ("here", "over_strongest")} for r in rows]
         verdict = overall_verdict(row["verdict"] for row in rows)
-        here = result.format(*values, shared_factor=number(shared, "sample_factor"))
+        here = result.format(*values, **factors)
         lines.append((rows[0]["paper"], claim, here, verdict))
     return markdown(("paper", "claim", "here", "verdict"), lines)
 
