@@ -29,6 +29,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import plan
+from tests.support.kernel_paths import using_path
 
 
 def trial(kind="adpsgd", *, ranks=4, **changes):
@@ -93,7 +94,8 @@ def test_memory_includes_network_activations(kind):
     problem.gradient(x, np.arange(1), np.empty_like(x))
     for batch in (16, 48):
         tracemalloc.start()
-        problem.gradient(x, np.arange(batch), np.empty_like(x))
+        with using_path("numpy"):  # the plan must hold without the compiled kernels
+            problem.gradient(x, np.arange(batch), np.empty_like(x))
         held[batch], _ = tracemalloc.get_traced_memory()
         tracemalloc.stop()
     assert planned == pytest.approx(held[48] - held[16], rel=0.1)
