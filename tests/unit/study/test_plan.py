@@ -29,7 +29,6 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import plan
-from tests.support.kernel_paths import using_path
 
 
 def trial(kind="adpsgd", *, ranks=4, **changes):
@@ -79,7 +78,9 @@ def test_bounded_staleness_runs_at_the_speed_of_the_straggler():
 
 @pytest.mark.parametrize("kind", ["mlp", "lenet", "resnet20", "transformer"])
 @pytest.mark.slow
-def test_memory_includes_network_activations(kind):
+def test_memory_includes_network_activations(kind, monkeypatch):
+    # The plan must hold without the transformer's kernel, which needs less memory.
+    monkeypatch.setattr("dsgd_bench.problems.transformer.KERNEL_MAX_PARAMETERS", 0)
     generated = {"data": "generated", "samples": 800}
     settings = {} if kind == "transformer" else generated
 
@@ -94,8 +95,7 @@ def test_memory_includes_network_activations(kind):
     problem.gradient(x, np.arange(1), np.empty_like(x))
     for batch in (16, 48):
         tracemalloc.start()
-        with using_path("numpy"):  # the plan must hold without the compiled kernels
-            problem.gradient(x, np.arange(batch), np.empty_like(x))
+        problem.gradient(x, np.arange(batch), np.empty_like(x))
         held[batch], _ = tracemalloc.get_traced_memory()
         tracemalloc.stop()
     assert planned == pytest.approx(held[48] - held[16], rel=0.1)
