@@ -45,6 +45,9 @@ class Window(Protocol):
     rank has been flushed. `get` and `put` are not atomic, even per element; `fetch` and
     `accumulate` are atomic per element. A given element may be accessed either with
     sums and fetches or with `WordWindow.compare_and_swap`, but never with both.
+
+    Several threads of a rank may use a window at once, each with its own buffers. The
+    thread that starts an operation must also flush it.
     """
 
     @property

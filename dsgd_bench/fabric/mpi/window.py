@@ -1,5 +1,6 @@
 """MPI RMA windows: shared memory within a node, request-based RMA between nodes."""
 
+import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -107,7 +108,7 @@ class MpiWindow:
         # These calls take about a microsecond, so an extra Python frame or mpi4py's
         # lookup of the buffer's datatype would be significant.
         self.flush: Callable[[int], None] = self._win.Flush
-        self._pending: dict[int, list[MPI.Request]] = {}
+        self._pending: dict[int, deque[MPI.Request]] = {}
         self._chunk_length = INITIAL_CHUNK_BYTES // dtype.itemsize
         if len(fabric.near) < fabric.size:
             self.flush = self._flush_requests
@@ -185,11 +186,20 @@ class MpiWindow:
         return values.nbytes >= MIN_REQUEST_BYTES and rank not in self._fabric.near
 
     def _track_request(self, rank: int, request: MPI.Request) -> None:
-        self._pending.setdefault(rank, []).append(request)
+        self._pending.setdefault(rank, deque()).append(request)
 
     def _flush_requests(self, rank: int) -> None:
-        """Wait for the pending requests to `rank`, then flush it."""
-        for request in self._pending.pop(rank, ()):
+        """Wait for the pending requests to `rank`, then flush it.
+
+        Each request goes to one thread. If another thread has taken this thread's
+        request, the flush completes the transfer all the same.
+        """
+        pending = self._pending.get(rank)
+        while pending:
+            try:
+                request = pending.popleft()
+            except IndexError:  # another thread took the last one
+                break
             self._fabric.wait(request)
         self._win.Flush(rank)
 
@@ -216,6 +226,16 @@ class MpiVectorWindow(MpiWindow):
         return partial(self._fabric.wait, request)
 
 
+class _WordBuffers(threading.local):
+    """The operand and the result of a thread's atomic operation.
+
+    MPI owns both until the flush returns, and other threads run meanwhile.
+    """
+
+    def __init__(self) -> None:
+        self.operand, self.result = np.zeros(1, np.int64), np.zeros(1, np.int64)
+
+
 class MpiWordWindow(MpiWindow):
     """`base.WordWindow` on MPI, with parameters as for `MpiWindow`."""
 
@@ -227,16 +247,16 @@ class MpiWordWindow(MpiWindow):
         reach: frozenset[int] = NO_RANKS,
     ) -> None:
         super().__init__(fabric, count, np.dtype(np.int64), create_window, reach)
-        self._value, self._result = np.zeros(1, np.int64), np.zeros(1, np.int64)
-        self._result_buffer = (self._result, 1, self._type)
+        self._own = _WordBuffers()
         self._swap = self._win.Compare_and_swap
         self._buffers: dict[int, tuple[NDArray[Any], int, MPI.Datatype]] = {}
 
     def add(self, value: int, rank: int, index: int) -> int:
-        self._value[0] = value
-        self._win.Fetch_and_op(self._value, self._result, rank, index, MPI.SUM)
+        operand, result = self._own.operand, self._own.result
+        operand[0] = value
+        self._win.Fetch_and_op(operand, result, rank, index, MPI.SUM)
         self._win.Flush(rank)
-        return int(self._result.item())
+        return result.item()
 
     def adding(self, value: int, rank: int, index: int) -> Callable[[], int | None]:
         if rank in self._fabric.near:
@@ -248,22 +268,27 @@ class MpiWordWindow(MpiWindow):
         return lambda: int(previous[0]) + value if request.Test() else None
 
     def read(self, rank: int, index: int) -> int:
-        self._win.Fetch_and_op(self._value, self._result, rank, index, MPI.NO_OP)
+        operand, result = self._own.operand, self._own.result
+        self._win.Fetch_and_op(operand, result, rank, index, MPI.NO_OP)
         self._win.Flush(rank)
-        return int(self._result.item())
+        return result.item()
 
     def compare_and_swap(self, old: int, new: int, rank: int, index: int) -> int:
-        buffers = self._buffers
+        buffers, result = self._buffers, self._own.result
         if old not in buffers or new not in buffers:
             self._cache_buffers(old, new)
-        self._swap(buffers[new], buffers[old], self._result_buffer, rank, index)
+        self._swap(buffers[new], buffers[old], (result, 1, self._type), rank, index)
         self.flush(rank)
-        return self._result.item()
+        return result.item()
 
     def _cache_buffers(self, *values: int) -> None:
-        """Cache a buffer for each value; lock words take few distinct values."""
+        """Cache a buffer for each value; lock words take few distinct values.
+
+        Threads share these buffers, so none is ever written or replaced.
+        """
         for value in values:
-            self._buffers[value] = (np.full(1, value, np.int64), 1, self._type)
+            buffer = (np.full(1, value, np.int64), 1, self._type)
+            self._buffers.setdefault(value, buffer)
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
         del rank, index, seen  # only another attempt can detect a change
