@@ -13,7 +13,7 @@ The shares b_i follow the measured gradient times; see `exchanges.batch_shares`.
 the baseline that an asynchronous algorithm has to beat under a lasting straggler.
 
 Traffic      one all-reduce of the gradient in every step, and one of the workers'
-             gradient times in every fifth
+             gradient times every 1 to 8 steps
 Memory       same as `allreduce`
 Fixed point  same as `allreduce`; every worker must be able to read every sample
 """
@@ -22,6 +22,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import BalancingWorker, Steps, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.batch_shares import Balancer
 from dsgd_bench.exchanges.measured_shares import MeasuredShares
 from dsgd_bench.spec.ranges import PositiveInt
 
@@ -32,7 +33,7 @@ from dsgd_bench.spec.ranges import PositiveInt
         paper="arXiv:1806.02508",
         traits={"synchronous", "mean-preserving", "identical"},
         vectors=3,
-        peer_bytes=400,
+        peer_bytes=440,
         waits_for="all",
         balances=True,
         max_skew=1,
@@ -41,6 +42,8 @@ from dsgd_bench.spec.ranges import PositiveInt
         bound=bounds.balanced_all_reduce,
         all_reduced=1.0,
         sixteen_bit=True,
+        rule=2,
+        earlier_rules={1: {}},
     ),
 )
 def allreduce_balanced(
@@ -57,8 +60,9 @@ def allreduce_balanced(
     max_batch : int, optional
         Largest number of samples that a worker takes in a step; by default unlimited.
     """
-    g = worker.fabric.zeros_like(x)
-    measured = MeasuredShares(worker.fabric, worker.batch, max_batch, worker.state)
+    g, n = worker.fabric.zeros_like(x), worker.fabric.size
+    balancer = Balancer(n * worker.batch, n, max_batch)
+    measured = MeasuredShares(worker.fabric, balancer, worker.state)
     while True:
         yield x
         seconds = worker.weighted_gradient(x, out=g, shares=measured.shares)

@@ -10,7 +10,6 @@ the last change of shares.
 
 import heapq
 import math
-from collections.abc import Sequence
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
@@ -115,7 +114,8 @@ class Balancer:
 
     The shares start equal. They change only if a rank's time has differed from the
     median rank's in several consecutive steps, and by more than the timing noise
-    explains. Single slow steps, such as a pause, therefore change nothing.
+    explains. Single slow steps, such as a pause, therefore change nothing. At the start
+    of a run, two steps suffice for a gross imbalance.
 
     Parameters
     ----------
@@ -140,43 +140,29 @@ class Balancer:
     def __init__(self, total: int, ranks: int, limits: ArrayLike | None = None) -> None:
         self._total, self._limits = total, limits
         self._equal = divide_batch(total, np.ones(ranks), limits)
-        self.state = np.zeros(2 + (4 + WINDOW_STEPS[-1]) * ranks)
+        self.state = np.zeros(2 + (3 + WINDOW_STEPS[-1]) * ranks)
         self._steps, self._fixed = self.state[0:1], self.state[1:2]
         rows = self.state[2:].reshape(-1, ranks)
-        self._shares, self._speeds, self._former_shares, self._former_times = rows[:4]
-        self._log_times = rows[4:]  # of the steps with the current shares, newest first
-        self._shares[:], self._speeds[:] = self._equal, 1.0
+        self._shares, self._former_shares, self._former_times = rows[:3]
+        self._log_times = rows[3:]  # of the steps with the current shares, newest first
+        self._shares[:] = self._equal
 
     @property
     def shares(self) -> Shares:
         """The number of samples of each rank in a full global batch."""
         return tuple(self._shares.astype(int).tolist())
 
-    def divide(self, total: int) -> Shares:
-        """Return the shares of a full or short global batch of `total` samples."""
-        if total == self._total:
-            return self.shares
-        return divide_batch(total, self._speeds, self._limits, self._fixed.item())
-
-    def observe(self, samples: Sequence[int], seconds: ArrayLike) -> bool:
-        """Learn from one step of all ranks, and return whether the shares changed."""
-        return self.record(samples, seconds) and self.adapt()
-
-    def record(self, samples: Sequence[int], seconds: ArrayLike) -> bool:
-        """Store one step of all ranks for `adapt`, and return whether it counts.
+    def record(self, seconds: ArrayLike) -> bool:
+        """Store a step with the current shares for `adapt`; return whether it counts.
 
         Parameters
         ----------
-        samples : sequence of int
-            Each rank's batch size. The step is ignored unless these are the current
-            shares, so short batches and batches that were loaded ahead do no harm.
         seconds : array of shape (ranks,)
             Each rank's compute time, without the time that it waited for others. The
             step is ignored unless all are positive.
         """
         times = np.asarray(seconds, np.float64)
-        timed = times.min() > 0 and times.max() < math.inf
-        if not timed or tuple(samples) != self.shares:
+        if not (times.min() > 0 and times.max() < math.inf):
             return False
         self._log_times[1:] = self._log_times[:-1]
         self._log_times[0] = np.log(times)
@@ -186,10 +172,10 @@ class Balancer:
     def adapt(self) -> bool:
         """Learn from the recorded steps, and return whether the shares changed."""
         typical = _uneven_times(self._log_times[: int(self._steps.item())])
-        return typical is not None and self._rebalance(typical)
+        return self._adapt_early() if typical is None else self._rebalance(typical)
 
-    def adapt_early(self) -> bool:
-        """Correct a gross imbalance in a run's first steps, too few for `adapt`.
+    def _adapt_early(self) -> bool:
+        """Correct a gross imbalance in a run's first steps, too few for a test.
 
         Later, two slow steps are more likely to be a passing disturbance.
         """
@@ -219,14 +205,13 @@ class Balancer:
         # A rank that has recovered gets its work back, even for a small gain.
         recovers = (np.asarray(shares) >= (1 + MIN_GAIN) * self._shares + 1).any()
         if step_time(shares) > (1 - gain_needed) * step_time(self._equal):
-            shares, speeds = self._equal, np.ones_like(speeds)
+            shares = self._equal
         elif not (is_faster or recovers):
             return False
         if shares == self.shares:
             return False
         self._former_shares[:], self._former_times[:] = self._shares, times
-        self._shares[:], self._speeds[:] = shares, speeds
-        self._steps[:], self._fixed[:] = 0, fixed
+        self._shares[:], self._steps[:], self._fixed[:] = shares, 0, fixed
         return True
 
     def _estimate_fixed_part(self, times: Floats) -> float:

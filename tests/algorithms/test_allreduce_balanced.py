@@ -44,11 +44,18 @@ def test_steps_equal_those_of_one_process_while_the_straggler_moves():
     records = train(4, KIND, BATCH, moving)
     (single,) = train(1, "allreduce", 4 * BATCH)
     shares = shares_of(records)
-    assert shares[0] == [BATCH] * 4
-    assert shares[5] == [4, 16, 16, 16]
+    assert shares[:2] == [[BATCH] * 4] * 2
+    assert shares[2] == [4, 16, 16, 16]
     assert shares[-1] == [16, 16, 4, 16]
     for record in records:
         np.testing.assert_allclose(record.models, single.models, rtol=0, atol=1e-10)
+
+
+def test_a_gross_straggler_gets_less_work_after_two_steps_and_a_mild_one_after_five():
+    for factor, steps in (4.0, 2), (1.5, 5):
+        slow = SlowdownSpec("constant", ranks=(0,), factor=factor)
+        shares = shares_of(train(4, KIND, BATCH, slow))
+        assert shares.count([BATCH] * 4) == steps
 
 
 def test_no_worker_exceeds_max_batch():

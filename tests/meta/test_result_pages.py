@@ -14,8 +14,12 @@ script = import_script("result_pages")
 
 
 def stale_parts():
-    recorded = script.recorded_sources()
-    return [name for name in script.PARTS if recorded.get(name) != script.sources(name)]
+    """Return the parts whose sources have changed in a way that is not on record."""
+    expected = {
+        name: record | record.pop("due", {})
+        for name, record in script.recorded_sources().items()
+    }
+    return [name for name in script.PARTS if expected.get(name) != script.sources(name)]
 
 
 def test_no_study_or_rule_has_changed_since_its_measurement():

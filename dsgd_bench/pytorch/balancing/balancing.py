@@ -14,7 +14,7 @@ from dsgd_bench.pytorch.balancing.options import (
     count_samples,
     fingerprint,
 )
-from dsgd_bench.pytorch.balancing.shares import MeasuredShares, SharedBatches
+from dsgd_bench.pytorch.balancing.shares import BalancedBatches, SharedBatches
 from dsgd_bench.pytorch.balancing.weights import GradientWeights
 from dsgd_bench.pytorch.job import collectives, world
 from dsgd_bench.pytorch.parameters.model import LocalModel
@@ -188,7 +188,7 @@ class Balancing:
         if ranks == 1 or options.shares:
             return SharedBatches(batching, fabric.rank, options.shares or [1], limits)
         meets = self._averages_gradients
-        return MeasuredShares(batching, fabric, limits, meets_every_step=meets)
+        return BalancedBatches(batching, fabric, limits, meets_every_step=meets)
 
     @property
     def claims_batches(self) -> bool:

@@ -1,48 +1,20 @@
-"""Synchronous load balancing: every global batch is divided by the ranks' speeds.
+"""Synchronous load balancing: every global batch is divided among all ranks."""
 
-The ranks exchange their compute times in a non-blocking all-reduce, and read each
-result equally many steps later, so all of them change the shares in the same step. A
-change applies from the first step that no rank's loader has drawn ahead. Short steps
-share one all-reduce.
-"""
-
-from collections import deque
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd_bench.errors import LoopError
 from dsgd_bench.exchanges.batch_shares import Balancer, Shares, divide_batch
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.measured_shares import MeasuredShares
 from dsgd_bench.pytorch.balancing.epochs import Batching, Draw, EpochPlan, Position
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-MAX_LAG_STEPS, STEPS_PER_LAG = 8, 8
-"""The times are read at once after a change, and one step later for every 8 steps
-without one. A rank can lead by this lag. It is at most 1 if ranks meet anyway."""
-
-REPORT_SECONDS, MAX_REPORT_STEPS = 0.4, 8
-"""Most compute time and steps in one all-reduce, which delay a change by as much."""
-
-
-class _Step(NamedTuple):
-    """One rank's view of a step."""
-
-    shares: Shares
-    epoch: int
-    seconds: float
-
-
-class _Report(NamedTuple):
-    """An all-reduce in flight, which describes `steps`, up to step `last`."""
-
-    table: np.ndarray
-    transfer: AbstractContextManager[None]
-    steps: list[_Step]
-    last: int
+MAX_LAG_STEPS = 8
+"""Most steps by which a rank can lead, if the ranks do not meet in every step."""
 
 
 class SharedBatches:
@@ -124,7 +96,7 @@ class SharedBatches:
         pass
 
 
-class MeasuredShares(SharedBatches):
+class BalancedBatches(SharedBatches):
     """`SharedBatches` whose shares follow the measured speeds of `fabric`'s ranks."""
 
     def __init__(
@@ -136,71 +108,19 @@ class MeasuredShares(SharedBatches):
         meets_every_step: bool,
     ) -> None:
         super().__init__(batching, fabric.rank, [1] * fabric.size, limits)
-        self._fabric, self._max_lag = fabric, 1 if meets_every_step else MAX_LAG_STEPS
-        self._balancer = Balancer(self._full, fabric.size, limits)
-        self._reports: deque[_Report] = deque()
-        self._steps = self._ahead = self._due = 0
-        self._next = self._shares
-        self._unreported: list[_Step] = []
-        self._report_steps = 1
+        balancer = Balancer(self._full, fabric.size, limits)
+        max_lag = 1 if meets_every_step else MAX_LAG_STEPS
+        self._measured = MeasuredShares(fabric, balancer, CheckpointState(), max_lag)
 
     def _shares_in(self, steps: int) -> Shares:
-        return self._next if self._steps + steps >= self._due else self._shares
+        return self._measured.shares_after(steps)
 
     def complete(self, draw: Draw, seconds: float, ahead: int) -> None:
-        self._steps += 1
-        self._ahead = max(self._ahead, ahead)
-        self._shares = self._shares_in(0)
-        epoch = self._plan.start.epoch % 2**31 if self._plan else 0
-        self._unreported.append(_Step(draw.shares, epoch, seconds))
-        calm = max(0, self._steps - self._due) // STEPS_PER_LAG
-        if not calm or len(self._unreported) >= self._report_steps:
-            self._report()
-        lag = min(calm, self._max_lag)
-        while self._reports and self._reports[0].last + lag <= self._steps:
-            self._learn(self._receive())
-
-    def _report(self) -> None:
-        steps, self._unreported, rank = self._unreported, [], self._rank
-        table = np.zeros((len(steps), 4, self._fabric.size))
-        table[..., rank] = [
-            (step.shares[rank], step.epoch, self._ahead, step.seconds) for step in steps
-        ]
-        transfer = self._fabric.averaging(table.reshape(-1))
-        transfer.__enter__()
-        self._reports.append(_Report(table, transfer, steps, self._steps))
-
-    def _receive(self) -> _Report:
-        """Complete the oldest report, and check that the ranks agree on its steps."""
-        report = self._reports.popleft()
-        report.transfer.__exit__(None, None, None)
-        report.table[:] *= self._fabric.size
-        counts = report.table[:, :2].round().tolist()
-        for step, (samples, epochs) in zip(report.steps, counts, strict=True):
-            if tuple(samples) != step.shares or len(set(epochs)) > 1:
-                raise LoopError(
-                    "the ranks have divided different batches in one step: call "
-                    "set_epoch() with the same epoch, and skip the same batches, on all"
-                )
-        return report
-
-    def _learn(self, report: _Report) -> None:
-        balancer, passes = self._balancer, self._batching.passes
-        ahead, times = round(report.table[-1, 2].max()), report.table[:, 3]
-        longest = max(times[-1].max(), REPORT_SECONDS / MAX_REPORT_STEPS)
-        self._report_steps = int(REPORT_SECONDS / longest)
-        if self._steps < self._due:
-            return
-        recorded = [
-            balancer.record([count // passes for count in step.shares], seconds)
-            for step, seconds in zip(report.steps, times, strict=True)
-        ]
-        if any(recorded) and (balancer.adapt() or balancer.adapt_early()):
-            self._next, self._due = balancer.shares, self._steps + ahead
-            self._shares = self._shares_in(0)
+        passes, epoch = self._batching.passes, self._plan and self._plan.start.epoch
+        is_full = draw.shares == tuple(passes * share for share in self._shares)
+        checksum = hash((epoch or 0, draw.shares)) % 2**32
+        self._measured.record(seconds if is_full else 0.0, ahead, checksum)
+        self._shares = self._measured.shares
 
     def close(self) -> None:
-        if self._unreported:
-            self._report()
-        while self._reports:
-            self._receive()
+        self._measured.close()

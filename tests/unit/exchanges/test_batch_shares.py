@@ -15,8 +15,8 @@ def changes(balancer, costs, fixed=0.0):
     """Return the shares after each change, by step, for costs by step and rank."""
     found = {}
     for step, cost in enumerate(costs):
-        shares = balancer.shares
-        if balancer.observe(shares, cost * (fixed + np.array(shares))):
+        balancer.record(cost * (fixed + np.array(balancer.shares)))
+        if balancer.adapt():
             found[step] = balancer.shares
     return found
 
@@ -78,7 +78,7 @@ def test_equal_ranks_keep_equal_shares(noise):
 def test_shares_follow_a_straggler_that_moves_and_recovers():
     costs = np.vstack([straggler(0, 50), straggler(2, 50), np.ones((50, 4))])
     assert changes(Balancer(130, 4), costs) == {
-        4: (10, 40, 40, 40),
+        1: (10, 40, 40, 40),
         54: (40, 40, 10, 40),
         104: (33, 33, 32, 32),
     }
@@ -107,30 +107,28 @@ def test_fixed_part_is_learned_with_one_more_change(fixed):
 def test_only_a_gross_and_repeated_imbalance_is_corrected_early(factors, share):
     balancer = Balancer(128, 4)
     for factor in factors:
-        balancer.record(EQUAL, [factor, 1.0, 1.05, 0.95])
-        balancer.adapt_early()
+        balancer.record([factor, 1.0, 1.05, 0.95])
+        balancer.adapt()
     assert balancer.shares[0] == share
 
 
-def test_limits_hold_for_full_and_short_batches():
+def test_limits_hold():
     balancer = Balancer(128, 4, limits=36)
     changes(balancer, straggler(0, 50))
     assert balancer.shares == (20, 36, 36, 36)
-    assert balancer.divide(13) == (1, 4, 4, 4)
 
 
-def test_other_batch_sizes_and_missing_times_are_ignored():
+def test_missing_times_are_ignored():
     balancer = Balancer(128, 4)
     for _ in range(20):
-        balancer.observe((8, 8, 8, 8), [4.0, 1.0, 1.0, 1.0])
-        balancer.observe(EQUAL, [4.0, 0.0, 1.0, 1.0])
-        balancer.observe(EQUAL, [4.0, np.nan, 1.0, 1.0])
-    assert balancer.shares == EQUAL
+        balancer.record([4.0, 0.0, 1.0, 1.0])
+        balancer.record([4.0, np.nan, 1.0, 1.0])
+    assert not balancer.adapt()
 
 
 def test_state_resumes_exactly():
     costs = straggler(1, 60) * np.random.default_rng(0).lognormal(0, 0.1, (60, 4))
     first, second = Balancer(128, 4), Balancer(128, 4)
-    changes(first, costs[:7], 8.0)
+    changes(first, costs[:3], 8.0)
     second.state[:] = first.state
-    assert changes(second, costs[7:], 8.0) == changes(first, costs[7:], 8.0) != {}
+    assert changes(second, costs[3:], 8.0) == changes(first, costs[3:], 8.0) != {}
