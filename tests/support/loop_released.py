@@ -1,20 +1,27 @@
-"""Checks on two ranks that the further loop states of 7fa615a9 resume."""
+"""Checks that the loop states of 7fa615a9 and the sampler states of 32a2772e resume."""
 
+import itertools
 import tempfile
 from pathlib import Path
 
 import torch
 
-from dsgd_bench.pytorch import get_rank
-from tests.integration.compat import loop_states
+from dsgd_bench.pytorch import get_rank, get_world_size
+from dsgd_bench.pytorch.job import world
+from tests.integration.compat import loop_states, sampler_states
 from tests.integration.compat.released_data import unpack
 from tests.support import rank_checks
 
 
-def later_states_resume():
+def load_ranks(name):
+    """Return the content of each rank's file in a fixture."""
     with tempfile.TemporaryDirectory() as folder:
-        path = unpack("loop-states-7fa615a9", Path(folder)) / f"rank-{get_rank()}.pt"
-        stored = torch.load(path, weights_only=True)
+        paths = sorted(unpack(name, Path(folder)).glob("rank-*.pt"))
+        return [torch.load(path, weights_only=True) for path in paths]
+
+
+def later_states_resume():
+    stored = load_ranks("loop-states-7fa615a9")[get_rank()]
     assert stored.keys() == loop_states.LATER_CASES.keys()
     for case, (state, expected) in stored.items():
         last_saved, result = loop_states.train(case, state)
@@ -22,6 +29,34 @@ def later_states_resume():
         assert result.isfinite().all(), case
         if case not in loop_states.UNORDERED:
             torch.testing.assert_close(result, expected, rtol=0, atol=1e-12, msg=case)
+
+
+def resume_sampler_states(form):
+    """Resume every case: each epoch has every sample once, and the schedule goes on."""
+    stored = load_ranks("sampler-states-32a2772e")
+    every_sample = itertools.product(
+        range(sampler_states.EPOCHS), range(sampler_states.SAMPLES)
+    )
+    expected_samples = list(every_sample)
+    for case in sampler_states.CASES:
+        checkpoint, expected = stored[get_rank() if form == "state" else 0][case]
+        _, result, rate, visited = sampler_states.train(case, checkpoint, form)
+        before = [each[case][0]["visited"] for each in stored]
+        samples = itertools.chain(*before, *world.connect().gather(visited))
+        assert sorted(samples) == expected_samples, case
+        assert result.isfinite().all(), case
+        if get_world_size() == len(stored):
+            assert rate == 0.04 * 0.5 ** len(sampler_states.MILESTONES), case
+            if case not in sampler_states.UNORDERED:
+                torch.testing.assert_close(result, expected, rtol=0, atol=1e-12)
+
+
+def sampler_states_resume():
+    resume_sampler_states("state")
+
+
+def gathered_sampler_states_resume():
+    resume_sampler_states("gathered")
 
 
 if __name__ == "__main__":

@@ -19,6 +19,8 @@ from tests.integration.compat.released_data import (
 )
 from tests.support.rank_jobs import check_cases
 
+GATHERED = "gathered_sampler_states_resume"
+
 
 def test_the_public_interface_is_offered():
     pytest.importorskip("torch", "2.6", reason="transformers needs PyTorch 2.6")
@@ -47,6 +49,12 @@ def test_a_saved_model_has_a_version(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("ranks", "check"), check_cases(2, ["later_states_resume"]))
+@pytest.mark.parametrize(
+    ("ranks", "check"),
+    [
+        *check_cases(2, ["later_states_resume", "sampler_states_resume", GATHERED]),
+        *check_cases(3, [GATHERED], ci=False),
+    ],
+)
 def test_released_loop_states(job, ranks, check):
     job(ranks, "loop_released").check(check)
