@@ -14,7 +14,7 @@ from threadpoolctl import threadpool_limits
 from dsgd_bench import config
 from dsgd_bench.api.execution import positive_int, results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
-from dsgd_bench.config import env_sweep, groups, networks
+from dsgd_bench.config import env_sweep, groups, networks, nodes
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
@@ -84,7 +84,7 @@ def run(
     >>> import dsgd_bench as db
     >>> results = db.run("smoke", ranks=2)  # doctest: +SKIP
     """
-    from dsgd_bench.study import plan, runner, unhashed_results
+    from dsgd_bench.study import allocation, plan, runner, unhashed_results
     from dsgd_bench.study.progress import show_study_progress
 
     environment.check_integer_variables()
@@ -95,10 +95,12 @@ def run(
             "start the program without mpiexec, or use dsgd-bench run"
         )
     machine_spec = Machine() if machine is None else config.read_machine(machine)
-    resolved = _resolve_study(study, ranks, machine_spec.node_sizes)
+    job = allocation.find_allocation(machine_spec)
+    resolved = _resolve_study(study, ranks, machine_spec.node_sizes, job)
     resolved = env_sweep.expand(resolved, machine_spec)
     plan.check(resolved, machine_spec)
     config.check_measured(resolved)
+    allocation.check_launchable(resolved, machine_spec)
     resolved = unhashed_results.adopt(resolved, Path(results))
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))
@@ -212,12 +214,20 @@ def load(*folders: str | PathLike[str]) -> Results:
 
 
 def _resolve_study(
-    study: AnyStudy, ranks: int | Sequence[int] | None, node_sizes: Sequence[int] = ()
+    study: AnyStudy,
+    ranks: int | Sequence[int] | None,
+    node_sizes: Sequence[int] = (),
+    allocation: Sequence[int] = (),
 ) -> Study:
     """Return the study, reading it if necessary and overriding its rank counts."""
-    if isinstance(study, Study) and ranks is None and groups.fits(study, node_sizes):
+    if (
+        isinstance(study, Study)
+        and ranks is None
+        and groups.fits(study, node_sizes)
+        and nodes.fits(study, allocation)
+    ):
         if not study.tables:  # a trial read from a trace keeps its recorded inputs
             return study
         return structs.replace(study, trials=with_inputs(study.trials))
     changes = {} if ranks is None else {"study.ranks": ranks}
-    return read_study(study, changes, node_sizes=node_sizes)
+    return read_study(study, changes, node_sizes=node_sizes, allocation=allocation)

@@ -66,8 +66,10 @@ class Submission:
     @property
     def max_nodes(self) -> int:
         """Number of nodes of the study's largest trial."""
-        ranks = max(trial.mpi_ranks for trial in self.study.trials)
-        return math.ceil(ranks / self.batch.ranks_per_node)
+        return max(
+            trial.nodes or math.ceil(trial.mpi_ranks / self.batch.ranks_per_node)
+            for trial in self.study.trials
+        )
 
 
 @dataclass(frozen=True)
@@ -98,7 +100,9 @@ class TrialGroup:
 
     @property
     def nodes(self) -> int:
-        """Smallest number of nodes that the machine file allows for these ranks."""
+        """The trials' own number of nodes, or the fewest that hold their ranks."""
+        if self.trials[0].nodes:
+            return self.trials[0].nodes
         unit = self._worker_ranks
         return math.ceil(self.ranks / unit / max(1, self.batch.ranks_per_node // unit))
 

@@ -1,13 +1,14 @@
 """Arguments and help layout that several commands share."""
 
 import argparse
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import TRACE
+from dsgd_bench.spec import argument_types
 
 if TYPE_CHECKING:
     pass
@@ -43,11 +44,32 @@ def format_section(title: str, summaries: Mapping[str, str]) -> str:
     return "\n".join([f"{title}:", *lines])
 
 
+class _NodesAction(argparse.Action):
+    """The ``--nodes`` option, which is short for ``--set study.nodes=...``."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,  # noqa: ARG002
+        namespace: argparse.Namespace,
+        values: str | Sequence[Any] | None,
+        option_string: str | None = None,  # noqa: ARG002
+    ) -> None:
+        namespace.nodes = [*(namespace.nodes or ()), *(values or ())]
+        namespace.set = [*namespace.set, f"study.nodes={namespace.nodes}"]
+
+
 def add_study_arguments(
     command: argparse.ArgumentParser,
     description: str = "study file, or the name of a shipped study, such as smoke",
+    *,
+    nodes_of: Literal["job", "machine", "network"] = "job",
 ) -> None:
-    """Add the study argument and the ``--set`` option."""
+    """Add the study argument and the options that change the study.
+
+    `nodes_of` says whose nodes give a study its size: those of the enclosing job (or of
+    this host), of the machine file, or of the simulated network.
+    """
+    command.set_defaults(nodes_of=nodes_of)
     command.add_argument(
         "study",
         type=Path,
@@ -60,6 +82,14 @@ def add_study_arguments(
         metavar="KEY=VALUE",
         help="override one key of the study, such as study.ranks=8; repeatable "
         "(default: no overrides)",
+    )
+    command.add_argument(
+        "--nodes",
+        type=argument_types.parse_node_counts,
+        action=_NodesAction,
+        metavar="N,N,...",
+        help="numbers of nodes, which replace the ranks of the study (default: from "
+        "the study)",
     )
 
 

@@ -28,14 +28,10 @@ def read_study_and_machine(
     """
     from dsgd_bench import config
     from dsgd_bench.config import env_sweep
-    from dsgd_bench.study import loader, plan
+    from dsgd_bench.study import plan
 
-    machine_file = getattr(arguments, "machine", None)
-    machine = config.read_machine(machine_file) if machine_file else Machine()
-    study = loader.read_study(
-        arguments.study, arguments.set, node_sizes=node_sizes or machine.node_sizes
-    )
-    study = env_sweep.expand(study, machine)
+    machine = read_machine(arguments)
+    study = env_sweep.expand(read_named_study(arguments, (), node_sizes), machine)
     if getattr(arguments, "trials", None):
         study = config.select_listed(study, arguments.trials)
     if getattr(arguments, "ranks", None):
@@ -44,12 +40,36 @@ def read_study_and_machine(
     return study, machine
 
 
-def declared_node_sizes(arguments: argparse.Namespace) -> tuple[int, ...]:
-    """Return the ranks per node of the ``--machine`` file; empty if unknown."""
+def read_machine(arguments: argparse.Namespace) -> Machine:
+    """Return the machine of the ``--machine`` option; by default this host."""
     from dsgd_bench import config
 
     machine_file = getattr(arguments, "machine", None)
-    return config.read_machine(machine_file).node_sizes if machine_file else ()
+    return config.read_machine(machine_file) if machine_file else Machine()
+
+
+def read_named_study(
+    arguments: argparse.Namespace,
+    changes: Sequence[str] = (),
+    node_sizes: Sequence[int] = (),
+) -> "Study":
+    """Read the command's study, with `changes`, for the nodes that will run it.
+
+    These are the nodes of the enclosing MPI job if `node_sizes` gives their ranks, and
+    otherwise those of the simulated network, the batch job or the machine file.
+    """
+    from dsgd_bench.config import networks
+    from dsgd_bench.study import allocation, loader
+
+    machine = read_machine(arguments)
+    sizes, job = node_sizes or machine.node_sizes, node_sizes
+    if arguments.nodes_of == "network":
+        sizes = networks.node_sizes_of(arguments.profile)
+    elif not job and (arguments.nodes_of == "job" or machine.local):
+        job = allocation.find_allocation(machine)
+    return loader.read_study(
+        arguments.study, [*arguments.set, *changes], node_sizes=sizes, allocation=job
+    )
 
 
 def read_study_for_mpi(

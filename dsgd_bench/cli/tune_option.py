@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd_bench.cli.arguments import add_machine_option
-from dsgd_bench.cli.study_input import declared_node_sizes
+from dsgd_bench.cli.study_input import read_machine, read_named_study
 from dsgd_bench.io import printing
 from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.network import DEFAULT_PRESET
@@ -54,17 +54,14 @@ def search_setup(
     study: "Study", arguments: argparse.Namespace, profile: str | None, jobs: int | None
 ) -> "TuningSetup":
     """Return the setup of a command's searches."""
-    from dsgd_bench import config
     from dsgd_bench.api.tuning import search_profile
     from dsgd_bench.host import provenance
-    from dsgd_bench.spec.machine import Machine
     from dsgd_bench.tuning.study_tuning import TuningSetup
 
-    machine_file = getattr(arguments, "machine", None)
     return TuningSetup(
         arguments.results,
         search_profile(study, profile),
-        config.read_machine(machine_file) if machine_file else Machine(),
+        read_machine(arguments),
         jobs or max(1, int(provenance.usable_cores())),
         announce=printing.print_stderr,
     )
@@ -86,12 +83,7 @@ def replace_with_tuned(
     if getattr(arguments, "dry_run", False):
         printing.print_line(DRY_RUN_NOTE)
         return False
-    from dsgd_bench.study import loader
-
-    sizes = declared_node_sizes(arguments)
-    study = loader.read_study(
-        arguments.study, [*arguments.set, *changes], node_sizes=sizes
-    )
+    study = read_named_study(arguments, changes)
     _, arguments.study = tune_and_print(study, arguments, profile, jobs)
     arguments.set = []
     return True

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config import from_dict, groups
+from dsgd_bench.config import from_dict, groups, nodes
 from dsgd_bench.config.checks import check_trial
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
@@ -43,7 +43,7 @@ def network_for(trial: Trial, profile: str | None, group_ranks: int) -> NetworkS
     """Return the network for a trial without one; by default `DEFAULT_PRESET`.
 
     A preset that describes only the links between nodes gets nodes of `group_ranks`
-    ranks, so that each group fits on one.
+    ranks, so that each group fits on one, or the nodes that the trial asks for.
 
     Raises
     ------
@@ -53,18 +53,36 @@ def network_for(trial: Trial, profile: str | None, group_ranks: int) -> NetworkS
     name = profile or DEFAULT_PRESET
     network = resolve_network(name, trial.mpi_ranks)
     if name in PRESETS and network.ranks_per_node == 1:
-        return structs.replace(network, ranks_per_node=group_ranks)
+        per_node = trial.ranks_per_node or group_ranks
+        return structs.replace(network, ranks_per_node=per_node)
     return network
 
 
+def node_sizes_of(profile: str | None) -> tuple[int, ...]:
+    """Return a network's ranks per node; empty if a preset describes only links.
+
+    Raises
+    ------
+    ConfigError
+        See `resolve_network`.
+    """
+    name = profile or DEFAULT_PRESET
+    size = resolve_network(name, 1).ranks_per_node
+    return () if name in PRESETS and size == 1 else (size,)
+
+
 def with_nodes_of(study: Study, profile: str | None) -> Study:
-    """Return the study with ``ranks_per_worker = "node"`` meaning a profile's nodes.
+    """Return the study with its nodes, for size or for groups, being a profile's.
 
     Raises
     ------
     ConfigError
         See `resolve_network`; also if the nodes do not divide the ranks.
     """
+    if nodes.is_sized_by_nodes(study):  # a machine's nodes must keep their ranks
+        is_open = not (has_network(study) or study.node_sizes or study.allocation)
+        sizes = node_sizes_of(profile) if is_open else ()
+        return read_study(study, node_sizes=sizes) if sizes else study
     written = study.tables.get("study", {}).get("ranks_per_worker")
     values = written if isinstance(written, list | tuple) else [written]
     if profile is None or groups.NODE not in values or has_network(study):
@@ -151,7 +169,7 @@ def with_networks(study: Study, network: Callable[[Trial], NetworkSpec]) -> Stud
     """
 
     def changed(trial: Trial) -> Trial:
-        trial = structs.replace(trial, network=network(trial), env={})
+        trial = structs.replace(trial, network=network(trial), env={}, nodes=0)
         check_trial(trial)
         return trial
 

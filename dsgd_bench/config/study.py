@@ -22,6 +22,7 @@ from dsgd_bench.config import (
     former_settings,
     from_dict,
     groups,
+    nodes,
     problem_rule,
     replaced_settings,
     study_keys,
@@ -32,6 +33,7 @@ from dsgd_bench.config import (
 from dsgd_bench.config.checks import check_trial, find_layout_conflict
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.config.inputs import with_inputs
+from dsgd_bench.config.nodes import NodeLayout
 from dsgd_bench.config.pinning import pin_references
 from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
 from dsgd_bench.config.shipped import is_shipped_study, study_file
@@ -101,6 +103,7 @@ def read_study(
     *,
     name: str = "study",
     node_sizes: Sequence[int] = (),
+    allocation: Sequence[int] = (),
 ) -> Study:
     """Read a study from a file or a dictionary, and expand it into trials.
 
@@ -118,7 +121,9 @@ def read_study(
     name : str
         Name of a study given as a dictionary, and of its results folder.
     node_sizes : sequence of int
-        Ranks on each node, for ``ranks_per_worker = "node"``; by default one node.
+        Ranks on each node, for ``study.nodes`` and ``ranks_per_worker = "node"``.
+    allocation : sequence of int
+        Ranks on each node of the job, for ``ranks = "all"`` and ``study.nodes``.
 
     Returns
     -------
@@ -131,19 +136,11 @@ def read_study(
         If the file cannot be read, has an unknown key, an invalid value or an
         impossible combination of settings, or yields no trials.
     """
-    if isinstance(source, Mapping):
-        from_dict.check_name(name)
-        path = Path(name)
-    elif isinstance(source, Study):
-        name, path = source.name, source.path
+    name, path = _name_and_path(source, name)
+    if isinstance(source, Study):
         node_sizes = node_sizes or source.node_sizes
-    elif isinstance(source, str | PathLike):
-        source = path = study_file(source)
-        name = path.stem
-    else:
-        raise ConfigError(
-            f"a study must be a file or a dictionary of tables, not {source!r:.80}"
-        )
+        allocation = allocation or source.allocation
+    sizes = tuple(node_sizes), tuple(allocation)
     input_files.redirect({})
     try:
         if not user_text.is_utf_8(name):
@@ -151,11 +148,12 @@ def read_study(
                 "the study name, which names its results folder, is not valid UTF-8: "
                 "rename the file"
             )
-        written = _load_tables(source)
+        written = _load_tables(source, path)
         tables = _apply_overrides(written, changes, path.parent)
         former = any(map(former_names.are_used, (written, sweep.override({}, changes))))
+        layout = NodeLayout(*sizes, nodes.worker_ranks(tables))
         kept, excluded, seed = _expand_trials(
-            tables, node_sizes, shipped=is_shipped_study(path)
+            tables, layout, shipped=is_shipped_study(path)
         )
         trials = tuned.with_current_records(with_inputs(kept), path)
     except ConfigError as error:
@@ -165,8 +163,21 @@ def read_study(
     order = rng.generator(seed, "order").permutation(len(trials))
     shuffled = tuple(trials[i] for i in order)
     former = former or (isinstance(source, Study) and source.former_names)
-    return Study(
-        name, path, shuffled, tuple(excluded), tables, former, tuple(node_sizes)
+    return Study(name, path, shuffled, tuple(excluded), tables, former, *sizes)
+
+
+def _name_and_path(source: object, name: str) -> tuple[str, Path]:
+    """Return the name of a study and its file; a dictionary gets `name` for both."""
+    if isinstance(source, Mapping):
+        from_dict.check_name(name)
+        return name, Path(name)
+    if isinstance(source, Study):
+        return source.name, source.path
+    if isinstance(source, str | PathLike):
+        path = study_file(source)
+        return path.stem, path
+    raise ConfigError(
+        f"a study must be a file or a dictionary of tables, not {source!r:.80}"
     )
 
 
@@ -177,6 +188,7 @@ def _apply_overrides(
     overrides = former_names.convert(sweep.override({}, changes))
     tables = former_names.convert(tables)
     tables = former_names.without_overridden_settings(tables, overrides)
+    tables = nodes.without_replaced_size(tables, overrides)
     tables = replaced_settings.without_replaced_control(tables, overrides)
     tables = replaced_settings.without_replaced_algorithms(tables, overrides)
     tables = pin_references(
@@ -213,14 +225,14 @@ def _warn_of_shadowed_overrides(tables: Table, overrides: Table) -> None:
             )
 
 
-def _load_tables(source: str | PathLike[str] | Mapping[str, Any] | Study) -> Table:
-    """Return the tables of a study given as a file, a mapping or a `Study`."""
+def _load_tables(source: object, path: Path) -> Table:
+    """Return the tables of a study given as a mapping, a `Study` or the file `path`."""
     if isinstance(source, Study):
         return source.tables
     return (
         from_dict.to_tables(source)
         if isinstance(source, Mapping)
-        else tuned.load_study_file(Path(source))
+        else tuned.load_study_file(path)
     )
 
 
@@ -300,7 +312,7 @@ def check_measured(study: Study) -> None:
 
 
 def _expand_trials(
-    table: Table, node_sizes: Sequence[int], *, shipped: bool
+    table: Table, layout: NodeLayout, *, shipped: bool
 ) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
     """Return the trials, the excluded trials with reasons, and the study's seed.
 
@@ -318,17 +330,15 @@ def _expand_trials(
     study_table = schema.read_table(
         table["study"], STUDY_TABLE_KEYS, "study", locate_key=locate_key
     )
-    table["study"] = {key: study_table[key] for key in PER_TRIAL_KEYS}
+    table["study"] = {k: v for k, v in table["study"].items() if k in PER_TRIAL_KEYS}
+    nodes.check_size_keys(table["study"])
     kept: dict[str, Trial] = {}
     excluded: dict[str, tuple[Trial, str]] = {}
     seed, repeats = study_table["seed"], study_table["repeats"]
     for combination in _combinations(table, study_table["zip"], repeats):
+        seeds = range(seed, seed + repeats)
         for trial, reason in _repeats(
-            combination,
-            range(seed, seed + repeats),
-            exclusions,
-            node_sizes,
-            shipped=shipped,
+            combination, seeds, exclusions, layout, shipped=shipped
         ):
             if reason:
                 excluded[trial_id(trial)] = (trial, reason)
@@ -350,13 +360,13 @@ def _repeats(
     table: Table,
     seeds: range,
     exclusions: Sequence[Exclusion],
-    node_sizes: Sequence[int],
+    layout: NodeLayout,
     *,
     shipped: bool,
 ) -> Iterator[tuple[Trial, str]]:
     """Yield the trials of one configuration, each with the reason if it is excluded."""
     scope = tuned.pop_scope(table)
-    first, checked = _build_trial(table, seeds[0], node_sizes), False
+    first, checked = _build_trial(table, seeds[0], layout), False
     if not scope.includes(first):
         return
     first = scope.as_tuned(first)
@@ -378,7 +388,7 @@ def _exclusion_reason(trial: Trial, exclusions: Sequence[Exclusion]) -> str:
     """Return the reason of the first exclusion that matches a trial; empty if none."""
     if not exclusions:
         return ""
-    values, algorithm = trial.flat(), trial.algorithm
+    values, algorithm = trial.flat() | {"nodes": trial.planned_nodes}, trial.algorithm
     values = renamed_settings.former_trial_values(values) | values
     values.setdefault(f"algorithm.{communication.KEY}", communication.FULL_PRECISION)
     values |= former_settings.flat_switches(algorithm.kind, algorithm.settings)
@@ -480,9 +490,13 @@ def _merge_algorithm_optimizer(table: Table) -> Table:
     return {**table, "algorithm": algorithm, "optimizer": {**general, **specific}}
 
 
-def _build_trial(table: Table, seed: int, node_sizes: Sequence[int]) -> Trial:
+def _build_trial(table: Table, seed: int, layout: NodeLayout) -> Trial:
     """Build a trial from a table, validating all values and filling in defaults."""
+    network = _read_network(table[NETWORK]) if NETWORK in table else None
+    if placed := layout.place(table["study"], network):
+        table = table | {"study": table["study"] | {"ranks": sum(placed)}}
     values = {name: _read_section(name, table.get(name, {})) for name in SECTIONS}
+    values["study"]["nodes"] = len(placed) if network is None else 0
     slowdown = table.get("slowdown", {})
     slowdown_keys = KINDS[slowdown.get("kind", "none")].settings
     if "factor" in slowdown_keys and "factor" not in slowdown:
@@ -500,9 +514,9 @@ def _build_trial(table: Table, seed: int, node_sizes: Sequence[int]) -> Trial:
         optimizer=OptimizerSpec(**values["optimizer"]),
         compute=ComputeSpec(**values["compute"]),
         slowdown=SlowdownSpec(**values["slowdown"]),
-        network=_read_network(table[NETWORK]) if NETWORK in table else None,
+        network=network,
     )
-    trial = groups.with_groups(trial, ranks_per_worker, node_sizes)
+    trial = groups.with_groups(trial, ranks_per_worker, placed or layout.node_sizes)
     trial = problem_rule.with_current(trial)
     return structs.replace(trial, sources=loader.sources_used_by(trial.flat().values()))
 

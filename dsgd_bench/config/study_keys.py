@@ -65,7 +65,8 @@ class TargetTable(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 STUDY_TABLE_KEYS: Keys = {
-    "ranks": (Any, REQUIRED),
+    "ranks": (Any, None),
+    "nodes": (Any, None),
     "ranks_per_worker": (Any, 1),
     "budget": (Any, REQUIRED),
     "repeats": (RepeatCount, 1),
@@ -76,13 +77,17 @@ STUDY_TABLE_KEYS: Keys = {
 
 PER_TRIAL_KEYS: Keys = {
     "ranks": (RankCount, REQUIRED),
+    "nodes": (RankCount | None, None),  # converted to ranks by `config.nodes`
     "ranks_per_worker": (Any, 1),  # validated by `config.groups`
     "budget": (BudgetSpec, REQUIRED),
 }
 """Keys of [study] that can be swept, and are therefore read per trial."""
 
 KEY_DESCRIPTIONS = {
-    "study.ranks": "Number of MPI ranks, including parameter servers.",
+    "study.ranks": "Number of MPI ranks, including parameter servers, or "
+    '`"all"` for all ranks of the job. Required unless `nodes` is set.',
+    "study.nodes": "Number of nodes, instead of `ranks`. The ranks per node are those "
+    "of the job, the machine file or the simulated network.",
     "study.ranks_per_worker": "Number of consecutive ranks that average their "
     'gradients and act as one worker, or `"node"` for all ranks of a node.',
     "study.budget": "Limits on a trial's length, of which at least one is required. "

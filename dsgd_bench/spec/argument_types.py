@@ -142,12 +142,21 @@ def parse_rank_count(text: str) -> int:
 
 def parse_rank_counts(text: str) -> list[int]:
     """Parse rank counts such as "128,1024"; reject thousands separators ("1,024")."""
+    return _parse_counts(text, "ranks")
+
+
+def parse_node_counts(text: str) -> list[int]:
+    """Parse node counts such as "1,2,4"; reject thousands separators ("1,024")."""
+    return _parse_counts(text, "nodes")
+
+
+def _parse_counts(text: str, unit: str) -> list[int]:
     items = text.split(",")
     if any(len(item) == 3 and item.startswith("0") for item in items[1:]):
         raise _argument_error(
             text,
             "seems to have a thousands separator, but "
-            "commas separate numbers of ranks: write 1024 for 1,024",
+            f"commas separate numbers of {unit}: write 1024 for 1,024",
         )
     return [parse_rank_count(item) for item in items]
 

@@ -587,10 +587,12 @@ class Trial(
     A trial describes the run as its algorithm sees it, with a group of
     `ranks_per_worker` MPI ranks as one participant: `ranks` counts workers and servers,
     and ``problem.batch`` is a whole worker's. `mpi_ranks` and `rank_batch` are the
-    values in the study file.
+    values in the study file. `nodes` is the number of nodes that a measured trial must
+    run on, or 0 if the study gives only its ranks.
     """
 
     ranks: RankCount
+    nodes: NonNegativeInt = 0
     ranks_per_worker: RankCount = 1
     seed: Seed = 0
     repeat: NonNegativeInt = 0
@@ -613,6 +615,20 @@ class Trial(
     def mpi_ranks(self) -> int:
         """The number of MPI ranks, which is ``study.ranks``."""
         return self.ranks * self.ranks_per_worker
+
+    @property
+    def ranks_per_node(self) -> int:
+        """The most MPI ranks on a node; 0 if that is left to the launcher."""
+        if self.network is not None:
+            return min(self.network.ranks_per_node, self.mpi_ranks)
+        return math.ceil(self.mpi_ranks / self.nodes) if self.nodes else 0
+
+    @property
+    def planned_nodes(self) -> int:
+        """The number of required or simulated nodes; 0 if left to the launcher."""
+        if self.network is None:
+            return self.nodes
+        return math.ceil(self.mpi_ranks / self.network.ranks_per_node)
 
     @property
     def rank_batch(self) -> int:
@@ -661,6 +677,7 @@ class Trial(
         _flatten(without_metadata, "", values)
         del values["plugin_facts"], values["inputs"], values["tuning"]
         del values["problem_rule"]
+        del values["nodes"]  # reports go by the nodes that a run really had
         values["ranks"], values["problem.batch"] = self.mpi_ranks, self.rank_batch
         del values["measure.save_models"]  # it must not split repeats in a report
         for metric in TARGET_KEYS:
@@ -685,6 +702,8 @@ class Study(Struct, frozen=True):
         Whether the study is written with former names, which its report then uses too.
     node_sizes : tuple of int
         Ranks on each node of the machine that the study was read for; empty if unknown.
+    allocation : tuple of int
+        Ranks on each node of the job that the study was read for; empty if none.
     """
 
     name: str
@@ -694,6 +713,7 @@ class Study(Struct, frozen=True):
     tables: dict[str, Any] = {}
     former_names: bool = False
     node_sizes: tuple[RankCount, ...] = ()
+    allocation: tuple[RankCount, ...] = ()
 
     def __repr__(self) -> str:
         ranks = sorted({trial.mpi_ranks for trial in self.trials})

@@ -12,6 +12,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import (
+    allocation,
     lock,
     outcomes,
     rank_process,
@@ -47,6 +48,7 @@ def run_study_in_mpi_job(
             "is fixed: start dsgd-bench run without mpiexec or srun, so that it "
             "launches the ranks of each trial"
         )
+    allocation.check_node_count(study, len(set(fabric.nodes())), "MPI job")
     largest = max((trial.mpi_ranks for trial in study.trials), default=0)
     if largest > fabric.size:
         raise LaunchError(
@@ -84,11 +86,11 @@ def _run_trial_on_ranks(
     watchdog: Watchdog,
     display: outcomes.StudyDisplay,
 ) -> TrialResult:
-    """Run one trial on the lowest ranks of the job while the others wait.
+    """Run one trial on its ranks of the job while the others wait.
 
     The outcome is finished or stopped, since a failure on any rank aborts the job.
     """
-    trial_fabric = fabric.split(range(job.trial.mpi_ranks))
+    trial_fabric = fabric.split(allocation.select_ranks(job.trial, fabric.nodes()))
     with rank_process.watch_trial(
         watchdog, fabric, trial_fabric, folder, job.machine.watchdog
     ):

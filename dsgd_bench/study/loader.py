@@ -21,6 +21,7 @@ def read_study(
     *,
     name: str = "study",
     node_sizes: Sequence[int] = (),
+    allocation: Sequence[int] = (),
 ) -> Study:
     """Read a study and expand it into trials.
 
@@ -36,7 +37,11 @@ def read_study(
     name : str
         Name of the study and of its results folder, if it is not read from a file.
     node_sizes : sequence of int
-        Ranks on each node, for ``ranks_per_worker = "node"``; by default one node.
+        Ranks on each node, for ``study.nodes`` and ``ranks_per_worker = "node"``. By
+        default a node has one worker for the first, and all ranks for the second.
+    allocation : sequence of int
+        Ranks on each node of the job that will run the study. Without it,
+        ``ranks = "all"`` means four nodes.
 
     Returns
     -------
@@ -71,7 +76,9 @@ def read_study(
     """
     study = _study_from_trace(source)
     if study is None:
-        return config.read_study(source, changes, name=name, node_sizes=node_sizes)
+        return config.read_study(
+            source, changes, name=name, node_sizes=node_sizes, allocation=allocation
+        )
     if changes:
         first = next(iter(changes))
         raise ConfigError(

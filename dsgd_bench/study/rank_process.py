@@ -236,6 +236,7 @@ def run_trial(
     `evaluating` is called on rank 0 with the progress of the evaluation.
     """
     check_swept_variables(job.trial.env)
+    _check_nodes(job.trial.nodes, fabric)
     input_files.redirect(job.input_copies)
     machine = job.machine
     with stopping.StopMonitor(machine.stop_margin) as stop_monitor:
@@ -271,6 +272,16 @@ def run_trial(
             note = f"stopped cleanly: the trial {action} on the next run\n"
             files.write_text(folder.stopped, note)
         fabric.barrier()
+
+
+def _check_nodes(required: int, fabric: "MpiFabric") -> None:
+    """Raise a `LaunchError` if a trial has a number of nodes, but is on another."""
+    if required and (found := len(set(fabric.nodes()))) != required:
+        raise LaunchError(
+            f"the trial needs {required} node{'s' * (required > 1)}, but the launcher "
+            f"placed its {fabric.size} ranks on {found}: start it inside a job, or "
+            "make the machine file's launcher and ranks_per_node agree"
+        )
 
 
 def check_swept_variables(env: dict[str, str]) -> None:

@@ -125,24 +125,38 @@ def plan_submission(
             counts["other"] += 1
         else:
             to_submit.append(trial)
-    costs = [plan.estimate_cost(trial) for trial in to_submit]
     return SubmissionPlan(
-        _group_by_ranks(submission, costs),
+        _group_by_size(submission, to_submit),
         **counts,
         notes=unknown_state_notes(job_records, job_states),
     )
 
 
-def _group_by_ranks(
-    submission: Submission, costs: Sequence[plan.TrialCost]
+def check_scripts(submission: Submission) -> None:
+    """Reject a study for whose sizes no job script can be written.
+
+    Raises
+    ------
+    ConfigError
+        If a size fits no partition, or the machine file or its template has an error.
+    """
+    system = registry.SYSTEMS[submission.batch.system]
+    places = trials.TrialLocator(submission.folder)
+    unfinished = [t for t in submission.study.trials if not places.of(t).ready.exists()]
+    for group in _group_by_size(submission, unfinished):
+        system.render(submission, group, submission.folder / JOBS_FOLDER)
+
+
+def _group_by_size(
+    submission: Submission, to_group: Sequence[Trial]
 ) -> list[TrialGroup]:
-    """Group trials by their number of ranks, in ascending order."""
+    """Group trials by their numbers of ranks and nodes, in ascending order."""
     batch = submission.batch
-    by_ranks: dict[int, list[plan.TrialCost]] = {}
-    for cost in costs:
-        by_ranks.setdefault(cost.trial.mpi_ranks, []).append(cost)
+    by_size: dict[tuple[int, int], list[plan.TrialCost]] = {}
+    for cost in map(plan.estimate_cost, to_group):
+        by_size.setdefault((cost.trial.mpi_ranks, cost.trial.nodes), []).append(cost)
     groups = []
-    for _, members in sorted(by_ranks.items()):
+    for _, members in sorted(by_size.items()):
         estimates = [cost.seconds for cost in members if cost.seconds is not None]
         groups.append(
             TrialGroup(

@@ -11,7 +11,7 @@ from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome, list_shards
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.study import capacity, launch, plan, rank_process
+from dsgd_bench.study import allocation, capacity, launch, plan, rank_process
 from dsgd_bench.study.outcomes import (
     FINISHED,
     STOPPED,
@@ -32,6 +32,7 @@ def launch_trial(job: Job, folder: TrialFolder, display: StudyDisplay) -> TrialR
     job.write(folder.job)
     ranks, machine = job.trial.mpi_ranks, job.machine.with_env(job.trial.env)
     command = launch.trial_command(folder.job, ranks, machine, sys.executable)
+    command[1:1] = allocation.placement_options(job.trial, machine)
     environment = launch.launcher_environment(ranks, machine, sys.executable)
     errors: list[str] = []
 

@@ -12,7 +12,7 @@ from dsgd_bench.cli.arguments import (
     add_results_option,
     add_study_arguments,
 )
-from dsgd_bench.cli.study_input import declared_node_sizes
+from dsgd_bench.cli.study_input import read_named_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -36,7 +36,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "dsgd-bench efficiency mine.toml --dry-run",
         "dsgd-bench efficiency mine.toml --out mine.csv",
     )
-    add_study_arguments(command)
+    add_study_arguments(command, nodes_of="machine")
     command.add_argument(
         "--out",
         type=Path,
@@ -69,10 +69,8 @@ def execute(arguments: argparse.Namespace) -> int:
         measure_to_file,
     )
     from dsgd_bench.sample_factors.study_factors import EfficiencyStudy
-    from dsgd_bench.study import loader
 
-    sizes = declared_node_sizes(arguments)
-    study = loader.read_study(arguments.study, arguments.set, node_sizes=sizes)
+    study = read_named_study(arguments)
     setup = tune_option.search_setup(study, arguments, arguments.profile, arguments.j)
     if arguments.dry_run:
         printing.print_line(EfficiencyStudy(study, setup).describe_cost())

@@ -53,9 +53,12 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the estimated cost of a study without running it."""
+    from dsgd_bench.study import allocation
     from dsgd_bench.study.plan import capacity_warnings
 
     study, machine = read_study_and_machine(arguments)
+    if not allocation.batch_allocation(machine):
+        allocation.check_ranks_per_node(study, machine)
     print_plan(study, machine)
     warn_about_mpi_bugs(study, machine)
     for warning in capacity_warnings(study, machine):

@@ -20,7 +20,11 @@ from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.repeat_option import add_until_significant
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.cli.save_option import add_save_models_option
-from dsgd_bench.cli.study_input import print_data_assumptions, read_study_for_mpi
+from dsgd_bench.cli.study_input import (
+    print_data_assumptions,
+    read_machine,
+    read_study_for_mpi,
+)
 from dsgd_bench.cli.study_outcome import report_outcome
 from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
 from dsgd_bench.errors import ConfigError
@@ -87,14 +91,16 @@ def execute(arguments: argparse.Namespace) -> int:
         return _run_in_job(arguments)
     with collection_paused():
         from dsgd_bench.cli.preloading_display import PreloadingDisplay
-        from dsgd_bench.study import runner, unhashed_results
+        from dsgd_bench.study import allocation, runner, unhashed_results
         from dsgd_bench.study.progress import show_study_progress
 
     if arguments.tune:
         # A study that cannot run should fail before the search, not after it.
-        read_study_for_mpi(argparse.Namespace(**vars(arguments) | {"trials": None}))
+        untuned = argparse.Namespace(**vars(arguments) | {"trials": None})
+        allocation.check_launchable(*read_study_for_mpi(untuned))
         replace_with_tuned(arguments)
     study, machine = _read_inputs(arguments)
+    allocation.check_launchable(study, machine)
     print_data_assumptions(study)
     study = unhashed_results.adopt(study, arguments.results)
 
@@ -113,13 +119,15 @@ def _record_pending(
     study: "Study", arguments: argparse.Namespace
 ) -> AbstractContextManager[None]:
     """Record the trials that are to run, unless ``submit`` has listed them."""
+    from dsgd_bench.config import nodes
     from dsgd_bench.study import stopping
     from dsgd_bench.trace import pending
 
     if arguments.trials:
         return nullcontext()
     stopping.check_job_not_ended()  # before anything is written
-    return pending.recorded(study, arguments.results, is_part=bool(arguments.ranks))
+    is_part = bool(arguments.ranks or arguments.nodes) or nodes.takes_all_ranks(study)
+    return pending.recorded(study, arguments.results, is_part=is_part)
 
 
 def _read_inputs(
@@ -135,7 +143,7 @@ def _read_inputs(
     study = config.select_listed(study, arguments.trials)
     if arguments.ranks:
         study = config.select_ranks(study, arguments.ranks)
-    machine = config.read_machine(arguments.machine) if arguments.machine else Machine()
+    machine = read_machine(arguments)
     plan.check(study, machine)
     return study, machine
 

@@ -48,7 +48,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "dsgd-bench simulate smoke --ranks 8,32",
         "dsgd-bench simulate smoke --profile infiniband-100 -j 4",
     )
-    add_study_arguments(command)
+    add_study_arguments(command, nodes_of="network")
     add_results_option(command)
     _add_simulation_options(command)
     add_until_significant(command)
@@ -129,7 +129,7 @@ def execute(arguments: argparse.Namespace) -> int:
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
-        is_part = bool(getattr(arguments, "ranks", None))
+        is_part = bool(arguments.ranks or arguments.nodes)
         with (
             pending.recorded(study, arguments.results, is_part=is_part),
             show_study_progress(study) as display,
@@ -145,9 +145,9 @@ def execute(arguments: argparse.Namespace) -> int:
 
 def _read_study(arguments: argparse.Namespace) -> "Study":
     """Read the study and apply the command-line overrides."""
+    from dsgd_bench.cli.study_input import read_named_study
     from dsgd_bench.config import networks
     from dsgd_bench.errors import ConfigError
-    from dsgd_bench.study import loader
 
     if arguments.machine:
         raise ConfigError(
@@ -167,14 +167,14 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
         overrides.append(f"study.ranks={arguments.ranks}")
     if arguments.compute_from:
         overrides.append(_resampling_override(arguments.compute_from))
-    study = loader.read_study(arguments.study, [*arguments.set, *overrides])
+    study = read_named_study(arguments, overrides)
     if arguments.tune:
         # A study that cannot be simulated should fail before the search, not after it.
         networks.with_simulated_network(study, arguments.profile, seed)
         default = None if networks.has_network(study) else DEFAULT_PRESET
         profile = arguments.profile or default
         if replace_with_tuned(arguments, overrides, profile, arguments.j):
-            study = loader.read_study(arguments.study)
+            study = read_named_study(arguments)
     if arguments.profile is None and not networks.has_network(study):
         printing.print_line(
             f"no network specified: simulating all trials on {DEFAULT_PRESET}"

@@ -37,20 +37,21 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print how many trials are finished, failed, running, queued or missing."""
-    from dsgd_bench import config
-    from dsgd_bench.config import env_sweep
-    from dsgd_bench.spec.machine import Machine
+    from dsgd_bench.cli.study_input import read_machine, read_named_study
+    from dsgd_bench.config import env_sweep, nodes
     from dsgd_bench.study.status import read_status
 
     if arguments.study.is_dir():
         print_status(read_status(arguments.study))
-    else:
-        path = arguments.machine
-        machine = config.read_machine(path) if path else Machine()
-        sizes = machine.node_sizes
-        study = config.read_study(arguments.study, arguments.set, node_sizes=sizes)
-        study = env_sweep.expand(study, machine)
-        print_status(read_status(arguments.results / study.name, study))
+        return 0
+    machine = read_machine(arguments)
+    study = env_sweep.expand(read_named_study(arguments), machine)
+    folder = arguments.results / study.name
+    # Only the jobs that filled the folder knew how many ranks they had.
+    is_open = nodes.takes_all_ranks(study) or (
+        nodes.is_sized_by_nodes(study) and not machine.node_sizes
+    )
+    print_status(read_status(folder, None if is_open and folder.is_dir() else study))
     return 0
 
 

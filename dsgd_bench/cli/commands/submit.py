@@ -44,9 +44,10 @@ def add_parser(subparsers: Subparsers) -> None:
         "submit",
         DESCRIPTION,
         "dsgd-bench submit smoke --machine slurm-cpu --dry-run",
+        "dsgd-bench submit smoke --machine slurm-cpu --nodes 2,4,8",
         "dsgd-bench submit smoke --machine workstation",
     )
-    add_study_arguments(command)
+    add_study_arguments(command, nodes_of="machine")
     command.add_argument(
         "--machine",
         type=Path,
@@ -71,19 +72,22 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
     from dsgd_bench.config import shipped
-    from dsgd_bench.study import unhashed_results
+    from dsgd_bench.study import allocation, submit, unhashed_results
     from dsgd_bench.trace import pending
 
     study, machine = read_study_for_mpi(arguments)
+    if machine.batch is not None:
+        allocation.check_submittable(study, machine)
     if replace_with_tuned(arguments):
         study, machine = read_study_for_mpi(arguments)
     overrides, results = tuple(arguments.set), arguments.results.resolve()
     study = unhashed_results.adopt(study, results, record=not arguments.dry_run)
     machine_file = shipped.machine_file(arguments.machine)
     submission = Submission(study, overrides, machine, machine_file, results)
+    submit.check_scripts(submission)
     warn_about_mpi_bugs(study, machine, submission.max_nodes)
     if not arguments.dry_run:
-        pending.record(study, results)
+        pending.record(study, results, is_part=bool(arguments.nodes))
     action = print_dry_run if arguments.dry_run else submit_jobs
     action(submission, failed=arguments.failed, rerun_legacy=arguments.rerun_legacy)
     return 0

@@ -11,7 +11,7 @@ from dsgd_bench.cli.arguments import (
     add_results_option,
     add_study_arguments,
 )
-from dsgd_bench.cli.study_input import declared_node_sizes
+from dsgd_bench.cli.study_input import read_named_study
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 
@@ -30,7 +30,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "dsgd-bench tune smoke",
         "dsgd-bench tune mine.toml --set tune.trials=40 --out mine-tuned.toml",
     )
-    add_study_arguments(command)
+    add_study_arguments(command, nodes_of="machine")
     command.add_argument(
         "--out",
         type=Path,
@@ -46,10 +46,8 @@ def execute(arguments: argparse.Namespace) -> int:
     """Tune a study, print the chosen settings, and name the file that has them."""
     environment.limit_threads()
     from dsgd_bench.config import networks
-    from dsgd_bench.study import loader
 
-    sizes = declared_node_sizes(arguments)
-    study = loader.read_study(arguments.study, arguments.set, node_sizes=sizes)
+    study = read_named_study(arguments)
     tuned, path = tune_option.tune_and_print(
         study, arguments, arguments.profile, arguments.j, arguments.out
     )

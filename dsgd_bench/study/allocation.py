@@ -1,0 +1,170 @@
+"""The nodes on which a study runs: those of the enclosing job, or else this host."""
+
+import os
+import re
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+
+from dsgd_bench.batch import job_env
+from dsgd_bench.config import nodes
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.host import environment, provenance
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study import launch
+
+MIN_LOCAL_RANKS, MAX_LOCAL_RANKS = 2, 4
+"""Range of the ranks that this host gets if neither a job nor a machine file says."""
+
+PLACEMENT_OPTIONS = ("-N", "--nodes", "-ppn", "-perhost", "-npernode", "--map-by")
+"""Prefixes of launcher options with which a machine file places the ranks itself."""
+
+_TASK_COUNT = re.compile(r"([1-9][0-9]{0,5})(?:\(x([1-9][0-9]{0,5})\))?")
+"""An item of Slurm's list of tasks per node, such as "4" or "4(x16)"."""
+
+
+def find_allocation(machine: Machine) -> tuple[int, ...]:
+    """Return the ranks on each node that a process outside an MPI job can launch."""
+    if sizes := batch_allocation(machine):
+        return sizes
+    cores = int(provenance.usable_cores()) // machine.threads_per_rank
+    return machine.node_sizes or (min(max(cores, MIN_LOCAL_RANKS), MAX_LOCAL_RANKS),)
+
+
+def batch_allocation(machine: Machine) -> tuple[int, ...]:
+    """Return the ranks on each node of the enclosing batch job; empty outside one.
+
+    If the job did not ask for a number of tasks, each node gets the machine's ranks per
+    node, or else one rank, as with ``srun``.
+    """
+    job = job_env.job_variables()
+    count = environment.read_integer(job.nodes) if job.tasks_per_node else None
+    if not count:
+        return ()
+    if _job_has_tasks():
+        sizes = _parse_task_counts(os.environ.get(job.tasks_per_node, ""))
+        if len(sizes) == count:
+            return sizes
+    return (machine.node_sizes or (1,)) * count
+
+
+def _job_has_tasks() -> bool:
+    """Return whether the enclosing batch job asked for a number of tasks."""
+    return any(map(os.environ.get, job_env.job_variables().requested_tasks))
+
+
+def _parse_task_counts(text: str) -> tuple[int, ...]:
+    """Expand "2(x3),1" to (2, 2, 2, 1); return () for any other form."""
+    sizes: list[int] = []
+    for item in text.split(","):
+        if not (match := _TASK_COUNT.fullmatch(item)):
+            return ()
+        sizes += [int(match[1])] * int(match[2] or 1)
+    return tuple(sizes)
+
+
+def check_launchable(study: Study, machine: Machine) -> None:
+    """Reject node counts that a process outside an MPI job cannot launch.
+
+    Raises
+    ------
+    ConfigError
+        If the batch job has fewer nodes, or the ranks per node are unknown.
+    """
+    if sizes := batch_allocation(machine):
+        check_node_count(study, len(sizes), "batch job")
+    else:
+        check_ranks_per_node(study, machine)
+
+
+def check_node_count(study: Study, available: int, job: str) -> None:
+    """Raise a `ConfigError` if a trial needs more nodes than the `job` has."""
+    needed = max((trial.nodes for trial in study.trials), default=0)
+    if needed > available:
+        raise ConfigError(
+            f"study {study.name} needs {needed} nodes but this {job} has {available}: "
+            f"use --nodes {available}, or start a job on {needed} nodes"
+        )
+
+
+def check_ranks_per_node(study: Study, machine: Machine) -> None:
+    """Raise a `ConfigError` if a study has several nodes of an unknown size."""
+    needed = max((trial.nodes for trial in study.trials), default=0)
+    if needed > 1 and nodes.is_sized_by_nodes(study) and not machine.node_sizes:
+        raise ConfigError(
+            f"study {study.name} needs {needed} nodes, but there is no job and no "
+            "machine file with ranks_per_node: start it with srun or inside salloc, "
+            "give such a file with --machine, or use dsgd-bench simulate"
+        )
+
+
+def check_submittable(study: Study, machine: Machine) -> None:
+    """Reject sizes that the machine's batch system cannot give.
+
+    Raises
+    ------
+    ConfigError
+        If the study has no size of its own, or needs more nodes or more ranks per node
+        than the machine file allows.
+    """
+    if nodes.takes_all_ranks(study):
+        raise ConfigError(
+            f"study {study.name} takes all ranks of its job, so submit needs the size "
+            "of the jobs: add --nodes, such as --nodes 1,2,4"
+        )
+    for trial in (trial for trial in study.trials if trial.nodes):
+        if machine.slurm is None and trial.nodes > 1:
+            raise ConfigError(
+                f"study {study.name} needs {trial.nodes} nodes, but the local queue "
+                "has one: use --nodes 1, or a machine file with a [slurm] table"
+            )
+        if machine.slurm and trial.ranks_per_node > machine.slurm.ranks_per_node:
+            raise ConfigError(
+                f"study {study.name} needs {trial.ranks_per_node} ranks per node, but "
+                f"slurm.ranks_per_node is {machine.slurm.ranks_per_node}: raise it, or "
+                "remove the machine file's other ranks_per_node"
+            )
+
+
+def placement_options(trial: Trial, machine: Machine) -> list[str]:
+    """Return the launcher options that put the ranks of a trial on its `nodes`.
+
+    ``srun`` would spread them over the whole job. ``mpiexec`` fills one node after
+    another, but with a rank per core unless the job has asked for tasks.
+    """
+    program, *options = machine.launcher
+    if not trial.nodes or any(each.startswith(PLACEMENT_OPTIONS) for each in options):
+        return []
+    if Path(program).name == "srun":
+        return [f"--nodes={trial.nodes}"]
+    if trial.nodes == 1 or _job_has_tasks():
+        return []
+    family = launch.mpi_family(launch.find_launcher(program, sys.executable))
+    if family in ("mpich", "intel"):
+        return ["-ppn", str(trial.ranks_per_node)]
+    # Open MPI takes one --map-by, which an oversubscribed launch already has.
+    if family == "openmpi" and not launch.oversubscribes_cores(
+        trial.mpi_ranks, machine
+    ):
+        return ["--map-by", f"ppr:{trial.ranks_per_node}:node"]
+    return []
+
+
+def select_ranks(trial: Trial, rank_nodes: Sequence[str]) -> list[int]:
+    """Return the ranks of an MPI job that run a trial, given the node of each rank.
+
+    They are the lowest ranks, or for a trial with `nodes` those on the first nodes.
+    """
+    if not trial.nodes:
+        return list(range(trial.mpi_ranks))
+    chosen = set(list(Counter(rank_nodes))[: trial.nodes])
+    seen: Counter[str] = Counter()
+    by_position = []
+    for rank, node in enumerate(rank_nodes):
+        if node in chosen:
+            by_position.append((seen[node], rank))
+            seen[node] += 1
+    # A trial from a trace or a snapshot may have fewer ranks than these nodes.
+    return sorted(rank for _, rank in sorted(by_position)[: trial.mpi_ranks])

@@ -1,0 +1,122 @@
+"""The nodes of the enclosing job, and the sizes that a machine cannot give."""
+
+import os
+
+import pytest
+
+from dsgd_bench.cli import dispatch
+from dsgd_bench.config import read_study
+from dsgd_bench.host import provenance
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import allocation, launch
+from tests.support.paths import ROOT
+
+SRUN = ("srun", "-n", "{ranks}")
+CLUSTER = (ROOT / "jobs" / "slurm-cpu.toml").read_text()
+
+
+@pytest.fixture(autouse=True)
+def slurm_job(monkeypatch):
+    """Leave any real job; return a function that enters one with these variables."""
+    for name in [name for name in os.environ if name.startswith("SLURM_")]:
+        monkeypatch.delenv(name)
+
+    def enter(**variables):
+        for name, value in variables.items():
+            monkeypatch.setenv(f"SLURM_{name}", str(value))
+
+    return enter
+
+
+def trial_on(*node_sizes):
+    changes = ["study.ranks=all", "algorithm.kind=adpsgd"]
+    return read_study("smoke", changes, allocation=node_sizes).trials[0]
+
+
+@pytest.mark.parametrize(
+    ("variables", "declared", "expected"),
+    [
+        ({"NTASKS": 7, "TASKS_PER_NODE": "3,2(x2)"}, 8, (3, 2, 2)),
+        ({"NTASKS_PER_NODE": 4, "TASKS_PER_NODE": "4(x3)"}, 0, (4, 4, 4)),
+        ({"TASKS_PER_NODE": "64(x3)"}, 4, (4, 4, 4)),  # Slurm counts the cores
+        ({"TASKS_PER_NODE": "64(x3)"}, 0, (1, 1, 1)),
+        ({"NTASKS": 6, "TASKS_PER_NODE": "many"}, 2, (2, 2, 2)),
+    ],
+)
+def test_a_batch_job_gives_its_tasks(slurm_job, variables, declared, expected):
+    slurm_job(JOB_NUM_NODES=3, **variables)
+    assert allocation.find_allocation(Machine(ranks_per_node=declared)) == expected
+
+
+@pytest.mark.parametrize(("cores", "ranks"), [(0.5, 2), (3, 3), (128, 4)])
+def test_this_host_is_one_small_node(monkeypatch, cores, ranks):
+    monkeypatch.setattr(provenance, "usable_cores", lambda: cores)
+    assert allocation.find_allocation(Machine()) == (ranks,)
+    assert allocation.find_allocation(Machine(ranks_per_node=8)) == (8,)
+
+
+@pytest.mark.parametrize(
+    ("rank_nodes", "node_sizes", "expected"),
+    [
+        ("aabbcc", (2, 2), [0, 1, 2, 3]),
+        ("abcabc", (2, 2), [0, 1, 3, 4]),
+        ("abcabc", (2,), [0, 3]),
+        ("aaabbb", (1, 1), [0, 3]),
+    ],
+)
+def test_a_trial_takes_the_ranks_of_the_first_nodes(rank_nodes, node_sizes, expected):
+    assert allocation.select_ranks(trial_on(*node_sizes), rank_nodes) == expected
+
+
+@pytest.mark.parametrize(
+    ("launcher", "family", "expected"),
+    [
+        (SRUN, "unknown", ["--nodes=2"]),
+        ((*SRUN, "-N2"), "unknown", []),
+        (Machine().launcher, "mpich", ["-ppn", "3"]),
+        (Machine().launcher, "openmpi", ["--map-by", "ppr:3:node"]),
+        (("site-run", "{ranks}"), "unknown", []),
+    ],
+)
+def test_the_launcher_is_told_the_nodes(monkeypatch, launcher, family, expected):
+    monkeypatch.setattr(launch, "mpi_family", lambda _: family)
+    monkeypatch.setattr(provenance, "usable_cores", lambda: 64)
+    machine = Machine(launcher=launcher)
+    assert allocation.placement_options(trial_on(3, 3), machine) == expected
+    assert allocation.placement_options(read_study("smoke").trials[0], machine) == []
+
+
+@pytest.mark.parametrize(
+    ("argv", "machine", "message"),
+    [
+        ("submit --set study.ranks=all", CLUSTER, "add --nodes"),
+        ("submit --nodes 1,2", '[local]\ntime = "5"', "the local queue has one"),
+        ("submit --nodes 2", f"ranks_per_node = 4\n{CLUSTER}", "needs 4 ranks per"),
+        ("submit --nodes 1,8", f"{CLUSTER}partitions.small = 4", "on 8 nodes"),
+        ("submit --nodes 2 --set study.ranks=8", CLUSTER, "both set"),
+        ("run --nodes 2", "", "no machine file with ranks_per_node"),
+        ("plan --nodes 2", "", "no machine file with ranks_per_node"),
+    ],
+)
+def test_impossible_sizes_leave_no_results(command, tmp_path, argv, machine, message):
+    (tmp_path / "machine.toml").write_text(machine)
+    name, *options = argv.split()
+    code, error = command(name, "smoke", "--machine", "machine.toml", *options)
+    assert code == 2
+    assert message in error
+    assert not (tmp_path / "results").exists()
+
+
+def test_more_nodes_than_the_job_has_are_rejected(command, slurm_job):
+    slurm_job(JOB_NUM_NODES=2)
+    code, error = command("run", "smoke", "--nodes", "2,4")
+    assert code == 2
+    assert "needs 4 nodes but this batch job has 2: use --nodes 2" in error
+
+
+def test_each_node_count_is_one_job(capsys):
+    options = "--machine", "slurm-cpu", "--dry-run", "--nodes", "1,2", "--nodes", "8"
+    code = dispatch.main(["submit", "smoke", *options])
+    output = capsys.readouterr().out
+    asked = [line.split("=")[1] for line in output.splitlines() if "--ntasks=" in line]
+    assert (code, asked) == (0, ["2", "4", "16"])
