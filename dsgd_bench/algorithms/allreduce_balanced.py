@@ -22,7 +22,6 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import BalancingWorker, Steps, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.batch_shares import Balancer
 from dsgd_bench.exchanges.measured_shares import MeasuredShares
 from dsgd_bench.spec.ranges import PositiveInt
 
@@ -60,9 +59,8 @@ def allreduce_balanced(
     max_batch : int, optional
         Largest number of samples that a worker takes in a step; by default unlimited.
     """
-    g, n = worker.fabric.zeros_like(x), worker.fabric.size
-    balancer = Balancer(n * worker.batch, n, max_batch)
-    measured = MeasuredShares(worker.fabric, balancer, worker.state)
+    g = worker.fabric.zeros_like(x)
+    measured = MeasuredShares(worker.fabric, worker.batch, max_batch, worker.state)
     while True:
         yield x
         seconds = worker.weighted_gradient(x, out=g, shares=measured.shares)

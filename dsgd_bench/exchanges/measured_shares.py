@@ -39,7 +39,7 @@ class _Report(NamedTuple):
     last: int
 
 
-class MeasuredShares:
+class ShareExchange:
     """A `Balancer` on every rank, which is fed with the compute times of all ranks.
 
     Parameters
@@ -157,3 +157,16 @@ class MeasuredShares:
             self._report()
         while self._reports:
             self._receive()
+
+
+class MeasuredShares(ShareExchange):
+    """The exchange of an algorithm in a study, whose ranks load no batch ahead.
+
+    `batch` is the mean number of samples per rank, and `limit` the largest.
+    """
+
+    def __init__(
+        self, fabric: Fabric, batch: int, limit: int | None, state: CheckpointState
+    ) -> None:
+        balancer = Balancer(batch * fabric.size, fabric.size, limit)
+        super().__init__(fabric, balancer, state)

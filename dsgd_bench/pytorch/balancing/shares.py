@@ -7,7 +7,7 @@ import numpy as np
 
 from dsgd_bench.exchanges.batch_shares import Balancer, Shares, divide_batch
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.exchanges.measured_shares import MeasuredShares
+from dsgd_bench.exchanges.measured_shares import ShareExchange
 from dsgd_bench.pytorch.balancing.epochs import Batching, Draw, EpochPlan, Position
 
 if TYPE_CHECKING:
@@ -110,7 +110,7 @@ class BalancedBatches(SharedBatches):
         super().__init__(batching, fabric.rank, [1] * fabric.size, limits)
         balancer = Balancer(self._full, fabric.size, limits)
         max_lag = 1 if meets_every_step else MAX_LAG_STEPS
-        self._measured = MeasuredShares(fabric, balancer, CheckpointState(), max_lag)
+        self._measured = ShareExchange(fabric, balancer, CheckpointState(), max_lag)
 
     def _shares_in(self, steps: int) -> Shares:
         return self._measured.shares_after(steps)
