@@ -6,6 +6,9 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench import cli
+from tests.integration.compat.planning_additions import PAPER_TABLES
+from tests.integration.compat.released_data import unpack
+from tests.integration.compat.released_names import csv_rows
 
 pytestmark = pytest.mark.slow
 
@@ -19,6 +22,9 @@ def test_quick_run_writes_its_files_and_is_not_repeated(command):
     verdicts = [row["verdict"] for row in csv.DictReader(table.splitlines())]
     assert verdicts == ["reproduced", "not tested", "not tested"]
     assert (folder / "paper-dasgd.png").stat().st_size
+    for name in PAPER_TABLES:
+        released = csv_rows(unpack("32a2772e", Path("released")) / name)
+        assert released[0].keys() <= csv_rows(folder / name)[0].keys()
     runs = [*folder.rglob("*.jsonl"), *folder.rglob("trace.h5")]
     written = [path.stat().st_mtime_ns for path in runs]
     assert command(*arguments)[0] == 0

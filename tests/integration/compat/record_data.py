@@ -19,7 +19,12 @@ import time
 from pathlib import Path
 
 import dsgd_bench
-from tests.integration.compat import additions, later_additions, released_names
+from tests.integration.compat import (
+    additions,
+    later_additions,
+    planning_additions,
+    released_names,
+)
 from tests.support.benchmark_logs import nccl_log
 
 TREE = Path(dsgd_bench.__file__).parents[1]
@@ -156,7 +161,7 @@ def record_additions():
     run("archive", *folders[:-1])
     Path("nccl.out").write_text(nccl_log())
     run("probe", "--from", "nccl.out", "-o", "imported.json")
-    record_job()
+    record_job("submit", "table.toml", "--machine=slurm-cpu", "--results=queued")
 
 
 def record_later_additions():
@@ -176,20 +181,27 @@ def record_later_additions():
     Path("recommendation.json").write_text(json.dumps(recorded, indent=1))
 
 
-def record_job():
+def record_planning_additions():
+    """Record the features and files that 32a2772e introduced."""
+    for name, text in planning_additions.INPUTS.items():
+        Path(name).write_text(text)
+    keep_figures("pauses", run(*planning_additions.PAUSES))
+    record_job(*planning_additions.SUBMIT)
+    run(*planning_additions.RECOMMEND)
+    with tempfile.TemporaryDirectory() as results:
+        run(*planning_additions.PAPERS, "--results", results)
+        for name in planning_additions.PAPER_TABLES:
+            shutil.copy(next(Path(results).glob(f"*/{name}")), name)
+
+
+def record_job(*arguments):
     """Submit a study to a mock of Slurm that accepts the job and never starts it."""
     with tempfile.TemporaryDirectory() as mocks:
         for name, output in {"sbatch": "echo 1", "squeue": "", "sacct": ""}.items():
             Path(mocks, name).write_text(f"#!/bin/sh\n{output}\n")
             Path(mocks, name).chmod(0o755)
         subprocess.run(
-            [
-                *COMMAND,
-                "submit",
-                "table.toml",
-                "--machine=slurm-cpu",
-                "--results=queued",
-            ],
+            [*COMMAND, *arguments],
             env=os.environ | {"PATH": f"{mocks}{os.pathsep}{os.environ['PATH']}"},
             check=True,
             timeout=TIMEOUT,
@@ -224,6 +236,7 @@ def main():
         record_other_formats()
         record_additions()
         record_later_additions()
+        record_planning_additions()
     else:
         record_results("run", "measured", ["allreduce", "adpsgd"])
         record_checkpoints()

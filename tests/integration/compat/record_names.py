@@ -42,6 +42,7 @@ CONTEXTS = {
     "algorithm": [
         [],
         ['algorithm.codec="top"'],
+        ["problem.batch=2"],
         ['algorithm.early_graph="ring"', "algorithm.early_epochs=1"],
     ],
     "optimizer": [
@@ -65,6 +66,7 @@ CONTEXTS = {
         ['slowdown.kind="transient"', *SLOW, "slowdown.probability=0.5"],
         ['slowdown.kind="heavy-tailed"', *SLOW],
         [*EMULATED, 'slowdown.speeds=["0,0,2"]'],
+        ['slowdown.kind="pause"', *EMULATED, "slowdown.duration=0.1"],
         ["slowdown.links.seconds=0.1"],
         ["slowdown.links.ranks=[0]"],
     ],
@@ -96,6 +98,8 @@ GRAPH_ARGUMENTS = {"random-regular": ":3", "erdos-renyi": ":0.9", "file": ":edge
 OTHER_EXAMPLES = [
     ["study.repeats=2"],
     ["study.seed=3"],
+    ['problem.kind="transformer"', "study.budget={tokens=100000}"],
+    ['algorithm.kind="powersgd"', "algorithm.by_layer=true"],
     [
         "study.ranks=[2, 3]",
         "optimizer.lr=[0.1, 0.2]",

@@ -12,6 +12,7 @@ NAMES = {
 """Release -> section -> its recorded names."""
 
 RELEASES = list(NAMES)
+LATEST = "32a2772e"
 
 INTERFACES = DATA / "interface"
 """Folder with the Python interface of each release, and the names added since."""
@@ -28,6 +29,7 @@ TRACE_FORMATS = {
     "51861d0": 9,
     "a1bab741": 9,
     "7fa615a9": 9,
+    "32a2772e": 9,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -35,6 +37,7 @@ CHECKPOINT_FORMATS = {
     "51861d0": 3,
     "a1bab741": 3,
     "7fa615a9": 3,
+    "32a2772e": 3,
 }
 
 OTHER_FORMATS = {
@@ -62,6 +65,7 @@ RAISED_RULES = {
     "fbbef06": _FIRST_RULES,
     "a1bab741": {"powersgd": 1},
     "7fa615a9": {},
+    "32a2772e": {"allreduce-balanced": 1},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 
@@ -72,6 +76,9 @@ RAISED_PROBLEM_RULES = {
     "torch-transformer.toml",
 }
 """Released studies of user code or of groups with layers, whose problem rule was 1."""
+
+FIRST_PROBLEM_RULE = {"cf87a62", "fbbef06", "a1bab741"}
+"""The releases in which those studies had that rule."""
 
 CORRECTED_PRESETS = {"nvlink-efa", "nvlink-infiniband"}
 """Network presets whose values have changed, which makes their trials new ones."""

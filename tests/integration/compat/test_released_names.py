@@ -15,6 +15,8 @@ from dsgd_bench.report.figures.drawing import RenderedFigure
 from tests.integration.compat import released_names
 from tests.integration.compat.released_data import (
     CORRECTED_PRESETS,
+    FIRST_PROBLEM_RULE,
+    LATEST,
     NAMES,
     RAISED_PROBLEM_RULES,
     RAISED_RULES,
@@ -23,7 +25,19 @@ from tests.integration.compat.released_data import (
 )
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.parametrize("release", RELEASES)
+
+@pytest.fixture(params=RELEASES)
+def release(request):
+    return request.param
+
+
+latest_in_quick_tier = pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(name, marks=[pytest.mark.slow, pytest.mark.ci] * (name != LATEST))
+        for name in RELEASES
+    ],
+)
 
 
 @pytest.fixture
@@ -63,7 +77,7 @@ def changed_ids(release, section, read):
         except DsgdError as error:
             breaks[name] = str(error)
             continue
-        if name in RAISED_PROBLEM_RULES and release != "7fa615a9":
+        if name in RAISED_PROBLEM_RULES and release in FIRST_PROBLEM_RULE:
             assert {trial.problem_rule for trial in trials} in ({2}, {3}), name
             trials = [replace(trial, problem_rule=1) for trial in trials]
         current = [
@@ -83,6 +97,7 @@ def test_commands_flags_and_choices_are_accepted(release):
     assert missing(NAMES[release]["command line"], current) == []
 
 
+@latest_in_quick_tier
 @pytest.mark.usefixtures("stored")
 def test_study_keys_and_kinds_give_the_same_trials(release):
     def read(overrides):
@@ -91,6 +106,7 @@ def test_study_keys_and_kinds_give_the_same_trials(release):
     assert changed_ids(release, "study overrides", read) == {}
 
 
+@latest_in_quick_tier
 @pytest.mark.usefixtures("stored")
 def test_the_study_files_of_the_release_give_the_same_trials(release):
     def read(name):

@@ -31,6 +31,7 @@ from tests.integration.compat.released_data import (
 from tests.integration.compat.released_names import csv_rows, figures_of_merit
 
 COMMANDS = {"measured": "run", "simulated": "simulate"}
+WITH_ARCHIVES = [release for release in RELEASES if release != "cf87a62"]
 
 
 @pytest.fixture(autouse=True)
@@ -171,7 +172,7 @@ def test_a_machine_profile_can_be_simulated():
     assert len(traces("new/measured")) == len(traces("results/measured"))
 
 
-@pytest.mark.parametrize("version", ["fbbef06", "a1bab741", "7fa615a9"])
+@pytest.mark.parametrize("version", WITH_ARCHIVES)
 def test_an_archive_is_read_and_extended(capsys):
     assert dispatch.main(["history", "adpsgd"]) == 0
     assert "adpsgd" in capsys.readouterr().out
@@ -184,7 +185,7 @@ def test_an_archive_is_read_and_extended(capsys):
     assert ratios == [1.0] * len(traces("results/measured"))
 
 
-@pytest.mark.parametrize("version", ["fbbef06", "a1bab741", "7fa615a9"])
+@pytest.mark.parametrize("version", WITH_ARCHIVES)
 def test_a_bundle_is_verified():
     assert dispatch.main(["verify", "bundle.tar.gz"]) == 0
 
@@ -207,13 +208,13 @@ def simulate_plugins(names):
     assert not any(trial.failed for trial in simulated.verified)
 
 
-@pytest.mark.parametrize("version", ["fbbef06", "a1bab741", "7fa615a9"])
+@pytest.mark.parametrize("version", WITH_ARCHIVES)
 def test_copies_of_released_algorithms_run_as_plugins():
     simulate_plugins(["osgp", "asgd"])
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["fbbef06", "a1bab741", "7fa615a9"])
+@pytest.mark.parametrize("version", WITH_ARCHIVES)
 def test_copies_of_all_released_algorithms_run_as_plugins():
     paths = sorted(Path("algorithms").glob("*.py"))
     simulate_plugins([p.stem for p in paths if "\n@algorithm(" in p.read_text()])
