@@ -31,6 +31,7 @@ from dsgd_bench.pytorch.balancing.options import read_number
 from dsgd_bench.pytorch.balancing.sampler import BalancedSampler, balancing_of
 from dsgd_bench.pytorch.balancing.schedules import ScheduleCheck
 from dsgd_bench.pytorch.checkpoints import (
+    ownership,
     saved_settings,
     sharded_state,
     unrecorded_settings,
@@ -589,6 +590,7 @@ class DistributedOptimizer(Optimizer):
         for pre_hook in internals.optimizer_hooks(self, "state_dict_pre"):
             pre_hook(self)
         states, position = self._gather_states(), self._with_position({})
+        ownership.note_gather(is_empty=states is None)
         if states is None:
             return None
         states = {rank: replace(s, offset=self._offset) for rank, s in states.items()}

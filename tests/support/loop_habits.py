@@ -370,6 +370,11 @@ def metrics_and_decisions_are_shared():
                 assert group > 1 or average_metric(3.0) == 3.0  # the others have left
 
 
+def append(path, text):
+    with path.open("a") as file:
+        file.write(text)
+
+
 def a_lone_collective_call_is_reported():
     """The other ranks train until rank 0 has reported that it waits."""
     for name in ("adpsgd", *["ssp"] * (SIZE > 2)):
@@ -377,7 +382,7 @@ def a_lone_collective_call_is_reported():
             reported, model = Path(gather(folder)[0], "reported"), Net(RANK)
             with (
                 mock.patch.object(world, "PATIENCE_SECONDS", 0.1),
-                mock.patch.object(world, "warn_once", reported.write_text),
+                mock.patch.object(world, "warn_once", partial(append, reported)),
                 DistributedOptimizer(model, sgd_for(name, model, 1e-4), name) as each,
             ):
                 train(model, each, range(1))

@@ -7,7 +7,7 @@ import pickle
 import re
 import zipfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,7 @@ import torch
 
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.io import files
-from dsgd_bench.pytorch.checkpoints import storage
+from dsgd_bench.pytorch.checkpoints import ownership, storage
 
 FilePath = str | os.PathLike[str]
 
@@ -38,24 +38,56 @@ class _ReleasingWriter(io.BufferedWriter):
 def save_checkpoint(state: object, path: FilePath) -> None:
     """Save `state` like ``torch.save``, but replace `path` only with a complete file.
 
-    A state of None is not saved, so all ranks can pass their ``gather_state_dict()``.
+    All ranks can pass their ``gather_state_dict()``, alone or within any other object:
+    the file then holds the `state` of the rank that has gathered. None is not saved.
 
     Raises
     ------
     LoopError
-        If the file cannot be written. An earlier file at `path` is then unchanged.
+        If the file cannot be written, or would lose the state of other ranks. An
+        earlier file at `path` is then unchanged.
     """
     if state is None:
         return
-    with reporting_write_errors(path):
-        Path(path).parent.mkdir(parents=True, exist_ok=True)
-        with (
-            files.atomic_replace(Path(path)) as scratch,
-            _ReleasingWriter(io.FileIO(scratch, "w")) as file,
-        ):
+    claim = ownership.Claim(state, Path(path))
+    with reporting_write_errors(path), suppress(_NotReplacedError):
+        if not claim.is_granted():
+            return
+        with _replacing(state, Path(path)) as scratch:
+            if claim.is_partial and (_create(scratch, path) or not claim.is_granted()):
+                raise _NotReplacedError
+
+
+def write_checkpoint(state: object, path: FilePath) -> None:
+    """Save `state` atomically, for a caller that has chosen the rank that writes."""
+    with reporting_write_errors(path), _replacing(state, Path(path)):
+        pass
+
+
+class _NotReplacedError(Exception):
+    """Leaves `_replacing` without the replacement."""
+
+
+@contextmanager
+def _replacing(state: object, path: Path) -> Iterator[Path]:
+    """Provide a complete scratch file, which replaces `path` after the block."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with files.atomic_replace(path) as scratch:
+        with _ReleasingWriter(io.FileIO(scratch, "w")) as file:
             torch.save(state, file)
+            ownership.sign(file)
             file.flush()
             os.fsync(file.fileno())
+        yield scratch
+
+
+def _create(scratch: Path, path: FilePath) -> bool:
+    """Publish `scratch` in one atomic step unless `path` exists; return whether."""
+    try:
+        os.link(scratch, os.path.realpath(path))
+    except OSError:  # also on a file system without hard links
+        return False
+    return True
 
 
 def load_checkpoint(path: FilePath, *, weights_only: bool | None = True) -> Any:

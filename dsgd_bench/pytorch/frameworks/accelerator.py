@@ -297,7 +297,7 @@ class DistributedAccelerator(ReplicaAccelerator):
                 state = optimizer.state_dict()
             if self.is_local_main_process if on_each_node else self.is_main_process:
                 name = f"optimizer_{index}.bin" if index else "optimizer.bin"
-                files.save_checkpoint(state, folder / name)
+                files.write_checkpoint(state, folder / name)
 
     def load_state(
         self, input_dir: Any = None, load_kwargs: Any = None, **kwargs: Any

@@ -382,7 +382,7 @@ class DistributedStrategy(DDPStrategy):
         if storage_options is not None or not self._is_plain_file(filepath):
             super().save_checkpoint(checkpoint, filepath, storage_options)
         elif self.is_global_zero:
-            files.save_checkpoint(checkpoint, filepath)
+            files.write_checkpoint(checkpoint, filepath)
 
     def load_checkpoint(
         self, checkpoint_path: Any, weights_only: bool | None = None

@@ -267,7 +267,7 @@ class DistributedTrainer(Trainer):
         with storage.on_disk(Path(output_dir)):
             state = self.optimizer.state_dict()
         if self.args.should_save:
-            files.save_checkpoint(state, Path(output_dir, OPTIMIZER_NAME))
+            files.write_checkpoint(state, Path(output_dir, OPTIMIZER_NAME))
             torch.save(self.lr_scheduler.state_dict(), Path(output_dir, SCHEDULER_NAME))
 
     def _load_optimizer_and_scheduler(self, checkpoint: str | None) -> None:

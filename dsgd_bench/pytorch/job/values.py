@@ -2,10 +2,12 @@
 
 import math
 from collections.abc import Mapping
+from functools import cache
 from typing import Any, SupportsFloat, TypeVar
 
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.job.call_sites import CallSites, caller_line
 from dsgd_bench.pytorch.job.calls import check_same_call
 
 T = TypeVar("T")
@@ -21,6 +23,22 @@ def _gather(function: str, value: object) -> dict[int, Any]:
     return {rank: each for rank, _, each in contributions}
 
 
+@cache
+def _call_sites(call: str) -> CallSites:
+    return CallSites(f"called {call}")
+
+
+def _check_metric_lines(lines: Mapping[int, str]) -> None:
+    """Reject the lines of the ranks that contribute, or warn if they merely differ."""
+    _call_sites("average_metric()").check(lines)
+    distinct = sorted(set(lines.values()))
+    if len(distinct) > 1 and world.get_rank() == min(lines):
+        world.warn_once(
+            f"average_metric() averages the values of {distinct[0]} and {distinct[1]} "
+            "from different ranks: if they are one metric, pass it in one place"
+        )
+
+
 def average_metric(
     value: SupportsFloat | Mapping[str, SupportsFloat], weight: SupportsFloat = 1.0
 ) -> Any:
@@ -28,16 +46,25 @@ def average_metric(
 
     The call is collective. Ranks that have left the block do not count, and neither do
     those whose `weight`, such as their number of samples, is 0.
+
+    Raises
+    ------
+    LoopError
+        If another rank makes another collective call, or evidently passes another
+        metric: one with other keys, or from a line that is not just another branch.
     """
     is_mapping = isinstance(value, Mapping)
     named: Mapping[Any, Any] = value if isinstance(value, Mapping) else {None: value}
     own = (
         _as_float(weight, "weight"),
         {k: _as_float(v, "value") for k, v in named.items()},
+        caller_line(),
     )
     if not 0.0 <= own[0] < math.inf:
         raise ConfigError(f"weight is {own[0]}: pass a finite number of at least 0")
-    gathered = _gather("average_metric", own).values()
+    by_rank = _gather("average_metric", own)
+    _check_metric_lines({rank: line for rank, (w, _, line) in by_rank.items() if w})
+    gathered = [(each, numbers) for each, numbers, _ in by_rank.values()]
     if any(numbers.keys() != named.keys() for _, numbers in gathered):
         raise LoopError(
             "average_metric() got other keys on another rank: pass the same on all"
@@ -65,11 +92,14 @@ def broadcast_value(value: T, root: int = 0) -> T:
     fabric = world.connect()
     if root not in range(fabric.size):
         raise ConfigError(f"root is {root!r:.40}: pass a rank below {fabric.size}")
-    values = _gather("broadcast_value", (root, value if fabric.rank == root else None))
-    if root not in values or any(other != root for other, _ in values.values()):
+    own = root, value if fabric.rank == root else None, caller_line()
+    values = _gather("broadcast_value", own)
+    if root not in values or any(other != root for other, _, _ in values.values()):
         raise LoopError(
             f"rank {root} did not call broadcast_value() as its root: call it on all "
             "ranks with the same root, before any leaves the block"
         )
+    lines = {rank: line for rank, (_, _, line) in values.items()}
+    _call_sites(f"broadcast_value(root={root})").check(lines)
     result: T = values[root][1]
     return value if fabric.rank == root else result

@@ -208,6 +208,11 @@ def get_local_rank() -> int:
     return _ranks()[2]
 
 
+def known_rank() -> int:
+    """Return this process's rank without communicating; 0 before the ranks connect."""
+    return int(os.environ.get(RANKS_VARIABLE, "0").split()[0])
+
+
 def node_sizes() -> list[int]:
     """Return the number of ranks on each node."""
     return list(Counter(_job().nodes).values())

@@ -521,8 +521,7 @@ class DistributedRun:
     def finish(self) -> RankState:
         """Wait for all ranks, leave the averaged model, and return the last state."""
         self._require_own_model("finish()")
-        while not (pause := self._pause(Call.FINISH)).is_last:
-            pass
+        pause = self._pause(Call.FINISH)
         mean, tensors = pause.mean or (self._x, {})
         self._remove_hook()
         self._model.copy_from(mean)
@@ -561,15 +560,25 @@ class DistributedRun:
         loaded: RankState | None = None,
         values: tuple[Contribution, ...] = (),
     ) -> Pause:
-        """Meet the other ranks, whatever their purposes are; collective."""
+        """Meet the ranks that make the same call or have finished; collective."""
+        while True:
+            pause = self._pause_once(purpose, loaded, values)
+            if pause.is_last or purpose in pause.purposes:
+                return pause
+
+    def _pause_once(
+        self, purpose: Call, loaded: RankState | None, values: tuple[Contribution, ...]
+    ) -> Pause:
+        """Take part in the next pause, which on a server may be for another call."""
         self._model.synchronize()
         with self._in_library(), ExitStack() as stack:
             if not (self._serves or purpose is Call.FINISH):
                 stack.enter_context(world.reported_if_overdue(purpose))
             have_met = self._meeting.wait_for_workers(purpose, self.steps, self._relay)
-            vote, pause = Vote(purpose, self._segment.in_step, values), Pause()
+            vote = Vote(purpose, self.steps, self._segment.in_step, values)
+            pause = Pause()
             if have_met:
-                pause.votes = self._meeting.gather(vote)
+                pause.votes = self._meeting.match(self._meeting.gather(vote))
                 stack.close()
             if not self._servers and pause.purposes == {Call.EXCHANGE}:
                 return pause
@@ -614,7 +623,7 @@ class DistributedRun:
         if not self._is_in_sync:
             mirror.detach()
         state = self._drain(pause, vote)
-        pause.votes = self._mpi.gather(vote)
+        pause.votes = self._meeting.match(self._mpi.gather(vote))
         if pause.mean is None and pause.needs_mean:
             pause.mean = self._mean(writes, is_last=pause.is_last)
         if self._serves:

@@ -1,7 +1,7 @@
 """The meeting of a block's workers in a pause, unless one can never arrive."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -11,7 +11,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.pytorch.behavior import Behavior
 from dsgd_bench.pytorch.driver.control import StepCounts
 from dsgd_bench.pytorch.job import world
-from dsgd_bench.pytorch.job.calls import Call, mismatch_error
+from dsgd_bench.pytorch.job.calls import Call, check_same_call, mismatch_error
 from dsgd_bench.pytorch.job.world import Contribution
 from dsgd_bench.pytorch.settings import LoopSettings
 
@@ -27,6 +27,7 @@ class Vote:
     """What a rank tells the others in a pause."""
 
     purpose: Call
+    steps: int = 0
     in_step: bool = False
     values: tuple[Contribution, ...] = ()
 
@@ -50,11 +51,50 @@ class Meeting:
         self._fabric, self._settings = fabric, settings
         self._behavior = Behavior.of(settings)
         self._workers = mpi.split(range(workers))
+        self._worker_count, self._shared_calls = workers, set[Call]()
         self.counts = StepCounts(fabric, workers)
 
     def gather(self, value: object) -> list[Any]:
         """Return the values of all workers, which must be about to call this too."""
         return [] if self._workers is None else self._workers.gather(value)
+
+    def match(self, votes: list[Vote]) -> list[Vote]:
+        """Return the votes of a pause, in which every rank makes one call or none.
+
+        A server runs ahead of the workers' loop. Until they reach its call, it takes
+        part in their pauses like a rank that has finished.
+
+        Raises
+        ------
+        LoopError
+            If two workers make different calls.
+        """
+        group, workers = self._settings.ranks_per_worker, votes[: self._worker_count]
+        calls = {
+            index * group: vote.purpose
+            for index, vote in enumerate(workers)
+            if vote.purpose is not Call.FINISH
+        }
+        if not calls:
+            return votes
+        first = min(calls)
+        check_same_call(calls, first)
+        if len(calls) > 1:
+            self._shared_calls.add(calls[first])
+        elif first == world.get_rank():
+            self._warn_of_lone_call(workers[first // group], workers)
+        return [
+            vote if vote.purpose is calls[first] else replace(vote, purpose=Call.FINISH)
+            for vote in votes
+        ]
+
+    def _warn_of_lone_call(self, own: Vote, workers: list[Vote]) -> None:
+        have_passed = any(vote.steps > own.steps for vote in workers)
+        if have_passed and own.purpose not in self._shared_calls:
+            world.warn_once(
+                f"only rank {world.get_rank()} {own.purpose}, so it has waited until "
+                "the other ranks left the block: make this collective call on all ranks"
+            )
 
     def is_any(self, flag: bool) -> bool:
         """Return whether any worker has passed True, with a single all-reduce."""

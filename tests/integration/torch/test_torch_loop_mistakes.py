@@ -1,0 +1,33 @@
+"""Mistakes in a training script that would otherwise go unnoticed."""
+
+import pytest
+
+from tests.support.rank_jobs import check_cases
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(660)]
+
+CHECKS = (
+    "different_calls_are_rejected",
+    "a_server_waits_for_its_own_call",
+    "metrics_of_different_lines_are_rejected",
+    "branches_of_one_exchange_are_accepted",
+    "a_call_on_one_rank_is_reported",
+    "only_the_gathering_rank_replaces_a_checkpoint",
+    "a_checkpoint_that_appears_during_a_write_is_kept",
+    "no_rank_leaves_a_stub_or_replaces_an_unsigned_checkpoint",
+    "files_of_single_ranks_are_written",
+    "a_part_never_replaces_the_state_of_other_ranks",
+    "evaluation-on-one-rank",  # it ends the launch
+)
+
+
+@pytest.mark.parametrize(("ranks", "check"), check_cases(3, CHECKS))
+def test_mistakes(job, ranks, check):
+    if check != CHECKS[-1]:
+        job(ranks, "loop_mistakes").check(check)
+        return
+    result = job(ranks, "loop_mistakes").run(check)
+    assert result.returncode
+    assert "rank 0 entered averaged(), but rank 1 called average_" in result.stderr
+    assert "Traceback" not in result.stderr
+    assert "not all ranks ended" not in result.stderr
