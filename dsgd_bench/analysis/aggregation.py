@@ -41,6 +41,7 @@ from dsgd_bench.analysis.stats.paired import (
 )
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
+from dsgd_bench.trace.nodes import count_nodes
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
@@ -71,6 +72,11 @@ class RunGroup:
     def at_first_crossing(self) -> "RunGroup":
         """Return the group with its times to target read at the first crossing."""
         return RunGroup(tuple(row.at_first_crossing() for row in self.rows))
+
+    @property
+    def nodes(self) -> int:
+        """Number of real or simulated nodes of the runs; 0 if it is unknown."""
+        return max(row.trial.nodes for row in self.rows)
 
     @property
     def tuning(self) -> "SearchRecord | None":
@@ -209,7 +215,9 @@ def summarize(trace: "Trace") -> RunMetrics:
         info = trial_info(trace.trial, trace.study, limits.links, servers=servers)
         return RunMetrics(
             trial=dataclasses.replace(
-                info, target=trace_metrics.trace_target_label(trace)
+                info,
+                target=trace_metrics.trace_target_label(trace),
+                nodes=count_nodes(trace.trial, trace.provenance),
             ),
             status=trace.status,
             reason=trace.reason,
@@ -279,6 +287,7 @@ def trial_info(
         random_slowdown=slowdown.random,
         tuning=trial.tuning,
         ranks_per_worker=trial.ranks_per_worker,
+        nodes=trial.planned_nodes,
     )
 
 

@@ -35,6 +35,11 @@ grouped and flat trials use the same ranks and the same samples."""
 OBSOLETE_KEY = "result.kind"
 """The pseudo-setting of runs that have been rerun under a later rule."""
 
+PLACEMENT_KEY = "placement"
+"""The pseudo-setting that separates equal ranks on different numbers of nodes."""
+
+_SELF_DESCRIBING_KEYS = (NETWORK_NAME_KEY, PLACEMENT_KEY)
+
 
 def algorithm_label(trial: "Trial") -> str:
     """Return the label of the algorithm, without the settings that a search chose."""
@@ -210,7 +215,7 @@ def format_settings(settings: Mapping[str, Any], names: list[str]) -> str:
         elif name == GROUP_KEY:
             parts += [f"groups of {value}"] * (value != "1")
         else:
-            omit_key = short_key in ("kind", "by") or name == NETWORK_NAME_KEY
+            omit_key = short_key in ("kind", "by") or name in _SELF_DESCRIBING_KEYS
             parts.append(value if omit_key else f"{_shortest_key(name, names)} {value}")
     return ", ".join(parts)
 

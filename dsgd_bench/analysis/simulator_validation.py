@@ -12,7 +12,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis import labels, legacy_runs
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
@@ -164,9 +164,7 @@ def _match_key(summary: ConfigSummary, *, ignore_compute: bool) -> tuple[object,
 
     If `ignore_compute` is true, the compute settings may differ as well as the network.
     """
-    ignored = (
-        ("network", "links", "compute") if ignore_compute else ("network", "links")
-    )
+    ignored = ("network", "links", labels.PLACEMENT_KEY, *["compute"] * ignore_compute)
     factors = summary.group.first.trial.factors.items()
     # times per epoch and staleness do not depend on the definition of time to target
     kept = sorted(

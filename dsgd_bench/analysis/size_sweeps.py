@@ -2,12 +2,11 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from math import ceil
 from typing import Literal
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import LABEL_PREFIXES, ConfigSummary
-from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
 
 
 @dataclass(frozen=True)
@@ -59,13 +58,6 @@ def find_size_sweeps(configs: Sequence[ConfigSummary]) -> list[SizeSweep]:
     ]
 
 
-def count_nodes(run: RunMetrics) -> int:
-    """Return the number of real or simulated nodes of a run; 1 if it is unknown."""
-    if per_node := run.trial.factors.get("network.ranks_per_node"):
-        return ceil(run.trial.ranks / int(per_node))
-    return len({rank.node for rank in run.origin.placement}) or 1
-
-
 def _follows_from_ranks(key: str, trials: Sequence[TrialInfo]) -> bool:
     """Return whether a setting has one value per number of ranks, controls aside."""
     ranked = [trial for trial in trials if not (trial.facts and trial.facts.control)]
@@ -84,7 +76,7 @@ def _without_settings(config: ConfigSummary, keys: Sequence[str]) -> ConfigSumma
 def _make_sweep(condition: str, configs: Sequence[ConfigSummary]) -> SizeSweep:
     configs = sorted(configs, key=lambda config: config.group.first.trial.ranks)
     ranks = [config.group.first.trial.ranks for config in configs]
-    nodes = [max(map(count_nodes, config.group.rows)) for config in configs]
+    nodes = [config.group.nodes or 1 for config in configs]
     if len(set(ranks)) == len(set(nodes)) == len(set(zip(ranks, nodes, strict=True))):
         return SizeSweep(condition, "nodes", tuple(zip(nodes, configs, strict=True)))
     return SizeSweep(condition, "ranks", tuple(zip(ranks, configs, strict=True)))

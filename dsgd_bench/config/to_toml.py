@@ -15,6 +15,7 @@ DERIVED_SETTINGS = (
     *problem_rule.KEYS,
     "repeat",
     "links",
+    "placement",
     *INPUT_KEYS,
 )
 """Settings that are derived from the study or the machine and are never written."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import legacy_runs, obsolete_runs
+from dsgd_bench.analysis import legacy_runs, obsolete_runs, placements
 from dsgd_bench.analysis.aggregation import row_without_trace, summarize
 from dsgd_bench.analysis.metrics import servers
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
@@ -132,7 +132,8 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
     if not any(ended & set(study.states.values()) for study in studies.values()):
         raise TraceError(_no_results_message(folder, list(studies.values())))
     for collected in studies.values():
-        rows = legacy_runs.with_common_crossing(collected.rows)
+        rows = placements.separate_placements(collected.rows)
+        rows = legacy_runs.with_common_crossing(rows)
         rows = legacy_runs.separate_legacy_runs(rows)
         collected.rows = obsolete_runs.separate_obsolete_runs(rows)
     return list(studies.values())

@@ -11,17 +11,20 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from dsgd_bench.config import naming
 from dsgd_bench.errors import AccessError, TraceError
 from dsgd_bench.fabric.columns import COLUMN_NAMES, TIME_CATEGORIES
 from dsgd_bench.host import placement
 from dsgd_bench.host.placement import RankPlacement
 from dsgd_bench.io import files
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import SHARDS, TRACE, list_shards, shard_rank
 from dsgd_bench.spec.memory import PROVENANCE_KEY
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import safe_read, safe_write, time_to_target
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.netcdf import NetcdfWriter
+from dsgd_bench.trace.nodes import count_nodes
 from dsgd_bench.trace.shard import Shard
 from dsgd_bench.trace.staleness import staleness
 from dsgd_bench.trace.variables import (
@@ -119,6 +122,7 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
         "dsgd_counts": json.dumps(_sum_counts(shards)),
         "dsgd_interruptions": json.dumps(next(iter(shards.values())).interruptions),
     }
+    attributes |= _plain_settings(trial, metadata)
     attributes |= _optional_attributes(trial, metadata)
     path = folder / TRACE
     try:
@@ -131,6 +135,17 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
             "there, or choose another --results folder"
         ) from None
     return path
+
+
+def _plain_settings(trial: Trial, metadata: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings that identify a trace to tools that do not parse JSON."""
+    return {
+        "dsgd_algorithm": printable(trial.algorithm.kind),
+        "dsgd_ranks": trial.mpi_ranks,
+        "dsgd_nodes": count_nodes(trial, metadata["provenance"]),
+        "dsgd_slowdown": printable(naming.slowdown_label(trial)),
+        "dsgd_repeat": trial.repeat,
+    }
 
 
 def _optional_attributes(trial: Trial, metadata: dict[str, Any]) -> dict[str, Any]:

@@ -69,6 +69,8 @@ class TrialInfo:
         The search that chose the settings; None if the trial is untuned.
     ranks_per_worker : int
         Number of ranks in the group that forms one worker or server.
+    nodes : int
+        Number of real or simulated nodes that the run had; 0 if it is unknown.
     """
 
     study: str
@@ -90,6 +92,7 @@ class TrialInfo:
     random_slowdown: bool = False
     tuning: SearchRecord | None = field(default=None, compare=False, repr=False)
     ranks_per_worker: int = 1
+    nodes: int = 0
 
     @property
     def searched_keys(self) -> tuple[str, ...]:

@@ -54,6 +54,7 @@ SUSTAINED_TIME = ExportedMetric(
     "s",
     lambda row: row.target.seconds if row.target.is_sustained else None,
 )
+NODES = ExportedMetric("nodes", "", lambda row: row.trial.nodes or None)
 
 FOM_METRICS = (
     ExportedMetric("time_per_epoch", "s", lambda row: row.times.per_epoch),
@@ -205,12 +206,15 @@ COLUMN_DESCRIPTIONS = {
     "slow_factor": "Slowdown factor; 1 without a slowdown, empty if it is not one "
     "constant.",
     "ranks": "Number of ranks, including parameter servers.",
+    "nodes": "Number of real or simulated nodes that the ranks were on.",
     "ranks_per_worker": "Number of ranks that act as one worker.",
     "servers": "Number of parameter servers.",
     "target": "Label of the target.",
     "runs": "Number of runs.",
     "reached": "Number of runs that reached the target.",
     "trial_id": "Id of the trial, which is the name of its folder.",
+    "trial_ids": "Ids of the configuration's trials, by repeat and separated by "
+    "spaces. The trace of a trial is `ID/trace.h5` in the study's folder.",
     "repeat": "Index of the repeat, from 0.",
     "seed": "Seed of the trial.",
     "status": "How the run ended: `reached`, `exhausted`, `diverged`, `crashed` or "

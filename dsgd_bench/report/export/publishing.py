@@ -52,6 +52,7 @@ PROVENANCE_NAME_KEYS = frozenset(
 
 TRACE_ATTRIBUTES = frozenset({
     "Conventions", "title", "source", "dsgd_schema_version", "dsgd_trial",
+    "dsgd_algorithm", "dsgd_ranks", "dsgd_nodes", "dsgd_slowdown", "dsgd_repeat",
     "dsgd_trial_id", "dsgd_study", "dsgd_provenance", "dsgd_progress",
     "dsgd_epoch_samples", "dsgd_fabric", "dsgd_staleness", "dsgd_model_bytes",
     "dsgd_status", "dsgd_reason", "dsgd_counts", "dsgd_interruptions", "dsgd_optimum",
@@ -208,6 +209,12 @@ class PublishingPolicy:
         filters = {"dsgd_trial": self.trial, "dsgd_provenance": self.provenance}
         for name, publish in filters.items():
             published[name] = json.dumps(publish(json.loads(published[name])))
+        if "dsgd_algorithm" in published:  # the names of plug-ins contain paths
+            kind, slowdown = published["dsgd_algorithm"], published.get("dsgd_slowdown")
+            published["dsgd_algorithm"] = redact_setting(
+                "kind", str(kind), keep_names=self.names
+            )
+            published["dsgd_slowdown"] = self.text(str(slowdown))
         if published["dsgd_status"] == "crashed":
             published["dsgd_reason"] = self.error(str(published["dsgd_reason"]))
         return published

@@ -21,6 +21,7 @@ from dsgd_bench.report.export.metrics import (
     LOSS,
     MAX_METRICS,
     MEDIAN_METRICS,
+    NODES,
     RELEASED_SPANS,
     RULE,
     RUN_METRICS,
@@ -147,7 +148,12 @@ def added_columns(summary: ConfigSummary) -> Record:
     limits = {name: value.bound if value else None for name, value in estimates.items()}
     tuned = {TUNED: group.tuning is not None}
     sustained = estimate_fields(SUSTAINED_TIME.name, "s", sustained_time(group))
-    return target_details(group) | limits | tuned | _group_fields(group) | sustained
+    index = {
+        FieldHeading(NODES.name): group.nodes or None,
+        FieldHeading("trial_ids"): " ".join(row.trial.id for row in group.rows),
+    }
+    earlier = target_details(group) | limits | tuned | _group_fields(group) | sustained
+    return earlier | index
 
 
 def _group_fields(group: RunGroup) -> Record:
@@ -177,6 +183,7 @@ def run_records(studies: Sequence[StudyReport]) -> list[Record]:
         | {TUNED: row.trial.tuning is not None}
         | _group_fields(RunGroup((row,)))
         | {FieldHeading(SUSTAINED_TIME.name, "s"): SUSTAINED_TIME.of(row)}
+        | {FieldHeading(NODES.name): NODES.of(row)}
         for study in studies
         for row in study.rows
     ]

@@ -26,6 +26,7 @@ from dsgd_bench.report.export.metrics import (
     GROUP_METRICS,
     JSON_ONLY_FIELDS,
     MAX_METRICS,
+    NODES,
     RUN_METRICS,
 )
 from dsgd_bench.report.study import StudyReport
@@ -213,7 +214,8 @@ def _search_json(record: SearchRecord | None) -> dict[str, Any] | None:
 
 
 def _run_json(row: RunMetrics) -> dict[str, Any]:
-    numbers = {metric.name: metric.of(row) for metric in (*RUN_METRICS, *GROUP_METRICS)}
+    metrics = (*RUN_METRICS, *GROUP_METRICS, NODES)
+    numbers = {metric.name: metric.of(row) for metric in metrics}
     parts = {name: getter(row) for name, getter in JSON_ONLY_FIELDS.items()}
     return (
         _with_former_keys(numbers)

@@ -325,7 +325,18 @@ def _label_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
         columns.insert(
             0, ReportColumn("case", "", lambda config: config.case, left=True)
         )
+    if _nodes_matter(configs):
+        columns.append(
+            ReportColumn("nodes", "", lambda config: str(config.group.nodes or MISSING))
+        )
     return columns
+
+
+def _nodes_matter(configs: Sequence[ConfigSummary]) -> bool:
+    """Return whether the nodes vary, or the runs were measured on several."""
+    counts = {config.group.nodes for config in configs} - {0}
+    is_measured = any(config.group.first.fabric == "mpi" for config in configs)
+    return len(counts) > 1 or (is_measured and max(counts, default=1) > 1)
 
 
 def _slowdown_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:

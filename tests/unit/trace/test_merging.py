@@ -1,5 +1,6 @@
 """Merging shards into a trace: complete and crashed runs, missing and broken shards."""
 
+import h5py
 import numpy as np
 import pytest
 import xarray
@@ -28,6 +29,18 @@ def test_collective_time_is_split_at_last_arrival(finished_trial):
     assert np.isnan(result["waited_for"][1]).all()
     np.testing.assert_allclose(result["injected"][1], 2 * STEP_SECONDS)
     np.testing.assert_allclose(result["injected_asked"][1], 2 * STEP_SECONDS)
+
+
+@pytest.mark.parametrize(("hosts", "nodes"), [(["a", "a"], 1), (["a", "b"], 2)])
+def test_the_main_settings_are_plain_attributes(finished_trial, hosts, nodes):
+    trial = reader.open_trace(finished_trial / "trace.h5").trial
+    folder = finished_trial / "placed"
+    folder.mkdir()
+    World(2).run(TrialRun(trial, folder, "toy", "auto", {"hosts": hosts}))
+    names = ("algorithm", "ranks", "nodes", "slowdown", "repeat")
+    with h5py.File(folder / "trace.h5") as file:
+        values = [file.attrs[f"dsgd_{name}"] for name in names]
+    assert values == ["allreduce", 2, nodes, "3x on rank 1", 0]
 
 
 @pytest.mark.parametrize("in_memory", [False, True])
