@@ -43,8 +43,8 @@ class StoredFormat(NamedTuple):
         return stored
 
 
-TUNED_STUDY = StoredFormat("tuned study", 1)
-SEARCH_LOG = StoredFormat("search log", 1)
+TUNED_STUDY = StoredFormat("tuned study", 2)
+SEARCH_LOG = StoredFormat("search log", 2)
 SAVED_MODEL = StoredFormat("saved model", 1)
 BUNDLE = StoredFormat("bundle", 1)
 EFFICIENCY = StoredFormat("efficiency file", 1)

@@ -16,6 +16,8 @@ from dsgd_bench.spec.ranges import (
 
 Backend = Literal["simulator", "mpi"]
 
+Crossing = Literal["first", "sustained"]
+
 Choice = Annotated[str, Meta(pattern=r"^[\w.-]{1,40}\Z")]
 """The value of a setting that has a fixed set of choices."""
 
@@ -135,6 +137,10 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
         Whether `tuned_seconds` and `default_seconds` were measured.
     inputs : tuple of str
         Content hashes of the files that the problem and the algorithm read.
+    crossing : str or None
+        The crossing of the target by which the search chose, and to which its times
+        refer: ``sustained`` or ``first``. None in a tuned study of format 1, which has
+        either.
     """
 
     fingerprint: str
@@ -153,6 +159,7 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
     curve: tuple[LrPoint, ...] = ()
     compared: bool = True
     inputs: tuple[str, ...] = ()
+    crossing: Crossing | None = None
 
     @property
     def near_best(self) -> tuple[float, float] | None:

@@ -21,7 +21,7 @@ from dsgd_bench.errors import (
 )
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.spec.tuning import LrPoint, SearchRecord, TuneSpec
+from dsgd_bench.spec.tuning import Crossing, LrPoint, SearchRecord, TuneSpec
 from dsgd_bench.tuning.backends import MpiBackend, SimulatorBackend
 from dsgd_bench.tuning.run_log import RunLog
 from dsgd_bench.tuning.search import LR, Candidate, RunResult, Search, Settings
@@ -121,17 +121,24 @@ class Tuner:
         Holds the logs of the searches.
     study_seeds : sequence of int
         Seeds on which the chosen and the default settings are compared afterwards.
+    crossing : str
+        With ``first``, nothing is run: a search of version 0.2.0 is read from its log.
     """
 
     options: TuneSpec
     backend: SimulatorBackend | MpiBackend
     folder: Path
     study_seeds: Sequence[int] = ()
+    crossing: Crossing = "sustained"
 
     @property
     def first_seed(self) -> int:
         """The first seed of the search."""
         return FIRST_SEARCH_SEED + SEEDS_PER_SEARCH * self.options.seed
+
+    def open_log(self, stand_in: Trial) -> RunLog[RunResult]:
+        """Return the log of the search for a trial."""
+        return RunLog(self.folder / f"{trial_id(stand_in)}.jsonl")
 
     def tune(self, task: SearchTask, stand_in: Trial) -> SearchOutcome:
         """Run a search; `stand_in` is the task's trial as the backend can run it.
@@ -175,6 +182,7 @@ class Tuner:
             curve=tuple(sorted(_curve(search.tried, best), key=lambda p: p.lr)),
             compared=bool(self.study_seeds),
             inputs=tuned.input_hashes(trial),
+            crossing=self.crossing,
         )
         gap = best.miss.gap if best.miss else None
         seconds = None if best.miss else statistics.mean(best.times)
@@ -208,7 +216,7 @@ class _Runs:
 
     def __init__(self, tuner: Tuner, trial: Trial, starts: Sequence[Settings]) -> None:
         self._tuner, self._trial, self._starts = tuner, trial, starts
-        self._log = RunLog[RunResult](tuner.folder / f"{trial_id(trial)}.jsonl")
+        self._log = tuner.open_log(trial)
         self.results: list[RunResult] = []
         self.error: Exception | None = None
 
@@ -253,6 +261,8 @@ class _Runs:
                 raise
             return FAILED_RUN
         try:
+            if self._tuner.crossing == "first":
+                return self._log.first_crossing(trial, limit)
             return self._log.result(trial, limit, settings, self._tuner.backend.run)
         except (TraceError, LaunchError, MemoryError):
             raise

@@ -32,6 +32,7 @@ def search_record(chosen, seconds=1.0, **changes):
         seeds=6,
         tuned_seconds=seconds,
         default_seconds=2 * seconds,
+        crossing="sustained",
         curve=(
             LrPoint(lr / 8, "missed", 0.0),
             LrPoint(lr / 2, "stopped", 1.5 * seconds),

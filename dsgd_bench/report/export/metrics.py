@@ -249,6 +249,10 @@ COLUMN_DESCRIPTIONS = {
     "against_reference": "Sustained time to target divided by the reference's "
     "(AllReduce-SGD), paired by repeat; below 1 is faster. Without a target, the time "
     "per epoch is compared.",
+    "against_reference_crossing": "The crossing of the target to which "
+    "`against_reference` and `told` refer: `sustained`, or `first` for traces of "
+    "earlier versions. A file without this column has the sustained crossing only "
+    "where it has a `sustained_time_to_target`.",
     "against_reference_bound": "Lower bound on `against_reference` if misses make it "
     "infinite, or upper bound if they make it 0.",
     "told": "Result of the significance test against the reference algorithm: "

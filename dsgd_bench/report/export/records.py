@@ -48,6 +48,7 @@ Record = dict[FieldHeading, Any]
 """One table row, usually a configuration or a run; missing numbers are None."""
 
 TUNED = FieldHeading("tuned")
+CROSSING = FieldHeading("against_reference_crossing")
 
 
 def records_to_csv(records: Iterable[Record]) -> str:
@@ -137,6 +138,14 @@ def sustained_time(group: RunGroup) -> Estimate | None:
     return group.time_to_target if is_stored else None
 
 
+def compared_crossing(group: RunGroup) -> str | None:
+    """Return the crossing of the target by which a report compares and ranks."""
+    timed = [row for row in group.rows if DEFINITION.of(row)]
+    if not timed:
+        return None
+    return "sustained" if timed[0].target.is_sustained else "first"
+
+
 def added_columns(summary: ConfigSummary) -> Record:
     """Return the newer columns, which go last so that released ones do not move."""
     group = summary.group
@@ -153,7 +162,7 @@ def added_columns(summary: ConfigSummary) -> Record:
         FieldHeading("trial_ids"): " ".join(row.trial.id for row in group.rows),
     }
     earlier = target_details(group) | limits | tuned | _group_fields(group) | sustained
-    return earlier | index
+    return earlier | index | {CROSSING: compared_crossing(group)}
 
 
 def _group_fields(group: RunGroup) -> Record:

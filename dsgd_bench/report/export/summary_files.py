@@ -39,7 +39,8 @@ from dsgd_bench.report.tables import (
 from dsgd_bench.spec.tuning import SearchRecord
 from dsgd_bench.trace.variables import RENAMED_VARIABLES
 
-JSON_SCHEMA_VERSION = 1
+JSON_SCHEMA_VERSION = 2
+"""From version 2 on, a configuration names the crossing by which it is compared."""
 JSON_VERDICTS = {
     INCONCLUSIVE: "cannot be told with so few runs",
     NOT_CHECKED: "cannot be decided here",
@@ -192,6 +193,7 @@ def _config_json(summary: ConfigSummary) -> dict[str, Any]:
         **{name: value for (name, _), value in records.target_details(group).items()},
         "time_per_epoch_s": _estimate_json(group.time_per_epoch),
         "against_reference": _estimate_json(summary.relative_to_reference),
+        records.CROSSING.name: records.compared_crossing(summary.group),
         "told": summary.significance.value if summary.significance else None,
         "more_repeats": summary.more_repeats,
         "own_slowdown": _estimate_json(summary.relative_to_baseline),

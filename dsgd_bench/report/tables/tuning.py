@@ -95,6 +95,13 @@ def notes(study: "StudyReport") -> list[str]:
         f"learning rates: the lowest and highest tried that were {NEAR_BEST} of the"
         " best time, with the other settings as chosen.",
     ]
+    crossings = {row.record.crossing for row in search_rows(study)}
+    if crossings != {"sustained"}:
+        sentences.append(
+            "An earlier version made searches of this study, and"
+            f" {'timed' if 'first' in crossings else 'may have timed'} their runs at"
+            " the first crossing of the target instead of the sustained one."
+        )
     if any(c.baseline not in (None, c.group) for c in study.configs if c.group.tuning):
         sentences.append(
             "A measured slowdown is relative to the same algorithm tuned without"

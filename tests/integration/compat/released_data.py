@@ -48,13 +48,19 @@ OTHER_FORMATS = {
     "job snapshot": {1: ("a1bab741", "queued/table/jobs/0001-2-ranks/trials.jsonl")},
     "machine profile": {1: ("a1bab741", "imported.json")},
     "saved model": {1: ("a1bab741", "results/table/8ae6359dbc1b/model-final.npz")},
-    "search log": {1: ("a1bab741", "results/search-logs/search/d7c93d24501c.jsonl")},
-    "summary": {1: ("a1bab741", "results/measured/summary.json")},
+    "search log": {
+        1: ("a1bab741", "results/search-logs/search/d7c93d24501c.jsonl"),
+        2: ("search-2", "results/search-logs/search/fe81b4993eb8.jsonl"),
+    },
+    "summary": {
+        1: ("a1bab741", "results/measured/summary.json"),
+        2: ("search-2", "results/tuned/summary.json"),
+    },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),
         2: ("loop-states-2", "rank-0.pt"),
     },
-    "tuned study": {1: ("a1bab741", "tuned.toml")},
+    "tuned study": {1: ("a1bab741", "tuned.toml"), 2: ("search-2", "tuned.toml")},
 }
 """Format -> version -> the commit that wrote a fixture, and the fixture's path."""
 

@@ -1,5 +1,9 @@
 """The table of tuning results."""
 
+import re
+
+import pytest
+
 from dsgd_bench.report import Report
 from dsgd_bench.report.export import summary_files
 from dsgd_bench.report.html import page
@@ -38,3 +42,12 @@ def test_section_is_in_every_format():
     ):
         assert "toy: Tuning" in text
         assert "lr 0.1, every 32" in text
+
+
+@pytest.mark.parametrize(
+    ("crossing", "words"),
+    [("sustained", []), ("first", ["timed"]), (None, ["may have timed"])],
+)
+def test_notes_name_the_first_crossing(crossing, words):
+    study = study_of(runs("allreduce", 1.0, lr=0.4, crossing=crossing))
+    assert re.findall("and (.*timed) their", "\n".join(tuning.notes(study))) == words
