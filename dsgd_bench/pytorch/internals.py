@@ -42,6 +42,12 @@ def versions(tensors: Iterable[torch.Tensor]) -> list[int]:
     return [tensor._version for tensor in tensors]
 
 
+def loss_reduction(node: object) -> str:
+    """Return the ``reduction`` of a loss function's autograd node, or else ``""``."""
+    code = getattr(node, "_saved_reduction", None)
+    return "" if code is None else ("none", "mean", "sum")[code]
+
+
 def is_shard(tensor: object) -> bool:
     """Return whether `tensor` is a DTensor."""
     return hasattr(tensor, "_local_tensor")

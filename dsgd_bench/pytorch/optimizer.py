@@ -42,7 +42,8 @@ from dsgd_bench.pytorch.checkpoints.gathered_state import (
     States,
     collect_states,
 )
-from dsgd_bench.pytorch.checkpoints.state import RankState
+from dsgd_bench.pytorch.checkpoints.state import RankState, reject_wrapper_state
+from dsgd_bench.pytorch.checks.first_steps import FirstStepChecks
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.job.calls import BlockWatch, Call
 from dsgd_bench.pytorch.job.failure import PeerInterrupt
@@ -202,6 +203,7 @@ class DistributedOptimizer(Optimizer):
             chosen.layout(self.size // group, in_framework=self._is_managed)
         )
         self._run: Run | None = None
+        self._checks: FirstStepChecks | None = None
         self._saved, self._global_steps, self._offset = RankState(), 0, 0
         self._may_enter, self._lacks_arrays = True, False
         # Unlike the base constructor, this leaves the groups with the inner optimizers.
@@ -222,6 +224,10 @@ class DistributedOptimizer(Optimizer):
         use = FlatOptimizer(model.parameters, self.optimizers, shards=model.values).use
         supported = (x for x in ALGORITHMS if is_supported(ALGORITHMS[x], layout))
         check_optimizer(self._settings.algorithm, use, supported)
+        for each in self.optimizers:
+            hooks = internals.optimizer_hooks(each, "load_state_dict_pre")
+            if reject_wrapper_state not in hooks:
+                each.register_load_state_dict_pre_hook(reject_wrapper_state)
         if self.size > 1 and any(isinstance(x, SparseAdam) for x in self.optimizers):
             raise ConfigError(
                 "SparseAdam needs sparse gradients, but the algorithms exchange dense "
@@ -304,6 +310,7 @@ class DistributedOptimizer(Optimizer):
         try:
             run.start(self._saved)
             self._start_balancing(run, model)
+            self._start_checks(model)
             self._stop.attach(self._stop_cohort)
         except BaseException as error:
             run.fail(error)
@@ -324,8 +331,17 @@ class DistributedOptimizer(Optimizer):
             is_early |= run.overlap is not None
         if is_early:
             balancing.weigh_in_backward()
-        if not self._is_managed:  # the adapters see a framework's clipping themselves
-            balancing.watch_for_clipping()
+
+    def _start_checks(self, model: LocalModel) -> None:
+        if self.size > 1:
+            balancing = self._balancing
+            self._checks = FirstStepChecks(
+                self._world,
+                model,
+                self._settings,
+                has_shares=balancing is not None and not balancing.claims_batches,
+                in_framework=self._is_managed,
+            )
 
     @property
     def _block(self) -> world.OpenBlock:
@@ -366,6 +382,7 @@ class DistributedOptimizer(Optimizer):
         try:
             self._guards.check_finish()
             saved = run.finish()
+            self._finish_checks()
             self._finish_balancing()
             self._stop.close()
         except BaseException as error:
@@ -398,6 +415,11 @@ class DistributedOptimizer(Optimizer):
                 "before the exchange that completes it: lower the setting every"
             )
 
+    def _finish_checks(self) -> None:
+        if self._checks is not None:
+            self._checks.close()
+            self._checks = None
+
     def _finish_balancing(self) -> None:
         if self._balancing is not None:
             self._balancing.close()
@@ -419,6 +441,9 @@ class DistributedOptimizer(Optimizer):
             if self._balancing is not None:
                 self._balancing.fail()
             run.fail(error)
+            if self._checks is not None:
+                self._checks.remove_hooks()
+                world.abort_at_exit(error, self._checks)  # it has pending messages
 
     def __enter__(self) -> Self:
         return self.start()
@@ -525,9 +550,13 @@ class DistributedOptimizer(Optimizer):
         if closure is not None:
             with torch.enable_grad():
                 loss = result = closure()
+        found_inf = getattr(self, "found_inf", None)
+        if self._checks is not None:
+            self._checks.check_step(
+                has_weight=weight is not None, has_scaler=found_inf is not None
+            )
         with self._calling("step()") as run, self._weighted(run, weight):
             self._guards.check_step()
-            found_inf = getattr(self, "found_inf", None)
             if found_inf is not None and run.agree_on_overflow(bool(found_inf)):
                 scaling.report_overflow(self)
                 return result
@@ -547,8 +576,6 @@ class DistributedOptimizer(Optimizer):
                 )
             return nullcontext()
         self._schedules.check(run.steps, self.global_steps // self.workers)
-        if not hasattr(self, "found_inf"):  # a GradScaler's unscaling is harmless
-            self._balancing.warn_of_clipping()
         self._guards.model.synchronize()  # the sampler reads the clock
         terms = (
             None if weight is None else read_number(weight, NonNegativeFloat, "weight")

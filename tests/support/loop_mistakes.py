@@ -4,16 +4,18 @@ import tempfile
 from collections import namedtuple
 from contextlib import chdir, contextmanager
 from functools import partial
-from itertools import combinations
+from itertools import combinations, islice, product
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 import torch
+from torch.nn.functional import cross_entropy, mse_loss
 
-from dsgd_bench.errors import LoopError
+from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.pytorch import (
+    BalancedSampler,
     DistributedOptimizer,
     average_metric,
     broadcast_value,
@@ -21,11 +23,21 @@ from dsgd_bench.pytorch import (
     save_checkpoint,
 )
 from dsgd_bench.pytorch.checkpoints import files
+from dsgd_bench.pytorch.checks.summed_loss import is_summed
 from dsgd_bench.pytorch.job import values
 from dsgd_bench.pytorch.job.calls import Call
 from dsgd_bench.pytorch.runs import meeting
 from tests.support import rank_checks
-from tests.support.loop_cases import RANK, SIZE, Net, gather, sgd_for, train
+from tests.support.loop_cases import (
+    RANK,
+    SIZE,
+    SUPPORTED,
+    Net,
+    batch_loss,
+    gather,
+    sgd_for,
+    train,
+)
 from tests.support.loop_habits import warnings_of_any_rank
 
 FAMILIES = ("allreduce", "diloco", "sgp", "adpsgd", "dasgd", "osgp", "swift")
@@ -167,7 +179,113 @@ def evaluate_on_one_rank():
         average_metric(1.0)
 
 
+# --- identical data, summed losses and clipping
+
+
+def warnings_of(algorithm, loss_of, *, balanced=False, steps=3, **options):
+    """Return the warnings of a few steps with the loss ``loss_of(model, step)``."""
+    sampler = BalancedSampler(range(64 * SIZE), 4) if balanced else None
+    model, optimizer = create(algorithm, sampler=sampler, **options)
+    with warnings_of_any_rank() as printed, optimizer:
+        batches = sampler if balanced else range(steps)
+        for step, _ in enumerate(() if optimizer.serves else islice(batches, steps)):
+            optimizer.zero_grad()
+            loss_of(model, step).backward()
+            optimizer.step()
+    assert torch.autograd.backward.__module__ == "torch.autograd"
+    return " ".join(printed)
+
+
+def identical_data_is_reported():
+    def same(model, step):
+        return batch_loss(model, step, rank=0)
+
+    for name in SUPPORTED:
+        printed = warnings_of(name, same, steps=2, steps_per_epoch=2)
+        assert "ranks 0 and 1 have the same" in printed, name
+    for name in ("allreduce", "adpsgd"):
+        assert "identical data" in warnings_of(name, same, balanced=True)
+        assert "identical data" in warnings_of(name, same, ranks_per_worker=SIZE)
+        late = warnings_of(name, lambda model, step: step * same(model, step))
+        assert "identical data" in late
+        rounded = warnings_of(name, lambda m, k: (1 + 1e-7 * RANK) * same(m, k))
+        assert "identical data" in rounded
+        some = warnings_of(name, lambda m, k: batch_loss(m, k, rank=min(RANK, 1)))
+        assert "ranks 1 and 2 have the same" in some
+
+
+def equal_gradients_without_data_raise_no_alarm():
+    for name in ("allreduce", "diloco", "adpsgd", "asgd"):
+        for loss_of in (
+            batch_loss,
+            lambda model, step: 0 * batch_loss(model, step),
+            lambda model, step: step * batch_loss(model, step),
+            lambda model, _: model.last.weight.sum(),
+            lambda model, _: model.last.weight[0, RANK] + 2 * model.last.bias.sum(),
+        ):
+            assert not warnings_of(name, loss_of), name
+    assert not warnings_of("allreduce", lambda m, k: batch_loss(m, k, rank=k * RANK))
+    assert not warnings_of("allreduce", lambda m, k: batch_loss(m, k) * torch.nan)
+
+
+def a_summed_loss_is_reported():
+    def summed(model, step):
+        x = torch.randn(4, 6, generator=torch.Generator().manual_seed(RANK + 9 * step))
+        return mse_loss(model(x.double()), x[:, :1].double(), reduction="sum")
+
+    assert "loss is a sum" in warnings_of("allreduce", summed, balanced=True)
+    assert "loss is a sum" in warnings_of("diloco", summed, balanced=True)
+    assert not warnings_of("allreduce", batch_loss, balanced=True)
+    assert not warnings_of("allreduce", summed)  # as under DDP
+    assert not warnings_of("adpsgd", summed, balanced=True)  # all batches are equal
+
+    weight = torch.ones(3, requires_grad=True)
+    y, labels = torch.rand(4, 3) * weight, torch.arange(4) % 3
+    losses = cross_entropy(y, labels, reduction="none")
+    total, penalty = cross_entropy(y, labels, reduction="sum"), weight.square().sum()
+    for loss in (total, losses.sum(), (y - 1).square().sum(), total - 0.5 * y.sum()):
+        assert is_summed(loss)
+    for loss in (
+        total / 4,
+        total * 0.25,
+        (losses / 4).sum(),
+        (losses * torch.full((4,), 0.25)).sum(),
+        losses.mean() + penalty,
+        0.5 * losses.mean() + penalty,
+        cross_entropy(y, labels) + y.abs().sum(),
+        torch.ones(()),
+    ):
+        assert not is_summed(loss)
+
+
+def clipping_before_the_average_is_reported():
+    for name, clips in product(("allreduce", "diloco"), (True, False)):
+        model, optimizer = create(name)
+        with warnings_of_any_rank() as printed, optimizer:
+            batch_loss(model, 0).backward()
+            if clips:
+                torch.nn.utils.clip_grad_norm_(model.parameters(), 100.0)
+            optimizer.step()
+        assert len(printed) == (clips and name == "allreduce")
+        assert all("replace clip_grad_norm_" in line for line in printed)
+
+
 # --- checkpoints
+
+
+def the_inner_optimizer_rejects_the_state_of_its_wrapper():
+    with trained_in_a_folder() as (optimizer, _):
+        states = optimizer.state_dict(), gather(optimizer.gather_state_dict())[0]
+    (inner,) = create("adpsgd")[1].optimizers
+    for state in states:
+        with pytest.raises(ConfigError, match="load the state into the wrapper"):
+            inner.load_state_dict(state)
+    inner.load_state_dict(inner.state_dict())
+
+
+def load_before_wrapping():
+    sgd_for("adpsgd", Net(0)).load_state_dict(create("adpsgd")[1].state_dict())
+
 
 Pair = namedtuple("Pair", "rank state")  # noqa: PYI024
 
@@ -276,4 +394,8 @@ def a_part_never_replaces_the_state_of_other_ranks():
 
 
 if __name__ == "__main__":
-    rank_checks.main(globals(), {"evaluation-on-one-rank": evaluate_on_one_rank})
+    failures = {
+        "lone-evaluation": evaluate_on_one_rank,
+        "early-load": load_before_wrapping,
+    }
+    rank_checks.main(globals(), failures)

@@ -260,20 +260,6 @@ class Balancing:
         if self._weights is not None:
             self._weights.apply_in_backward()
 
-    def watch_for_clipping(self) -> None:
-        """Prepare `warn_of_clipping`, if the steps should not depend on the shares."""
-        if self._weights and self._averages_gradients and self.ranks > 1:
-            self._weights.watch_first_step()
-
-    def warn_of_clipping(self) -> None:
-        """Warn if the script has changed the gradients of its first step."""
-        if self._weights and self._weights.were_changed() and world.get_rank() == 0:
-            world.warn_once(
-                "the gradients were changed between backward() and step(), and "
-                "clipping them there makes the result depend on the ranks' shares: "
-                "replace clip_grad_norm_ with DistributedOptimizer's max_grad_norm"
-            )
-
     @contextmanager
     def step(self, terms: float | None, meet: Callable[[], object]) -> Iterator[None]:
         """Weight the gradients for the step that the context takes.

@@ -10,7 +10,7 @@ from functools import partial
 
 import torch
 
-from dsgd_bench.pytorch.internals import scale_tensors, versions
+from dsgd_bench.pytorch.internals import scale_tensors
 from dsgd_bench.pytorch.parameters import shards
 from dsgd_bench.pytorch.parameters.model import LocalModel
 
@@ -31,26 +31,6 @@ class GradientWeights:
         self._hooks = ExitStack()
         self._hooked: set[int] = set()
         self._applied: dict[int, float] = {}
-        self._first_step = self._hooks.enter_context(ExitStack())
-        self._versions: dict[torch.Tensor, list[int]] = {}
-
-    def watch_first_step(self) -> None:
-        """Let `were_changed` detect writes to the gradients until the first `apply`."""
-
-        def note_version(parameter: torch.Tensor) -> None:
-            if parameter.grad is not None:
-                self._versions[parameter] = versions([parameter.grad])
-
-        hook = torch.utils.hooks.unserializable_hook(note_version)
-        self._first_step.callback(self._versions.clear)
-        for parameter in () if self._model.is_sharded else self._model.parameters:
-            handle = parameter.register_post_accumulate_grad_hook(hook)
-            self._first_step.enter_context(handle)
-
-    def were_changed(self) -> bool:
-        """Return whether a watched gradient was written to after the backward pass."""
-        noted = self._versions.items()
-        return any(p.grad is not None and versions([p.grad]) != v for p, v in noted)
 
     def apply_in_backward(self) -> None:
         """Weight the gradients before they are accumulated, from now on."""
@@ -79,7 +59,6 @@ class GradientWeights:
 
     def apply(self, weight: float) -> None:
         """Complete a step's weighting; 0 also clears a NaN, as of an empty mean."""
-        self._first_step.close()
         applied, self._applied = self._applied, {}
         if self._model.is_sharded or (weight == 1.0 and not applied):
             return

@@ -91,3 +91,15 @@ def check_owner(saved: Mapping[str, Any], owner: Mapping[str, Any]) -> None:
                 f"the state was saved with {key} {printable(str(saved[key]))}, but is "
                 f"loaded with {key} {value}: {remedy}"
             )
+
+
+def reject_wrapper_state(optimizer: object, saved: Mapping[str, Any]) -> None:
+    """Raise `ConfigError` if a plain optimizer loads a `DistributedOptimizer`'s state.
+
+    PyTorch would raise ``KeyError: 'param_groups'``.
+    """
+    if saved.keys() >= {"algorithm", "optimizer", "model"} and "state" not in saved:
+        raise ConfigError(
+            f"load_state_dict() of the {type(optimizer).__name__} got the state of a "
+            "DistributedOptimizer: wrap it first, and load the state into the wrapper"
+        )

@@ -35,6 +35,12 @@ RANKS_VARIABLE = "DSGD_BENCH_LOOP_RANKS"
 PATIENCE_SECONDS = 15.0
 """Time for which a rank waits in a collective call before it reports the call."""
 
+INNER_LOAD_HINT = (
+    f"{MESSAGE_PREFIX}if this is the state of a DistributedOptimizer, wrap the "
+    "optimizer first, and load the state into the wrapper"
+)
+"""Added to PyTorch's error for such a state, which no hook sees before the wrapping."""
+
 Contribution = tuple[int, str, Any]
 """A rank, its call, and its value."""
 
@@ -124,6 +130,8 @@ class _Job:
         if isinstance(error, DsgdError):
             printing.print_stderr(f"{MESSAGE_PREFIX}{error}")
         else:
+            if isinstance(error, KeyError) and error.args == ("param_groups",):
+                error.add_note(INNER_LOAD_HINT)
             self._print_traceback(kind, error, at)
 
     def _end(self) -> None:

@@ -17,17 +17,25 @@ CHECKS = (
     "no_rank_leaves_a_stub_or_replaces_an_unsigned_checkpoint",
     "files_of_single_ranks_are_written",
     "a_part_never_replaces_the_state_of_other_ranks",
-    "evaluation-on-one-rank",  # it ends the launch
+    "the_inner_optimizer_rejects_the_state_of_its_wrapper",
+    "identical_data_is_reported",
+    "equal_gradients_without_data_raise_no_alarm",
+    "a_summed_loss_is_reported",
+    "clipping_before_the_average_is_reported",
 )
+FAILURES = {
+    "lone-evaluation": "rank 0 entered averaged(), but rank 1 called average_metric()",
+    "early-load": "wrap the optimizer first, and load the state into the wrapper",
+}
 
 
-@pytest.mark.parametrize(("ranks", "check"), check_cases(3, CHECKS))
+@pytest.mark.parametrize(("ranks", "check"), check_cases(3, [*CHECKS, *FAILURES]))
 def test_mistakes(job, ranks, check):
-    if check != CHECKS[-1]:
+    if check in CHECKS:
         job(ranks, "loop_mistakes").check(check)
         return
     result = job(ranks, "loop_mistakes").run(check)
     assert result.returncode
-    assert "rank 0 entered averaged(), but rank 1 called average_" in result.stderr
-    assert "Traceback" not in result.stderr
+    assert FAILURES[check] in result.stderr
+    assert ("Traceback" in result.stderr) == (check == "early-load")
     assert "not all ranks ended" not in result.stderr

@@ -1,0 +1,1 @@
+"""Warnings of mistakes that show in the first steps of a script."""

@@ -1,0 +1,97 @@
+"""The checks of a block's first steps, and the conditions under which each applies."""
+
+from contextlib import ExitStack
+from functools import partial
+from typing import TYPE_CHECKING
+
+import torch
+
+from dsgd_bench.pytorch.checks.identical_data import IdenticalDataCheck
+from dsgd_bench.pytorch.checks.summed_loss import is_summed, observing_losses
+from dsgd_bench.pytorch.internals import versions
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.parameters.model import LocalModel
+from dsgd_bench.pytorch.settings import LoopSettings
+
+if TYPE_CHECKING:
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+
+class FirstStepChecks:
+    """Warns of scripts that do not train as one process would; collective.
+
+    Parameters
+    ----------
+    fabric : MpiFabric
+        The fabric of all ranks, of which there are several.
+    model : LocalModel
+        The user's model.
+    settings : LoopSettings
+        The algorithm.
+    has_shares : bool
+        Whether a sampler divides each batch, and weights the gradients by the shares.
+    in_framework : bool
+        Whether an adapter runs the loop, and handles its loss and clipping.
+    """
+
+    def __init__(
+        self,
+        fabric: "MpiFabric",
+        model: LocalModel,
+        settings: LoopSettings,
+        *,
+        has_shares: bool,
+        in_framework: bool,
+    ) -> None:
+        averages_gradients = "identical" in settings.algorithm.traits
+        steps = 2 if averages_gradients and not has_shares else 1
+        self._data = IdenticalDataCheck(fabric, model, steps)
+        self._hooks, self._is_summed = ExitStack(), False
+        self._versions: dict[torch.Tensor, list[int]] = {}
+        if fabric.rank or in_framework:
+            return
+        if has_shares:
+            self._hooks.enter_context(observing_losses(self._note_loss))
+        if averages_gradients and not model.is_sharded:
+            hook = torch.utils.hooks.unserializable_hook(partial(self._note_grad))
+            for parameter in model.parameters:
+                handle = parameter.register_post_accumulate_grad_hook(hook)
+                self._hooks.enter_context(handle)
+
+    def _note_loss(self, loss: object) -> None:
+        self._is_summed = is_summed(loss)
+
+    def _note_grad(self, parameter: torch.Tensor) -> None:
+        if parameter.grad is not None:
+            self._versions[parameter] = versions([parameter.grad])
+
+    def check_step(self, *, has_weight: bool, has_scaler: bool) -> None:
+        """Check a step's gradients, before they are weighted or unscaled."""
+        self._data.note_step()
+        if self._is_summed and not has_weight:
+            world.warn_once(
+                "the loss is a sum over the batch, so BalancedSampler weights a rank's "
+                "gradient by its share twice: use the mean, as with reduction='mean'"
+            )
+        if self._versions and not has_scaler and self._were_gradients_changed():
+            world.warn_once(
+                "the gradients were changed between backward() and step(), so clipping "
+                "there acts on each rank's gradient, and not on their average as under "
+                "DDP: replace clip_grad_norm_ with DistributedOptimizer's max_grad_norm"
+            )
+        self.remove_hooks()
+
+    def _were_gradients_changed(self) -> bool:
+        noted = self._versions.items()
+        return any(p.grad is not None and versions([p.grad]) != v for p, v in noted)
+
+    def remove_hooks(self) -> None:
+        """Stop watching the backward pass."""
+        self._hooks.close()
+        self._versions.clear()
+        self._is_summed = False
+
+    def close(self) -> None:
+        """Complete the checks after the block's last pause; collective."""
+        self.remove_hooks()
+        self._data.close()

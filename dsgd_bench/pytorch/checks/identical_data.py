@@ -1,0 +1,121 @@
+"""Detection of ranks that train on identical data, by their first gradients.
+
+All ranks start from one model, so only their data makes these gradients differ. Each
+rank sends a sketch of them to rank 0, and no rank waits for another in a step.
+"""
+
+from typing import TYPE_CHECKING
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+
+from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.parameters.model import LocalModel
+
+if TYPE_CHECKING:
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+SKETCH_LENGTH = 127
+"""Sums in a sketch; a prime, so that it does not divide the width of a layer."""
+
+TOLERANCE = 1e-5
+"""Relative distance of equal sketches, since GPU kernels may round differently."""
+
+MAX_STEPS = 8
+"""Steps after which a rank stops looking for gradients that depend on its data."""
+
+
+def sketch_gradient(model: LocalModel) -> NDArray[np.float64] | None:
+    """Return strided sums of the gradient, or None if it says nothing about the data.
+
+    That is so if it is not finite, or if all nonzero elements have one magnitude.
+    """
+    sums, norms = model.values[0].new_zeros(SKETCH_LENGTH), []
+    for index, parameter in enumerate(model.parameters):
+        if parameter.grad is None or not (g := model.gradient(index)).numel():
+            continue
+        g = g.reshape(-1).to(sums.device)
+        rest = g.numel() % SKETCH_LENGTH
+        sums = sums.roll(1) + g[rest:].view(-1, SKETCH_LENGTH).sum(0)
+        sums[:rest] += g[:rest]
+        norms += [torch.linalg.vector_norm(g, order) for order in (1, 2, torch.inf)]
+    numbers = np.array(torch.cat([sums, *(x[None] for x in norms)]).tolist())
+    if not (norms and np.isfinite(numbers).all()):
+        return None
+    l1, l2, largest = numbers[SKETCH_LENGTH:].reshape(-1, 3).T
+    varies = l2 @ l2 < 0.999 * l1.sum() * largest.max()  # Hölder's inequality is strict
+    return numbers[:SKETCH_LENGTH] if varies else None
+
+
+def find_equal_rows(sketches: NDArray[np.float64]) -> tuple[int, int] | None:
+    """Return the first two ranks whose sketches are equal, and not zero."""
+    norms = np.linalg.norm(sketches, axis=1)
+    for rank in np.flatnonzero(norms).tolist():
+        limit = TOLERANCE * norms[rank]
+        similar = np.flatnonzero(abs(norms - norms[rank]) <= limit)
+        for other in similar[similar > rank].tolist():
+            if np.linalg.norm(sketches[other] - sketches[rank]) <= limit:
+                return rank, other
+    return None
+
+
+class IdenticalDataCheck:
+    """Warns on rank 0 of two ranks with equal gradients; construction is collective.
+
+    Parameters
+    ----------
+    fabric : MpiFabric
+        The fabric of all ranks.
+    model : LocalModel
+        The user's model.
+    steps : int
+        Number of gradients to compare, at which the ranks' models must still be equal.
+    """
+
+    def __init__(self, fabric: "MpiFabric", model: LocalModel, steps: int) -> None:
+        self._model, self._channel = model, fabric.messages()
+        self._is_root, self._is_sent = fabric.rank == 0, False
+        ranks = fabric.size if self._is_root else 1
+        self._sketches = np.zeros((ranks, steps, SKETCH_LENGTH))
+        self._sketched = self._steps = 0
+        self._awaited = ranks - 1
+        for rank in range(1, ranks):
+            self._channel.receive(self._sketches[rank], rank)
+
+    def note_step(self) -> None:
+        """Look at the gradient of a step, and at the sketches that have arrived."""
+        if not self._is_sent:
+            own = self._sketches[0]
+            if (sketch := sketch_gradient(self._model)) is not None:
+                own[self._sketched] = sketch
+                self._sketched += 1
+            self._steps += 1
+            if self._sketched == len(own) or self._steps == MAX_STEPS:
+                self._send()
+        if self._is_sent and self._awaited:
+            self._receive(blocking=False)
+
+    def _send(self) -> None:
+        """Send this rank's sketches as they are, unless it has done so."""
+        if not (self._is_sent or self._is_root):
+            self._channel.send(self._sketches[0], 0)
+        self._is_sent = True
+
+    def _receive(self, *, blocking: bool) -> None:
+        while self._awaited and self._channel.complete_receive(blocking=blocking):
+            self._awaited -= 1
+        rows = self._sketches.reshape(len(self._sketches), -1)
+        if not self._awaited and (pair := find_equal_rows(rows)):
+            world.warn_once(
+                f"ranks {pair[0]} and {pair[1]} have the same first gradients, so they "
+                "seem to train on identical data: draw the batches with a distributed "
+                "sampler, or seed them with get_rank(), as only torchrun sets RANK"
+            )
+
+    def close(self) -> None:
+        """Compare the sketches if that is still due; collective."""
+        self._send()
+        if self._awaited:
+            self._receive(blocking=True)
+        self._channel.close()
