@@ -1,13 +1,20 @@
-"""Build of the C extension with the host kernels; all metadata is in setup.cfg."""
+"""Build of the C extension, and record of the commit; all metadata is in setup.cfg."""
 
+import json
 import os
+import subprocess
 import sys
 import sysconfig
 from pathlib import Path
 
 from setuptools import Extension, setup
+from setuptools.command.build_py import build_py
+from setuptools.command.sdist import sdist
 
 SOURCES = Path("dsgd_bench/arrays/csrc")
+
+COMMIT_FILE = Path("dsgd_bench/host/commit.json")
+"""The commit of a distribution, which `dsgd_bench.host.provenance` puts in traces."""
 
 FLAGS = [
     "-O3",
@@ -45,7 +52,51 @@ KERNELS = Extension(
     optional=MODE != "require",
 )
 
+
+def git(*arguments: str) -> str:
+    """Return the output of a Git command."""
+    return subprocess.run(
+        ["git", *arguments], capture_output=True, check=True, text=True
+    ).stdout.strip()
+
+
+def record_commit(root: Path) -> None:
+    """Write `COMMIT_FILE` below `root`, from Git or from the source distribution."""
+    target = root / COMMIT_FILE
+    target.unlink(missing_ok=True)  # it may be from an earlier build
+    if COMMIT_FILE.exists():
+        target.write_bytes(COMMIT_FILE.read_bytes())
+        return
+    try:
+        git("ls-files", "--error-unmatch", "setup.py")  # not some enclosing checkout
+        changes = git("status", "--porcelain", "--untracked-files=no")
+        commit = {"hash": git("rev-parse", "HEAD"), "dirty": bool(changes)}
+    except (OSError, subprocess.CalledProcessError):
+        return
+    target.write_text(json.dumps(commit))
+
+
+class BuildPy(build_py):
+    """The ``build_py`` command, which also records the commit."""
+
+    def run(self) -> None:
+        """Copy the package; an editable installation asks Git at run time instead."""
+        super().run()
+        if not self.editable_mode:
+            record_commit(Path(self.build_lib))
+
+
+class Sdist(sdist):
+    """The ``sdist`` command, which also records the commit."""
+
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        """Create the tree that is archived."""
+        super().make_release_tree(base_dir, files)
+        record_commit(Path(base_dir))
+
+
 setup(
+    cmdclass={"build_py": BuildPy, "sdist": Sdist},
     ext_modules=[] if MODE == "skip" else [KERNELS],
     options={"bdist_wheel": {"py_limited_api": "cp311"}} if STABLE_ABI else {},
 )

@@ -112,6 +112,10 @@ class SoftwareInfo(msgspec.Struct, frozen=True):
     libmpi: str | None
 
 
+BUILT_COMMIT_FILE = Path(__file__).with_name("commit.json")
+"""File in which ``setup.py`` records the `GitCommit` of a distribution."""
+
+
 class GitCommit(msgspec.Struct, frozen=True):
     """The state of a Git checkout: its commit hash, and whether it is dirty."""
 
@@ -213,9 +217,17 @@ def git_commit(folder: Path | None = None) -> GitCommit | None:
     )
 
 
+def built_commit(path: Path = BUILT_COMMIT_FILE) -> GitCommit | None:
+    """Return the commit from which an installed package was built, if it is known."""
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=GitCommit)
+    except (OSError, ValueError):
+        return None
+
+
 @cache  # the loaded code stays the same even if the checkout changes later
 def _loaded_commit() -> GitCommit | None:
-    return git_commit()
+    return git_commit() or built_commit()
 
 
 def recorded_variables(variables: Mapping[str, str] | None = None) -> dict[str, str]:

@@ -181,6 +181,15 @@ needs_repository = pytest.mark.skipif(
 )
 
 
+@needs_repository
+def test_a_wheel_knows_its_commit(elsewhere):
+    said = elsewhere.python(
+        "from dsgd_bench.host import provenance",
+        "print(provenance.collect()['commit']['hash'])",
+    )
+    assert said == elsewhere.run("git", "-C", ROOT, "rev-parse", "HEAD")
+
+
 @pytest.mark.skipif(not find_spec("torch"), reason="PyTorch is not installed here")
 @pytest.mark.parametrize(
     ("install", "extent"),

@@ -118,6 +118,15 @@ def test_clean_checkout_reports_its_commit(checkout):
     assert result.dirty is False
 
 
+def test_an_installed_package_has_the_commit_of_its_build(tmp_path):
+    path = tmp_path / "commit.json"
+    assert provenance.built_commit(path) is None
+    path.write_text('{"hash": "abc", "dirty": true}')
+    assert provenance.built_commit(path) == provenance.GitCommit("abc", dirty=True)
+    path.write_text("{")
+    assert provenance.built_commit(path) is None
+
+
 def test_a_changed_checkout_is_dirty(checkout):
     (checkout / "provenance.py").write_text("second\n")
     assert provenance.git_commit(checkout).dirty is True
