@@ -31,6 +31,7 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.study import rank_process, user_loop
 from dsgd_bench.trace.evaluations import Evaluations
+from dsgd_bench.trace.merging import mark_finished
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -190,7 +191,7 @@ class LoopTrace:
         def merge() -> None:
             if fabric.rank == 0:
                 trace.merge(self.folder.path)
-                self.folder.ready.touch()
+                mark_finished(self.folder)
 
         error = _first_error(fabric, close_shard)
         if any(fabric.gather(self._shard.failure)):  # already reported

@@ -46,6 +46,7 @@ from dsgd_bench.study.watchdog import (
     Watchdog,
     kill_after,
 )
+from dsgd_bench.trace.merging import mark_finished
 from dsgd_bench.trial.evaluation import ProgressCallback
 from dsgd_bench.trial.run import TrialRun
 
@@ -266,7 +267,7 @@ def run_trial(
         )
         finished = run(fabric)
         if fabric.rank == 0 and finished:
-            folder.ready.touch()
+            mark_finished(folder)
         elif fabric.rank == 0:
             action = "resumes" if run.resumes else "restarts"
             note = f"stopped cleanly: the trial {action} on the next run\n"

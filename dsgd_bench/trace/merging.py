@@ -18,7 +18,14 @@ from dsgd_bench.host import placement
 from dsgd_bench.host.placement import RankPlacement
 from dsgd_bench.io import files
 from dsgd_bench.io.escape import printable
-from dsgd_bench.io.trial_folder import SHARDS, TRACE, list_shards, shard_rank
+from dsgd_bench.io.trial_folder import (
+    SHARDS,
+    TRACE,
+    TrialFolder,
+    list_shards,
+    shard_path,
+    shard_rank,
+)
 from dsgd_bench.spec.memory import PROVENANCE_KEY
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import safe_read, safe_write, time_to_target
@@ -64,8 +71,19 @@ def merge(folder: Path, *, crashed: str = "") -> Path:
         If no shard is readable, if one is missing although the run ended normally, if
         the shards belong to different trials, or if the file cannot be written.
     """
+    if TrialFolder(folder).ready.exists() and not shard_path(folder, 0).exists():
+        return folder / TRACE  # see `mark_finished`
     with safe_read.translate_errors(folder, ADVICE):
         return _merge(folder, crashed)
+
+
+def mark_finished(folder: TrialFolder) -> None:
+    """Mark a trial as finished, and remove the shards that were merged."""
+    folder.ready.touch()
+    for shard in list_shards(folder.path):
+        with suppress(OSError):  # a shard that remains only takes space
+            if shard_rank(shard) is not None:
+                shard.unlink()
 
 
 def _merge(folder: Path, crashed: str) -> Path:

@@ -56,11 +56,13 @@ def test_requeued_job_runs_only_unfinished_trials(slurm):
     results = slurm.folder / "results" / "tiny"
     job = slurm.submit(CORRUPT_SEGMENTS + RUN.format(study=study, machine=machine))
     wait_until(lambda: len([*results.glob("*/READY")]) == 1, 60, slurm.report(job))
+    (first,) = results.glob("*/READY")
     # the ranks of the second trial have connected once they write a shard
     wait_until(
-        lambda: len([*results.glob("*/rank-0000.h5")]) == 2, 60, slurm.report(job)
+        lambda: any(x.parent != first.parent for x in results.glob("*/rank-0000.h5")),
+        60,
+        slurm.report(job),
     )
-    (first,) = results.glob("*/READY")
     finished = first.stat().st_mtime_ns
     slurm.check_output("scontrol", "requeue", job)
     slurm.start_now(job)

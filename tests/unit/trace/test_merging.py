@@ -12,7 +12,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.io import trial_folder
 from dsgd_bench.problems import make
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
-from dsgd_bench.trace import reader
+from dsgd_bench.trace import merging, reader
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
 from tests.support.trace_fixtures import NON_UTF8_PROVENANCE, STEP_SECONDS
@@ -41,6 +41,14 @@ def test_the_main_settings_are_plain_attributes(finished_trial, hosts, nodes):
     with h5py.File(folder / "trace.h5") as file:
         values = [file.attrs[f"dsgd_{name}"] for name in names]
     assert values == ["allreduce", 2, nodes, "3x on rank 1", 0]
+
+
+def test_a_finished_trial_keeps_only_its_trace(finished_trial):
+    (finished_trial / "rank-notes.h5").write_text("of the user")
+    merging.mark_finished(trial_folder.TrialFolder(finished_trial))
+    names = {path.name for path in finished_trial.iterdir()}
+    assert names == {"READY", "trace.h5", "rank-notes.h5"}
+    assert reader.open_trace(trace.merge(finished_trial)).status == "exhausted"
 
 
 @pytest.mark.parametrize("in_memory", [False, True])
