@@ -21,42 +21,74 @@ VALIDATED_PROBLEMS = [kind for kind in PROBLEMS if kind not in ("quadratic", "me
 """The problems that can have a validation loss; no plug-in has one."""
 
 
-def without_replaced_control(tables: Table, overrides: Table) -> Table:
-    """Return `tables` without the control's table if `overrides` sets algorithm.kind.
+def with_selected_algorithms(tables: Table, overrides: Table) -> Table | None:
+    """Return `tables` with the [[algorithm]] tables that ``algorithm.kind`` selects.
 
-    Otherwise the new algorithm would also run at the control's learning rate.
+    An algorithm of the study keeps its own tables. A new one takes the place of the
+    others. Return None if the override has to replace the kind of every table instead:
+    if there is only one, or the kinds are zipped with another key.
     """
-    algorithms = tables.get("algorithm")
-    if "kind" not in _section(overrides, "algorithm"):
-        return tables
-    if not isinstance(algorithms, list):
-        return tables
-    others = [table for table in algorithms if not _is_control(table)]
-    return tables | {"algorithm": others or algorithms}
+    entries, kinds = tables.get("algorithm"), _kinds(_section(overrides, "algorithm"))
+    if not (kinds and isinstance(entries, list)) or _are_kinds_zipped(
+        tables, overrides
+    ):
+        return None
+    if not all(isinstance(entry, dict) for entry in entries):
+        return None  # reported as an error later
+    selected = [
+        entry | {"kind": own if len(own) > 1 else own[0]}
+        for entry in entries
+        if (own := [kind for kind in _kinds(entry) if kind in kinds])
+    ]
+    listed = [kind for entry in entries for kind in _kinds(entry)]
+    if new := [kind for kind in kinds if kind not in listed]:
+        value = new if len(new) > 1 else new[0]
+        selected += [entry | {"kind": value} for entry in _templates(entries, new)]
+    return tables | {"algorithm": selected}
 
 
 def without_replaced_algorithms(tables: Table, overrides: Table) -> Table:
-    """Return `tables` without the algorithm tables whose settings the new kinds lack.
-
-    Tables are removed only if one without settings remains to take the new kinds.
-    """
-    entries, kind = (
-        tables.get("algorithm"),
-        _section(overrides, "algorithm").get("kind"),
-    )
-    if not kind or not isinstance(entries, list):
+    """Return `tables` with the [[algorithm]] tables that can take all the new kinds."""
+    entries, kinds = tables.get("algorithm"), _kinds(_section(overrides, "algorithm"))
+    if not (kinds and isinstance(entries, list)):
         return tables
-    kinds = kind if isinstance(kind, list) else [kind]
+    return tables | {"algorithm": _templates(entries, kinds)}
+
+
+def without_algorithm_kind(override: Table) -> Table:
+    """Return an override without ``algorithm.kind``."""
+    if "kind" not in (algorithm := _section(override, "algorithm")):
+        return override
+    return override | {"algorithm": {k: v for k, v in algorithm.items() if k != "kind"}}
+
+
+def _kinds(table: Table) -> list[Any]:
+    kind = table.get("kind", [])
+    return kind if isinstance(kind, list) else [kind]
+
+
+def _are_kinds_zipped(tables: Table, overrides: Table) -> bool:
+    zips = (_section(tables, "study") | _section(overrides, "study")).get("zip")
+    groups = zips if isinstance(zips, list) else []
+    return any(isinstance(keys, list) and "algorithm.kind" in keys for keys in groups)
+
+
+def _templates(entries: list[Any], kinds: list[Any]) -> list[Any]:
+    """Return the algorithm tables whose place new `kinds` can take.
+
+    The control's table is not one of them, or they would also run at its learning rate.
+    Tables with settings that the kinds lack are omitted if a table has no settings.
+    """
+    entries = [entry for entry in entries if not _is_control(entry)] or entries
     accepted = [ALGORITHMS[k].settings if k in list(ALGORITHMS) else {} for k in kinds]
     settings = [_own_settings(entry) for entry in entries]
     if all(settings):
-        return tables
-    kept = [
+        return entries
+    return [
         entry
         for entry, names in zip(entries, settings, strict=True)
         if all(names <= set(each) for each in accepted)
     ]
-    return tables | {"algorithm": kept}
 
 
 def _own_settings(entry: Any) -> set[str]:
@@ -101,8 +133,7 @@ def without_replaced_target(tables: Table, overrides: Table) -> Table:
     measure = _section(tables, "measure")
     target = _section(measure, "target")
     changed = _section(_section(overrides, "measure"), "target")
-    kind = _section(overrides, "problem").get("kind", [])
-    kinds = kind if isinstance(kind, list) else [kind]
+    kinds = _kinds(_section(overrides, "problem"))
     if target and changed:
         replaced = set(TARGET_KEYS) - changed.keys()
         target = {key: value for key, value in target.items() if key not in replaced}

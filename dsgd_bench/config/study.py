@@ -189,11 +189,18 @@ def _apply_overrides(
     tables = former_names.convert(tables)
     tables = former_names.without_overridden_settings(tables, overrides)
     tables = nodes.without_replaced_size(tables, overrides)
-    tables = replaced_settings.without_replaced_control(tables, overrides)
-    tables = replaced_settings.without_replaced_algorithms(tables, overrides)
-    tables = pin_references(
-        sweep.override(tables, changes, former_names.convert), folder
+    selected = replaced_settings.with_selected_algorithms(tables, overrides)
+    tables = selected or replaced_settings.without_replaced_algorithms(
+        tables, overrides
     )
+
+    def convert(override: Table) -> Table:
+        override = former_names.convert(override)
+        return (
+            replaced_settings.without_algorithm_kind(override) if selected else override
+        )
+
+    tables = pin_references(sweep.override(tables, changes, convert), folder)
     tables = replaced_settings.without_replaced_target(tables, overrides)
     _warn_of_shadowed_overrides(tables, overrides)
     return replaced_settings.without_replaced_problem(tables, overrides)

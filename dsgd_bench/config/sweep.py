@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import reduce
 from typing import Any
 
-from dsgd_bench.config import from_dict
+from dsgd_bench.config import from_dict, value_lists
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
 from dsgd_bench.spec.ranges import MAX_TRIALS
@@ -49,8 +49,9 @@ def override(
     """Return `table` with overrides applied, such as ``"optimizer.lr=[0.1, 0.2]"``.
 
     An override of a list of alternative tables applies to each of them. A single word
-    needs no quotes, since a shell would strip them: ``compute.device=cuda``. Overrides
-    can also be a mapping from dotted names to values: ``{"optimizer.lr": [0.1, 0.2]}``.
+    needs no quotes, since a shell would strip them: ``compute.device=cuda``. Nor does a
+    list need brackets: ``study.ranks=2,4``. Overrides can also be a mapping from dotted
+    names to values: ``{"optimizer.lr": [0.1, 0.2]}``.
     Each override passes through `convert`, as nested tables, before it is merged.
 
     Raises
@@ -65,8 +66,9 @@ def override(
             table = merge(table, convert(nested))
         return table
     for change in map(str, [changes] if isinstance(changes, str) else changes):
+        text = value_lists.with_brackets(UNQUOTED_ASSIGNMENT.sub(r'\1"\2"', change))
         try:
-            nested = user_text.parse_toml(UNQUOTED_ASSIGNMENT.sub(r'\1"\2"', change))
+            nested = user_text.parse_toml(text)
         except ConfigError as error:
             raise ConfigError(
                 f"the override {change[:MAX_SHOWN_CHARS]} {error}; "
