@@ -53,6 +53,25 @@ def describe_skipped(
     count = f"{len(skipped)} of {_format_count(requested)}"
     yield f"skipped {count} (already finished, run {when}{where})"
     yield from _warn_about_settings(skipped.values(), outcome.machine)
+    yield from _warn_about_nodes(outcome, rows_by_id)
+
+
+def _warn_about_nodes(
+    outcome: StudyOutcome, rows: Mapping[str, RunMetrics]
+) -> Iterator[str]:
+    """Yield warnings about trials that the enclosing job would place on other nodes."""
+    counts: Counter[tuple[int, int]] = Counter()
+    for trial in outcome.skipped if outcome.rank_nodes else ():
+        if not trial.nodes and (row := rows.get(trial_id(trial))):
+            now = len(set(outcome.rank_nodes[: trial.mpi_ranks]))
+            counts[row.trial.nodes, now] += 1
+    for (before, now), count in counts.items():
+        if before not in (0, now):
+            yield (
+                f"warning: {_format_count(count, 'skipped ')} ran on {before} "
+                f"node{'s' * (before > 1)}, but this job would use {now}; to measure "
+                "that too, add --nodes or choose another --results folder"
+            )
 
 
 def _warn_about_settings(

@@ -41,11 +41,15 @@ def read_study_and_machine(
 
 
 def read_machine(arguments: argparse.Namespace) -> Machine:
-    """Return the machine of the ``--machine`` option; by default this host."""
+    """Return the machine of ``--machine`` and ``--transport``; by default this host."""
+    from msgspec import structs
+
     from dsgd_bench import config
 
     machine_file = getattr(arguments, "machine", None)
-    return config.read_machine(machine_file) if machine_file else Machine()
+    machine = config.read_machine(machine_file) if machine_file else Machine()
+    transport = getattr(arguments, "transport", None)
+    return structs.replace(machine, transport=transport) if transport else machine
 
 
 def read_named_study(

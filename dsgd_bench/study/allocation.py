@@ -9,7 +9,7 @@ from pathlib import Path
 
 from dsgd_bench.batch import job_env
 from dsgd_bench.config import nodes
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import environment, provenance
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
@@ -17,6 +17,8 @@ from dsgd_bench.study import launch
 
 MIN_LOCAL_RANKS, MAX_LOCAL_RANKS = 2, 4
 """Range of the ranks that this host gets if neither a job nor a machine file says."""
+
+ALL_RANKS_OPTION = f"--set study.ranks={nodes.ALL}"
 
 PLACEMENT_OPTIONS = ("-N", "--nodes", "-ppn", "-perhost", "-npernode", "--map-by")
 """Prefixes of launcher options with which a machine file places the ranks itself."""
@@ -43,22 +45,17 @@ def batch_allocation(machine: Machine) -> tuple[int, ...]:
     count = environment.read_integer(job.nodes) if job.tasks_per_node else None
     if not count:
         return ()
-    if _job_has_tasks():
-        sizes = _parse_task_counts(os.environ.get(job.tasks_per_node, ""))
-        if len(sizes) == count:
-            return sizes
-    return (machine.node_sizes or (1,)) * count
+    sizes = requested_tasks()
+    return sizes if len(sizes) == count else (machine.node_sizes or (1,)) * count
 
 
-def _job_has_tasks() -> bool:
-    """Return whether the enclosing batch job asked for a number of tasks."""
-    return any(map(os.environ.get, job_env.job_variables().requested_tasks))
-
-
-def _parse_task_counts(text: str) -> tuple[int, ...]:
-    """Expand "2(x3),1" to (2, 2, 2, 1); return () for any other form."""
+def requested_tasks() -> tuple[int, ...]:
+    """Return the tasks on each node of the enclosing batch job, if it asked for any."""
+    job = job_env.job_variables()
+    if not any(map(os.environ.get, job.requested_tasks)):
+        return ()
     sizes: list[int] = []
-    for item in text.split(","):
+    for item in os.environ.get(job.tasks_per_node, "").split(","):
         if not (match := _TASK_COUNT.fullmatch(item)):
             return ()
         sizes += [int(match[1])] * int(match[2] or 1)
@@ -87,6 +84,42 @@ def check_node_count(study: Study, available: int, job: str) -> None:
             f"study {study.name} needs {needed} nodes but this {job} has {available}: "
             f"use --nodes {available}, or start a job on {needed} nodes"
         )
+
+
+def check_mpi_job(study: Study, rank_nodes: Sequence[str]) -> None:
+    """Reject a study that is larger than the MPI job, given the node of each rank.
+
+    Raises
+    ------
+    ConfigError
+        If a trial needs more nodes than the job has.
+    LaunchError
+        If a trial needs more ranks.
+    """
+    check_node_count(study, len(set(rank_nodes)), "MPI job")
+    size, counts = len(rank_nodes), {trial.mpi_ranks for trial in study.trials}
+    if (needed := max(counts, default=0)) <= size:
+        return
+    remedies = [f"add {ALL_RANKS_OPTION} to run it on {size}"] * bool(study.tables)
+    if fitting := [count for count in sorted(counts) if count <= size]:
+        options = " ".join(f"--ranks {count}" for count in fitting)
+        remedies.append(f"add {options} to run the trials that fit")
+    remedies.append(f"start it with mpiexec -n {needed} or without mpiexec")
+    raise LaunchError(
+        f"study {study.name} needs {needed} ranks but this MPI job has {size}: "
+        + ", or ".join(remedies)
+    )
+
+
+def describe_mismatch(study: Study, node_sizes: Sequence[int]) -> str:
+    """Return a note if a study's own rank count is not that of the job, else ""."""
+    needed, size = max(trial.mpi_ranks for trial in study.trials), sum(node_sizes)
+    if size in (0, needed) or not study.tables or nodes.is_sized_by_nodes(study):
+        return ""
+    return (
+        f"study {study.name} uses {'only ' * (needed < size)}{needed} ranks, but the "
+        f"job has {size}: add {ALL_RANKS_OPTION} to run it on {size}"
+    )
 
 
 def check_ranks_per_node(study: Study, machine: Machine) -> None:
@@ -139,7 +172,7 @@ def placement_options(trial: Trial, machine: Machine) -> list[str]:
         return []
     if Path(program).name == "srun":
         return [f"--nodes={trial.nodes}"]
-    if trial.nodes == 1 or _job_has_tasks():
+    if trial.nodes == 1 or requested_tasks():
         return []
     family = launch.mpi_family(launch.find_launcher(program, sys.executable))
     if family in ("mpich", "intel"):

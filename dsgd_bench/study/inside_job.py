@@ -37,10 +37,12 @@ def run_study_in_mpi_job(
 ) -> outcomes.StudyOutcome:
     """Run the study on the ranks of the MPI job that this process belongs to.
 
+    The study must have passed `allocation.check_mpi_job`.
+
     Raises
     ------
     LaunchError
-        If a trial needs more ranks than the job has, or its own environment.
+        If a trial needs its own environment.
     """
     if swept := sorted({name for trial in study.trials for name in trial.env}):
         raise LaunchError(
@@ -48,14 +50,8 @@ def run_study_in_mpi_job(
             "is fixed: start dsgd-bench run without mpiexec or srun, so that it "
             "launches the ranks of each trial"
         )
-    allocation.check_node_count(study, len(set(fabric.nodes())), "MPI job")
-    largest = max((trial.mpi_ranks for trial in study.trials), default=0)
-    if largest > fabric.size:
-        raise LaunchError(
-            f"study {study.name} needs {largest} ranks but this MPI job has "
-            f"{fabric.size}: start it with mpiexec -n {largest}, or without mpiexec"
-        )
     outcome = runner.begin_study(results / study.name, machine)
+    outcome.rank_nodes = fabric.nodes()
     with rank_process.progress_watchdog(fabric, machine.watchdog) as watchdog:
         for number, job in enumerate(runner.build_jobs(study, machine), 1):
             trial = job.trial

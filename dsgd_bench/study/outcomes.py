@@ -1,5 +1,6 @@
 """Outcomes of a trial and of a run of a study, and the display that shows them."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -68,10 +69,12 @@ class StudyOutcome:
     stopped : list of Trial
         Trials that were stopped or not started because the batch job is ending.
     latest : dict
-        Number of ranks and swept variables -> folder name of the last such trial that
-        this run finished.
+        Ranks, nodes and swept variables -> folder name of the last such trial that this
+        run finished.
     has_helpers : bool
         Whether helper processes also run trials, which count as part of this run.
+    rank_nodes : sequence of str
+        The node of each rank of the enclosing MPI job; empty outside one.
     """
 
     folder: Path
@@ -84,6 +87,7 @@ class StudyOutcome:
     stopped: list[Trial] = field(default_factory=list)
     latest: dict[tuple[object, ...], str] = field(default_factory=dict)
     has_helpers: bool = False
+    rank_nodes: Sequence[str] = ()
 
     def with_previous_trial(self, job: Job) -> Job:
         """Return `job` with `earlier` set to this run's last trial launched alike."""
@@ -110,4 +114,4 @@ class StudyOutcome:
 
 def _launch_key(trial: Trial) -> tuple[object, ...]:
     """Return the settings of a trial on which the result of its preflight depends."""
-    return trial.mpi_ranks, *sorted(trial.env.items())
+    return trial.mpi_ranks, trial.nodes, *sorted(trial.env.items())

@@ -30,6 +30,7 @@ from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.host.garbage import collection_paused
+from dsgd_bench.io import printing
 from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.machine import Machine
 
@@ -50,10 +51,17 @@ def add_parser(subparsers: Subparsers) -> None:
         "run",
         DESCRIPTION,
         "dsgd-bench run smoke",
+        "mpiexec -n 3 dsgd-bench run smoke --set study.ranks=all --transport mpi",
         "dsgd-bench run straggler --machine laptop --set study.repeats=5",
     )
     add_study_arguments(command)
     add_machine_option(command)
+    command.add_argument(
+        "--transport",
+        choices=("auto", "shared", "mpi"),
+        help="how ranks on one node exchange vectors in host memory; mpi uses MPI "
+        "calls instead of shared memory (default: from the machine file, or auto)",
+    )
     add_results_option(command)
     command.add_argument(
         "--ranks",
@@ -101,6 +109,7 @@ def execute(arguments: argparse.Namespace) -> int:
         replace_with_tuned(arguments)
     study, machine = _read_inputs(arguments)
     allocation.check_launchable(study, machine)
+    _note_mismatch(study, arguments, allocation.requested_tasks())
     print_data_assumptions(study)
     study = unhashed_results.adopt(study, arguments.results)
 
@@ -113,6 +122,17 @@ def execute(arguments: argparse.Namespace) -> int:
     outcome, study = run_until_significant(study, run_all, arguments.until_significant)
     output = OutputMode.choose(arguments)
     return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
+
+
+def _note_mismatch(
+    study: "Study", arguments: argparse.Namespace, node_sizes: Sequence[int]
+) -> None:
+    """Say if a whole study has fewer or more ranks than the enclosing job."""
+    from dsgd_bench.study import allocation
+
+    note = allocation.describe_mismatch(study, node_sizes)
+    if note and not (arguments.ranks or arguments.trials):
+        printing.print_stderr(f"dsgd-bench: {note}")
 
 
 def _record_pending(
@@ -148,6 +168,21 @@ def _read_inputs(
     return study, machine
 
 
+def _read_inputs_in_job(
+    arguments: argparse.Namespace, fabric: "MpiFabric"
+) -> tuple["Study", Machine]:
+    """Read study and machine for the ranks of the enclosing MPI job. Collective."""
+    from dsgd_bench.study import allocation
+
+    node_sizes = [*Counter(fabric.nodes()).values()]
+    study, machine = _read_inputs(arguments, node_sizes)
+    allocation.check_mpi_job(study, fabric.nodes())
+    if fabric.rank == 0:
+        _note_mismatch(study, arguments, node_sizes)
+        print_data_assumptions(study)
+    return study, machine
+
+
 def _run_in_job(arguments: argparse.Namespace) -> int:
     """Run the study on the ranks of the enclosing MPI job. Collective."""
     from dsgd_bench.study import rank_process
@@ -156,9 +191,7 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
     fabric = rank_process.connect_with_watchdog()
     code = 0
     try:
-        study, machine = _read_inputs(arguments, [*Counter(fabric.nodes()).values()])
-        if fabric.rank == 0:
-            print_data_assumptions(study)
+        study, machine = _read_inputs_in_job(arguments, fabric)
         study = _adopt_unhashed_results(study, arguments.results, fabric)
 
         def run_all(study: "Study") -> "StudyOutcome":

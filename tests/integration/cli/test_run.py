@@ -69,12 +69,31 @@ def test_uses_the_ranks_of_the_enclosing_mpi_job(dsgd_bench):
     assert all((steps > 0).all() for steps in ranks)
 
 
+@pytest.mark.slow
+def test_jobs_of_different_sizes_fill_one_folder(dsgd_bench):
+    study, options = dsgd_bench.study(), ("--set", "study.ranks=all")
+    for ranks, transport in ((3, "mpi"), (2, "shared")):
+        process = dsgd_bench.in_job(
+            ranks, "run", study, *options, "--transport", transport
+        )
+        assert process.returncode == 0, process.stderr
+    folders = trial_folders(dsgd_bench.folder / "results" / "tiny")
+    traces = [open_trace(folder / "trace.h5") for folder in folders]
+    found = {(x.trial.ranks, x.trial.nodes, x.provenance["transport"]) for x in traces}
+    assert found == {(3, 1, "mpi"), (2, 1, "shared")}
+    assert not any(any(folder.glob("rank-*")) for folder in folders)
+    status = dsgd_bench("status", study, *options).stdout
+    assert status.split()[-2:] == ["2", "finished"]
+
+
 @pytest.mark.library
 @pytest.mark.slow
 def test_rejects_a_study_larger_than_the_enclosing_job(dsgd_bench):
     process = dsgd_bench.in_job(2, "run", dsgd_bench.study(), "--set", "study.ranks=5")
     assert process.returncode != 0
     assert process.stderr.count("needs 5 ranks but this MPI job has 2") == 1
+    assert "add --set study.ranks=all" in process.stderr
+    assert not (dsgd_bench.folder / "results").exists()
     assert "Traceback" not in process.stderr
 
 

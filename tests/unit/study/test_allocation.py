@@ -6,6 +6,7 @@ import pytest
 
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
+from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import provenance
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import allocation, launch
@@ -112,6 +113,17 @@ def test_more_nodes_than_the_job_has_are_rejected(command, slurm_job):
     code, error = command("run", "smoke", "--nodes", "2,4")
     assert code == 2
     assert "needs 4 nodes but this batch job has 2: use --nodes 2" in error
+
+
+def test_a_study_that_does_not_fit_the_job_names_the_option():
+    study = read_study("smoke", ["study.ranks=2,4"])
+    with pytest.raises(LaunchError, match=r"study.ranks=all.* --ranks 2 .* -n 4"):
+        allocation.check_mpi_job(study, "aab")
+    assert "uses only 4 ranks, but the job has 6" in allocation.describe_mismatch(
+        study, [3, 3]
+    )
+    assert allocation.describe_mismatch(study, [2, 2]) == ""
+    assert allocation.describe_mismatch(study, []) == ""
 
 
 def test_each_node_count_is_one_job(capsys):
