@@ -306,6 +306,7 @@ configure_mpiexec() { # make mpiexec on ctl start its ranks with rsh instead of 
     export I_MPI_HYDRA_BOOTSTRAP=ssh I_MPI_HYDRA_BOOTSTRAP_EXEC=$rsh
     export I_MPI_HYDRA_HOST_FILE=$list/hydra I_MPI_HYDRA_IFACE=eth0
     export PRTE_MCA_plm_ssh_agent=$rsh PRTE_MCA_prte_default_hostfile=$list/prte
+    export OMPI_MCA_plm_rsh_agent=$rsh OMPI_MCA_orte_default_hostfile=$list/prte # Open MPI 4
 }
 
 rsh() { # rsh [OPTIONS OF SSH] HOST COMMAND...

@@ -11,7 +11,8 @@ from collections.abc import Callable
 
 from mpi4py import MPI
 
-from dsgd_bench.fabric.mpi import interrupts
+from dsgd_bench.fabric.mpi import interrupts, osc_ucx
+from dsgd_bench.fabric.mpi.progress import progress_function
 from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.host import cgroups, environment, identity, placement
 
@@ -77,9 +78,11 @@ class Communicator:
 
     def __init__(self, comm: MPI.Intracomm) -> None:
         self.now = monotonic
+        osc_ucx.select_weak_fence()
         # blocking collectives would busy-wait while other ranks are still importing
         self._poll(comm.Ibarrier().Test)
         self.comm = comm.Dup()
+        self._drive_progress = progress_function(self.comm)
         self.rank, self.size = self.comm.rank, self.comm.size
         self.heartbeats, self._helpers_sleep = 0, False
         self.node_cores, self.oversubscribed = self._count_cores()
@@ -165,7 +168,7 @@ class Communicator:
 
         The call also releases the GIL.
         """
-        self.comm.Iprobe(MPI.ANY_SOURCE, MPI.ANY_TAG)
+        self._drive_progress()
 
     def barrier(self) -> None:
         """Wait for all ranks; for the harness only."""

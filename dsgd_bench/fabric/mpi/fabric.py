@@ -33,6 +33,7 @@ from dsgd_bench.fabric.mpi.helper_thread import HelperThread
 from dsgd_bench.fabric.mpi.large_counts import check_count
 from dsgd_bench.fabric.mpi.messages import MpiMessages
 from dsgd_bench.fabric.mpi.notifications import MpiNotifications
+from dsgd_bench.fabric.mpi.progress import progress_function
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow, MpiWordWindow
 from dsgd_bench.fabric.step_timers import StepTimers
 from dsgd_bench.host import energy, identity, network_counters, placement
@@ -501,7 +502,7 @@ class _MpiAllReduce:
 
 
 class _ProgressThread:
-    """A thread that drives RMA progress by probing a private communicator."""
+    """A thread that drives RMA progress by polling the MPI library."""
 
     def __init__(
         self, comm: MPI.Intracomm, period: float, select_device: Callable[[], None]
@@ -526,14 +527,14 @@ class _ProgressThread:
             self._alarm.release()
 
     def _run(self) -> None:
-        selected = None
+        selected, drive_progress = None, progress_function(self._comm)
         while not self._is_stopped:
             period = self._period if self.transfers else self.idle_period
             self._alarm.acquire(timeout=period)
             if selected is not self.select_device:
                 selected = self.select_device
                 selected()
-            self._comm.Iprobe(MPI.ANY_SOURCE, MPI.ANY_TAG)
+            drive_progress()
 
     def stop(self) -> None:
         self._is_stopped = True

@@ -3,7 +3,7 @@
 import threading
 from collections.abc import Callable
 
-from dsgd_bench.fabric.mpi import interrupts
+from dsgd_bench.fabric.mpi import interrupts, osc_ucx
 
 INTERRUPT_POLL_SECONDS = 0.2
 
@@ -51,4 +51,5 @@ class HelperThread:
             self._work = None
             self._task_ready.release()
             self._thread.join()
+            osc_ucx.wait_for_exit(self._thread)
             self._thread = None

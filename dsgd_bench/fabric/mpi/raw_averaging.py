@@ -13,6 +13,7 @@ import numpy as np
 from mpi4py import MPI
 
 from dsgd_bench.arrays import Array, Scratch, average, axpy
+from dsgd_bench.fabric.mpi import osc_ucx
 from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.large_counts import check_count
 
@@ -78,6 +79,7 @@ class RawPairAverage:
         self._type = MPI.Datatype.fromcode(x.dtype.char)
         self._models = MPI.Win.Allocate(x.nbytes, x.itemsize, comm=comm)
         self._locks = MPI.Win.Allocate(8, 8, comm=comm)
+        osc_ucx.keep_serving(self._locks, comm)
         self.memory = np.asarray(self._models.tomemory()).view(x.dtype)
         self.memory[:] = x
         np.asarray(self._locks.tomemory())[:] = 0

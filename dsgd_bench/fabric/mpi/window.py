@@ -11,6 +11,7 @@ from mpi4py import MPI
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import FabricError
+from dsgd_bench.fabric.mpi import osc_ucx
 from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.large_counts import MAX_INT_COUNT, check_count
 from dsgd_bench.host import shared_memory
@@ -90,6 +91,7 @@ class MpiWindow:
         self._fabric = fabric
         self._check_shared_memory(length * dtype.itemsize)
         self._win = create_window(fabric, length * dtype.itemsize, dtype.itemsize)
+        osc_ucx.keep_serving(self._win, fabric.comm)
         if self._win.model != MPI.WIN_UNIFIED:
             raise FabricError(
                 "this MPI library uses the separate RMA memory model "

@@ -22,7 +22,7 @@ class FakeClockCommunicator(Communicator):
         self.now = lambda: self.time
         self.size = self.node_ranks = 2
         self.heartbeats, self.probes = 0, []
-        self.comm = SimpleNamespace(Iprobe=lambda *_: self.probes.append(self.time))
+        self._drive_progress = lambda: self.probes.append(self.time)
 
     def pause(self, seconds: float) -> None:
         self.time += seconds
