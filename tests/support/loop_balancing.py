@@ -7,6 +7,7 @@ import contextlib
 import copy
 import io
 import signal
+import threading
 import time
 from collections import Counter
 from functools import cache
@@ -452,30 +453,48 @@ def a_schedule_of_own_steps_is_reported():
 
 
 def warnings_of(algorithm, in_step=None):
-    """Return the warnings of equally many steps, in which rank 0 is far slower."""
+    """Return the warnings of equally many steps, in which rank 0 is slower.
+
+    On the loop's simulated clock, the ranks end together only if they meet `in_step`.
+    """
     world.warn_once.cache_clear()
-    model, printed = make_model(), io.StringIO()
+    model, printed, pace = make_model(), io.StringIO(), 1 if RANK or in_step else 2
+    optimizer = DistributedOptimizer(model, make_adamw(model), algorithm)
+
+    def now():
+        is_loop = threading.current_thread() is threading.main_thread()
+        return pace * optimizer.steps if is_loop else time.perf_counter()
+
     with (
-        mock.patch.object(idle_time, "MIN_IDLE_SECONDS", 0.0),
-        mock.patch.object(idle_time, "MIN_IDLE_SHARE", 0.0),
+        mock.patch.multiple(idle_time, MIN_IDLE_SECONDS=0.0, MIN_IDLE_SHARE=0.0),
+        mock.patch.object(idle_time, "time", SimpleNamespace(perf_counter=now)),
         contextlib.redirect_stderr(printed),
-        DistributedOptimizer(model, make_adamw(model), algorithm) as optimizer,
+        optimizer,
     ):
-        for step in range(12):
-            model(torch.ones(6).double()).sum().backward()
-            time.sleep(0.25 * (RANK == 0 and step > 7))
+        for _ in range(12):
+            model(torch.full([6], RANK).double()).sum().backward()
             optimizer.step()
             if in_step:
-                in_step()
+                in_step(optimizer._idle)
     return "".join(gather(printed.getvalue())).splitlines()
+
+
+def all_reduce_until_observed(timer):
+    """Let the others wait for rank 0 until a timer's thread, if any, has seen that."""
+    while True:
+        time.sleep(0.02 * (RANK == 0))
+        flags = torch.tensor([timer._observer is None, timer._in_torch > 0]).float()
+        torch.distributed.all_reduce(flags)
+        if flags.any():
+            return
 
 
 def a_lost_gain_is_reported_once():
     process_group()
     for in_step, remedy in [
         (None, "with a BalancedSampler"),
-        (lambda: average_metric(1.0), "averaged() in every step"),
-        (lambda: torch.distributed.all_reduce(torch.ones(1)), "torch.distributed"),
+        (lambda _: average_metric(1.0), "averaged() in every step"),
+        (all_reduce_until_observed, "torch.distributed"),
     ]:
         (line,) = warnings_of("adpsgd", in_step)
         assert "% of their time" in line
