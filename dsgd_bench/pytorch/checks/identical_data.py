@@ -26,26 +26,39 @@ MAX_STEPS = 8
 """Steps after which a rank stops looking for gradients that depend on its data."""
 
 
-def sketch_gradient(model: LocalModel) -> NDArray[np.float64] | None:
-    """Return strided sums of the gradient, or None if it says nothing about the data.
+class Sketch:
+    """Strided sums of a model's gradient, taken without waiting for the GPU."""
 
-    That is so if it is not finite, or if all nonzero elements have one magnitude.
-    """
-    sums, norms = model.values[0].new_zeros(SKETCH_LENGTH), []
-    for index, parameter in enumerate(model.parameters):
-        if parameter.grad is None or not (g := model.gradient(index)).numel():
-            continue
-        g = g.reshape(-1).to(sums.device)
-        rest = g.numel() % SKETCH_LENGTH
-        sums = sums.roll(1) + g[rest:].view(-1, SKETCH_LENGTH).sum(0)
-        sums[:rest] += g[:rest]
-        norms += [torch.linalg.vector_norm(g, order) for order in (1, 2, torch.inf)]
-    numbers = np.array(torch.cat([sums, *(x[None] for x in norms)]).tolist())
-    if not (norms and np.isfinite(numbers).all()):
-        return None
-    l1, l2, largest = numbers[SKETCH_LENGTH:].reshape(-1, 3).T
-    varies = l2 @ l2 < 0.999 * l1.sum() * largest.max()  # Hölder's inequality is strict
-    return numbers[:SKETCH_LENGTH] if varies else None
+    def __init__(self, model: LocalModel) -> None:
+        sums, norms = model.values[0].new_zeros(SKETCH_LENGTH), []
+        for index, parameter in enumerate(model.parameters):
+            if parameter.grad is None or not (g := model.gradient(index)).numel():
+                continue
+            g = g.reshape(-1).to(sums.device)
+            rest = g.numel() % SKETCH_LENGTH
+            sums = sums.roll(1) + g[rest:].view(-1, SKETCH_LENGTH).sum(0)
+            sums[:rest] += g[:rest]
+            norms += [torch.linalg.vector_norm(g, p) for p in (1, 2, torch.inf)]
+        numbers = torch.cat([sums, *(norm[None] for norm in norms)])
+        self._numbers = numbers.to("cpu", non_blocking=numbers.is_cuda)
+        self._copied: torch.cuda.Event | None = None
+        if numbers.is_cuda:
+            self._copied = torch.cuda.Event()
+            self._copied.record(torch.cuda.current_stream(numbers.device))
+
+    def read(self) -> NDArray[np.float64] | None:
+        """Return the sums, or None if the gradient says nothing about the data.
+
+        That is so if it is not finite, or if all nonzero elements have one magnitude.
+        """
+        if self._copied is not None and not self._copied.query():
+            self._copied.synchronize()
+        sums, norms = np.split(np.array(self._numbers.tolist()), [SKETCH_LENGTH])
+        if not (norms.size and np.isfinite(sums).all() and np.isfinite(norms).all()):
+            return None
+        l1, l2, largest = norms.reshape(-1, 3).T
+        # Hölder's inequality is strict unless the magnitudes are equal.
+        return sums if l2 @ l2 < 0.999 * l1.sum() * largest.max() else None
 
 
 def find_equal_rows(sketches: NDArray[np.float64]) -> tuple[int, int] | None:
@@ -79,22 +92,28 @@ class IdenticalDataCheck:
         ranks = fabric.size if self._is_root else 1
         self._sketches = np.zeros((ranks, steps, SKETCH_LENGTH))
         self._sketched = self._steps = 0
+        self._unread: Sketch | None = None
         self._awaited = ranks - 1
         for rank in range(1, ranks):
             self._channel.receive(self._sketches[rank], rank)
 
     def note_step(self) -> None:
         """Look at the gradient of a step, and at the sketches that have arrived."""
-        if not self._is_sent:
-            own = self._sketches[0]
-            if (sketch := sketch_gradient(self._model)) is not None:
-                own[self._sketched] = sketch
-                self._sketched += 1
+        self._read_sketch()
+        if self._sketched == self._sketches.shape[1] or self._steps == MAX_STEPS:
+            self._send()
+            if self._awaited:
+                self._receive(blocking=False)
+        else:
+            self._unread = Sketch(self._model)
             self._steps += 1
-            if self._sketched == len(own) or self._steps == MAX_STEPS:
-                self._send()
-        if self._is_sent and self._awaited:
-            self._receive(blocking=False)
+
+    def _read_sketch(self) -> None:
+        """Store the sketch of the previous step, which the GPU has finished by now."""
+        if self._unread is not None and (sums := self._unread.read()) is not None:
+            self._sketches[0, self._sketched] = sums
+            self._sketched += 1
+        self._unread = None
 
     def _send(self) -> None:
         """Send this rank's sketches as they are, unless it has done so."""
@@ -115,6 +134,7 @@ class IdenticalDataCheck:
 
     def close(self) -> None:
         """Compare the sketches if that is still due; collective."""
+        self._read_sketch()
         self._send()
         if self._awaited:
             self._receive(blocking=True)

@@ -49,17 +49,18 @@ def _is_sample_loss(node: Any) -> bool:
 @contextmanager
 def observing_losses(observe: Callable[[object], None]) -> Iterator[None]:
     """Pass the loss of each ``backward()`` to `observe`; PyTorch has no such hook."""
-    backward, is_active = torch.autograd.backward, True
+    autograd: Any = torch.autograd
+    backward, is_active = autograd.backward, True
 
     def observed(tensors: Any, grad_tensors: Any = None, *args: Any, **kw: Any) -> None:
         if is_active and grad_tensors is None:
             observe(tensors)
         backward(tensors, grad_tensors, *args, **kw)
 
-    torch.autograd.backward = observed  # type: ignore[assignment]
+    autograd.backward = observed
     try:
         yield
     finally:
         is_active = False
-        if torch.autograd.backward is observed:  # or another wrapper still calls it
-            torch.autograd.backward = backward
+        if autograd.backward is observed:  # or another wrapper still calls it
+            autograd.backward = backward
