@@ -40,8 +40,8 @@ from dsgd_bench.analysis.stats.paired import (
     estimate_difference,
 )
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.host.provenance_lookup import count_nodes
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
-from dsgd_bench.trace.nodes import count_nodes
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial

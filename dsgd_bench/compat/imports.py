@@ -75,6 +75,8 @@ def _add_fallback(module: ModuleType) -> None:
     def fallback(name: str) -> object:
         if name == "__all__":
             return _star_names(module)
+        if submodule := vars(module).get("_LAZY_NAMES", {}).get(name):
+            return getattr(import_module(f"{module.__name__}.{submodule}"), name)
         # Python probes for attributes such as __path__, and for a submodule before it
         # imports it. Neither should load the tables.
         if name.startswith("_") or _is_submodule(module, name):

@@ -1,13 +1,29 @@
-"""Parsing and validation of TOML study files and machine files."""
+"""Parsing and validation of TOML study files and machine files.
 
-from dsgd_bench.config.checks import check_trial
-from dsgd_bench.config.machine import read_machine
-from dsgd_bench.config.study import (
-    check_measured,
-    read_study,
-    select_listed,
-    select_ranks,
-)
+The functions are imported on first use, because a rank only needs trial ids and names.
+"""
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from dsgd_bench.config.checks import check_trial
+    from dsgd_bench.config.machine import read_machine
+    from dsgd_bench.config.study import (
+        check_measured,
+        read_study,
+        select_listed,
+        select_ranks,
+    )
+
+_LAZY_NAMES = {
+    "check_measured": "study",
+    "check_trial": "checks",
+    "read_machine": "machine",
+    "read_study": "study",
+    "select_listed": "study",
+    "select_ranks": "study",
+}
+"""The submodule that defines each name; `compat.imports` looks them up here."""
 
 __all__ = [
     "check_measured",

@@ -16,6 +16,7 @@ from dsgd_bench.errors import AccessError, TraceError
 from dsgd_bench.fabric.columns import COLUMN_NAMES, TIME_CATEGORIES
 from dsgd_bench.host import placement
 from dsgd_bench.host.placement import RankPlacement
+from dsgd_bench.host.provenance_lookup import count_nodes
 from dsgd_bench.io import files
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import (
@@ -31,7 +32,6 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import safe_read, safe_write, time_to_target
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.netcdf import NetcdfWriter
-from dsgd_bench.trace.nodes import count_nodes
 from dsgd_bench.trace.shard import Shard
 from dsgd_bench.trace.staleness import staleness
 from dsgd_bench.trace.variables import (

@@ -13,6 +13,7 @@ import msgspec
 
 from dsgd_bench.analysis.legacy_runs import target_definition
 from dsgd_bench.analysis.metrics.run_record import SPANS, RunMetrics
+from dsgd_bench.io.trial_folder import TRACE
 
 
 @dataclass(frozen=True)
@@ -214,7 +215,7 @@ COLUMN_DESCRIPTIONS = {
     "reached": "Number of runs that reached the target.",
     "trial_id": "Id of the trial, which is the name of its folder.",
     "trial_ids": "Ids of the configuration's trials, by repeat and separated by "
-    "spaces. The trace of a trial is `ID/trace.h5` in the study's folder.",
+    f"spaces. The trace of a trial is `ID/{TRACE}` in the study's folder.",
     "repeat": "Index of the repeat, from 0.",
     "seed": "Seed of the trial.",
     "status": "How the run ended: `reached`, `exhausted`, `diverged`, `crashed` or "
