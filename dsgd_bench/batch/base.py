@@ -1,6 +1,6 @@
 """The batch system interface that ``submit`` and ``status`` use."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -44,6 +44,9 @@ class BatchSystem(Protocol):
     @property
     def cluster(self) -> str:
         """The cluster that jobs are submitted to; empty for this host's default."""
+
+    def check_node_counts(self, groups: Sequence[TrialGroup]) -> None:
+        """Raise a `ConfigError` if it is certain that a group cannot get its nodes."""
 
     def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
         """Return the script of the job or job array that runs a group of trials.

@@ -133,34 +133,6 @@ def check_ranks_per_node(study: Study, machine: Machine) -> None:
         )
 
 
-def check_submittable(study: Study, machine: Machine) -> None:
-    """Reject sizes that the machine's batch system cannot give.
-
-    Raises
-    ------
-    ConfigError
-        If the study has no size of its own, or needs more nodes or more ranks per node
-        than the machine file allows.
-    """
-    if nodes.takes_all_ranks(study):
-        raise ConfigError(
-            f"study {study.name} takes all ranks of its job, so submit needs the size "
-            "of the jobs: add --nodes, such as --nodes 1,2,4"
-        )
-    for trial in (trial for trial in study.trials if trial.nodes):
-        if machine.slurm is None and trial.nodes > 1:
-            raise ConfigError(
-                f"study {study.name} needs {trial.nodes} nodes, but the local queue "
-                "has one: use --nodes 1, or a machine file with a [slurm] table"
-            )
-        if machine.slurm and trial.ranks_per_node > machine.slurm.ranks_per_node:
-            raise ConfigError(
-                f"study {study.name} needs {trial.ranks_per_node} ranks per node, but "
-                f"slurm.ranks_per_node is {machine.slurm.ranks_per_node}: raise it, or "
-                "remove the machine file's other ranks_per_node"
-            )
-
-
 def placement_options(trial: Trial, machine: Machine) -> list[str]:
     """Return the launcher options that put the ranks of a trial on its `nodes`.
 

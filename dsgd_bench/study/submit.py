@@ -13,7 +13,7 @@ from msgspec import structs
 from dsgd_bench.batch import records, registry, script, states
 from dsgd_bench.batch.base import BatchSystem, SubmitResponse
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
-from dsgd_bench.config import naming
+from dsgd_bench.config import naming, nodes
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.io import files
@@ -132,19 +132,36 @@ def plan_submission(
     )
 
 
-def check_scripts(submission: Submission) -> None:
-    """Reject a study for whose sizes no job script can be written.
+def check_sizes(submission: Submission) -> None:
+    """Reject a study with a size that the batch system cannot give.
 
     Raises
     ------
     ConfigError
-        If a size fits no partition, or the machine file or its template has an error.
+        If the study has no size of its own, a size fits neither the nodes nor the
+        partitions, or the machine file or its template has an error.
     """
-    system = registry.SYSTEMS[submission.batch.system]
+    study, batch = submission.study, submission.batch
+    if nodes.takes_all_ranks(study):
+        raise ConfigError(
+            f"study {study.name} takes all ranks of its job, so submit needs the size "
+            "of the jobs: add --nodes, such as --nodes 1,2,4"
+        )
+    if (needed := max(t.ranks_per_node for t in study.trials)) > batch.ranks_per_node:
+        raise ConfigError(
+            f"study {study.name} needs {needed} ranks per node, but "
+            f"slurm.ranks_per_node is {batch.ranks_per_node}: raise it, or remove the "
+            "machine file's other ranks_per_node"
+        )
+    system = registry.SYSTEMS[batch.system]
     places = trials.TrialLocator(submission.folder)
-    unfinished = [t for t in submission.study.trials if not places.of(t).ready.exists()]
-    for group in _group_by_size(submission, unfinished):
+    unfinished = [
+        trial for trial in study.trials if not places.of(trial).ready.exists()
+    ]
+    groups = _group_by_size(submission, unfinished)
+    for group in groups:
         system.render(submission, group, submission.folder / JOBS_FOLDER)
+    system.check_node_counts([group for group in groups if group.trials[0].nodes])
 
 
 def _group_by_size(

@@ -4,7 +4,7 @@ import os
 import platform
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,7 +14,7 @@ from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.batch.local import supervisor, tickets
 from dsgd_bench.batch.local.tickets import Ticket
 from dsgd_bench.batch.records import JobRecord
-from dsgd_bench.errors import LaunchError
+from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io import files
 
 TEMPLATE = Path(__file__).with_name("job.sh.j2")
@@ -34,6 +34,13 @@ class LocalQueue:
     @property
     def cluster(self) -> str:
         return platform.node()
+
+    def check_node_counts(self, groups: Sequence[TrialGroup]) -> None:
+        if (nodes := max((group.nodes for group in groups), default=1)) > 1:
+            raise ConfigError(
+                f"the study has a job on {nodes} nodes, but the local queue has one: "
+                "use --nodes 1, or a machine file with a [slurm] table"
+            )
 
     def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
         return script.render_template(

@@ -52,7 +52,7 @@ def _template_variables(
             "job_name": _check_sbatch_value(
                 f"{submission.study.name}-{group.ranks}", "the study's name"
             ),
-            "partition": _partition(group),
+            "partition": select_partition(group),
             "nodes": group.nodes,
             "ranks_per_node": group.ranks_per_node,
             "plane": _plane_size(group),
@@ -64,7 +64,7 @@ def _template_variables(
     )
 
 
-def _partition(group: TrialGroup) -> str | None:
+def select_partition(group: TrialGroup) -> str | None:
     """Return the partition of a job, or None for the site's default.
 
     Raises

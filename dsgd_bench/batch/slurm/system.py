@@ -1,7 +1,7 @@
 """The `BatchSystem` implementation for Slurm."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from dsgd_bench.batch import states
@@ -9,7 +9,14 @@ from dsgd_bench.batch.base import SubmitResponse
 from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.batch.records import JobRecord
 from dsgd_bench.batch.script import SCRIPT_FILE
-from dsgd_bench.batch.slurm import commands, options, queue, sbatch_output, script
+from dsgd_bench.batch.slurm import (
+    commands,
+    options,
+    partitions,
+    queue,
+    sbatch_output,
+    script,
+)
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io import files
 
@@ -22,6 +29,9 @@ class Slurm:
     @property
     def cluster(self) -> str:
         return os.environ.get(commands.CLUSTERS_VARIABLE, "")
+
+    def check_node_counts(self, groups: Sequence[TrialGroup]) -> None:
+        partitions.check_node_counts(groups)
 
     def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
         return script.render(submission, group, folder)

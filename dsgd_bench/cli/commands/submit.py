@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -71,26 +72,37 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
-    from dsgd_bench.config import shipped
-    from dsgd_bench.study import allocation, submit, unhashed_results
+    from dsgd_bench.study import unhashed_results
     from dsgd_bench.trace import pending
 
-    study, machine = read_study_for_mpi(arguments)
-    if machine.batch is not None:
-        allocation.check_submittable(study, machine)
+    submission = _read_submission(arguments)  # before any time is spent on tuning
     if replace_with_tuned(arguments):
-        study, machine = read_study_for_mpi(arguments)
-    overrides, results = tuple(arguments.set), arguments.results.resolve()
-    study = unhashed_results.adopt(study, results, record=not arguments.dry_run)
-    machine_file = shipped.machine_file(arguments.machine)
-    submission = Submission(study, overrides, machine, machine_file, results)
-    submit.check_scripts(submission)
+        submission = _read_submission(arguments)
+    machine, results = submission.machine, submission.results
+    study = unhashed_results.adopt(
+        submission.study, results, record=not arguments.dry_run
+    )
+    submission = replace(submission, study=study)
     warn_about_mpi_bugs(study, machine, submission.max_nodes)
     if not arguments.dry_run:
         pending.record(study, results, is_part=bool(arguments.nodes))
     action = print_dry_run if arguments.dry_run else submit_jobs
     action(submission, failed=arguments.failed, rerun_legacy=arguments.rerun_legacy)
     return 0
+
+
+def _read_submission(arguments: argparse.Namespace) -> Submission:
+    """Read the study and the machine file, and check the sizes of the jobs."""
+    from dsgd_bench.config import shipped
+    from dsgd_bench.study import submit
+
+    study, machine = read_study_for_mpi(arguments)
+    machine_file, results = shipped.machine_file(arguments.machine), arguments.results
+    submission = Submission(
+        study, tuple(arguments.set), machine, machine_file, results.resolve()
+    )
+    submit.check_sizes(submission)
+    return submission
 
 
 def submit_jobs(
