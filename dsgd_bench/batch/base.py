@@ -48,6 +48,9 @@ class BatchSystem(Protocol):
     def check_node_counts(self, groups: Sequence[TrialGroup]) -> None:
         """Raise a `ConfigError` if it is certain that a group cannot get its nodes."""
 
+    def memory_per_node(self, groups: Sequence[TrialGroup]) -> int | None:
+        """Return the bytes of the largest node that a job may get; None if unknown."""
+
     def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
         """Return the script of the job or job array that runs a group of trials.
 

@@ -42,6 +42,9 @@ class LocalQueue:
                 "use --nodes 1, or a machine file with a [slurm] table"
             )
 
+    def memory_per_node(self, groups: Sequence[TrialGroup]) -> int | None:  # noqa: ARG002
+        return None  # the plan has checked the memory of this host
+
     def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
         return script.render_template(
             TEMPLATE, script.template_variables(submission, group, folder)

@@ -32,7 +32,7 @@ MAX_QUOTED_CHARACTERS = 300
 CLUSTERS_VARIABLE = "SLURM_CLUSTERS"
 """Environment variable that selects the cluster for all Slurm commands."""
 
-FILTER_PREFIXES = ("SQUEUE_", "SACCT_", "SCONTROL_")
+FILTER_PREFIXES = ("SQUEUE_", "SACCT_", "SCONTROL_", "SINFO_")
 """Prefixes of variables that filter jobs or change the output format."""
 
 JOB_PREFIXES = (

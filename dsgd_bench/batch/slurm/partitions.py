@@ -1,4 +1,4 @@
-"""Checks of node counts against the limits of Slurm's partitions.
+"""The limits of Slurm's partitions on node counts, and the memory of their nodes.
 
 By default Slurm accepts a job that its partition can never run, and leaves it pending.
 ``sbatch --test-only`` does not tell such a job from one that waits for a drained node.
@@ -17,6 +17,9 @@ from dsgd_bench.spec.batch import SlurmSpec
 
 _FIELD = re.compile(r"(\w+)=(\S+)")
 _NO_SUBMIT_PLUGIN = re.compile(r"^JobSubmitPlugins\s*= \(null\)", re.MULTILINE)
+
+UNCONFIGURED_MIB = 1
+"""The memory that Slurm reports for a node whose ``RealMemory`` is not set."""
 
 
 class Partition(NamedTuple):
@@ -44,10 +47,23 @@ def check_node_counts(groups: Sequence[TrialGroup]) -> None:
             raise _size_error(group.nodes, candidates, partitions)
 
 
+def memory_per_node(groups: Sequence[TrialGroup]) -> int | None:
+    """Return the bytes of the largest node that a job may get; None if unknown."""
+    partitions = _read_partitions(has_qos=False) if groups else []
+    names = {each.name for group in groups for each in _candidates(group, partitions)}
+    if not names:
+        return None
+    selection = f"--partition={','.join(sorted(names))}"
+    sizes = _query("sinfo", "--noheader", "--exact", selection, "--format=%m")
+    mib = [int(size) for size in re.findall(r"^(\d{1,12}) *$", sizes, re.MULTILINE)]
+    return max(mib) * 2**20 if mib and min(mib) > UNCONFIGURED_MIB else None
+
+
 def _read_partitions(*, has_qos: bool) -> list[Partition]:
     """Return the partitions; a QOS may lift their limits, but not add nodes."""
     partitions = []
-    for line in _scontrol("--all", "--oneliner", "show", "partition").splitlines():
+    output = _query("scontrol", "--all", "--oneliner", "show", "partition")
+    for line in output.splitlines():
         fields = dict(_FIELD.findall(line))
         numbers = {k: int(v) for k, v in fields.items() if re.fullmatch(r"\d{1,9}", v)}
         if "PartitionName" in fields and (total := numbers.get("TotalNodes")):
@@ -63,7 +79,7 @@ def _candidates(group: TrialGroup, partitions: list[Partition]) -> list[Partitio
     """Return the partitions to which Slurm may send a job."""
     if names := script.select_partition(group) or os.environ.get("SBATCH_PARTITION"):
         return [each for each in partitions if each.name in names.split(",")]
-    if _NO_SUBMIT_PLUGIN.search(_scontrol("show", "config")):
+    if _NO_SUBMIT_PLUGIN.search(_query("scontrol", "show", "config")):
         return [each for each in partitions if each.is_default]
     return partitions  # the site's plug-in may choose any
 
@@ -85,9 +101,9 @@ def _size_error(
     )
 
 
-def _scontrol(*arguments: str) -> str:
-    """Return the output of scontrol; empty if it fails, which leaves it to sbatch."""
+def _query(*command: str) -> str:
+    """Return the output of a command; empty if it fails, so that sbatch decides."""
     try:
-        return commands.run_command(["scontrol", *arguments]).stdout
+        return commands.run_command(command).stdout
     except LaunchError:
         return ""

@@ -33,6 +33,9 @@ class Slurm:
     def check_node_counts(self, groups: Sequence[TrialGroup]) -> None:
         partitions.check_node_counts(groups)
 
+    def memory_per_node(self, groups: Sequence[TrialGroup]) -> int | None:
+        return partitions.memory_per_node(groups)
+
     def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
         return script.render(submission, group, folder)
 

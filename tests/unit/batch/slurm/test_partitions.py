@@ -4,6 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from dsgd_bench.batch.groups import TrialGroup
+from dsgd_bench.batch.registry import SYSTEMS
+from dsgd_bench.config import read_machine, read_study
 from tests.support.fake_slurm import MACHINE, install_fake_slurm
 
 SCONTROL = """#!/bin/sh
@@ -13,6 +16,13 @@ case $* in
 PartitionName=small Default=YES QoS=N/A MaxNodes=2 MinNodes=0 TotalNodes=4
 PartitionName=large Default=NO QoS=N/A MaxNodes=UNLIMITED MinNodes=2 TotalNodes=8
 END
+esac
+"""
+
+SINFO = """#!/bin/sh
+case $* in
+*--partition=small*) printf '%s\\n' {small_nodes} ;;
+*--partition=large*) echo 8000 ;;
 esac
 """
 
@@ -55,3 +65,24 @@ def test_all_node_counts_are_submitted_or_none(
 
 def test_sbatch_decides_if_scontrol_fails(slurm):
     assert (slurm.submit("--nodes", "9"), slurm.sbatch_calls()) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    ("keys", "small_nodes", "mib"),
+    [
+        ("", "1000 2000", 2000),
+        ('partition = "large"', "1000", 8000),
+        ('partition = "unlisted"', "1000", None),
+        ("", "1000 1", None),  # a node without RealMemory may have any size
+        ("", "", None),
+    ],
+)
+def test_memory_is_that_of_the_largest_node_of_the_partition(
+    slurm, keys, small_nodes, mib
+):
+    install_command(slurm, "scontrol", SCONTROL.format(plugins="(null)"))
+    install_command(slurm, "sinfo", SINFO.format(small_nodes=small_nodes))
+    Path("machine.toml").write_text(MACHINE + keys)
+    batch = read_machine(Path("machine.toml")).batch
+    group = TrialGroup(read_study(Path("study.toml")).trials, None, batch, 1)
+    assert SYSTEMS["slurm"].memory_per_node([group]) == (mib and mib * 2**20)
