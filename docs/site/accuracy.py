@@ -239,7 +239,7 @@ def plot() -> "Figure":
     axes = figure.subplots()
     axes.axvspan(-10, 10, color=style.TEXT_COLOR, alpha=0.07, linewidth=0)
     axes.axvline(0, color=style.TEXT_COLOR, linewidth=0.9)
-    color = style.CATEGORY_COLORS["transfer"]
+    color = style.BLUE
     for y, errors in enumerate(groups.values()):
         percents = [100 * error for error in errors]
         axes.plot(percents, [y] * len(errors), "o", color=color, alpha=0.55)

@@ -181,7 +181,7 @@ def startup_table() -> str:
 
 def plot_ratios(axes: "Axes", ratios: dict[str, float], digits: int) -> None:
     """Draw labeled bars from top to bottom, and a line at a ratio of 1."""
-    color = style.CATEGORY_COLORS["update"]
+    color = style.LIGHT_BLUE
     bars = axes.barh(list(ratios), list(ratios.values()), height=0.62, color=color)
     axes.bar_label(bars, fmt=f"%.{digits}f {TIMES}", padding=3, fontsize=9)
     axes.axvline(1, color=style.TEXT_COLOR, linewidth=1)

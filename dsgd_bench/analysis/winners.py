@@ -11,6 +11,7 @@ from math import inf, log
 from typing import NamedTuple, TypeGuard
 
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.aggregation import censored_time_to_target
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
 from dsgd_bench.analysis.stats.paired import LOG_RATIO_DIGITS
@@ -41,6 +42,17 @@ def median_seconds(summary: ConfigSummary) -> float:
         time = group.time_per_epoch
         failed = any(group.statuses[status] for status in FAILED_STATUSES)
     return inf if time is None or failed else time.value
+
+
+def speedup_bound(winner: ConfigSummary, other: ConfigSummary) -> float | None:
+    """Return a lower bound of the speedup over an algorithm that missed the target.
+
+    It is None if that algorithm diverged, or ended before the winner's time.
+    """
+    times = map(censored_time_to_target, other.group.rows)
+    end = min((time.seconds for time in times if time and not time.done), default=inf)
+    seconds = median_seconds(winner)
+    return end / seconds if 0.0 < seconds < end < inf else None
 
 
 def sort_by_time(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:

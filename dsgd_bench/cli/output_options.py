@@ -22,7 +22,7 @@ class OutputMode:
         Whether to print the FOM lines and the result line.
     """
 
-    full: bool = True
+    full: bool = False
     fom: bool = True
 
     @classmethod
@@ -34,8 +34,9 @@ class OutputMode:
         Inside an MPI job the launcher hides where the output goes: Open MPI gives its
         ranks a pseudo-terminal even if its own output is a file.
         """
-        full = arguments.verbose or in_job or not printing.is_terminal()
-        return cls(full=full, fom=full or arguments.fom)
+        is_read_by_programs = in_job or not printing.is_terminal()
+        fom = arguments.verbose or arguments.fom or is_read_by_programs
+        return cls(full=arguments.verbose, fom=fom)
 
     def lines(self, report: "Report") -> list[str]:
         """Return the lines of the human-readable report."""
@@ -49,7 +50,7 @@ def add_output_options(command: argparse.ArgumentParser) -> None:
         "--verbose",
         action="store_true",
         help="print all tables, checks and figure-of-merit (FOM) lines "
-        "(default: on, unless the output is a terminal)",
+        "(default: the short report)",
     )
     command.add_argument(
         "--fom",

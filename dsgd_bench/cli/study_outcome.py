@@ -20,7 +20,12 @@ if TYPE_CHECKING:
 if TYPE_CHECKING:
     from dsgd_bench.report import StudyStatus
 
-FULL_OUTPUT = OutputMode()
+PIPED_OUTPUT = OutputMode()
+
+END_OF_FOM_LINES = (
+    "The FOM lines above are for other programs; the manual's page on command output"
+    " defines them."
+)
 
 
 def report_outcome(
@@ -28,7 +33,7 @@ def report_outcome(
     study: "Study",
     *,
     mllog: bool,
-    output: OutputMode = FULL_OUTPUT,
+    output: OutputMode = PIPED_OUTPUT,
 ) -> int:
     """Report the available results and the failures; return the exit status."""
     from dsgd_bench import report
@@ -103,6 +108,7 @@ def print_machine_readable(
     """Print the machine-readable lines; called before figures and files are written."""
     if fom:
         printing.print_lines(study_status.fom_lines(spelling, both_names=both_names))
+        printing.print_lines([END_OF_FOM_LINES, ""])
     if mllog:
         printing.print_lines(study_status.mllog())
 

@@ -59,7 +59,7 @@ def _draw_panel(axes: "Axes", entries: Sequence[HistoryEntry]) -> None:
     top = 1.2 * max(finite) if finite else 1.0
     # Missed targets can make an interval unbounded; clip it at the top of the panel.
     above = [min(time.high, top) - time.value for time in times]
-    blue, orange = style.CATEGORY_COLORS["transfer"], style.CATEGORY_COLORS["waiting"]
+    blue, orange = style.BLUE, style.ORANGE
     axes.errorbar(days, medians, yerr=(below, above), fmt="o-", color=blue, capsize=3)
     for day, value, entry in zip(days, medians, entries, strict=True):
         if entry.is_significant and entry.change and entry.change.comparison:

@@ -31,8 +31,8 @@ def _draw_bars(results: ReplayResults) -> "Figure":
     figure = Figure(figsize=(7.0, 0.36 * len(names) + 1.0), layout="constrained")
     axes = figure.subplots()
     colors = [
-        style.CATEGORY_COLORS["update"],
-        *[style.CATEGORY_COLORS["transfer"]] * (len(names) - 1),
+        style.LIGHT_BLUE,
+        *[style.BLUE] * (len(names) - 1),
     ]
     bars = axes.barh(names, seconds, color=colors, height=0.7)
     axes.bar_label(bars, [format_number(value) for value in seconds], padding=4)

@@ -1,18 +1,19 @@
-"""The short report for a terminal: a sorted table, its warnings, and the verdicts."""
+"""The short report for a terminal: the answer, a sorted table, and the caveats."""
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report import verdict
+from dsgd_bench.report.overview import Overview, build_overview
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers, results, supplementary, verification
-from dsgd_bench.report.tables.numbers import format_number, format_percent
+from dsgd_bench.report.tables.numbers import format_percent
 from dsgd_bench.report.tables.renderers import wrap_paragraph
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
 
 MAX_WARNINGS_PER_KIND = 2
 """Number of warnings of one kind that are printed; the rest are counted."""
@@ -36,35 +37,57 @@ def render(studies: Sequence[StudyReport], columns: int) -> list[str]:
     width = min(columns, renderers.MAX_TEXT_COLUMNS)
     parts: list[str] = []
     for study in studies:
-        parts += [
-            *format_control_warning(study, width),
-            wrap_paragraph(study.heading, width),
-        ]
-        if study.verdicts:
-            parts += _format_table(study, width)
-        elif study.is_user_loop:
+        overview = build_overview(study)
+        parts += format_opening(study, overview, width)
+        if study.is_user_loop:
             parts.append(renderers.render_text(study.results, width))
-            parts.append(wrap_paragraph(study.notes[0], width))
-        parts += [*_format_warnings(study, width), *_format_checks(study, width), ""]
-        parts += format_verdicts(study, width)
-    if titles := [section.title for section in supplementary.sections(studies)]:
-        hint = f"More tables in report.html and with --verbose: {'; '.join(titles)}."
+            parts += [wrap_paragraph(study.notes[0], width), ""]
+        elif study.verdicts and overview.lists_configs:
+            parts += [*_format_table(study, width), ""]
+        caveats = [*_format_warnings(study, width), *_format_checks(study, width)]
+        caveats += [wrap_paragraph(text, width, "! ") for text in overview.caveats]
+        parts += [*caveats, ""] if caveats else []
+    titles = [section.title for section in supplementary.sections(studies)]
+    if len(studies) == 1:
+        titles = [title.removeprefix(f"{studies[0].name}: ") for title in titles]
+    if titles:
+        quoted = ", ".join(f'"{title}"' for title in titles)
+        tables = "tables" if len(titles) > 1 else "table"
+        hint = f"The full report also has the {tables} {quoted}."
         parts.append(wrap_paragraph(hint, width))
     return parts
+
+
+def format_opening(study: StudyReport, overview: Overview, width: int) -> list[str]:
+    """Return the heading, the answer and the sections, each before a blank line."""
+    width = min(width, renderers.MAX_TEXT_COLUMNS)
+    parts = [*format_control_warning(study, width)]
+    parts += [wrap_paragraph(study.heading, width), ""]
+    for section in overview.tables:
+        parts += _format_section(section, renderers.render_wrapped, width)
+    if overview.sentences:
+        parts += [*(wrap_paragraph(text, width) for text in overview.sentences), ""]
+    for section in overview.sections:
+        parts += _format_section(section, renderers.render_text, width)
+    return parts
+
+
+def _format_section(
+    section: TableSection, render_table: Callable[[ReportTable, int], str], width: int
+) -> list[str]:
+    title = [wrap_paragraph(f"{section.title}:", width)] if section.title else []
+    table = render_table(section.table, width)
+    return [*title, table, *_format_notes(section.notes, width), ""]
+
+
+def _format_notes(notes: Sequence[str], width: int) -> list[str]:
+    return [wrap_paragraph(" ".join(notes), width)] if notes else []
 
 
 def format_control_warning(study: StudyReport, width: int) -> list[str]:
     """Return the warning that opens a report whose workload needs no communication."""
     warning = study.control_warning
     return [wrap_paragraph(warning, width, "! "), ""] if warning else []
-
-
-def format_verdicts(study: StudyReport, width: int) -> list[str]:
-    """Return one paragraph per condition, their shared note, and a blank line."""
-    texts = [*(result.text for result in study.verdicts), study.verdict_note]
-    texts += study.findings
-    paragraphs = [wrap_paragraph(text, width) for text in texts if text]
-    return [*paragraphs, ""] if paragraphs else []
 
 
 def _format_table(study: StudyReport, width: int) -> list[str]:
@@ -85,8 +108,7 @@ def _format_table(study: StudyReport, width: int) -> list[str]:
             if _label(config) in overflow:
                 parts.append(wrap_paragraph(_label(config), width, indent))
             parts.append(indent + next(rows))
-    notes = " ".join(results.brief_notes(table, configs))
-    return [*parts, wrap_paragraph(notes, width)] if notes else parts
+    return [*parts, *_format_notes(results.brief_notes(table, configs), width)]
 
 
 def _fit_table(
@@ -131,18 +153,14 @@ def _columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
         columns.append(ReportColumn(results.SPEEDUP_HEADER, "", results.speedup_cell))
     if has_target:
         columns.append(ReportColumn("reached", "", results.reached_cell))
-        columns.append(ReportColumn("epoch [s]", "", _epoch_cell))
     else:
         columns.append(ReportColumn("final loss", "", results.final_loss_cell))
+    columns.append(ReportColumn("samples/s", "", results.throughput_cell))
     return [*columns, ReportColumn("waiting [%]", "", _waiting_cell)]
 
 
 def _label(config: ConfigSummary) -> str:
     return printable(config.algorithm) + " (control)" * config.is_control
-
-
-def _epoch_cell(config: ConfigSummary) -> str:
-    return format_number(config.group.median(lambda row: row.times.per_epoch))
 
 
 def _waiting_cell(config: ConfigSummary) -> str:

@@ -33,6 +33,7 @@ from dsgd_bench.report.file_names import (
 )
 from dsgd_bench.report.former_names import respell, were_used
 from dsgd_bench.report.html import page
+from dsgd_bench.report.overview import build_overview
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     expectations,
@@ -77,7 +78,7 @@ class Report:
     complete: bool = True
 
     def terminal(self, *, columns: int | None = None) -> str:
-        """Return one table per study, its warnings, checks and verdicts, as plain text.
+        """Return each study's answer, full table, warnings and checks, as plain text.
 
         Parameters
         ----------
@@ -93,14 +94,11 @@ class Report:
         for title, table, notes in supplementary.sections(self.studies):
             parts += [printable(f"{title}:"), renderers.render_text(table, width)]
             parts += [*(_wrap_warning(note, width, "  ") for note in notes), ""]
-        for study in self.studies:
-            if len(self.studies) > 1 and (study.verdicts or study.findings):
-                parts.append(printable(f"{study.name}:"))
-            parts += brief.format_verdicts(study, width)
-        return "\n".join([*parts, *self._closing_lines(width), printable(self.command)])
+        again = printable(f"to print this report again: {self.command} --verbose")
+        return "\n".join([*parts, *self._closing_lines(width), again])
 
     def brief(self, *, columns: int | None = None) -> str:
-        """Return the short report: sorted tables, warnings, verdicts, the page's path.
+        """Return the short report: the answer, sorted tables, caveats, the page's path.
 
         Parameters
         ----------
@@ -109,22 +107,13 @@ class Report:
         """
         width = renderers.terminal_width() if columns is None else columns
         parts = [*brief.render(self.studies, width), *self._closing_lines(width)]
-        return "\n".join([*parts, printable(f"details: {self.command} --verbose")])
+        return "\n".join([*parts, printable(f"full report: {self.command} --verbose")])
 
     def summary(self, *, columns: int | None = None) -> str:
-        """Return only the tables of `terminal`, their warnings and the verdicts."""
+        """Return only the answers of `terminal`, its main tables and their caveats."""
         width = renderers.terminal_width() if columns is None else columns
-        studies = (
-            "\n".join(
-                [
-                    *_format_results(study, width),
-                    "",
-                    *brief.format_verdicts(study, width),
-                ]
-            )
-            for study in self.studies
-        )
-        return "\n".join(studies).rstrip("\n")
+        studies = ("\n".join(_format_results(each, width)) for each in self.studies)
+        return "\n\n".join(studies)
 
     def _closing_lines(self, width: int) -> list[str]:
         """Return the remarks, and the path of the page if it was written."""
@@ -358,19 +347,20 @@ def _outermost_folders(folders: Sequence[Path]) -> list[Path]:
 
 
 def _format_results(study: StudyReport, width: int) -> list[str]:
-    """Return a study's results table as text, with its notes and warnings."""
+    """Return a study's opening and results table as text, with notes and caveats."""
+    overview = build_overview(study)
     warnings = [
         each for each in study.warnings if each.kind != verdict.NO_COMMUNICATION
     ]
     return [
-        *brief.format_control_warning(study, width),
-        printable(study.heading),
+        *brief.format_opening(study, overview, width),
         renderers.render_text(study.results, width),
         *(
             printable(n) if len(n) <= width else _wrap_warning(n, width, "")
             for n in study.notes
         ),
         *(_wrap_warning(warning.text, width) for warning in warnings),
+        *(_wrap_warning(caveat, width) for caveat in overview.caveats),
     ]
 
 

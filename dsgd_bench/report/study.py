@@ -17,6 +17,7 @@ from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.report import paper_claims, provenance, verdict, warnings
 from dsgd_bench.report.collect import CollectedTrials
+from dsgd_bench.report.platform import describe_platform
 from dsgd_bench.report.tables import env_ranking
 from dsgd_bench.report.tables import results as tables
 from dsgd_bench.report.tables.table import ReportTable
@@ -170,7 +171,7 @@ class StudyReport:
 
     @property
     def heading(self) -> str:
-        """The name and the shared settings: "smoke: digits, 4 ranks, batch 32, ..."."""
+        """The name, the shared settings, the MPI library and the transport."""
         parts = []
         for name, template in _HEADING_FORMATS.items():
             values = {group.first.trial.factors.get(name) for group in self.groups}
@@ -184,7 +185,8 @@ class StudyReport:
             parts.append(f"target {target}")
         if self.simulated:
             parts.append("in virtual time")
-        return f"{self.name}: {', '.join(parts)}"
+        settings = ", ".join(parts).replace(" s, budget ", " s or ", 1)
+        return "; ".join([f"{self.name}: {settings}", *describe_platform(self.rows)])
 
     @property
     def provenance(self) -> dict[str, str]:

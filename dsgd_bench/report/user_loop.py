@@ -11,6 +11,7 @@ from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.report import warnings
 from dsgd_bench.report.collect import CollectedTrials
+from dsgd_bench.report.platform import describe_platform
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import user_loop as tables
 from dsgd_bench.report.tables.numbers import format_number, format_percent
@@ -64,7 +65,8 @@ class LoopReport(StudyReport):
             values = {run.trial.factors.get(name) for run in self.rows}
             if len(values) == 1:
                 parts.append(template.format(values.pop()))
-        return f"{self.name}: {', '.join(parts)}".removesuffix(": ")
+        settings = f"{self.name}: {', '.join(parts)}".removesuffix(": ")
+        return "; ".join([settings, *describe_platform(self.rows)])
 
     @property
     def findings(self) -> list[str]:

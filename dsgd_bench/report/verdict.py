@@ -31,6 +31,11 @@ MAX_NAMES = 3
 
 TO_TARGET, PER_EPOCH = "time to target", "time per epoch"
 
+NO_WINNER = ", so there is no winner"
+DO_NOT_RELY = "Do not rely on this"
+INITIAL_PHASE = "its warm-up or first period"
+DISTURBED = "the machine was disturbed enough to change the ranking"
+
 SEARCH_PRECISION = f"within the {100 * TOLERANCE:g} % precision of the search"
 
 
@@ -66,6 +71,8 @@ class Verdict:
     tied : tuple of ConfigSummary
         Configurations that differ from the winner by less than the resolution or, if
         both are tuned, by less than the precision of the search.
+    doubts : tuple of str
+        Reasons not to rely on the result, worded alike for all conditions.
     """
 
     condition: str
@@ -74,6 +81,19 @@ class Verdict:
     winner: ConfigSummary | None = None
     certainty: Certainty = Certainty.NO_WINNER
     tied: tuple[ConfigSummary, ...] = ()
+    doubts: tuple[str, ...] = ()
+
+    @property
+    def behind(self) -> list[ConfigSummary]:
+        """The ranked configurations that the winner beat, best first."""
+        ranked = _contenders(self.configs)[1:] if self.winner else []
+        tied = set(map(id, self.tied))
+        return [each for each in ranked if _has_result(each) and id(each) not in tied]
+
+    @property
+    def runner_up_lost(self) -> bool:
+        """Whether the winner has rivals, and none of them ties with it."""
+        return bool(self.behind) and not self.tied
 
     @property
     def measure(self) -> str:
@@ -224,7 +244,7 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
 
 def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Verdict:
     """Return the verdict of one condition, given its sorted configurations."""
-    if no_winner := _no_winner_reason(configs):
+    if no_winner := no_winner_reason(configs):
         return Verdict(condition, configs, no_winner)
     winner, *others = _contenders(configs)
     rivals = [config for config in others if _has_result(config)]
@@ -262,26 +282,32 @@ def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Ver
 
 def _describe_unexercised(configs: Sequence[ConfigSummary]) -> str:
     """Return a clause that names the algorithms whose mechanism never acted."""
-    names = [config.algorithm for config in configs if config.unfinished_phase]
-    return f"; not ranked because not exercised: {_list_names(names)}" if names else ""
+    phases = [(c.algorithm, phase) for c in configs if (phase := c.unfinished_phase)]
+    if len(phases) > 1:
+        names = _list_names([name for name, _ in phases])
+        return f"; {names} are not ranked, because each was still in {INITIAL_PHASE}"
+    return "".join(
+        f"; {name} is not ranked, because it was still in {phase.name}"
+        for name, phase in phases
+    )
 
 
-def _no_winner_reason(configs: Sequence[ConfigSummary]) -> str:
+def no_winner_reason(configs: Sequence[ConfigSummary]) -> str:
     """Return the reason why a condition has no winner, or ``""`` if it has one."""
     contenders = _contenders(configs)
     if not contenders and not all(config.is_control for config in configs):
-        return "No run exercised its algorithm, so there is no winner."
+        return f"Every algorithm was still in {INITIAL_PHASE}{NO_WINNER}."
     if not contenders:
-        return "Only the control ran, so there is no winner."
+        return f"Only the control ran{NO_WINNER}."
     if not any(map(_has_result, contenders)):
         statuses = {run.status for config in contenders for run in config.group.rows}
         kind = "failed" if "crashed" in statuses else "unreadable"
-        return f"Every algorithm has {kind} trials, so there is no winner."
+        return f"Every algorithm has {kind} trials{NO_WINNER}."
     best = contenders[0]
     if median_seconds(best) == 0.0 and _has_target(best):
         return (
-            "The initial model already meets the target, so there is no winner; set a"
-            " tighter target."
+            f"The initial model already meets the target{NO_WINNER}; set a tighter"
+            " target."
         )
     if median_seconds(best) == inf:
         return _describe_miss(configs)
@@ -293,23 +319,23 @@ def _describe_miss(configs: Sequence[ConfigSummary]) -> str:
     contenders = _contenders(configs)
     best = contenders[0]
     if not _has_target(best):
-        return "Every algorithm has failed or diverged runs, so there is no winner."
+        return f"Every algorithm has failed or diverged runs{NO_WINNER}."
     subject = "No algorithm"
     if any(config.unfinished_phase and config.group.reached for config in configs):
-        subject = "No exercised algorithm"
+        subject = f"No algorithm past {INITIAL_PHASE}"
     if not all(map(_has_result, contenders)):
         subject += " without failed trials"
     if any(config.is_control and config.group.reached for config in configs):
         subject = f"Apart from the control, {subject.lower()}"
     if reached := best.group.reached:
         return (
-            f"{subject} reaches the target in most runs, so there is no winner;"
+            f"{subject} reaches the target in most runs{NO_WINNER};"
             f" {best.algorithm} does in {reached} of {len(best.group.rows)}."
         )
     loss = _final_loss(best)
     closest = f"; {best.algorithm} ends with the lowest loss, {format_number(loss)}"
     return (
-        f"{subject} reaches the target, so there is no winner"
+        f"{subject} reaches the target{NO_WINNER}"
         f"{closest if loss < inf and len(contenders) > 1 else ''}."
     )
 
@@ -442,7 +468,7 @@ def _flag_disturbed(verdict: Verdict) -> Verdict:
     ranked = list(filter(_has_result, _contenders(verdict.configs)))
     rivals = [config for config in ranked if config is not verdict.winner]
     reason = ranking_caveat(rivals, min(map(median_seconds, ranked), default=0.0))
-    return _add_caveat(verdict, reason) if reason else verdict
+    return _add_caveat(verdict, DISTURBED, reason) if reason else verdict
 
 
 def _flag_legacy(verdict: Verdict) -> Verdict:
@@ -465,13 +491,14 @@ def _flag_invalid(verdict: Verdict, invalid: Collection[str]) -> Verdict:
     return _add_caveat(verdict, f"runs of {_list_names(names)} fail verification")
 
 
-def _add_caveat(verdict: Verdict, reason: str) -> Verdict:
+def _add_caveat(verdict: Verdict, doubt: str, details: str = "") -> Verdict:
     """Return the verdict with a reason to doubt it; it is then never significant."""
-    sentence = f"{verdict.sentence} Do not rely on this: {reason}."
+    sentence = f"{verdict.sentence} {DO_NOT_RELY}: {details or doubt}."
     certainty = verdict.certainty
     if certainty is Certainty.SIGNIFICANT:
         certainty = Certainty.INCONCLUSIVE
-    return replace(verdict, sentence=sentence, certainty=certainty)
+    doubts = (*verdict.doubts, doubt)
+    return replace(verdict, sentence=sentence, certainty=certainty, doubts=doubts)
 
 
 def _rank_key(config: ConfigSummary) -> tuple[float, bool, float, float]:

@@ -5,6 +5,7 @@ where one is charged. The reason is the term that contributes most to the differ
 """
 
 from math import inf
+from typing import NamedTuple
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
@@ -13,6 +14,8 @@ from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percen
 
 MIN_RATIO = 1.05
 """Smallest ratio of two times or sample counts that is offered as a reason."""
+
+MORE_SAMPLES = f"{TIMES} as many samples"
 
 ACTIVITIES = {
     "compute": "computing gradients",
@@ -24,33 +27,53 @@ ACTIVITIES = {
 """Time categories that can be a reason, besides waiting."""
 
 
+class Cause(NamedTuple):
+    """A verb phrase; causes with the same `template` differ only in their number."""
+
+    template: str
+    amount: str = ""
+
+    def __str__(self) -> str:
+        return self.template.format(self.amount)
+
+
 def explain_difference(winner: ConfigSummary, loser: ConfigSummary) -> str:
     """Return the main reason why `loser` is slower; ``""`` if none stands out."""
-    if loser.group.statuses["diverged"] or median_seconds(
-        loser
-    ) < MIN_RATIO * median_seconds(winner):
-        return ""
+    cause = None if loser.group.statuses["diverged"] else find_cause(winner, loser)
+    return f"{loser.algorithm} {cause}" if cause else ""
+
+
+def find_cause(winner: ConfigSummary, loser: ConfigSummary) -> Cause | None:
+    """Return the main cause of the difference; None if none stands out."""
+    if loser.group.statuses["diverged"]:
+        return Cause("diverged")
+    if median_seconds(loser) < MIN_RATIO * median_seconds(winner):
+        return None
     epoch = _ratio(loser.group.median(per_epoch), winner.group.median(per_epoch))
-    reasons = [(epoch, _describe_time_loss(winner, loser))]
+    causes = [(epoch, _find_time_loss(winner, loser))]
+    needed = winner.group.median(_epochs_to_target)
     if loser.group.first.trial.target and median_seconds(loser) < inf:
-        samples = _ratio(
-            loser.group.median(_epochs_to_target),
-            winner.group.median(_epochs_to_target),
-        )
+        samples = _ratio(loser.group.median(_epochs_to_target), needed)
         all_reduce = loser.group.median(_final_all_reduce_seconds) or 0.0
         extra = all_reduce - (winner.group.median(_final_all_reduce_seconds) or 0.0)
-        reasons += [
-            (samples, f"needed {format_number(samples)} {TIMES} as many samples"),
+        causes += [
+            (samples, Cause(f"needed {{}} {MORE_SAMPLES}", format_number(samples))),
             (
                 _ratio(median_seconds(loser), median_seconds(loser) - extra),
-                f"needed {format_number(all_reduce)} s for the final all-reduce",
+                Cause(
+                    "needed {} s for the final all-reduce", format_number(all_reduce)
+                ),
             ),
         ]
-    factor, reason = max(reasons)
-    return f"{loser.algorithm} {reason}" if factor >= MIN_RATIO and reason else ""
+    elif loser.group.first.trial.target:
+        samples = _ratio(loser.group.median(_epochs_without_target), needed)
+        template = f"needed more than {{}} {MORE_SAMPLES}"
+        causes.append((samples, Cause(template, format_number(samples))))
+    factor, cause = max(causes, key=lambda each: each[0])
+    return cause if factor >= MIN_RATIO else None
 
 
-def _describe_time_loss(winner: ConfigSummary, loser: ConfigSummary) -> str:
+def _find_time_loss(winner: ConfigSummary, loser: ConfigSummary) -> Cause | None:
     """Return the time category in which `loser` loses most seconds per epoch."""
 
     def cost(config: ConfigSummary, category: str) -> float:
@@ -63,22 +86,37 @@ def _describe_time_loss(winner: ConfigSummary, loser: ConfigSummary) -> str:
     }
     category = max(excess, key=excess.__getitem__)
     if not excess[category] > 0.0:
-        return ""
+        return None
     share = format_percent(loser.group.shares.get(category))
     if category == "waiting":
-        return f"waited {share} % of the time for {_describe_awaited_ranks(loser)}"
-    return f"spent {share} % of the time {ACTIVITIES[category]}"
+        awaited = _describe_awaited_ranks(loser)
+        return Cause(f"waited {{}} % of the time for {awaited}", share)
+    trial = loser.group.first.trial
+    is_gradient = category in ("compute", "injected")
+    if is_gradient and trial.servers > winner.group.first.trial.servers:
+        serving = format_percent(trial.servers / trial.participants)
+        return Cause("used {} % of its ranks as servers, not for gradients", serving)
+    return Cause(f"spent {{}} % of the time {ACTIVITIES[category]}", share)
 
 
 def _describe_awaited_ranks(config: ConfigSummary) -> str:
-    """Return the straggler if every run waited mostly for it, else a general term."""
+    """Return the straggler or the server if every run waited mostly for it."""
     trial = config.group.first.trial
     ranks = set(config.group.values(lambda run: run.times.waited_for))
     if ranks and ranks <= set(trial.slow) and trial.slow_ranks < trial.workers:
         unit = "worker" if trial.ranks_per_worker > 1 else "rank"
         one = trial.slow_ranks == 1
         return f"{unit} {trial.slow[0]}" if one else f"the slow {unit}s"
+    if ranks and min(ranks) >= trial.workers:
+        return "the server" if trial.servers == 1 else "the servers"
     return "other ranks"
+
+
+def _epochs_without_target(run: RunMetrics) -> float | None:
+    """Return the epochs after which a run ended without reaching its target."""
+    if run.reached or not (run.quality.curve and run.times.per_epoch):
+        return None
+    return run.quality.curve[-1][0] / run.times.per_epoch
 
 
 def _epochs_to_target(run: RunMetrics) -> float | None:

@@ -32,6 +32,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report import disturbance, memory_warnings, tuning_warnings, verdict
 from dsgd_bench.report.collect import CollectedTrials
+from dsgd_bench.report.conditions import describe_configs
 from dsgd_bench.report.provenance import flatten_provenance, machine_settings
 from dsgd_bench.report.tables.numbers import format_number
 from dsgd_bench.trace import pending
@@ -260,49 +261,64 @@ def check_no_traffic(context: WarningContext) -> Iterator[str]:
 
 def check_target_never_reached(context: WarningContext) -> Iterator[str]:
     """Warn, once per target, about configurations in which no run reached it."""
-    missed_by: dict[str, list[str]] = {}
+    missed_by: dict[str, list[ConfigSummary]] = {}
     for config in context.configs:
-        target = config.group.first.trial.target
-        if target and not config.group.reached and not config.is_control:
-            missed_by.setdefault(target, []).append(_config_label(config))
-    for target, names in missed_by.items():
-        subject = f"{len(names)} configurations"
-        if len(names) == 1:
+        group, target = config.group, config.group.first.trial.target
+        if target and not (group.reached or config.is_control or _left_target(config)):
+            missed_by.setdefault(target, []).append(config)
+    for target, configs in missed_by.items():
+        subject = f"{len(configs)} configurations"
+        if len(configs) == 1:
             subject = "one configuration"
         yield (
             f"No run of {subject} reached the target ({target}), so there is no time to"
-            f" compare: {'; '.join(names)}. Raise study.budget, or set an easier"
-            " target."
+            f" compare: {describe_configs(configs, context.configs)}. Raise"
+            " study.budget, or set an easier target."
         )
 
 
 def check_target_partly_missed(context: WarningContext) -> Iterator[str]:
     """Warn about configurations in which only some runs reached the target."""
-    for config in context.configs:
-        group = config.group
-        misses = sum(map(missed_target, group.rows))
-        if misses and group.reached and not config.is_control:
-            yield (
-                f"{_config_label(config)}: {misses} of {len(group.rows)} runs did not"
-                " reach the target; a miss counts as infinite in medians and ratios."
-                " Raise study.budget."
-            )
+    misses = {
+        id(config): sum(map(missed_target, config.group.rows)) - _left_target(config)
+        for config in context.configs
+    }
+    configs = [
+        config
+        for config in context.configs
+        if misses[id(config)] > 0 and config.group.reached and not config.is_control
+    ]
+    if configs:
+        count = sum(misses[id(config)] for config in configs)
+        yield (
+            f"{_share_of_runs(count, configs, context)} did not reach the target; a"
+            " miss counts as infinite in medians and ratios. Raise study.budget."
+        )
 
 
 def check_target_not_sustained(context: WarningContext) -> Iterator[str]:
     """Warn about runs that met the target but did not stay there."""
-    for config in context.configs:
-        runs = [
-            run
-            for run in config.group.rows
-            if run.at_first_crossing().reached and not run.reached
-        ]
-        if runs and not config.is_control:
-            yield (
-                f"{_config_label(config)}: {_count_runs(runs, config)} met the target"
-                " but did not stay there, which counts as a miss. Lower optimizer.lr,"
-                " let it decay, or set an easier target."
-            )
+    if configs := [c for c in context.configs if _left_target(c) and not c.is_control]:
+        count = sum(map(_left_target, configs))
+        yield (
+            f"{_share_of_runs(count, configs, context)} met the target but did not stay"
+            " there, which counts as a miss. Lower optimizer.lr, let it decay, or set"
+            " an easier target."
+        )
+
+
+def _left_target(config: ConfigSummary) -> int:
+    """Count the runs that met the target but did not stay there."""
+    runs = config.group.rows
+    return sum(run.at_first_crossing().reached and not run.reached for run in runs)
+
+
+def _share_of_runs(
+    count: int, configs: Sequence[ConfigSummary], context: WarningContext
+) -> str:
+    """Return "adpsgd (4 nodes): 1 of 3 runs"."""
+    runs = sum(len(config.group.rows) for config in configs)
+    return f"{describe_configs(configs, context.configs)}: {count} of {runs} runs"
 
 
 def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
@@ -512,24 +528,24 @@ def check_rma_progress(context: WarningContext) -> Iterator[str]:
         for run in context.rows
         if run.trial.facts and not run.trial.facts.end_together
     ]
-    verdicts = [
-        verdict for run in runs if (verdict := _non_passive_verdicts(run.progress))
-    ]
-    if not verdicts:
+    affected = [run for run in runs if _non_passive_verdicts(run.progress)]
+    if not affected:
         return
-    count = f"In {len(verdicts)} of {len(runs)} asynchronous runs, RMA operations"
-    if any("waits" in verdict for verdict in verdicts):
+    names = ", ".join(dict.fromkeys(run.trial.algorithm for run in affected))
+    count = f"In {len(affected)} of {len(runs)} asynchronous runs ({names}), RMA"
+    if any("waits" in _non_passive_verdicts(run.progress) for run in affected):
         yield (
-            f"{count} made no progress while their target rank was computing (verdict:"
-            " waits). Averaging then waits for the peer's gradient, so asynchronous"
+            f"{count} operations made no progress while their target rank was"
+            " computing. Averaging then waits for the peer's gradient, so these"
             ' algorithms look slower than they are. Set progress = "auto" in the'
             " machine file, or use another MPI library (dsgd-bench doctor)."
         )
     else:
         yield (
-            f"{count} on a computing rank completed only with a progress thread"
-            " (verdict: with-thread), which takes CPU time from every rank. Compare"
-            " with an MPI library whose verdict is passive (dsgd-bench doctor)."
+            f"{count} operations on a computing rank completed only with a progress"
+            " thread. Without a spare core for that thread, these algorithms wait"
+            " longer than they should. Give each rank two cores, or use an MPI library"
+            " that needs no such thread (dsgd-bench doctor)."
         )
 
 

@@ -1,8 +1,7 @@
 """Expected results from the literature, checked against a study's results table.
 
 An expectation consists of a statement, its source, and a function that maps the
-configurations to findings. Notation: n workers, m of which are s times slower; t_c
-seconds per gradient and t_m seconds per exchange; b bytes per model.
+configurations to findings. Reports print the statements, so they use no symbols.
 """
 
 from collections.abc import Iterator, Sequence
@@ -39,8 +38,9 @@ STOPPED_REASON = "runs that stop at the target can be too short for this check"
 EXPECTATIONS = (
     Expectation(
         "all-wait",
-        "If workers wait for all others or for their neighbors, a straggler makes every"
-        f" worker's step take s t_c to s t_c + t_m (± {format_percent(TOLERANCE)}).",
+        "If workers wait for all others or for their neighbors, every step takes as"
+        " long as the straggler's gradient, plus at most one exchange"
+        f" (± {format_percent(TOLERANCE)}).",
         ADPSGD_SOURCE,
         f"{TIMES} slowdown",
         timing.check_synchronous_slowdown,
@@ -49,8 +49,8 @@ EXPECTATIONS = (
     ),
     Expectation(
         "rates-add-up",
-        "If no worker waits for another, stragglers slow an epoch by a factor of at"
-        f" most 1 / ((n - m)/n + m/(n s)) (± {format_percent(TOLERANCE)}).",
+        "If no worker waits for another, an epoch loses only the throughput that the"
+        f" stragglers lack (± {format_percent(TOLERANCE)}).",
         ADPSGD_SOURCE,
         f"{TIMES} slowdown",
         timing.check_asynchronous_slowdown,
@@ -59,8 +59,8 @@ EXPECTATIONS = (
     ),
     Expectation(
         "share-of-work",
-        "If no worker waits for another, the other workers take about s times as many"
-        f" steps as a straggler (± {format_percent(TOLERANCE)}).",
+        "If no worker waits for another, each worker's number of steps is proportional"
+        f" to its speed (± {format_percent(TOLERANCE)}).",
         UPDATE_RULE_SOURCE,
         f"{TIMES} steps",
         timing.check_step_ratio,
@@ -97,8 +97,8 @@ EXPECTATIONS = (
     ),
     Expectation(
         "servers",
-        "The total traffic of the servers equals the workers' traffic: n b in each"
-        " direction per round.",
+        "The total traffic of the servers equals the workers' traffic: one model per"
+        " worker and round in each direction.",
         UPDATE_RULE_SOURCE,
         "models per gradient",
         traffic.check_server_traffic,
@@ -134,17 +134,18 @@ EXPECTATIONS = (
     ),
     Expectation(
         "bounded",
-        "OSGP mixes no message older than tau steps; OD-SGD's gradients are exactly one"
-        " version old after the warm-up.",
+        "OSGP mixes no message older than algorithm.tau steps; OD-SGD's gradients are"
+        " exactly one version old after the warm-up.",
         "arXiv:1811.10792, 2005.06728",
         "staleness",
         staleness.check_staleness_bound,
     ),
     Expectation(
         "typical-staleness",
-        "Gradients that are applied one at a time have a mean staleness of n - 1, with"
-        f" or without a straggler (± {format_percent(TOLERANCE)}; more if DASGD"
-        " sends sums of K > 1 gradients, and by the gradients in flight).",
+        "Gradients that are applied one at a time have a mean staleness equal to the"
+        " number of other workers, with or without a straggler"
+        f" (± {format_percent(TOLERANCE)}; more if DASGD sends sums of several"
+        " gradients, and by the gradients in flight).",
         f"equal worker speeds; {DASGD_SOURCE}",
         "staleness",
         staleness.check_mean_staleness,
@@ -152,8 +153,8 @@ EXPECTATIONS = (
     ),
     Expectation(
         "slow-is-stale",
-        "A straggler's gradients have a staleness of about s (n - 1)"
-        f" (± {format_percent(TOLERANCE)}).",
+        "A straggler's gradients have a staleness of about its slowdown factor times"
+        f" the number of other workers (± {format_percent(TOLERANCE)}).",
         f"{UPDATE_RULE_SOURCE}; {DASGD_SOURCE}",
         "staleness",
         staleness.check_straggler_staleness,
@@ -162,8 +163,8 @@ EXPECTATIONS = (
     ),
     Expectation(
         "others-are-not",
-        "With a straggler, the staleness of the other workers is still at most n - 1"
-        f" (+ {format_percent(TOLERANCE)}).",
+        "With a straggler, the staleness of every fast worker is still at most the"
+        f" number of other workers (+ {format_percent(TOLERANCE)}).",
         f"{UPDATE_RULE_SOURCE}; {DASGD_SOURCE}",
         "staleness",
         staleness.check_other_workers_staleness,
@@ -189,7 +190,8 @@ EXPECTATIONS = (
     ),
     Expectation(
         "weights",
-        "Push-sum weights stay positive, and sum to n in synchronous algorithms.",
+        "Push-sum weights stay positive, and sum to the number of workers in"
+        " synchronous algorithms.",
         "arXiv:1811.10792",
         "minimum weight",
         staleness.check_push_sum_weights,
@@ -208,7 +210,7 @@ EXPECTATIONS = (
     Expectation(
         "slow-network",
         "On a slow network, D-PSGD, SGP, OSGP and OD-SGD are faster than AllReduce-SGD,"
-        " and DASGD with K = 1 is the slowest.",
+        " and DASGD is the slowest if it sends every gradient.",
         "arXiv:1705.09056, 1811.10792, 2005.06728",
         "",
         timing.check_slow_network,

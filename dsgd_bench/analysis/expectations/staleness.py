@@ -45,8 +45,9 @@ def check_staleness_bound(
             continue  # a single worker receives no messages, so none is stale
         setup = algorithm.setup(row.trial.settings, row.trial.participants)
         minimum, maximum = algorithm.stale(setup)
-        if maximum == inf:
-            continue
+        measured = summary.group.maximum(lambda row: row.staleness.maximum)
+        if maximum == inf or (maximum == 0 and measured is None):
+            continue  # an algorithm that is never stale records no staleness
         # The lower bound applies only after the warm-up and one step with no message.
         warm_up = evaluate_amount(algorithm.warm_up, setup)
         past_warm_up = warm_up + 1 < min(row.times.steps_per_rank, default=0)
@@ -54,12 +55,7 @@ def check_staleness_bound(
             yield not_checked(summary, "the run ended within the warm-up")
             continue
         low = minimum if minimum and past_warm_up and row.trial.workers > 1 else None
-        yield check_range(
-            summary,
-            summary.group.maximum(lambda row: row.staleness.maximum),
-            low=low,
-            high=maximum,
-        )
+        yield check_range(summary, measured, low=low, high=maximum)
 
 
 def _is_in_lockstep(row: RunMetrics) -> bool:

@@ -9,7 +9,7 @@ from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from matplotlib.axis import Axis
 from matplotlib.figure import Figure
-from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
+from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullLocator
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.io import files
@@ -202,9 +202,11 @@ def add_legend(
 
 
 def label_log_axis(axis: Axis) -> None:
-    """Label a log axis with plain numbers: 0.2, 0.5, 1, 2, 5, 10."""
+    """Label a log axis with plain numbers: 0.2, 0.5, 1, 2, 5, 10, or finer."""
     low, high = axis.get_view_interval()
     if low > 0.0 and high / low < 2e3:  # labels would overlap on a wider range
         axis.set_major_locator(LogLocator(subs=(1.0, 2.0, 5.0)))
+    if low > 0.0 and high / low < 10.0:  # 1, 2 and 5 could leave fewer than three ticks
+        axis.set_major_locator(MaxNLocator(6, steps=(1, 2, 5, 10), min_n_ticks=3))
     axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
     axis.set_minor_locator(NullLocator())

@@ -24,7 +24,7 @@ CAPTION = (
     "time per step and its lower bound on these links; dots are runs, and each bar is"
     " their median."
 )
-BAR_COLOR = style.CATEGORY_COLORS["update"]
+BAR_COLOR = style.LIGHT_BLUE
 PANELS_PER_ROW = 2
 
 

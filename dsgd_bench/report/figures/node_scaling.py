@@ -2,12 +2,13 @@
 
 from collections.abc import Callable, Sequence
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple, cast
 
 import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import NullLocator
+from matplotlib.transforms import offset_copy
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.size_sweeps import SizeSweep, find_size_sweeps
@@ -25,6 +26,9 @@ from dsgd_bench.report.study import StudyReport
 
 MAX_ROWS = 8
 """Number of conditions that are drawn; the CSV file has all of them."""
+
+MISS_SPACING = 8.0
+"""Distance in points between the markers of missed targets at one size."""
 
 
 def time_to_target(config: ConfigSummary) -> Estimate | None:
@@ -61,10 +65,13 @@ def plot_sweeps(sweeps: Sequence[SizeSweep]) -> Figure:
     figure = Figure(figsize=size, layout="constrained")
     grid = figure.subplots(len(sweeps), len(quantities), squeeze=False)
     for panels, sweep in zip(grid, sweeps, strict=True):
-        panels[0].set_title(sweep.condition, wrap=True)
+        panels[0].set_title(sweep.condition, wrap=True, pad=10)
         for axes, quantity in zip(panels, quantities, strict=True):
             _plot_panel(axes, sweep, quantity, styles)
     lines = {str(line.get_label()): line for axes in grid.flat for line in axes.lines}
+    lines = {
+        name: line for name, line in lines.items() if not name.startswith("_child")
+    }
     add_legend(figure, list(lines.values()), list(lines))
     return figure
 
@@ -97,7 +104,7 @@ def _plot_panel(
             "x",
             color=mpl.rcParams["text.color"],
             markersize=12,
-            label="algorithm not exercised",
+            label="still in warm-up or first period",
         )
     first, _, best = min(
         points, key=lambda p: (p[0], not p[1].can_win, -quantity.exponent * p[2].value)
@@ -110,6 +117,38 @@ def _plot_panel(
     axes.set_xticks(sweep.sizes, list(map(str, sweep.sizes)))
     axes.xaxis.set_minor_locator(NullLocator())
     label_log_axis(axes.yaxis)
+    if quantity.measure is time_to_target:
+        _mark_misses(axes, sweep, styles)
+
+
+def _mark_misses(axes: Axes, sweep: SizeSweep, styles: style.SeriesStyles) -> None:
+    """Mark the algorithms that missed the target, side by side above the panel."""
+    missed: dict[int, list[str]] = {}
+    for size, config in sweep.points:
+        if config.group.first.trial.target and median_seconds(config) == inf:
+            missed.setdefault(size, []).append(config.algorithm)
+    for size, names in missed.items():
+        # The markers of the outermost sizes stay within the panel's width.
+        anchor = {sweep.sizes[0]: 0.0, sweep.sizes[-1]: 1.0}.get(size, 0.5)
+        for index, name in enumerate(names):
+            shift = MISS_SPACING * (index - anchor * (len(names) - 1))
+            place = offset_copy(
+                axes.get_xaxis_transform(),
+                cast(Figure, axes.figure),
+                shift,
+                units="points",
+            )
+            color, marker, _ = styles[name]
+            look: dict[str, Any] = {
+                "color": color,
+                "marker": marker,
+                "fillstyle": "none",
+                "ls": "",
+            }
+            axes.plot(size, 1.0, transform=place, clip_on=False, scaley=False, **look)
+    if missed:
+        color = mpl.rcParams["text.color"]
+        axes.plot([], [], "o", color=color, fillstyle="none", label="missed the target")
 
 
 def caption(sweeps: Sequence[SizeSweep]) -> str:
@@ -118,7 +157,7 @@ def caption(sweeps: Sequence[SizeSweep]) -> str:
     return (
         "scaling with the size of the job, on logarithmic axes. The ideal line scales"
         " the best result at the smallest size linearly. Bars are confidence intervals,"
-        " or ranges below 6 runs; a missed target has no marker."
+        " or ranges below 6 runs; open markers above a panel missed the target."
     ) + f" The CSV file has {omitted} more conditions." * (omitted > 0)
 
 

@@ -43,10 +43,12 @@ REPORT_FIGURES: tuple[FigureKind[Sequence[StudyReport]], ...] = (
 )
 """Figures that cover all studies of a report."""
 
+SWEEP_FIGURES = (winners.FIGURE, node_scaling.FIGURE)
+"""Figures that follow a study's answer; without them, its first loss figure does."""
+
 STUDY_FIGURES: tuple[FigureKind[StudyReport], ...] = (
-    node_scaling.FIGURE,
+    *SWEEP_FIGURES,
     sensitivity.FIGURE,
-    winners.FIGURE,
     performance_profile.FIGURE,
     servers.FIGURE,
     scaling.FIGURE,
@@ -143,9 +145,12 @@ def _plans(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]
     for report_kind in REPORT_FIGURES:
         yield from report_kind.plan(studies, folder)
     for study in studies:
-        for kind in () if study.is_user_loop else STUDY_FIGURES:
-            yield from kind.plan(study, folder, _file_stem(study.name), study.name)
         has_lead = False
+        for kind in () if study.is_user_loop else STUDY_FIGURES:
+            for plan in kind.plan(study, folder, _file_stem(study.name), study.name):
+                leads = kind in SWEEP_FIGURES
+                has_lead |= leads
+                yield plan._replace(leads_study=study.name) if leads else plan
         for case, configs in _split_by_case(study):
             parts = [part for part in (study.name, *case.split(", ")) if part]
             caption_prefix = f"{study.name}, {case}" if case else study.name

@@ -3,7 +3,8 @@
 The user's matplotlib settings are ignored. They may require LaTeX, a missing font or an
 interactive backend, and they would make figures differ between users.
 
-Colors come from the colorblind-safe palette of Okabe and Ito (2008).
+The colors of algorithms come from the colorblind-safe palette of Okabe and Ito
+(2008).
 """
 
 import itertools
@@ -15,20 +16,23 @@ from contextvars import ContextVar
 from typing import Any, Literal, NamedTuple
 
 CATEGORY_COLORS = {
-    "compute": "#009e73",
-    "injected": "#e69f00",
-    "group": "#cc79a7",
-    "waiting": "#d55e00",
-    "transfer": "#0072b2",
-    "update": "#56b4e9",
-    "other": "#9aa0a6",
+    "compute": "#c3cad4",
+    "injected": "#8c6239",
+    "group": "#c9b3f0",
+    "waiting": "#6f42a8",
+    "transfer": "#f0e442",
+    "update": "#b5e3a0",
+    "other": "#5d6673",
 }
-"""Color of each time category, shared by the figures and the HTML page."""
+"""Color of each time category, shared by the figures and the HTML page. None resembles
+one of the `SERIES_COLORS`, which stand for algorithms."""
 
 HEAT_COLORS = ("#00204d", "#7c7b78", "#ffea46")
 """Heat map colors from 0 to 100 %, close to matplotlib's colorblind-safe cividis."""
 
 SERIES_COLORS = ("#d55e00", "#0072b2", "#009e73", "#cc79a7", "#e69f00", "#56b4e9")
+ORANGE, BLUE, LIGHT_BLUE = (SERIES_COLORS[index] for index in (0, 1, 5))
+"""Colors for figures whose marks are neither algorithms nor time categories."""
 MARKERS = ("o", "D", "s", "^", "v", "P")
 
 BACKGROUND, TEXT_COLOR, GRID_COLOR = "#ffffff", "#23272e", "#b8bec7"

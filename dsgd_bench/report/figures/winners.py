@@ -21,7 +21,8 @@ from dsgd_bench.report.tables.winners import records
 
 CAPTION = (
     "the fastest algorithm for each pair of settings, and its speedup vs."
-    f" {REFERENCE}; a stronger color means a larger speedup."
+    f" {REFERENCE}; a stronger color means a larger speedup. A question mark means that"
+    f" it is not statistically significant, and > that {REFERENCE} missed the target."
 )
 MAX_LABEL_CHARACTERS = 13
 """Maximum number of characters per line of an algorithm's name in a cell."""
@@ -48,11 +49,10 @@ def plot_winner_map(grid: WinnerMap) -> Figure:
         _draw_cell(axes, x_values.index(x), y_values.index(y), color, _cell_label(cell))
     for horizontal, vertical in _edges(grid):
         axes.plot(horizontal, vertical, color=mpl.rcParams["text.color"], linewidth=2.5)
-    for axis, key, values in ((axes.xaxis, 0, x_values), (axes.yaxis, 1, y_values)):
-        name = grid.keys[key]
-        shown = [winners_table.format_value(name, value) for value in values]
-        axis.set_ticks(range(len(values)), shown)
-        axis.set_label_text(winners_table.setting_label(name))
+    for index, axis in enumerate((axes.xaxis, axes.yaxis)):
+        name, labels = winners_table.axis_labels(grid, index)
+        axis.set_ticks(range(len(labels)), list(labels.values()))
+        axis.set_label_text(name)
         axis.set_tick_params(length=0)
     axes.set(xlim=(-0.5, len(x_values) - 0.5), ylim=(-0.5, len(y_values) - 0.5))
     axes.spines[:].set_visible(False)

@@ -9,6 +9,7 @@ from typing import Protocol
 
 from dsgd_bench.report import verdict
 from dsgd_bench.report.html import results_table, trial_cards
+from dsgd_bench.report.overview import build_overview
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     expectations,
@@ -16,9 +17,6 @@ from dsgd_bench.report.tables import (
     supplementary,
     verification,
 )
-
-MAX_SHOWN_VERDICTS = 6
-"""Number of verdicts above a study's figure; further ones are collapsed."""
 
 
 class EmbeddableFigure(Protocol):
@@ -44,18 +42,15 @@ def render(
     command : str
         The command that generated the report, shown as the page's last line.
     drawings : sequence of EmbeddableFigure
-        Figures, embedded as SVG. The first figure whose ``leads_study`` names a
-        study is placed after that study's verdicts. All other figures are placed after
-        the last study.
+        Figures, embedded as SVG. Those whose ``leads_study`` names a study are placed
+        after that study's answer, and all others after the last study.
     """
-    lead_figures: dict[str, EmbeddableFigure] = {}
-    others = []
+    lead_figures: dict[str | None, list[EmbeddableFigure]] = {
+        study.name: [] for study in studies
+    }
+    others: list[EmbeddableFigure] = []
     for drawing in drawings:
-        name = getattr(drawing, "leads_study", None)
-        if name not in lead_figures and name in [study.name for study in studies]:
-            lead_figures[name] = drawing
-        else:
-            others.append(drawing)
+        lead_figures.get(getattr(drawing, "leads_study", None), others).append(drawing)
     return renderers.html_template("page.html.jinja").render(
         studies=studies,
         sections=list(supplementary.sections(studies)),
@@ -65,7 +60,7 @@ def render(
         results=results_table.ranked_table,
         steps_table=results_table.steps_table,
         warning_texts=_warning_texts,
-        MAX_SHOWN_VERDICTS=MAX_SHOWN_VERDICTS,
+        build_overview=build_overview,
         cards=trial_cards.build_cards,
         html=renderers.render_html,
         data_uri=_to_data_uri,
@@ -77,7 +72,10 @@ def render(
 def render_summary(studies: Sequence[StudyReport]) -> str:
     """Return the verdicts, tables of results and warnings, for a notebook."""
     return renderers.html_template("summary.html.jinja").render(
-        studies=studies, html=renderers.render_html, warning_texts=_warning_texts
+        studies=studies,
+        html=renderers.render_html,
+        warning_texts=_warning_texts,
+        build_overview=build_overview,
     )
 
 

@@ -39,8 +39,8 @@ def render_text(results: Sequence[ExpectationResult], columns: int) -> list[str]
                 entry = f"{DASH} {finding.subject}: {format_finding(finding, result)}"
                 lines.append(_wrap(entry, columns, " ", indent=2))
     lines += [
-        _wrap(f"{NOT_CHECKED}: {name} ({reason})", columns, VERDICT_MARKS[NOT_CHECKED])
-        for name, reason in _unchecked_reasons(results)
+        _wrap(text, columns, VERDICT_MARKS[NOT_CHECKED])
+        for text in _describe_unchecked(results)
     ]
     return lines
 
@@ -92,10 +92,15 @@ def findings_table(result: ExpectationResult) -> ReportTable:
 
 
 def format_count(result: ExpectationResult) -> str:
-    """Return the verdict in a few words: "holds 8 of 10"."""
-    holds = len(result.with_verdict(HOLDS))
-    decided = holds + len(result.with_verdict(FAILS))
-    return f"{HOLDS} {holds} of {decided}" if decided else result.verdict
+    """Return the verdict in a few words: "holds in 8 of 10 cases, 2 inconclusive"."""
+    holds, fails, unclear = (
+        len(result.with_verdict(verdict)) for verdict in (HOLDS, FAILS, INCONCLUSIVE)
+    )
+    if not holds + fails:
+        return result.verdict
+    total = holds + fails + unclear
+    text = f"{HOLDS} in {holds} of {total} case{'s' * (total > 1)}"
+    return text + f", {unclear} outside the range with too few runs" * bool(unclear)
 
 
 def format_finding(finding: ExpectationFinding, result: ExpectationResult) -> str:
@@ -142,18 +147,17 @@ def format_totals(results: Sequence[ExpectationResult]) -> str:
     return f"{sum(counts.values())} checks: {', '.join(parts)}"
 
 
-def _unchecked_reasons(
-    results: Iterable[ExpectationResult],
-) -> Iterator[tuple[str, str]]:
-    """Yield each distinct reason why an expectation could not be checked."""
+def _describe_unchecked(results: Iterable[ExpectationResult]) -> Iterator[str]:
+    """Yield each expectation that could not be checked, once for each reason."""
     for result in results:
         reasons: dict[str, list[str]] = {}
         for finding in result.with_verdict(NOT_CHECKED):
             reasons.setdefault(finding.why, []).append(finding.subject)
         for reason, subjects in reasons.items():
             named = [subject for subject in subjects if subject]
-            scope = f", {len(named)} of {len(result.findings)} cases" if named else ""
-            yield f"{result.expectation.name}{scope}", reason
+            scope = f" for {named[0]}" if named else ""
+            scope += f" and {len(named) - 1} more" * (len(named) > 1)
+            yield f"{NOT_CHECKED}{scope} ({reason}): {result.expectation.sentence}"
 
 
 def _format_range(result: ExpectationResult) -> str:

@@ -5,6 +5,7 @@ arithmetic on infinities.
 """
 
 import math
+from collections.abc import Sequence
 
 from dsgd_bench.analysis.stats.medians import Estimate
 
@@ -51,6 +52,12 @@ def format_percent(fraction: float | None) -> str:
     if 0.0 < fraction < 0.005:
         return "<1"
     return str(round(100.0 * fraction))
+
+
+def format_range(amounts: Sequence[str]) -> str:
+    """Return the range of formatted numbers, "50 to 56", or the only one."""
+    ordered = sorted(amounts, key=lambda amount: float(amount.lstrip("<") or 0))
+    return " to ".join(dict.fromkeys((ordered[0], ordered[-1])))
 
 
 def format_estimate(estimate: Estimate | None) -> str:

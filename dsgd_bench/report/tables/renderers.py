@@ -12,6 +12,7 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cache
+from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -35,6 +36,9 @@ PIPE_WIDTH = 220
 
 MAX_TEXT_COLUMNS = 100
 """Longest line of a paragraph, and of the short report's table."""
+
+MIN_WRAPPED_COLUMNS = 18
+"""Smallest width to which a column of text is wrapped."""
 
 _UNIT = re.compile(r"(?<=\d) (?=(?:s|%|\N{MULTIPLICATION SIGN})(?!\w))")
 """Matches the space between a number and its unit, where lines must not break."""
@@ -76,6 +80,43 @@ def render_text(table: ReportTable, columns: int) -> str:
     return "\n\n".join(
         _render_block(table, chosen) for chosen in _split_columns(table, columns)
     )
+
+
+def render_wrapped(table: ReportTable, columns: int) -> str:
+    """Return the table as one block, wrapping its text cells to fit into `columns`.
+
+    A table that is too wide even then is split like any other.
+    """
+    table = _sanitize(table)
+    widths = [_column_width(table, i) for i in range(len(table.columns))]
+    minimum = [_narrowest_width(table, i) for i in range(len(widths))]
+    for _ in range(table_width(table) - columns):
+        spare = [i for i, width in enumerate(widths) if width > minimum[i]]
+        if not spare:
+            break
+        widths[max(spare, key=lambda i: widths[i] - minimum[i])] -= 1
+    lines: list[tuple[str, ...]] = []
+    block_starts = []
+    for index, row in enumerate(table.cells):
+        block_starts += [len(lines)] * (index in table.block_starts)
+        lines += zip_longest(*map(_wrap_cell, row, widths), fillvalue="")
+    wrapped = ReportTable(table.columns, tuple(lines), tuple(block_starts))
+    if table_width(wrapped) > columns:
+        return render_text(wrapped, columns)
+    return _render_block(wrapped, range(len(widths)))
+
+
+def _narrowest_width(table: ReportTable, index: int) -> int:
+    """Return the width below which a column would be hard to read."""
+    column = table.columns[index]
+    if not column.left or _column_width(table, index) <= MIN_WRAPPED_COLUMNS:
+        return _column_width(table, index)
+    return max(len(column.name), MIN_WRAPPED_COLUMNS)
+
+
+def _wrap_cell(cell: str, width: int) -> list[str]:
+    lines = textwrap.wrap(_UNIT.sub("\0", cell), width, break_on_hyphens=False)
+    return [line.replace("\0", " ") for line in lines] or [""]
 
 
 def render_markdown(table: ReportTable) -> str:

@@ -6,7 +6,7 @@ from math import inf, isclose
 
 from dsgd_bench.algorithms.facts import STALENESS
 from dsgd_bench.analysis import legacy_runs
-from dsgd_bench.analysis.aggregation import RunGroup
+from dsgd_bench.analysis.aggregation import RunGroup, missed_target
 from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import SPANS, Metric, RunMetrics
 from dsgd_bench.analysis.stats.paired import Significance
@@ -60,6 +60,7 @@ def results_table(configs: Sequence[ConfigSummary]) -> ReportTable:
             SPEEDUP_HEADER, _speedup_unit(configs), speedup_cell, sort_key=_time_ratio
         ),
         ReportColumn("epoch", "s", time_per_epoch_cell),
+        ReportColumn("throughput", "samples/s", throughput_cell),
         *_token_columns(configs),
         *_slowdown_columns(configs),
         ReportColumn("staleness", "mean/max", staleness_cell),
@@ -242,12 +243,20 @@ def time_per_epoch_cell(config: ConfigSummary) -> str:
     return format_estimate(config.group.time_per_epoch)
 
 
+def throughput_cell(config: ConfigSummary) -> str:
+    """Return the median samples per second of all workers together."""
+    return format_number(config.group.median(lambda run: run.times.samples_per_second))
+
+
 def speedup_cell(config: ConfigSummary) -> str:
     """Return the speedup or slowdown relative to the reference algorithm, as text."""
     if config.is_reference:
         return "reference"
     if config.reference_missed_target and config.group.reached:
-        return "reference failed"
+        crashed = config.reference and not any(
+            map(missed_target, config.reference.rows)
+        )
+        return f"{REFERENCE} {'failed' if crashed else 'missed the target'}"
     return format_speedup(
         config.relative_to_reference,
         significant=config.significance is not Significance.INCONCLUSIVE,

@@ -1,7 +1,6 @@
-"""Additional report tables: tuning, lower bounds, validation, scaling, winners."""
+"""Additional report tables: tuning, lower bounds, validation and scaling."""
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
 
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
@@ -13,16 +12,7 @@ from dsgd_bench.report.tables import (
     tuning,
     user_loop,
 )
-from dsgd_bench.report.tables import winners as winners_table
-from dsgd_bench.report.tables.table import ReportTable
-
-
-class TableSection(NamedTuple):
-    """A table with its title and explanatory notes."""
-
-    title: str
-    table: ReportTable
-    notes: Sequence[str]
+from dsgd_bench.report.tables.table import TableSection
 
 
 def sections(studies: Sequence[StudyReport]) -> Iterator[TableSection]:
@@ -57,9 +47,3 @@ def _study_sections(studies: Sequence[StudyReport]) -> Iterator[TableSection]:
         if scaling_results:
             title = f"{study.name}: {scaling.TITLE}"
             yield TableSection(title, scaling_results, scaling.notes(study))
-        winners = winners_table.study_winner_map(study)
-        if winners:
-            title = f"{study.name}: {winners_table.TITLE}"
-            yield TableSection(
-                title, winners_table.build_table(winners), winners_table.notes(winners)
-            )

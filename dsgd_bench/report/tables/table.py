@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 
 @dataclass(frozen=True)
@@ -57,6 +57,14 @@ class ReportTable:
     def has_units(self) -> bool:
         """Whether a header has a unit, so that headers take two lines."""
         return any(column.unit for column in self.columns)
+
+
+class TableSection(NamedTuple):
+    """A table with its title and explanatory notes."""
+
+    title: str
+    table: ReportTable
+    notes: Sequence[str]
 
 
 def drop_columns(table: ReportTable, names: Sequence[str]) -> ReportTable:

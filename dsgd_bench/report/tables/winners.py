@@ -3,14 +3,23 @@
 from functools import partial
 
 from dsgd_bench.analysis.comparison import REFERENCE
-from dsgd_bench.analysis.winners import Coordinates, WinnerCell, WinnerMap, winner_map
+from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.analysis.winners import (
+    Coordinates,
+    WinnerCell,
+    WinnerMap,
+    speedup_bound,
+    winner_map,
+)
 from dsgd_bench.compat.renamed_settings import current_key
+from dsgd_bench.report.conditions import count_config_nodes, format_nodes
 from dsgd_bench.report.export.records import FieldHeading, Record
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number, format_si
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
+from dsgd_bench.report.verdict import paired_speedup
 
-TITLE = "map of winners"
+TITLE = "Map of winners"
 
 SETTING_LABELS = {
     "ranks": ("ranks", ""),
@@ -43,29 +52,64 @@ def format_value(key: str, amount: float) -> str:
 
 
 def format_gain(cell: WinnerCell) -> str:
-    """Return the speedup as "2.1 x"; empty if the reference wins or has no time."""
-    speedup = None if cell.is_reference else cell.speedup
-    return "" if speedup is None else f"{format_number(speedup)} {TIMES}"
+    """Return the speedup over the reference as "2.1 x", as the other tables give it.
+
+    It is a lower bound if the reference missed the target, and empty without one.
+    """
+    if not cell.summaries:  # a prediction
+        speedup = None if cell.is_reference else cell.speedup
+        return "" if speedup is None else f"{format_number(speedup)} {TIMES}"
+    best = cell.summaries[0]
+    reference = next((each for each in cell.summaries if each.is_reference), None)
+    if not cell.winner or reference is None:
+        return ""
+    if best.is_reference:
+        return f"1 {TIMES}"
+    mark = "?" * (best.significance is not Significance.FASTER)
+    if cell.speedup is not None:
+        return f"{format_number(paired_speedup(best, reference))} {TIMES}{mark}"
+    bound = speedup_bound(best, reference)
+    return f"> {format_number(bound)} {TIMES}{mark}" if bound else ""
+
+
+def axis_labels(grid: WinnerMap, axis: int) -> tuple[str, dict[float, str]]:
+    """Return the name of an axis, and the label of each value.
+
+    Ranks are shown as nodes if each number of ranks had its own number of nodes.
+    """
+    key, values = grid.keys[axis], grid.values(axis)
+    sizes = {
+        (position[axis], count_config_nodes(cell.summaries))
+        for position, cell in grid.cells.items()
+        if key == "ranks" and cell.summaries
+    }
+    if len(sizes) == len(values) == len({nodes for _, nodes in sizes if nodes}):
+        return "nodes", {ranks: str(nodes) for ranks, nodes in sorted(sizes)}
+    return setting_label(key), {value: format_value(key, value) for value in values}
+
+
+def build_section(study: StudyReport) -> TableSection | None:
+    """Return a study's map of winners; None if it does not sweep two settings."""
+    grid = study_winner_map(study)
+    return grid and TableSection(TITLE, build_table(grid), notes(grid))
 
 
 def build_table(grid: WinnerMap) -> ReportTable:
     """Return the table of winners, with the rows in descending order of value."""
-    x_key, y_key = grid.keys
-    columns = [
-        ReportColumn(setting_label(y_key), "", partial(format_value, y_key), left=True)
-    ]
+    (x_name, x_labels), (y_name, y_labels) = (axis_labels(grid, i) for i in (0, 1))
+    columns = [ReportColumn(y_name, "", y_labels.__getitem__, left=True)]
     columns += [
-        ReportColumn(
-            f"{setting_label(x_key)} {format_value(x_key, x)}",
-            "",
-            partial(_cell, grid, x),
-        )
-        for x in grid.values(0)
+        ReportColumn(_column_name(x_name, label), "", partial(_cell, grid, x))
+        for x, label in x_labels.items()
     ]
     rows = sorted(grid.values(1), reverse=True)
     return ReportTable(
         tuple(columns), tuple(tuple(c.cell(r) for c in columns) for r in rows)
     )
+
+
+def _column_name(axis: str, label: str) -> str:
+    return format_nodes(int(label)) if axis == "nodes" else f"{axis} {label}"
 
 
 def _cell(grid: WinnerMap, x: float, y: float) -> str:
@@ -77,7 +121,10 @@ def notes(grid: WinnerMap) -> list[str]:
     """Return the explanatory note printed below the table."""
     target = next(iter(grid.cells.values())).summaries[0].group.first.trial.target
     goal = "to the target" if target else "per epoch"
-    return [f"The fastest algorithm {goal}, and its speedup vs. {REFERENCE}."]
+    sentences = [f"The fastest algorithm {goal}, and its speedup vs. {REFERENCE}."]
+    gains = "".join(map(format_gain, grid.cells.values()))
+    sentences += [f">: {REFERENCE} missed the target."] * (">" in gains)
+    return sentences + ["?: not statistically significant."] * ("?" in gains)
 
 
 def study_winner_map(study: StudyReport) -> WinnerMap | None:

@@ -1,0 +1,107 @@
+"""Short descriptions of sets of a study's conditions, for sentences that cover many."""
+
+import re
+from collections.abc import Iterable, Sequence
+
+from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
+
+MAX_LISTED = 4
+"""Number of conditions that are named; the rest are counted."""
+
+Condition = tuple[str, str]
+"""The labels of a case and of a slowdown."""
+
+
+def describe_conditions(
+    some: Iterable[ConfigSummary], study: Sequence[ConfigSummary]
+) -> str:
+    """Name the conditions of `some` of a study's configurations: "2 and 4 nodes".
+
+    A slowdown stands for all its cases, and a case for all its slowdowns.
+    """
+    cases = _case_labels(study)
+    chosen = dict.fromkeys(_condition(config, cases) for config in some)
+    others = {_condition(config, cases) for config in study}.difference(chosen)
+    if not others:
+        return "all conditions"
+    whole_cases = {case for case, _ in chosen} - {case for case, _ in others}
+    whole_slowdowns = {each for _, each in chosen} - {each for _, each in others}
+    if all(case in whole_cases for case, _ in chosen):
+        whole_slowdowns = set()
+    by_slowdown: dict[str, dict[str, None]] = {}
+    for case, slowdown in chosen:
+        if slowdown in whole_slowdowns:
+            by_slowdown[slowdown] = {"": None}
+        else:
+            key = "" if case in whole_cases else slowdown
+            by_slowdown.setdefault(key, {})[case] = None
+    names = [
+        ", ".join(filter(None, (case, slowdown)))
+        for slowdown, members in by_slowdown.items()
+        for case in _merge_node_counts(list(members))
+    ]
+    if len(names) > MAX_LISTED:
+        names[MAX_LISTED - 1 :] = [f"and {len(names) - MAX_LISTED + 1} more"]
+    return "; ".join(names)
+
+
+def describe_configs(
+    some: Sequence[ConfigSummary], study: Sequence[ConfigSummary]
+) -> str:
+    """Name `some` of a study's configurations: "adpsgd and sgp (2 and 4 nodes)".
+
+    Conditions under which every algorithm but the control is among them are named once.
+    """
+    if len(split_by_condition(study)) == 1:
+        return "; ".join(config.algorithm for config in some)
+    chosen = set(map(id, some))
+    members: dict[str, list[ConfigSummary]] = {}
+    for configs in split_by_condition(study).values():
+        ranked = [config for config in configs if not config.is_control]
+        is_whole = len(ranked) > 1 and chosen.issuperset(map(id, ranked))
+        for config in (config for config in configs if id(config) in chosen):
+            name = "every algorithm" if is_whole else config.algorithm
+            members.setdefault(name, []).append(config)
+    names: dict[str, list[str]] = {}
+    for name, configs in members.items():
+        names.setdefault(describe_conditions(configs, study), []).append(name)
+    return "; ".join(f"{' and '.join(each)} ({where})" for where, each in names.items())
+
+
+def count_config_nodes(configs: Iterable[ConfigSummary]) -> int:
+    """Return the largest number of nodes of the configurations; 0 if it is unknown."""
+    return max(config.group.nodes for config in configs)
+
+
+def format_nodes(count: int) -> str:
+    """Return "1 node" or "4 nodes"."""
+    return f"{count} node{'s' * (count != 1)}"
+
+
+def _merge_node_counts(cases: Sequence[str]) -> Sequence[str]:
+    """Return "1, 2 and 4 nodes" for cases that are only numbers of nodes."""
+    if len(cases) < 2 or not all(re.fullmatch(r"\d+ nodes?", case) for case in cases):
+        return cases
+    *counts, last = (case.split()[0] for case in cases)
+    return [f"{', '.join(counts)} and {last} nodes"]
+
+
+def _condition(config: ConfigSummary, cases: dict[str, str]) -> Condition:
+    slowdown = config.group.first.trial.slowdown
+    return cases[config.case], "no slowdown" if slowdown == "none" else slowdown
+
+
+def _case_labels(study: Sequence[ConfigSummary]) -> dict[str, str]:
+    """Return the label of each case, with nodes for ranks if that is unambiguous."""
+    members: dict[str, list[ConfigSummary]] = {}
+    for config in study:
+        members.setdefault(config.case, []).append(config)
+    labels = {}
+    for case, configs in members.items():
+        ranks = f"{configs[0].group.first.trial.ranks} ranks"
+        count = count_config_nodes(configs)
+        nodes = format_nodes(count) if count else ranks
+        parts = (nodes if part == ranks else part for part in case.split(", "))
+        labels[case] = ", ".join(parts)
+    is_unique = len(set(labels.values())) == len(labels)
+    return labels if is_unique else {case: case for case in labels}

@@ -1,0 +1,60 @@
+"""The nodes, MPI library and transport of measured runs, for a report's heading."""
+
+from collections.abc import Mapping, Sequence
+
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.host.mpi_bugs import identify_library
+from dsgd_bench.report.conditions import format_nodes
+
+LIBRARY_NAMES = {
+    "cray": "Cray MPICH",
+    "intel": "Intel MPI",
+    "mpich": "MPICH",
+    "openmpi": "Open MPI",
+}
+
+MAX_LIBRARY_CHARACTERS = 40
+"""Length to which the version string of an unknown library is cut."""
+
+GPU_TRANSPORTS = {
+    "staged": "host memory",
+    "ipc": "CUDA IPC",
+    "gpu-aware": "GPU-aware MPI",
+}
+
+
+def describe_platform(runs: Sequence[RunMetrics]) -> list[str]:
+    """Return "MPICH 5.0.2 on 1 node" and the transport; nothing for simulations."""
+    runs = [r for r in runs if r.fabric != "virtual" and "mpi_library" in r.provenance]
+    if not runs:
+        return []
+    libraries = {_name_library(str(run.provenance["mpi_library"])) for run in runs}
+    counts = [run.trial.nodes for run in runs if run.trial.nodes] or [0]
+    fewest, most = min(counts), max(counts)
+    nodes = " on " + f"{fewest} to " * (fewest < most) + format_nodes(most)
+    transports = sorted(set(filter(None, (_name_transport(run, most) for run in runs))))
+    return [
+        " and ".join(sorted(libraries)) + nodes * bool(most),
+        *[f"transport: {', or '.join(transports)}"] * bool(transports),
+    ]
+
+
+def _name_library(version_string: str) -> str:
+    family, version = identify_library(version_string)
+    if family not in LIBRARY_NAMES:
+        return " ".join(version_string.split())[:MAX_LIBRARY_CHARACTERS]
+    return f"{LIBRARY_NAMES[family]} {'.'.join(map(str, version))}"
+
+
+def _name_transport(run: RunMetrics, nodes: int) -> str:
+    """Return the transport of a run in a study on up to `nodes`; ``""`` if unknown."""
+    if isinstance(gpu := run.provenance.get("gpu_transport"), Mapping):
+        windows, messages = (str(gpu.get(key)) for key in ("windows", "messages"))
+        has_nccl = run.origin.gpu_collectives.library == "nccl"
+        return (
+            f"windows through {GPU_TRANSPORTS.get(windows, windows)}, messages through"
+            f" {GPU_TRANSPORTS.get(messages, messages)}"
+        ) + ", collectives through NCCL" * has_nccl
+    if run.provenance.get("transport") == "shared":
+        return "shared memory" + " within a node, MPI between nodes" * (nodes > 1)
+    return "MPI" if run.provenance.get("transport") == "mpi" else ""
