@@ -2,12 +2,13 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report import verdict
+from dsgd_bench.report.conditions import count_config_nodes, format_nodes
 from dsgd_bench.report.overview import Overview, build_overview
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers, results, supplementary, verification
@@ -46,6 +47,8 @@ def render(studies: Sequence[StudyReport], columns: int) -> list[str]:
             parts += [*_format_table(study, width), ""]
         caveats = [*_format_warnings(study, width), *_format_checks(study, width)]
         caveats += [wrap_paragraph(text, width, "! ") for text in overview.caveats]
+        if not any(trial.failed for trial in study.verified):
+            caveats += verification.render_text(study.verified, width)[:1]
         parts += [*caveats, ""] if caveats else []
     titles = [section.title for section in supplementary.sections(studies)]
     if len(studies) == 1:
@@ -64,19 +67,17 @@ def format_opening(study: StudyReport, overview: Overview, width: int) -> list[s
     parts = [*format_control_warning(study, width)]
     parts += [wrap_paragraph(study.heading, width), ""]
     for section in overview.tables:
-        parts += _format_section(section, renderers.render_wrapped, width)
+        parts += _format_section(section, width)
     if overview.sentences:
         parts += [*(wrap_paragraph(text, width) for text in overview.sentences), ""]
     for section in overview.sections:
-        parts += _format_section(section, renderers.render_text, width)
+        parts += _format_section(section, width)
     return parts
 
 
-def _format_section(
-    section: TableSection, render_table: Callable[[ReportTable, int], str], width: int
-) -> list[str]:
+def _format_section(section: TableSection, width: int) -> list[str]:
     title = [wrap_paragraph(f"{section.title}:", width)] if section.title else []
-    table = render_table(section.table, width)
+    table = renderers.render_wrapped(section.table, width)
     return [*title, table, *_format_notes(section.notes, width), ""]
 
 
@@ -100,10 +101,13 @@ def _format_table(study: StudyReport, width: int) -> list[str]:
     ).split("\n")
     header, rows = text_lines[: -len(configs)], iter(text_lines[-len(configs) :])
     indent = INDENT * labeled
+    names_nodes = len({config.group.nodes for config in configs}) > 1
     parts = [indent + each for each in header]
     for each in study.verdicts:
         if each.condition:
-            parts.append(wrap_paragraph(f"{each.condition}:", width))
+            nodes = count_config_nodes(each.configs)
+            size = f"{format_nodes(nodes)}, " if nodes and names_nodes else ""
+            parts.append(wrap_paragraph(f"{size}{each.condition}:", width))
         for config in each.configs:
             if _label(config) in overflow:
                 parts.append(wrap_paragraph(_label(config), width, indent))

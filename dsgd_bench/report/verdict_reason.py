@@ -96,6 +96,12 @@ def _find_time_loss(winner: ConfigSummary, loser: ConfigSummary) -> Cause | None
     if is_gradient and trial.servers > winner.group.first.trial.servers:
         serving = format_percent(trial.servers / trial.participants)
         return Cause("used {} % of its ranks as servers, not for gradients", serving)
+    if category == "compute":
+        ratio = _ratio(cost(loser, category), cost(winner, category))
+        if ratio >= MIN_RATIO:
+            return Cause(
+                f"computed {{}} {TIMES} as long per epoch", format_number(ratio)
+            )
     return Cause(f"spent {{}} % of the time {ACTIVITIES[category]}", share)
 
 

@@ -12,7 +12,7 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cache
-from itertools import zip_longest
+from itertools import accumulate, islice, zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -24,7 +24,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.report.figures.style import CATEGORY_COLORS, HEAT_COLORS
 from dsgd_bench.report.tables.numbers import format_percent
 from dsgd_bench.report.tables.results import SPEEDUP_HEADER
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, drop_columns
 
 if TYPE_CHECKING:
     import jinja2
@@ -37,8 +37,11 @@ PIPE_WIDTH = 220
 MAX_TEXT_COLUMNS = 100
 """Longest line of a paragraph, and of the short report's table."""
 
-MIN_WRAPPED_COLUMNS = 18
+MIN_WRAPPED_COLUMNS = 20
 """Smallest width to which a column of text is wrapped."""
+
+WrappedRow = list[tuple[str, ...]]
+"""The lines of a row whose cells are wrapped."""
 
 _UNIT = re.compile(r"(?<=\d) (?=(?:s|%|\N{MULTIPLICATION SIGN})(?!\w))")
 """Matches the space between a number and its unit, where lines must not break."""
@@ -83,40 +86,60 @@ def render_text(table: ReportTable, columns: int) -> str:
 
 
 def render_wrapped(table: ReportTable, columns: int) -> str:
-    """Return the table as one block, wrapping its text cells to fit into `columns`.
+    """Return the table with its text cells wrapped, in lines of at most `columns`.
 
-    A table that is too wide even then is split like any other.
+    If that is not enough, a last column of sentences moves below the rows. A table
+    that is too wide even then is split like any other.
     """
     table = _sanitize(table)
+    wrapped = _join_rows(table, _wrap_rows(table, columns, MIN_WRAPPED_COLUMNS))
+    if table_width(wrapped) <= columns:
+        return _render_block(wrapped, range(len(table.columns)))
+    last = table.columns[-1]
+    if last.wide:
+        labels = drop_columns(table, [last.name])
+        rows = _wrap_rows(labels, columns, MIN_WRAPPED_COLUMNS // 2)
+        narrow = _join_rows(replace(labels, block_starts=()), rows)
+        if table_width(narrow) <= columns:
+            text = _render_block(narrow, range(len(labels.columns))).split("\n")
+            lines, body = text[: -len(narrow.cells)], iter(text[-len(narrow.cells) :])
+            for row, cells in zip(rows, table.cells, strict=True):
+                lines += islice(body, len(row))
+                lines.append(wrap_paragraph(cells[-1], columns, f"  {last.name}: "))
+            return "\n".join(lines)
+    return render_text(wrapped, columns)
+
+
+def _wrap_rows(table: ReportTable, columns: int, minimum: int) -> list[WrappedRow]:
+    """Narrow the widest text columns, at most to `minimum`, until the table fits."""
     widths = [_column_width(table, i) for i in range(len(table.columns))]
-    minimum = [_narrowest_width(table, i) for i in range(len(widths))]
+    text = [i for i, column in enumerate(table.columns) if column.left]
     for _ in range(table_width(table) - columns):
-        spare = [i for i, width in enumerate(widths) if width > minimum[i]]
+        spare = [
+            i for i in text if widths[i] > max(minimum, len(table.columns[i].name))
+        ]
         if not spare:
             break
-        widths[max(spare, key=lambda i: widths[i] - minimum[i])] -= 1
-    lines: list[tuple[str, ...]] = []
-    block_starts = []
-    for index, row in enumerate(table.cells):
-        block_starts += [len(lines)] * (index in table.block_starts)
-        lines += zip_longest(*map(_wrap_cell, row, widths), fillvalue="")
-    wrapped = ReportTable(table.columns, tuple(lines), tuple(block_starts))
-    if table_width(wrapped) > columns:
-        return render_text(wrapped, columns)
-    return _render_block(wrapped, range(len(widths)))
-
-
-def _narrowest_width(table: ReportTable, index: int) -> int:
-    """Return the width below which a column would be hard to read."""
-    column = table.columns[index]
-    if not column.left or _column_width(table, index) <= MIN_WRAPPED_COLUMNS:
-        return _column_width(table, index)
-    return max(len(column.name), MIN_WRAPPED_COLUMNS)
+        widths[max(spare, key=widths.__getitem__)] -= 1
+    return [
+        list(zip_longest(*map(_wrap_cell, row, widths), fillvalue=""))
+        for row in table.cells
+    ]
 
 
 def _wrap_cell(cell: str, width: int) -> list[str]:
-    lines = textwrap.wrap(_UNIT.sub("\0", cell), width, break_on_hyphens=False)
+    unbroken = _UNIT.sub("\0", cell).replace(" rank ", " rank\0")
+    lines = textwrap.wrap(unbroken, max(width, 1))
     return [line.replace("\0", " ") for line in lines] or [""]
+
+
+def _join_rows(table: ReportTable, rows: Sequence[WrappedRow]) -> ReportTable:
+    """Return a table with one row for each line of the wrapped rows."""
+    starts = [0, *accumulate(map(len, rows))]
+    lines = tuple(line for row in rows for line in row)
+    return ReportTable(
+        table.columns, lines, tuple(starts[i] for i in table.block_starts)
+    )
 
 
 def render_markdown(table: ReportTable) -> str:

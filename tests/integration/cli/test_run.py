@@ -168,7 +168,7 @@ def test_trials_of_a_run_share_one_snapshot_budget(dsgd_bench):
 def test_runs_and_ranks_each_setting_of_a_swept_variable(dsgd_bench):
     machine = dsgd_bench.folder / "swept.toml"
     machine.write_text('[env]\nOMP_WAIT_POLICY = ["passive", false]\n')
-    run = dsgd_bench("run", dsgd_bench.study(), "--machine", machine)
+    run = dsgd_bench("run", dsgd_bench.study(), "--machine", machine, "--verbose")
     assert run.returncode == 0, run.stderr  # each rank verifies its environment
     assert "Environment settings" in run.stdout
     assert "different machine files" not in run.stdout

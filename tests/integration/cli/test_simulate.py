@@ -60,10 +60,10 @@ def test_measured_and_simulated_trials_get_separate_tables(
     assert dsgd_bench("simulate", study, "--ranks", "2,3").returncode == 0
     shown = dsgd_bench("report", dsgd_bench.folder / "results")
     heads = [line for line in shown.stdout.splitlines() if line.startswith("tiny")]
-    assert heads[2:] == ["tiny:", "tiny, simulated:"]  # above the verdicts
+    assert len(heads) == 2
     assert "virtual" not in heads[0]
     assert heads[1].startswith("tiny, simulated: ")
-    assert heads[1].endswith("in virtual time")
+    assert " ".join(shown.stdout.split()).count("in virtual time") == 1
     summary = dsgd_bench.folder / "results" / "summary.json"
     studies = json.loads(summary.read_text())["studies"]
     kinds = [
