@@ -224,6 +224,7 @@ _HEADING_FORMATS = {
     "budget.seconds": "budget {} s",
     "budget.steps": "budget {} steps",
     "budget.samples": "budget {} samples",
+    "budget.samples_per_rank": "budget {} samples per rank",
     "budget.tokens": "budget {} tokens",
     "budget.epochs": "budget {} epochs",
 }

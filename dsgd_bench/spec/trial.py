@@ -453,6 +453,9 @@ class BudgetSpec(
     tokens : int or None
         Number of tokens, summed over all ranks. It needs a built-in text, or
         ``problem.tokens_per_sample``.
+    samples_per_rank : int or None
+        Number of samples divided by the number of ranks, for sweeps over the size. The
+        ranks share the total, so a fast one can take more; `steps` binds each worker.
     """
 
     seconds: PositiveSeconds | None = None
@@ -460,14 +463,21 @@ class BudgetSpec(
     samples: LargePositiveInt | None = None
     epochs: PositiveFloat | None = None
     tokens: LargePositiveInt | None = None
+    samples_per_rank: LargePositiveInt | None = None
 
-    def in_samples(self, problem: ProblemSpec) -> "BudgetSpec":
-        """Return the same budget, with a limit in tokens converted to samples."""
-        if not (self.tokens and problem.sample_tokens):
-            return self
-        samples = -(-self.tokens // problem.sample_tokens)
-        samples = min(samples, self.samples or samples)
-        return msgspec.structs.replace(self, samples=samples, tokens=None)
+    def in_samples(self, problem: ProblemSpec, ranks: int = 1) -> "BudgetSpec":
+        """Return the same budget, with limits in tokens and per rank as `samples`."""
+        limits, tokens = (
+            [self.samples, ranks * (self.samples_per_rank or 0)],
+            self.tokens,
+        )
+        if tokens and problem.sample_tokens:
+            limits.append(-(-tokens // problem.sample_tokens))
+            tokens = None
+        samples = min(filter(None, limits), default=None)
+        return msgspec.structs.replace(
+            self, samples=samples, tokens=tokens, samples_per_rank=None
+        )
 
 
 TARGET_KEYS = ("loss", "accuracy", "validation_loss", "metric")

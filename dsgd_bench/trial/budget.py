@@ -195,7 +195,7 @@ def step_limits(trial: Trial, workers: int, epoch: int) -> list[float]:
 
     `epoch` is the number of samples per epoch.
     """
-    budget = trial.budget.in_samples(trial.problem)
+    budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
     samples = workers * trial.problem.batch
     limits = [float(budget.steps)] if budget.steps else []
     limits += [budget.samples / samples] if budget.samples else []

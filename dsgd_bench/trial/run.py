@@ -612,7 +612,7 @@ class TrialRun(Struct, frozen=True):
             return ServerBudget(batch / epoch)
         live = self.shared.live if self.shared else None
         return Budget(
-            settings.in_samples(self.trial.problem),
+            settings.in_samples(self.trial.problem, self.trial.mpi_ranks),
             counters,
             batch=batch,
             epoch=epoch,

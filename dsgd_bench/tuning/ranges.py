@@ -66,7 +66,8 @@ def _longest_period(trial: Trial) -> float:
 
     Without this bound, an algorithm can escape a straggler by never communicating.
     """
-    budget, step_seconds = trial.budget.in_samples(trial.problem), trial.compute.seconds
+    budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
+    step_seconds = trial.compute.seconds
     steps = min(
         budget.steps or math.inf,
         (budget.samples or math.inf) / (trial.ranks * trial.problem.batch),

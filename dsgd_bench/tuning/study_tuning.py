@@ -404,4 +404,6 @@ def _scaled(budget: BudgetSpec, fraction: float) -> BudgetSpec:
         samples=budget.samples and math.ceil(budget.samples * fraction),
         epochs=budget.epochs and budget.epochs * fraction,
         tokens=budget.tokens and math.ceil(budget.tokens * fraction),
+        samples_per_rank=budget.samples_per_rank
+        and math.ceil(budget.samples_per_rank * fraction),
     )

@@ -39,7 +39,7 @@ def test_a_study_that_ranks_has_the_control_or_reproduces_a_paper(name):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "steps", "rates", "ratio"),
-    [("smoke", 400, [0.22, 0.3, 0.38], 1.9), ("papers", 180, [0.2, 0.3, 0.4], 3)],
+    [("smoke", 500, [0.2, 0.3, 0.4], 2.5), ("papers", 180, [0.2, 0.3, 0.4], 3)],
 )
 def test_the_tuned_control_is_far_behind_allreduce(name, steps, rates, ratio, tmp_path):
     tables = tables_of(name)
@@ -83,7 +83,7 @@ def test_the_learning_rate_of_the_control_alone_renames_nothing(shared, control,
 
 def test_overriding_the_algorithm_kind_replaces_the_control_too():
     trials = db.read_study("smoke", ["algorithm.kind=sgp", "slowdown.factor=1"]).trials
-    assert [(t.algorithm.kind, t.optimizer.lr) for t in trials] == [("sgp", 0.5)]
+    assert [(t.algorithm.kind, t.optimizer.lr) for t in trials] == [("sgp", 0.7)]
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_shipped_study_omits_an_algorithm_that_an_override_rules_out(
     ("change", "key", "kept"),
     [
         ("problem.kind=softmax", "samples", 128),
-        ("problem.kind=quadratic", "batch", 4),
+        ("problem.kind=quadratic", "batch", 16),
         ("problem.data=digits", "hidden", [32]),
         ("problem.file='four.svm'", "hidden", [32]),
     ],
@@ -136,7 +136,7 @@ def test_overriding_the_problem_drops_only_settings_that_no_longer_apply(
 def test_smoke_has_a_target_that_any_problem_can_evaluate(kind):
     trial = db.read_study("smoke", {"problem.kind": kind}).trials[0]
     held_out = kind in PROBLEMS and kind not in ("quadratic", "message")
-    assert trial.measure.targets == {"validation_loss" if held_out else "loss": 2.6}
+    assert trial.measure.targets == {"validation_loss" if held_out else "loss": 1.95}
 
 
 def test_an_overriding_target_replaces_that_of_the_study():
@@ -171,3 +171,27 @@ def test_a_winner_that_never_communicates_gets_a_warning(every, warned, tmp_path
     found = db.simulate(study, results=tmp_path, progress=False)
     texts = [str(each) for each in found.warnings]
     assert any("localsgd" in t and "never communicate" in t for t in texts) == warned
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ranks", [4, 8])
+def test_smoke_ranks_every_algorithm_and_balancing_keeps_up(ranks, tmp_path):
+    changes = {"slowdown.factor": 4, "study.ranks": ranks}
+    found = db.simulate(
+        db.read_study("smoke", changes),
+        profile="infiniband-100",
+        results=tmp_path,
+        progress=False,
+    )
+    (study,) = found.report.studies
+    runs = {run.trial.algorithm: run for run in study.rows}
+    assert not any(trial.failed for trial in study.verified)
+    assert not study.control_warning
+    assert all(run.reached for kind, run in runs.items() if kind != "independent")
+    # The workers that never wait share the same samples, of which the fast take more.
+    assert sum(runs["dasgd"].times.steps_per_rank) == pytest.approx(
+        150 * ranks, rel=0.03
+    )
+    assert runs["allreduce"].times.steps_per_rank == (150,) * ranks
+    balanced = runs["allreduce-balanced"].target.seconds
+    assert balanced < 1.3 * study.verdicts[0].seconds

@@ -177,8 +177,8 @@ def _check_equal_steps(context: _CheckContext) -> Iterator[CheckResult]:
 def _check_budget(context: _CheckContext) -> Iterator[CheckResult]:
     """Check the run against those limits of `budget.Budget` that are exact."""
     problem = context.trial.problem
-    budget, batch = context.trial.budget.in_samples(problem), problem.batch
-    gradients, n = float(context.steps.sum()), context.workers
+    budget = context.trial.budget.in_samples(problem, context.trial.mpi_ranks)
+    gradients, n, batch = float(context.steps.sum()), context.workers, problem.batch
     limits = [budget.steps * n] if budget.steps else []
     limits += [ceil(budget.samples / batch)] if budget.samples else []
     if budget.epochs:

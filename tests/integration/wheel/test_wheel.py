@@ -167,7 +167,7 @@ def from_checkout(place, request):
     """Follow the README and the installation page in a clone, with a shorter smoke."""
     place.run("git", "clone", "--quiet", ROOT, "clone")
     study = place.folder / "clone" / "configs" / "smoke.toml"
-    text = study.read_text().replace("seconds = 1.5", "steps = 300")
+    text = study.read_text()
     study.write_text(re.sub(r"factor = \[.*\]", "factor = 1", text))
     with_make, _, as_wheel, checks = shell_blocks(INSTALLATION)
     (smoke, test), (activate, _), *_ = shell_blocks(README)

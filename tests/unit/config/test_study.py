@@ -37,7 +37,9 @@ def test_smoke_study_compares_algorithms_with_and_without_a_straggler():
     assert both <= asked
     assert {t.ranks for t in trials} == {4}
     # each trial adds 2 s of start-up and shutdown; the total must be under a minute
-    assert sum(t.budget.seconds + 2 for t in trials) < 60
+    steps = trials[0].budget.samples_per_rank / trials[0].problem.batch
+    longest = (steps * t.compute.seconds * t.slowdown.factor for t in trials)
+    assert sum(seconds + 2 for seconds in longest) < 60
 
 
 def test_straggler_study_matches_the_paper():

@@ -37,6 +37,12 @@ def test_first_of_tokens_and_samples_ends_the_run():
     assert BudgetSpec(tokens=81, samples=5).in_samples(text) == BudgetSpec(samples=5)
 
 
+@pytest.mark.parametrize(("ranks", "samples"), [(2, 20), (4, 40), (8, 50)])
+def test_samples_per_rank_grow_with_the_ranks_up_to_another_limit(ranks, samples):
+    budget = BudgetSpec(samples=50, samples_per_rank=10)
+    assert budget.in_samples(ProblemSpec("mlp"), ranks) == BudgetSpec(samples=samples)
+
+
 @pytest.mark.parametrize(
     "budget", [{"tokens": 400}, {"steps": 10}, {"samples": 80, "seconds": 9}]
 )
