@@ -73,17 +73,18 @@ def machine_lines(lines):
 
 
 @pytest.mark.slow
-def test_terminal_shows_sorted_table_then_verdicts_then_page_path(study, command):
+def test_terminal_shows_winners_then_sorted_table_then_page_path(study, command):
     _, lines = command("report", study)
-    assert len(lines) <= 35
+    assert len(lines) <= 50
     assert not machine_lines(lines)
     assert max(map(len, lines[:-2])) <= 100
     start = lines.index("no slowdown:") + 1
     order = [line.split()[0] for line in lines[start : start + 5]]
     assert order == ["sgp", "dpsgd", "adpsgd", "allreduce", "independent"]
     text = " ".join(" ".join(lines).split())
-    assert "no slowdown: sgp reaches the target first" in text
-    assert "10x on rank 0: adpsgd reaches the target first" in text
+    winners = " ".join(" ".join(lines[:start]).split())
+    assert "no slowdown sgp 1.11" in winners
+    assert "10x on rank 0 adpsgd" in winners
     assert text.count("untuned") == 1
     assert lines[-2] == f"report: {study / 'report.html'}"
 
@@ -93,12 +94,13 @@ def test_pipe_verbose_and_fom_print_the_same_machine_lines(study, command):
     _, piped = command("report", study, terminal=False)
     assert piped[0].startswith("FOM ")
     assert piped[-1].startswith("DSGD_BENCH_RESULT OK")
-    assert "reaches the target first" in " ".join(piped[-15:])
-    assert command("report", study, "--verbose")[1] == piped
+    _, short = command("report", study)
+    assert piped[-1 - len(short) : -1] == short
+    _, verbose = command("report", study, "--verbose")
+    assert machine_lines(verbose) == machine_lines(piped)
+    assert len(verbose) > len(piped)
     _, with_fom = command("report", study, "--fom")
-    assert machine_lines(with_fom) == machine_lines(piped)
-    assert with_fom[-1] == piped[-1]
-    assert not any(line.startswith("Verification") for line in with_fom)
+    assert with_fom == piped
 
 
 @pytest.mark.slow

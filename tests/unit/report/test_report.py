@@ -79,7 +79,7 @@ def test_csv_and_json_contain_the_medians(written):
 def test_output_ends_with_the_command_that_reproduces_it(written):
     folder, result = written
     command = f"dsgd-bench report {folder}"
-    assert result.terminal().splitlines()[-1] == command
+    assert result.terminal().splitlines()[-1].endswith(f"again: {command} --verbose")
     assert (folder / "report.md").read_text().rstrip().endswith(command)
 
 

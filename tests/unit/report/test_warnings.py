@@ -174,7 +174,9 @@ def test_warns_about_missing_rma_progress(study, verdict):
     synthetic.save(toy, study)
     result = report.read_report(study)
     assert "In 1 of 2 asynchronous runs" in warning_text(result)
-    assert f"verdict: {verdict}" in warning_text(result)
+    assert "asynchronous runs (adpsgd)" in warning_text(result)
+    expected = "made no progress" if verdict == "waits" else "only with a progress"
+    assert expected in warning_text(result)
 
 
 def test_warns_about_oversubscription_and_divergence(tmp_path):

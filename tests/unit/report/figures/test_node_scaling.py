@@ -69,7 +69,7 @@ def test_runs_within_the_warm_up_are_crossed_out(tmp_path):
     }
     results = db.simulate(study, results=tmp_path, progress=False)
     lines = lines_of(FIGURE.draw(FIGURE.data(results.report.studies[0])).axes[-1])
-    assert lines["algorithm not exercised"] == lines["odsgd"]
+    assert lines["still in warm-up or first period"] == lines["odsgd"]
 
 
 def test_simulated_nodes_are_counted(tmp_path):

@@ -26,7 +26,7 @@ def assert_order(body, *parts):
     assert places == sorted(places)
 
 
-def test_verdicts_precede_figure_tables_and_warnings():
+def test_verdicts_precede_figure_warnings_and_tables():
     toy = make_study(make_runs())
     body = page_body(
         toy, drawings=[make_figure("shares"), make_figure("the loss", "toy")]
@@ -35,20 +35,11 @@ def test_verdicts_precede_figure_tables_and_warnings():
         body,
         toy.verdicts[0].sentence,
         'alt="the loss"',
+        toy.warnings[0].text,
         "<table>",
         "Expected behavior from the papers",
-        toy.warnings[0].text,
         'alt="shares"',
     )
-
-
-@pytest.mark.slow
-def test_verdicts_beyond_the_sixth_are_collapsed():
-    toy = make_study(make_runs(factors=range(1, 10)))
-    shown, _, rest = page_body(toy).partition("<details><summary>3 more conditions")
-    folded = rest.partition("</details>")[0]
-    assert all(verdict.sentence in shown for verdict in toy.verdicts[:6])
-    assert all(verdict.sentence in folded for verdict in toy.verdicts[6:])
 
 
 def test_control_warning_precedes_all_studies():

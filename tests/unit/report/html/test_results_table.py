@@ -22,7 +22,8 @@ def test_table_begins_with_the_winner_and_its_time(target, time):
 def test_sorting_keeps_every_cell_in_its_row():
     toy = make_study(make_runs(factors=(1.0, 10.0)))
     (expected,) = table_parser.html_tables(renderers.render_html(toy.results))
-    shown = table_parser.html_tables(page.render([toy], "", []))[0]
+    _, _, results = page.render([toy], "", []).partition("<h3>Results</h3>")
+    shown = table_parser.html_tables(results)[0]
     assert [c.header for c in set(shown) - set(expected)] == ["time breakdown %"]
 
 

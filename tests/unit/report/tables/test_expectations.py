@@ -11,7 +11,7 @@ def test_terminal_shows_failed_expectations_with_reasons(expectations_report):
     after = text.split("Expected behavior from the papers")[1]
     assert "adpsgd, 10x on rank 0: 1." in after
     assert "8 ranks share 2 cores" in " ".join(after.split())
-    assert "? not tested: slow-network" not in after  # it applies to no run
+    assert "On a slow network" not in after  # it applies to no run
     assert max(map(len, after.splitlines())) <= 100
 
 
@@ -19,6 +19,6 @@ def test_terminal_shows_failed_expectations_with_reasons(expectations_report):
 def test_written_reports_have_an_expectations_section(expectations_report, name):
     text = (expectations_report[0] / name).read_text()
     assert "Expected behavior from the papers" in text
-    assert "stragglers slow an epoch by a factor of" in text
+    assert "an epoch loses only the throughput" in text
     assert "arXiv:1710.06952, slow-worker table" in text
     assert "momentum variable" in text

@@ -20,7 +20,7 @@ def test_report_has_winner_table_and_figure(tmp_path):
                 synthetic.save(synthetic.make_trace(trial), tmp_path / "slow")
     found = report.write_report(tmp_path / "slow")
     assert "slow-winners.png" in {path.name for path in found.files}
-    assert f"slow: {winners_table.TITLE}" in found.terminal(columns=200)
+    assert f"{winners_table.TITLE}:" in found.terminal(columns=200)
     table = winners_table.build_table(winners_table.study_winner_map(found.studies[0]))
     assert [column.name for column in table.columns] == [
         "slowdown",
@@ -30,5 +30,5 @@ def test_report_has_winner_table_and_figure(tmp_path):
     assert [row[0] for row in table.cells] == [
         f"{factor} {TIMES}" for factor in (10, 4, 1)
     ]
-    assert table.cells[-1][1:] == ("allreduce", "allreduce")
+    assert table.cells[-1][1:] == (f"allreduce 1 {TIMES}",) * 2
     assert all(cell.startswith("adpsgd ") for cell in table.cells[0][1:])
