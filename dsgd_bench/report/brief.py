@@ -48,9 +48,11 @@ def render(studies: Sequence[StudyReport], columns: int) -> list[str]:
         caveats = [*_format_warnings(study, width), *_format_checks(study, width)]
         caveats += [wrap_paragraph(text, width, "! ") for text in overview.caveats]
         if not any(trial.failed for trial in study.verified):
-            caveats += verification.render_text(study.verified, width)[:1]
+            summary = verification.render_text(study.verified, width)[:1]
+            caveats += [wrap_paragraph(text, width) for text in summary]
         parts += [*caveats, ""] if caveats else []
-    titles = [section.title for section in supplementary.sections(studies)]
+    usual = [study for study in studies if not study.own_answer]
+    titles = [section.title for section in supplementary.sections(usual)]
     if len(studies) == 1:
         titles = [title.removeprefix(f"{studies[0].name}: ") for title in titles]
     if titles:
@@ -65,7 +67,7 @@ def format_opening(study: StudyReport, overview: Overview, width: int) -> list[s
     """Return the heading, the answer and the sections, each before a blank line."""
     width = min(width, renderers.MAX_TEXT_COLUMNS)
     parts = [*format_control_warning(study, width)]
-    parts += [wrap_paragraph(study.heading, width), ""]
+    parts += [*(overview.preformatted or [wrap_paragraph(study.heading, width)]), ""]
     for section in overview.tables:
         parts += _format_section(section, width)
     if overview.sentences:

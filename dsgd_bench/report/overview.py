@@ -6,6 +6,7 @@ It holds the answer, the tables that show it at a glance, and each caveat once.
 
 from dataclasses import dataclass
 
+from dsgd_bench.io.escape import printable
 from dsgd_bench.report import verdict
 from dsgd_bench.report.conditions import describe_conditions
 from dsgd_bench.report.study import StudyReport
@@ -22,6 +23,8 @@ class Overview:
 
     Attributes
     ----------
+    preformatted : tuple of str
+        The lines of a study's own answer, which replace the heading of its report.
     tables : tuple of TableSection
         The tables that give the answer; the first one has an empty title.
     sentences : tuple of str
@@ -34,6 +37,7 @@ class Overview:
         Limits of the answer, other than the study's warnings.
     """
 
+    preformatted: tuple[str, ...] = ()
     tables: tuple[TableSection, ...] = ()
     sentences: tuple[str, ...] = ()
     sections: tuple[TableSection, ...] = ()
@@ -43,6 +47,9 @@ class Overview:
 
 def build_overview(study: StudyReport) -> Overview:
     """Return the opening of a study's report."""
+    if study.own_answer:
+        lines = tuple(map(printable, study.own_answer.strip("\n").split("\n")))
+        return Overview(preformatted=lines, lists_configs=False)
     if len(study.verdicts) > 1:
         return _sweep_overview(study)
     return Overview(
