@@ -19,6 +19,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from dsgd_bench.host import amd_gpus
 from dsgd_bench.host.counters import read_counter, read_text
 
 POWERCAP = Path("/sys/class/powercap")
@@ -110,6 +111,11 @@ def unavailable_reason(powercap: Path = POWERCAP, library: str = NVML) -> str:
         return (
             f"NVML has no energy counter for GPU {', '.join(missing)} (it needs Volta "
             "or later): CPU runs report energy without it, GPU runs report none"
+        )
+    if not gpus and amd_gpus.find_gpus():
+        return (
+            "the energy of AMD GPUs is not read: CPU runs report energy without them, "
+            "GPU runs report none"
         )
     return ""
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from dsgd_bench.host import cgroups, environment, identity
+from dsgd_bench.host import amd_gpus, cgroups, environment, identity
 
 THREAD_SIBLINGS_PATH = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
 NVIDIA_GPUS_FOLDER = Path("/proc/driver/nvidia/gpus")
@@ -36,7 +36,7 @@ class LocalPlacement(msgspec.Struct, frozen=True, kw_only=True):
     kernel : str
         Boot id of the running kernel (see `identity`); empty if unavailable.
     gpu : str
-        The visible GPUs; empty if ``CUDA_VISIBLE_DEVICES`` is not set.
+        The visible GPUs; empty if no environment variable selects them.
     emulated : bool
         Whether the host is one of several emulated on this machine.
     """
@@ -78,7 +78,7 @@ def local_placement(host: str) -> LocalPlacement:
         quotas=cgroups.cpu_quotas(),
         threads=environment.thread_count(),
         kernel=identity.boot_id(),
-        gpu=describe_gpus(os.environ.get("CUDA_VISIBLE_DEVICES", "")),
+        gpu=_describe_visible_gpus(),
         emulated=SHARED_CORES_VARIABLE in os.environ,
     )
 
@@ -120,8 +120,14 @@ def core_of(cpu: int) -> int:
         return cpu
 
 
+def _describe_visible_gpus() -> str:
+    if not NVIDIA_GPUS_FOLDER.is_dir() and (gpus := amd_gpus.find_gpus()):
+        return amd_gpus.describe_visible(os.environ, gpus)
+    return describe_gpus(os.environ.get("CUDA_VISIBLE_DEVICES", ""))
+
+
 def describe_gpus(visible: str, folder: Path = NVIDIA_GPUS_FOLDER) -> str:
-    """Describe the visible GPUs, with PCI addresses if the driver provides them.
+    """Describe the visible NVIDIA GPUs, with PCI addresses if the driver provides them.
 
     Parameters
     ----------

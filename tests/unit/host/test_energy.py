@@ -162,6 +162,12 @@ def test_a_gpu_run_without_nvml_reports_no_energy(system):
     assert math.isnan(meter.read())
 
 
+def test_the_doctor_says_that_amd_gpus_are_not_read(system, monkeypatch):
+    system.zone("intel-rapl:0", "package-0", 1)
+    monkeypatch.setattr(energy.amd_gpus, "find_gpus", lambda: ["a GPU"])
+    assert "GPU runs report none" in energy.unavailable_reason(system.powercap, "none")
+
+
 def test_step_timers_report_energy_since_timing_started():
     used = iter([100.0, 160.0])
     timers = StepTimers(lambda: 0.0, energy=lambda: next(used))
