@@ -34,7 +34,7 @@ class LoopError(DsgdError):
 
 
 class GpuError(DsgdError):
-    """A GPU does not have enough memory for a trial."""
+    """A GPU lacks the memory for a trial, or cannot run its kernels correctly."""
 
 
 class TraceError(DsgdError):

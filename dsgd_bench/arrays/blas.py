@@ -1,4 +1,4 @@
-"""Matrix multiplication on a GPU with cuBLAS, into preallocated arrays.
+"""Matrix multiplication on a GPU with cuBLAS or hipBLAS, into preallocated arrays.
 
 Like `kernels.py`, this module does not import CuPy; the caller passes in cuBLAS's
 ``gemmEx``. cuBLAS is column-major, so it sees a C-contiguous array as its transpose.
@@ -14,7 +14,7 @@ from dsgd_bench.arrays.kernels import Kernels, address
 from dsgd_bench.arrays.vectors import Array
 
 Gemm = Callable[..., None]
-"""``cublasGemmEx`` with the handle argument already bound."""
+"""``cublasGemmEx`` with the handle argument already bound, or `hip.Hipblas`."""
 
 CUBLAS_OP_N, CUBLAS_OP_T = 0, 1
 CUDA_R_32F, CUDA_R_64F, CUDA_R_16BF = 0, 1, 14

@@ -160,25 +160,25 @@ template <typename T> __device__ int int4_code(T x, float scale)
     return int((level < -7 ? T(-7) : level > 7 ? T(7) : level) + T(8.5));
 }
 
-// Each warp encodes one group at a time.
+// Each team encodes one group at a time.
 template <typename T>
 __global__ void write_int4(Index n, const T* x, unsigned char* encoded)
 {
-    const int lane = threadIdx.x % 32;
+    const int lane = team_lane();
     const auto larger = [](T a, T b) { return magnitude_bits(b) > magnitude_bits(a) ? b : a; };
-    for (Index group = thread_index() / 32; group * int4_group < n; group += grid_size() / 32) {
+    for (Index group = team_index(); group * int4_group < n; group += team_count()) {
         const T* values = x + group * int4_group;
         unsigned char* bytes = encoded + group * int4_group_bytes;
         const int length = int4_group_length(n, group), half = (length + 1) / 2;
         T largest = 0;
-        for (int i = lane; i < length; i += 32)
+        for (int i = lane; i < length; i += team_threads)
             largest = larger(largest, values[i]);
-        const float rounded = T(fabs(warp_reduce(largest, larger))) / T(7);
+        const float rounded = T(fabs(team_reduce(largest, larger))) / T(7);
         const bool finite = magnitude_bits(rounded) < 0x7f800000u;
         const float scale = finite ? rounded : __uint_as_float(0x7fc00000u);
         if (lane == 0)
             *reinterpret_cast<float*>(bytes) = scale;
-        for (int k = lane; k < half; k += 32) {
+        for (int k = lane; k < half; k += team_threads) {
             const T second = half + k < length ? values[half + k] : T(0);
             bytes[scale_bytes + k] = int4_code(values[k], scale) | int4_code(second, scale) << 4;
         }

@@ -13,6 +13,7 @@ from typing import Any
 
 from numpy.typing import NDArray
 
+from dsgd_bench.arrays.cuda_environment import MEMORY_MAPS, list_loaded_libraries
 from dsgd_bench.arrays.kernels import address
 from dsgd_bench.errors import ConfigError
 
@@ -55,7 +56,7 @@ class Cublas:
         local, stream = self._local, self._current_stream()
         if getattr(local, "stream", None) != stream:
             self._bind_stream(stream)
-        _check_status("cublasGemmEx", self._gemm(local.handle, *arguments))
+        check_blas_status("cublasGemmEx", self._gemm(local.handle, *arguments))
 
     def _bind_stream(self, stream: int) -> None:
         """Bind this thread's handle to `stream`, creating the handle on first use."""
@@ -63,20 +64,20 @@ class Cublas:
         if not hasattr(local, "handle"):
             local.handle = ctypes.c_void_p()
             status = library.cublasCreate_v2(ctypes.byref(local.handle))
-            _check_status("cublasCreate", status)
+            check_blas_status("cublasCreate", status)
             local.workspace = self._allocate(WORKSPACE_BYTES)
         status = library.cublasSetStream_v2(local.handle, ctypes.c_void_p(stream))
-        _check_status("cublasSetStream", status)
+        check_blas_status("cublasSetStream", status)
         status = library.cublasSetWorkspace_v2(
             local.handle,
             ctypes.c_void_p(address(local.workspace)),
             ctypes.c_size_t(WORKSPACE_BYTES),
         )
-        _check_status("cublasSetWorkspace", status)
+        check_blas_status("cublasSetWorkspace", status)
         local.stream = stream
 
 
-def find_loaded_library(name: str, maps: Path = Path("/proc/self/maps")) -> str:
+def find_loaded_library(name: str, maps: Path = MEMORY_MAPS) -> str:
     """Return the path of a loaded shared library whose file name starts with `name`.
 
     Raises
@@ -84,16 +85,15 @@ def find_loaded_library(name: str, maps: Path = Path("/proc/self/maps")) -> str:
     ConfigError
         If this process has not loaded such a library.
     """
-    for line in maps.read_text(encoding="utf-8", errors="replace").splitlines():
-        path = line.partition("/")[2]
-        if path.rpartition("/")[2].startswith(name):
-            return f"/{path}"
+    if paths := list_loaded_libraries(name, maps):
+        return paths[0]
     raise ConfigError(
         f"{name} is not loaded by CuPy; install the CUDA libraries that it needs, for "
         "example with pip install 'cupy-cuda12x[ctk]'"
     )
 
 
-def _check_status(name: str, status: int) -> None:
+def check_blas_status(name: str, status: int) -> None:
+    """Raise a `RuntimeError` if the function `name` has returned a nonzero status."""
     if status:
         raise RuntimeError(f"{name} failed with status {status}")

@@ -3,11 +3,13 @@
 The training thread uses CUDA's per-thread default stream, and each helper thread a
 non-blocking stream, so its copies overlap with the gradient computation. A thread must
 synchronize its stream before it passes data to MPI, another thread or another process.
+
+CuPy's ROCm build has the same interface; see `gpu_platforms` for the differences.
 """
 
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -17,20 +19,24 @@ from typing import Any
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from dsgd_bench.arrays import convnet
+from dsgd_bench.arrays import convnet, hip
 from dsgd_bench.arrays.blas import PRECISIONS, Blas
 from dsgd_bench.arrays.convnet import ConvKernels
 from dsgd_bench.arrays.cublas import Cublas
 from dsgd_bench.arrays.cuda_environment import (
+    advise_on_missing_gpu,
+    check_pytorch,
     check_single_cupy,
     format_install_command,
     prepare_environment,
 )
+from dsgd_bench.arrays.gpu_platforms import CUDA, ROCM
 from dsgd_bench.arrays.kernels import (
-    COMPILER_OPTIONS,
     SOURCE_FILES,
+    KernelLauncher,
     Kernels,
     address,
+    compiler_options,
     name_expressions,
 )
 from dsgd_bench.arrays.vectors import Device
@@ -50,10 +56,13 @@ try:
     import cupy
     import cupyx
 except ImportError as error:
+    _cause = " ".join(str(error.__cause__ or error).split())  # CuPy adds a page of text
     raise ConfigError(
-        f"the device is 'cuda', but CuPy cannot be imported ({error}): "
+        f"the device is 'cuda', but CuPy cannot be imported ({_cause}): "
         + format_install_command()
     ) from None
+
+PLATFORM = ROCM if cupy.cuda.runtime.is_hip else CUDA
 
 
 class Gpu(Device):
@@ -77,20 +86,27 @@ class Gpu(Device):
     Raises
     ------
     ConfigError
-        If there is no GPU, it does not support the precision, or the driver is too
-        old for CuPy.
+        If there is no GPU, it does not support the precision, or CuPy does not match
+        the driver or PyTorch.
+    GpuError
+        If ROCm's compiler is missing.
     """
 
     kind = "cuda"
     xp = cupy
+    has_graphs = PLATFORM.has_graphs
 
     def __init__(self, local_rank: int = 0, precision: str = "float32") -> None:
+        check_pytorch(PLATFORM)
         self.number = local_rank % _gpu_count()
         self.sharing = 1
         self.precision = precision
         self._thread = threading.local()
         self.use()
         self._check_precision()
+        if PLATFORM is ROCM:  # CuPy's own kernels need a compiler that no wheel brings
+            with explain_toolkit_failure():
+                cupy.ones(1, "float32")
 
     @property
     def identifier(self) -> str:
@@ -113,6 +129,8 @@ class Gpu(Device):
                 f"unknown precision {self.precision!r}; use one of: "
                 f"{', '.join(PRECISIONS)}"
             )
+        if PLATFORM is ROCM:
+            return
         capability = int(cupy.cuda.Device(self.number).compute_capability)
         if self.precision != "float32" and capability < MIN_BFLOAT16_CAPABILITY:
             raise ConfigError(
@@ -144,16 +162,18 @@ class Gpu(Device):
         finish()
 
     def describe(self) -> dict[str, Any]:
-        """Return GPU and CUDA details for the provenance record."""
+        """Return details of the GPU and its platform for the provenance record."""
         runtime = cupy.cuda.runtime
         properties = runtime.getDeviceProperties(self.number)
         return {
             "name": properties["name"].decode(),
+            "platform": PLATFORM.name,
+            "architecture": _format_architecture(properties),
             "number": self.number,
             "pci": self.identifier,
             "memory": properties["totalGlobalMem"],
             "ranks": self.sharing,
-            "mps": _is_mps_running(),
+            "mps": PLATFORM is CUDA and _is_mps_running(),
             "cupy": cupy.__version__,
             "runtime": runtime.runtimeGetVersion(),
             "driver": runtime.driverGetVersion(),
@@ -194,18 +214,40 @@ def _gpu_count() -> int:
     try:
         return int(runtime.getDeviceCount())
     except runtime.CUDARuntimeError as error:
-        supported, needed = runtime.driverGetVersion(), runtime.runtimeGetVersion()
-        if supported and supported < needed - needed % 1000:
-            raise ConfigError(
-                f"compute.device is 'cuda', but the driver of {os.uname().nodename} "
-                f"supports CUDA up to {_format_version(supported)} and the installed "
-                f"CuPy needs {_format_version(needed)}: install the CuPy build for the "
-                "driver ([cuda12] or [cuda13]), or a newer driver"
-            ) from None
+        if PLATFORM is CUDA:
+            _check_cuda_driver()
         raise ConfigError(
             f"compute.device is 'cuda', but {os.uname().nodename} has no GPU that "
-            f"this process can use ({error}): run on a host with a GPU, check "
-            "nvidia-smi and CUDA_VISIBLE_DEVICES, or set compute.device = 'cpu'"
+            f"this process can use ({error}): {advise_on_missing_gpu(PLATFORM)}"
+        ) from None
+
+
+def _check_cuda_driver() -> None:
+    """Reject a driver for an older major version of CUDA than CuPy's."""
+    runtime = cupy.cuda.runtime
+    supported, needed = runtime.driverGetVersion(), runtime.runtimeGetVersion()
+    if supported and supported < needed - needed % 1000:
+        raise ConfigError(
+            f"compute.device is 'cuda', but the driver of {os.uname().nodename} "
+            f"supports CUDA up to {CUDA.format_version(supported)} and the installed "
+            f"CuPy needs {CUDA.format_version(needed)}: install the CuPy build for "
+            "the driver ([cuda12] or [cuda13]), or a newer driver"
+        ) from None
+
+
+@contextmanager
+def explain_toolkit_failure() -> Iterator[None]:
+    """Convert a failure to compile kernels or to load a library to a `GpuError`."""
+    try:
+        yield
+    except GpuError:
+        raise
+    except Exception as error:
+        if isinstance(error, MEMORY_ERRORS) and _is_memory_error(error):
+            raise
+        cause = " ".join(str(error).split())
+        raise GpuError(
+            f"CuPy cannot compile or run kernels ({cause}): {PLATFORM.toolkit_hint}"
         ) from None
 
 
@@ -215,8 +257,10 @@ def _is_mps_running() -> bool:
     return (Path(folder) / "control").exists()
 
 
-def _format_version(number: int) -> str:
-    return f"{number // 1000}.{number % 1000 // 10}"
+def _format_architecture(properties: dict[str, Any]) -> str:
+    if PLATFORM is ROCM:
+        return str(properties["gcnArchName"].decode())
+    return f"compute capability {properties['major']}.{properties['minor']}"
 
 
 def _format_gib(nbytes: int) -> str:
@@ -346,31 +390,44 @@ def copy_from_host(values: NDArray[Any], out: NDArray[Any]) -> None:
     buffer.transferred.record(stream)
 
 
+def _load_module(
+    files: Iterable[Path], options: tuple[str, ...], expressions: Iterable[str]
+) -> Callable[[str], KernelLauncher]:
+    """Return the function that looks up a kernel of `files`, and compiles them once."""
+    module = cupy.RawModule(
+        code="".join(path.read_text(encoding="utf-8") for path in files),
+        options=options,
+        name_expressions=tuple(expressions),
+    )
+
+    def lookup(expression: str) -> KernelLauncher:
+        with explain_toolkit_failure():
+            return module.get_function(expression).kernel  # type: ignore[no-any-return]
+
+    return lookup
+
+
 @cache
 def kernels() -> Kernels:
     """Return the kernels of this process's GPU; see `Kernels.compile_all`."""
-    module = cupy.RawModule(
-        code="".join(path.read_text(encoding="utf-8") for path in SOURCE_FILES),
-        options=COMPILER_OPTIONS,
-        name_expressions=tuple(name_expressions()),
-    )
-    return Kernels(lambda name: module.get_function(name).kernel, cupy.empty)
+    lookup = _load_module(SOURCE_FILES, compiler_options(PLATFORM), name_expressions())
+    return Kernels(lookup, cupy.empty)
 
 
 @cache
 def conv_kernels() -> ConvKernels:
     """Return this process's feature map kernels, which are compiled on first use."""
-    module = cupy.RawModule(
-        code=LAYERS_SOURCE.read_text(encoding="utf-8"),
-        options=convnet.COMPILER_OPTIONS,
-        name_expressions=tuple(convnet.name_expressions()),
-    )
-    return ConvKernels(lambda name: module.get_function(name).kernel, kernels())
+    options, expressions = convnet.COMPILER_OPTIONS, convnet.name_expressions()
+    return ConvKernels(_load_module([LAYERS_SOURCE], options, expressions), kernels())
 
 
 @cache
 def blas() -> Blas:
     """Return the `Blas` instance for this process's GPU."""
+    if PLATFORM is ROCM:
+        with explain_toolkit_failure():
+            library = hip.open_linked_libraries(hip.BLAS_EXTENSION)
+        return Blas(kernels(), hip.Hipblas(library, current_stream))
     cupy.cuda.device.get_cublas_handle()  # loads the library
     return Blas(
         kernels(),
@@ -382,7 +439,7 @@ def blas() -> Blas:
 
 
 def compile_all() -> None:
-    """Compile all kernels and initialize cuBLAS before timing starts."""
+    """Compile all kernels and initialize the BLAS library before timing starts."""
     kernels().compile_all()
     conv_kernels().compile_all()
     ones = cupy.ones((1, 1), "float32")
@@ -449,15 +506,15 @@ class AllocationTracker(cupy.cuda.MemoryHook):  # type: ignore[misc]
 
 
 def describe() -> dict[str, str]:
-    """Return human-readable descriptions of the GPU and the CUDA versions."""
+    """Return human-readable descriptions of the GPU and its platform's versions."""
     device = cupy.cuda.Device()
     properties = cupy.cuda.runtime.getDeviceProperties(device.id)
     version = cupy.cuda.runtime.runtimeGetVersion()
     driver = cupy.cuda.runtime.driverGetVersion()
-    capability = f"{properties['major']}.{properties['minor']}"
     return {
-        "GPU": f"{properties['name'].decode()}, compute capability {capability}, "
+        "GPU": f"{properties['name'].decode()}, {_format_architecture(properties)}, "
         f"{properties['multiProcessorCount']} multiprocessors",
-        "CUDA": f"runtime {_format_version(version)}, "
-        f"driver for {_format_version(driver)}, CuPy {cupy.__version__}",
+        PLATFORM.name: f"runtime {PLATFORM.format_version(version)}, "
+        f"driver for {PLATFORM.format_version(driver)}, CuPy {cupy.__version__}",
+        **({"Note": PLATFORM.fallbacks} if PLATFORM.fallbacks else {}),
     }

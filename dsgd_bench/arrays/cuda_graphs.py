@@ -22,13 +22,13 @@ class CudaGraphCache:
     Parameters
     ----------
     device : Device
-        Compute device. On the host, work always runs directly.
+        Compute device. On the host and on ROCm, work always runs directly.
     enabled : bool
         Whether to capture graphs.
     """
 
     def __init__(self, device: Device, *, enabled: bool = True) -> None:
-        self._enabled = enabled and device.kind == "cuda"
+        self._enabled = enabled and device.has_graphs
         self._graphs: OrderedDict[tuple[Hashable, int, int], Any] = OrderedDict()
         self._warmed_up: set[Hashable] = set()
 

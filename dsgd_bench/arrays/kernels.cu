@@ -1,9 +1,9 @@
 // Fused CUDA kernels for model updates and dense layers, each in one pass over memory.
 //
-// CuPy compiles this file at run time (NVRTC, C++17), and `kernels.py` launches the
-// kernels. FMA contraction is disabled so that elementwise kernels round as NumPy does.
-// There are no includes, because the tests also compile this source for the host and
-// compare it with NumPy.
+// CuPy compiles this file at run time (NVRTC or hiprtc, C++17), and `kernels.py` launches
+// the kernels. FMA contraction is disabled so that elementwise kernels round as NumPy
+// does. There are no includes, because the tests also compile this source for the
+// host and compare it with NumPy.
 //
 // n is the number of elements of a vector. Scalars are passed as double and first rounded
 // to the vector's type, as NumPy does with Python scalars.
@@ -250,19 +250,41 @@ __global__ void to_bfloat16(Index n, const float* x, unsigned short* y)
     }
 }
 
+// --- teams
+
+// A team is a run of consecutive threads that work on one row. It is a whole warp on GPUs
+// with warps of 32, and half a wavefront on AMD GPUs with 64, so both sum in the same order.
+constexpr int team_threads = 32;
+
+__device__ int team_lane() { return threadIdx.x % team_threads; }
+__device__ Index team_index() { return thread_index() / team_threads; }
+__device__ Index team_count() { return grid_size() / team_threads; }
+
+// Reduce a value over the team with f, and return the result to all of its threads.
+template <typename T, typename F> __device__ T team_reduce(T value, F f)
+{
+    for (int distance = team_threads / 2; distance > 0; distance /= 2)
+#ifdef __HIP__  // a wavefront runs in lockstep, and its other team may be inactive
+        value = f(value, __shfl_xor(value, distance, team_threads));
+#else
+        value = f(value, __shfl_xor_sync(0xffffffffu, value, distance));
+#endif
+    return value;
+}
+
 // --- layers
 
-// out[k] <- rows[indices[k]]. A row consists of `width` words of type U. Each warp copies
+// out[k] <- rows[indices[k]]. A row consists of `width` words of type U. Each team copies
 // one row, and grid y divides the words of a row among blocks.
 template <typename U>
 __global__ void gather(Index batch, Index width, Index samples, const U* rows,
                        const Index* indices, U* out)
 {
-    const Index warps = grid_size() / 32, lane = threadIdx.x % 32;
-    for (Index k = thread_index() / 32; k < batch; k += warps) {
+    const Index first = blockIdx.y * team_threads + team_lane();
+    for (Index k = team_index(); k < batch; k += team_count()) {
         const Index index = indices[k];
         const Index row = index < 0 ? 0 : index < samples ? index : samples - 1;
-        for (Index j = blockIdx.y * 32 + lane; j < width; j += gridDim.y * 32)
+        for (Index j = first; j < width; j += gridDim.y * team_threads)
             out[k * width + j] = rows[row * width + j];
     }
 }
@@ -338,13 +360,6 @@ __global__ void bias_relu_backward(Index rows, Index columns, Index lanes, T* gr
     });
 }
 
-template <typename T, typename F> __device__ T warp_reduce(T value, F f)
-{
-    for (int distance = 16; distance > 0; distance /= 2)
-        value = f(value, __shfl_xor_sync(0xffffffffu, value, distance));
-    return value;
-}
-
 // loss[0] <- mean of loss[1], ..., loss[n], computed by a single block
 __device__ void mean_of(Index n, double* loss)
 {
@@ -365,30 +380,30 @@ __device__ void mean_of(Index n, double* loss)
 __global__ void mean_loss(Index n, double* loss) { mean_of(n, loss); }
 
 // scores <- (softmax(scores) - onehot(labels)) / batch, loss[1 + row] <- -log softmax at
-// the label. Each warp handles one row. A single-block launch also sets loss[0] <- mean.
+// the label. Each team handles one row. A single-block launch also sets loss[0] <- mean.
 template <typename T>
 __global__ void cross_entropy(Index batch, Index classes, T* scores, const Index* labels,
                               double* loss)
 {
     const auto larger = [](T a, T b) { return a < b ? b : a; };
     const auto plus = [](T a, T b) { return a + b; };
-    const int lane = threadIdx.x % 32;
-    for (Index row = thread_index() / 32; row < batch; row += grid_size() / 32) {
+    const int lane = team_lane();
+    for (Index row = team_index(); row < batch; row += team_count()) {
         T* const s = scores + row * classes;
         const Index label = labels[row];
         T top = s[0];
-        for (Index j = lane; j < classes; j += 32)
+        for (Index j = lane; j < classes; j += team_threads)
             top = larger(top, s[j]);
-        top = warp_reduce(top, larger);
-        const T label_score = s[label] - top;
-        __syncwarp();
+        top = team_reduce(top, larger);
+        const bool has_label = label % team_threads == lane;  // it overwrites s[label]
+        const T label_score = has_label ? s[label] - top : T(0);
         T total = 0;
-        for (Index j = lane; j < classes; j += 32)
+        for (Index j = lane; j < classes; j += team_threads)
             total += s[j] = exp(s[j] - top);
-        total = warp_reduce(total, plus);
-        for (Index j = lane; j < classes; j += 32)
+        total = team_reduce(total, plus);
+        for (Index j = lane; j < classes; j += team_threads)
             s[j] = (s[j] / total - T(j == label)) / T(batch);
-        if (lane == 0)
+        if (has_label)
             loss[1 + row] = log(total) - label_score;
     }
     if (gridDim.x > 1)

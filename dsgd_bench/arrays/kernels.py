@@ -7,12 +7,15 @@ can substitute the same kernels compiled for the host.
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from dsgd_bench.arrays.vectors import AdamRule, Array, SgdRule
+
+if TYPE_CHECKING:  # CPU ranks import this module too
+    from dsgd_bench.arrays.gpu_platforms import GpuPlatform
 
 Bytes: TypeAlias = NDArray[np.uint8]
 
@@ -73,7 +76,9 @@ BLOCK_THREADS = 256
 PACK_BYTES = 16
 """Threads per block, and bytes per vectorized load or store."""
 
-WARP_THREADS = 32
+TEAM_THREADS = 32
+"""Threads that share a row, whatever the GPU's warp size; see `kernels.cu`."""
+
 MAX_THREADS = 1024
 MAX_BLOCKS = 1 << 20
 MAX_BLOCKS_Y = 65_535
@@ -100,8 +105,10 @@ SOURCE_FILES = tuple(
 )
 """CUDA source files, concatenated in this order for compilation."""
 
-COMPILER_OPTIONS = ("-std=c++17", "--fmad=false")
-"""Compiler options. FMA contraction is off so that kernels round as NumPy does."""
+
+def compiler_options(platform: "GpuPlatform") -> tuple[str, ...]:
+    """Return the options. Without FMA contraction, kernels round as NumPy does."""
+    return "-std=c++17", platform.no_contraction_option
 
 
 def name_expressions() -> Iterator[str]:
@@ -359,8 +366,8 @@ class Kernels:
         word_bytes = min(word_bytes, _alignment(rows), _alignment(out))
         width = nbytes // word_bytes
         grid = (
-            min(-(-batch * WARP_THREADS // BLOCK_THREADS), MAX_BLOCKS),
-            min(-(-width // (4 * WARP_THREADS)), MAX_BLOCKS_Y),
+            min(-(-batch * TEAM_THREADS // BLOCK_THREADS), MAX_BLOCKS),
+            min(-(-width // (4 * TEAM_THREADS)), MAX_BLOCKS_Y),
         )
         arguments = (batch, width, samples, rows, indices, out)
         self._kernel(f"gather<{WORD_TYPES[word_bytes]}>")(
@@ -391,7 +398,7 @@ class Kernels:
         if not columns:
             return
         rows = grad_out.size // columns
-        lanes = min(WARP_THREADS, 1 << (columns - 1).bit_length())
+        lanes = min(TEAM_THREADS, 1 << (columns - 1).bit_length())
         tiles = -(-columns // lanes)
         rows_per_block = BLOCK_THREADS // lanes * ROWS_PER_THREAD
         parts = max(1, min(rows // rows_per_block, MAX_REDUCTION_BLOCKS // tiles))
@@ -414,11 +421,11 @@ class Kernels:
         batch, classes = scores.shape
         kernel = self._kernel_for("cross_entropy", scores)
         arguments = (batch, classes, scores, labels, loss)
-        if batch * -(-classes // WARP_THREADS) <= SINGLE_BLOCK_ROWS:
-            threads = min(max(batch, 1) * WARP_THREADS, MAX_THREADS)
+        if batch * -(-classes // TEAM_THREADS) <= SINGLE_BLOCK_ROWS:
+            threads = min(max(batch, 1) * TEAM_THREADS, MAX_THREADS)
             kernel((1,), (threads,), arguments)
             return
-        blocks = min(-(-batch * WARP_THREADS // BLOCK_THREADS), MAX_BLOCKS)
+        blocks = min(-(-batch * TEAM_THREADS // BLOCK_THREADS), MAX_BLOCKS)
         kernel((max(blocks, 2),), (BLOCK_THREADS,), arguments)
         self._kernel("mean_loss")((1,), (MAX_THREADS,), (batch, loss))
 

@@ -1,4 +1,4 @@
-// CUDA kernels for convolutional networks, launched by `maps.py`.
+// CUDA kernels for convolutional networks, launched by `convnet.py`.
 //
 // CuPy compiles this file at run time, with FMA contraction enabled. It has no includes
 // and no names that clash with `kernels.cu`, because the tests compile both files

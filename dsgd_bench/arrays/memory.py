@@ -5,6 +5,7 @@ addressing, a copy between any two of these buffers is a single call.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import cache
 from typing import Any
 
 import cupy
@@ -13,7 +14,9 @@ import numpy as np
 from cupy.cuda import runtime
 from numpy.typing import DTypeLike, NDArray
 
-from dsgd_bench.arrays.cuda import SideStream, start_copy
+from dsgd_bench.arrays import hip
+from dsgd_bench.arrays.cuda import PLATFORM, SideStream, start_copy
+from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.arrays.kernels import address
 
 CHUNK_BYTES = 4 * 2**20
@@ -65,6 +68,12 @@ def stream_to_host(values: NDArray[Any], out: NDArray[Any]) -> Iterator[slice]:
         yield part
 
 
+@cache
+def _hip_runtime() -> hip.HipRuntime:
+    library = hip.open_linked_libraries(hip.RUNTIME_EXTENSION)
+    return hip.HipRuntime(library, runtime.check_status)
+
+
 class MappedHostMemory:
     """Mapped (zero-copy) host memory, which GPU kernels access directly over the bus.
 
@@ -81,12 +90,20 @@ class MappedHostMemory:
 
     def __init__(self, memory: NDArray[Any]) -> None:
         self._address = address(memory)
-        runtime.hostRegister(self._address, memory.nbytes, PORTABLE_AND_MAPPED)
-        self.view = view_at(self._address, memory.size, memory.dtype, memory)
+        region = self._address, memory.nbytes, PORTABLE_AND_MAPPED
+        if PLATFORM is ROCM:
+            device_address = _hip_runtime().register(*region)
+        else:
+            runtime.hostRegister(*region)
+            device_address = self._address
+        self.view = view_at(device_address, memory.size, memory.dtype, memory)
 
     def close(self) -> None:
         """Unregister the memory, which must still be allocated."""
-        runtime.hostUnregister(self._address)
+        if PLATFORM is ROCM:
+            _hip_runtime().unregister(self._address)
+        else:
+            runtime.hostUnregister(self._address)
         del self.view
 
 
@@ -110,7 +127,11 @@ class IpcVector:
 
     def __init__(self, length: int, dtype: DTypeLike) -> None:
         dtype = np.dtype(dtype)
-        self._address = runtime.malloc(max(1, length) * dtype.itemsize)
+        nbytes = max(1, length) * dtype.itemsize
+        if PLATFORM is ROCM:
+            self._address = _hip_runtime().allocate_fine_grained(nbytes)
+        else:
+            self._address = runtime.malloc(nbytes)
         self.vector = view_at(self._address, length, dtype)
         self.vector[...] = 0
         cupy.cuda.get_current_stream().synchronize()

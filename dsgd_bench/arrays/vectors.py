@@ -74,9 +74,12 @@ class Device:
         ``numpy`` or ``cupy``.
     precision : str
         Precision of matrix products; see `dsgd_bench.arrays.layers.matmul`.
+    has_graphs : bool
+        Whether kernels can be captured in a CUDA graph.
     """
 
     kind = "cpu"
+    has_graphs = False
     xp: ModuleType = np
     precision = "float32"
 

@@ -353,9 +353,7 @@ def load_torch_reference(
         unavailable["PyTorch"] = f"cannot be loaded ({error})"
         return None
     if device.kind == "cuda" and not module.has_cuda():
-        unavailable["PyTorch"] = (
-            "finds no GPU: built without CUDA, or for another version"
-        )
+        unavailable["PyTorch"] = "finds no GPU: built for CPUs, or for another version"
         return None
     data = case.samples(np.dtype(options.dtype))
     return module.TorchReference(case, data, device, options.precision)

@@ -15,6 +15,7 @@ from torch import distributed, nn
 
 from dsgd_bench import arrays
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.arrays.gpu_platforms import driver_platform, likely_platform
 from dsgd_bench.bench import torch_loops
 from dsgd_bench.bench.loop_gpus import DDP, PLAIN, SAMPLE_STEPS, VARIANTS, GpuResult
 from dsgd_bench.bench.loop_pairs import ModelShape
@@ -39,17 +40,20 @@ def select_gpu(fabric: Fabric) -> str:
     """Give this rank a GPU of its own, and return its name; collective."""
     node = fabric.nodes()[fabric.rank]
     if not torch.cuda.is_available():
+        platform = driver_platform() or likely_platform()
         raise ConfigError(
-            f"the case gpu needs NVIDIA GPUs, but PyTorch {torch.__version__} finds "
-            f"none on {node}: check nvidia-smi, and install a CUDA build of PyTorch"
+            f"the case gpu needs GPUs, but PyTorch {torch.__version__} finds none on "
+            f"{node}: check {platform.monitor}, and install a {platform.name} build of "
+            "PyTorch"
         )
     index = get_local_rank() % torch.cuda.device_count()
     torch.cuda.set_device(index)
     gpus = len(set(fabric.gather((node, arrays.get_device("cuda", index).identifier))))
     if gpus < fabric.size:
         raise ConfigError(
-            f"NCCL needs a GPU for each of the {fabric.size} ranks, but they have "
-            f"{gpus} in all: lower -n, or add nodes with --machine"
+            f"{likely_platform().collectives} needs a GPU for each of the "
+            f"{fabric.size} ranks, but they have {gpus} in all: lower -n, or add nodes "
+            "with --machine"
         )
     return str(torch.cuda.get_device_name())
 

@@ -11,6 +11,7 @@ import numpy as np
 from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import Array, rng
+from dsgd_bench.arrays.gpu_platforms import likely_platform
 from dsgd_bench.bench.options import BenchmarkOptions, BenchmarkParser
 from dsgd_bench.bench.output import (
     OutputRow,
@@ -148,11 +149,11 @@ def _open_gpu_fabrics(fabric: "MpiFabric", setup: dict[str, str]) -> dict[str, A
     gpu.limit_memory(fabric.gather(gpu.identifier).count(gpu.identifier), 1.0)
     from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
-    device_info = gpu.describe()
+    device_info, platform = gpu.describe(), likely_platform()
     setup["GPU"] = (
         f"{device_info['name']}, {device_info['ranks']} ranks on it, "
         f"MPS {device_info['mps']}, CuPy {device_info['cupy']}, "
-        f"driver for CUDA {device_info['driver'] // 1000}"
+        f"driver for {platform.name} {platform.format_version(device_info['driver'])}"
     )
     fabrics: dict[str, Any] = {}
     for transport in GPU_TRANSPORTS:

@@ -27,6 +27,7 @@ from dsgd_bench.analysis.recorded_series import (
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.arrays.compiled import NUMPY
+from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import JOB, LOG
@@ -465,13 +466,33 @@ def check_shared_gpus(context: WarningContext) -> Iterator[str]:
     """Warn if ranks shared a GPU without NVIDIA's Multi-Process Service (MPS)."""
     gpus = [gpu for run in context.rows for gpu in run.origin.gpus]
     ranks_per_gpu = max((gpu.ranks for gpu in gpus if not gpu.mps), default=1)
-    if ranks_per_gpu > 1:
+    if ranks_per_gpu > 1 and _ran_on_rocm(context):
+        yield (
+            f"{ranks_per_gpu} ranks shared one GPU: they competed for it, so each"
+            " rank's compute time depends on the kernels of other ranks. Use one rank"
+            " per GPU."
+        )
+    elif ranks_per_gpu > 1:
         yield (
             f"{ranks_per_gpu} ranks shared one GPU without NVIDIA's Multi-Process"
             " Service: their kernels ran in turn, so each rank's compute time includes"
             " the kernels of other ranks. Start nvidia-cuda-mps-control -d before the"
             " ranks, or use one rank per GPU."
         )
+
+
+def check_rocm_fallbacks(context: WarningContext) -> Iterator[str]:
+    """Note the features that runs on AMD GPUs did without."""
+    if _ran_on_rocm(context):
+        yield (
+            f"Runs used AMD GPUs; {ROCM.fallbacks}. Their gradients may therefore take"
+            " longer than on CUDA, which lowers the share of communication."
+        )
+
+
+def _ran_on_rocm(context: WarningContext) -> bool:
+    gpus = (gpu for run in context.rows for gpu in run.origin.gpus)
+    return any(gpu.platform == ROCM.name for gpu in gpus)
 
 
 def check_nccl_baseline(context: WarningContext) -> Iterator[str]:
@@ -483,12 +504,15 @@ def check_nccl_baseline(context: WarningContext) -> Iterator[str]:
     ]
     reasons = [choice.why for choice in choices if choice.library != "nccl"]
     if reasons:
+        name, remedy = "NCCL", "Install the nccl12 or nccl13 extra"
+        if _ran_on_rocm(context):
+            name, remedy = "RCCL", "Load ROCm with RCCL"
         yield (
             f"In {len(reasons)} of {len(choices)} runs on GPUs, AllReduce-SGD used MPI"
-            f" instead of NCCL{_parenthesize(reasons[0])}. NCCL is the usual baseline"
-            " and is often several times faster, so the ranking may favor the other"
-            " algorithms. Install the nccl12 or nccl13 extra, use one rank per GPU, and"
-            ' set gpu.collectives = "nccl" in the machine file.'
+            f" instead of {name}{_parenthesize(reasons[0])}. {name} is the usual"
+            " baseline and is often several times faster, so the ranking may favor the"
+            f" other algorithms. {remedy}, use one rank per GPU, and set"
+            ' gpu.collectives = "nccl" in the machine file.'
         )
 
 
@@ -663,6 +687,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "disturbed": _adapt_check(disturbance.check_disturbed, "rows"),
     "oversubscribed": check_oversubscribed,
     "shared-gpus": check_shared_gpus,
+    "rocm": check_rocm_fallbacks,
     "no-nccl": check_nccl_baseline,
     "numpy-kernels": check_numpy_kernels,
     "progress": check_rma_progress,

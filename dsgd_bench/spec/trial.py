@@ -326,7 +326,7 @@ class ComputeSpec(
         Path of the trace from which gradient times are resampled. Rank r draws from
         that trace's rank r modulo its number of workers.
     device : str
-        Location of the models and the computation: the CPU or an NVIDIA GPU.
+        Location of the models and the computation: the CPU, or an NVIDIA or AMD GPU.
     precision : str
         Precision at which a GPU multiplies float32 matrices; sums are always
         accumulated in float32.

@@ -14,6 +14,7 @@ import numpy as np
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import compiled
+from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError, GpuError, LaunchError
 from dsgd_bench.fabric import preflight
@@ -186,34 +187,27 @@ def _check_gpu() -> Diagnostic:
         device = arrays.get_device("cuda")
         with device.catch_out_of_memory(0):
             gpu = device.describe()
-        _compile_gpu_kernels()
+            _compile_gpu_kernels()
     except (ConfigError, GpuError) as error:
         return Diagnostic("GPU", str(error), NOTE)
+    detail = f"{gpu['name']}, {gpu['memory'] / GIB:.0f} GiB, CuPy {gpu['cupy']}"
+    if gpu["platform"] == ROCM.name:
+        detail += f", {gpu['architecture']}; {ROCM.fallbacks}"
+        return Diagnostic("GPU", detail, NOTE)
     mps = (
-        ("is running")
+        "is running"
         if gpu["mps"]
-        else ("is not running, so ranks that share a GPU are time-sliced")
+        else "is not running, so ranks that share a GPU are time-sliced"
     )
-    return Diagnostic(
-        "GPU",
-        f"{gpu['name']}, {gpu['memory'] / 2**30:.0f} GiB, CuPy {gpu['cupy']}; the "
-        f"Multi-Process Service {mps}",
-        OK,
-    )
+    return Diagnostic("GPU", f"{detail}; the Multi-Process Service {mps}", OK)
 
 
 def _compile_gpu_kernels() -> None:
-    """Compile the kernels and load cuBLAS, which CuPy leaves until their first use."""
-    from dsgd_bench.arrays import cuda, cuda_environment
+    """Compile the kernels and load the BLAS library, which CuPy would do lazily."""
+    from dsgd_bench.arrays import cuda
 
-    try:
+    with cuda.explain_toolkit_failure():
         cuda.compile_all()
-    except Exception as error:  # noqa: BLE001 - CuPy's errors have no common base class
-        cause = " ".join(str(error).split())
-        raise GpuError(
-            f"CuPy cannot compile or run kernels ({cause}): load the site's CUDA "
-            f"toolkit, or {cuda_environment.INSTALL_HINT}"
-        ) from None
 
 
 def _check_nccl(machine: Machine) -> list[Diagnostic]:
@@ -224,10 +218,11 @@ def _check_nccl(machine: Machine) -> list[Diagnostic]:
     if find_spec("cupy") is None and requested != "nccl":
         return []
     setting = f"gpu.collectives is {requested!r}"
-    if error := nccl_library.load_error():
+    error, name = nccl_library.load_error(), nccl_library.library_name()
+    if error:
         effect = "trials will fail" if requested == "nccl" else "collectives use MPI"
-        return [Diagnostic("NCCL", f"{error}; {setting}, so {effect}", NOTE)]
-    return [Diagnostic("NCCL", f"{nccl_library.version()}; {setting}", OK)]
+        return [Diagnostic(name, f"{error}; {setting}, so {effect}", NOTE)]
+    return [Diagnostic(name, f"{nccl_library.version()}; {setting}", OK)]
 
 
 def _check_hdf5() -> Diagnostic:

@@ -138,7 +138,9 @@ def describe(fabric: Fabric, device: Device) -> dict[str, Any]:
     transport = asdict(cast(Any, fabric).transport)
     if device.kind == "cpu":
         return {"transport": transport["vectors"], "transport_why": transport["why"]}
-    kinds = {f"{g['name']}, CuPy {g['cupy']}, CUDA {g['runtime']}" for g in gpus}
+    kinds = {
+        f"{g['name']}, CuPy {g['cupy']}, {g['platform']} {g['runtime']}" for g in gpus
+    }
     return {
         "gpu": sorted(kinds),
         "gpus": gpus,

@@ -29,6 +29,7 @@ cuda = Space(
     memory=Space(OutOfMemoryError=OutOfMemoryError),
     runtime=Space(
         CUDARuntimeError=CUDARuntimeError,
+        is_hip=IS_HIP,
         getDeviceCount=COUNT,
         driverGetVersion=lambda: DRIVER,
         runtimeGetVersion=lambda: 13020,
@@ -39,18 +40,24 @@ cuda = Space(
 
 
 def write_cupy_stub(
-    folder: Path, *, count: str = "no_device", driver: int = 13000
+    folder: Path, *, count: str = "no_device", driver: int = 13000, is_hip: bool = False
 ) -> None:
     text = CUPY_STUB.replace("COUNT", count).replace("DRIVER", str(driver))
-    (folder / "cupy.py").write_text(text)
+    (folder / "cupy.py").write_text(text.replace("IS_HIP", str(is_hip)))
     (folder / "cupyx.py").write_text("")
 
 
 def run_and_capture(folder: Path, code: str = "arrays.get_device('cuda')") -> str:
-    """Return the error message that running `code` produces."""
+    """Return the error message that running `code` produces.
+
+    The host has a GPU driver only if `folder` has a file ``nvidia`` or ``kfd``.
+    """
     program = (
         f"import sys; sys.path.insert(0, {str(folder)!r})\n"
         "from dsgd_bench import arrays\n"
+        "from dsgd_bench.arrays import gpu_platforms as platforms\n"
+        f"platforms.NVIDIA_DRIVER = platforms.Path({str(folder / 'nvidia')!r})\n"
+        f"platforms.AMD_DRIVER = platforms.Path({str(folder / 'kfd')!r})\n"
         "from dsgd_bench.errors import DsgdError\n"
         f"try:\n    {code}\n"
         "except DsgdError as error:\n    print(error)"

@@ -9,9 +9,9 @@ from functools import partial
 import torch
 
 from dsgd_bench.pytorch import get_rank
-from tests.support import rank_checks
+from tests.support import emulated_cuda, rank_checks
 
-IS_EMULATED = torch.version.cuda is None
+IS_EMULATED = not emulated_cuda.is_cuda_build()
 
 if IS_EMULATED:
     from tests.support.emulated_cuda import driver

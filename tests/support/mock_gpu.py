@@ -291,6 +291,7 @@ class Gpu:
 
     kind = "cuda"
     xp = np
+    has_graphs = True
 
     def __init__(self, number: int = 0) -> None:
         self.identifier = f"mock:{number}"

@@ -16,10 +16,11 @@ from dsgd_bench.spec.memory import SnapshotBudget
 
 
 class GpuSharing(msgspec.Struct, frozen=True):
-    """GPU sharing of one rank: the number of ranks on its GPU, and CUDA MPS use."""
+    """GPU sharing of one rank: the ranks on its GPU, CUDA MPS use and the platform."""
 
     ranks: int
     mps: bool
+    platform: str = "CUDA"
 
 
 class GpuCollectives(msgspec.Struct, frozen=True):

@@ -32,6 +32,7 @@ from numpy.typing import NDArray
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Array, Scratch, cuda, memory, on_gpu
 from dsgd_bench.arrays.cuda import Gpu
+from dsgd_bench.arrays.gpu_platforms import ROCM, cupy_platform
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
 from dsgd_bench.arrays.updates import accumulate
 from dsgd_bench.errors import ConfigError
@@ -151,7 +152,7 @@ def _test_ipc(fabric: Fabric) -> str:
     try:
         local = memory.IpcVector(TEST_ELEMENTS, np.float32)
     except RuntimeError as error:
-        failure = f"the CUDA driver cannot export memory for IPC ({error})"
+        failure = f"the GPU driver cannot export memory for IPC ({error})"
     handles = fabric.gather(local and local.handle)
     if local and all(handles):
         failure = _add_concurrently(fabric, local, handles)
@@ -190,7 +191,7 @@ def _add_concurrently(
             ]
             ones.vector[...] = 1.0
         except RuntimeError as error:
-            failure = f"the CUDA driver cannot map a peer's memory ({error})"
+            failure = f"the GPU driver cannot map a peer's memory ({error})"
         else:
             # the first launch compiles the kernel
             failure = _add_repeatedly(0.0, ones, peers, 1)
@@ -214,7 +215,7 @@ def _add_repeatedly(
                 accumulate(factor, source.vector, target.vector, scratch)
         cuda.finish()
     except RuntimeError as error:
-        return f"the CUDA driver cannot add to a peer's memory ({error})"
+        return f"the GPU driver cannot add to a peer's memory ({error})"
     return ""
 
 
@@ -224,7 +225,11 @@ def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:
     A library that is not GPU-aware would crash on the first device buffer, so support
     is queried before it is tested.
     """
-    if not all(fabric.gather(fabric.reports_cuda_support())):
+    on_rocm = cupy_platform() is ROCM
+    is_aware = (
+        fabric.reports_rocm_support() if on_rocm else fabric.reports_cuda_support()
+    )
+    if not all(fabric.gather(is_aware)):
         return "the MPI library is not GPU-aware"
     x = gpu.put(np.full(TEST_ELEMENTS, fabric.rank + 1.0, np.float32))
     gpu.finish()

@@ -239,14 +239,14 @@ class NcclCollectives:
 
     def _abort(self, name: str, error: Exception) -> FabricError:
         """Abort the communicator, and return the error to raise."""
-        reason = nccl_library.explain(error)
+        reason, library = nccl_library.explain(error), nccl_library.library_name()
         self._fabric.broken = True
         self._comm.abort()
         return FabricError(
-            f"an NCCL {name} failed on rank {self._fabric.job_rank} ({reason}): check "
-            "the other ranks and the network; if a step takes this long, raise "
+            f"an {library} {name} failed on rank {self._fabric.job_rank} ({reason}): "
+            "check the other ranks and the network; if a step takes this long, raise "
             "watchdog and gpu.nccl_timeout in the machine file, or the argument "
-            f"timeout of DistributedOptimizer; to do without NCCL, {USE_MPI_HINT}"
+            f"timeout of DistributedOptimizer; to do without {library}, {USE_MPI_HINT}"
         )
 
 

@@ -1,7 +1,8 @@
 """Adapter for ``cupy.cuda.nccl``: loading, communicators and NCCL's log.
 
 Importing this module needs neither CuPy nor a GPU. NCCL's errors are raised as CuPy's
-``NcclError``, which is a `RuntimeError`.
+``NcclError``, which is a `RuntimeError`. In CuPy's ROCm build, the same binding calls
+RCCL, which has NCCL's functions, variables and log.
 """
 
 import atexit
@@ -22,10 +23,9 @@ from typing import Any
 
 from numpy.typing import NDArray
 
+from dsgd_bench.arrays.gpu_platforms import CUDA, likely_platform
 from dsgd_bench.arrays.kernels import address
 from dsgd_bench.io import printing
-
-INSTALL_HINT = "pip install nvidia-nccl-cu12, or nvidia-nccl-cu13, to match CuPy"
 
 SHARING_VARIABLE = "NCCL_MULTI_RANK_GPU_ENABLE"
 SHARING_VERSION = (2, 30, 0)
@@ -48,24 +48,33 @@ def _binding() -> Any:
     return nccl
 
 
+def library_name() -> str:
+    """Return ``NCCL``, or ``RCCL`` for AMD GPUs."""
+    return likely_platform().collectives
+
+
 def load_error() -> str:
     """Return why NCCL cannot be loaded; empty if it can."""
+    try:
+        available, cause = _binding().available, ""
+    except ImportError as error:
+        available, cause = False, " ".join(str(error.__cause__ or error).split())
+    platform = likely_platform()
     folders = [
         {str(wheel.locate_file("")) for wheel in metadata.distributions(name=name)}
         for name in WHEELS
     ]
-    if set.intersection(*folders):
+    if platform is CUDA and set.intersection(*folders):
         return (
             f"{' and '.join(WHEELS)} are installed side by side and overwrite each "
             f"other (pip uninstall {' '.join(WHEELS)}, then install the one for the "
             "CUDA version of CuPy and PyTorch)"
         )
-    try:
-        available = _binding().available
-    except ImportError as error:
-        cause = " ".join(str(error.__cause__ or error).split())
-        return f"CuPy's NCCL binding cannot be imported ({cause}; {INSTALL_HINT})"
-    return "" if available else f"libnccl.so.2 cannot be loaded ({INSTALL_HINT})"
+    name, hint = platform.collectives, platform.collectives_hint
+    if cause:
+        return f"CuPy's {name} binding cannot be imported ({cause}; {hint})"
+    file = "libnccl.so.2" if platform is CUDA else "librccl.so.1"
+    return "" if available else f"{file} cannot be loaded ({hint})"
 
 
 def _version_numbers() -> tuple[int, int, int]:
@@ -81,7 +90,9 @@ def version() -> str:
 def allows_shared_gpus() -> bool:
     """Return whether the loaded library accepts several ranks on one GPU."""
     enabled = os.environ.get(SHARING_VARIABLE) == "1"
-    return enabled and _version_numbers() >= SHARING_VERSION
+    return (
+        enabled and likely_platform() is CUDA and _version_numbers() >= SHARING_VERSION
+    )
 
 
 def create_unique_id() -> bytes:
@@ -186,8 +197,9 @@ def _user_setting(name: str) -> str:
     """Return a variable of NCCL from the environment or NCCL's configuration files."""
     if name in os.environ:
         return os.environ[name]
-    personal = os.environ.get("NCCL_CONF_FILE") or os.path.expanduser("~/.nccl.conf")  # noqa: PTH111 - no error without a home
-    for path in (personal, "/etc/nccl.conf"):
+    file = f"{library_name().lower()}.conf"
+    personal = os.environ.get("NCCL_CONF_FILE") or os.path.expanduser(f"~/.{file}")  # noqa: PTH111 - no error without a home
+    for path in (personal, f"/etc/{file}"):
         with suppress(OSError):
             text = Path(path).read_text(encoding="utf-8", errors="replace")
             if match := re.search(rf"^{name}=(.*)", text, re.MULTILINE):
@@ -287,4 +299,6 @@ def explain(error: BaseException) -> str:
             "; each rank must see all GPUs of its node, so replace Slurm's "
             "--gpus-per-task by --gpus-per-node, or add --gpu-bind=none"
         )
-    return f"{message}; last NCCL warning: {warning}" if warning else message
+    return (
+        f"{message}; last {library_name()} warning: {warning}" if warning else message
+    )

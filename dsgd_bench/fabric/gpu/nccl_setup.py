@@ -31,7 +31,7 @@ from dsgd_bench.fabric.gpu.nccl_collectives import (
     wait_for_collective,
     wait_until,
 )
-from dsgd_bench.fabric.gpu.nccl_library import NcclCommunicator
+from dsgd_bench.fabric.gpu.nccl_library import NcclCommunicator, library_name
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -103,7 +103,7 @@ def choose_collectives(
     timeout = timeout or DEFAULT_TIMEOUT_SECONDS
     outcome = _find_obstacle(fabric, gpu) or _connect(fabric, gpu, timeout, model_bytes)
     if isinstance(outcome, NcclCollectives):
-        why = "requested" if requested == "nccl" else "NCCL works"
+        why = "requested" if requested == "nccl" else f"{library_name()} works"
         networks = ", ".join(sorted(set(fabric.gather(nccl_library.network()))))
         choice = CollectivesLibrary("nccl", why, nccl_library.version(), networks)
         return choice, outcome
@@ -130,7 +130,9 @@ def _find_obstacle(fabric: "MpiFabric", gpu: Gpu) -> str:
     sharing = places.count(places[fabric.rank])
     obstacle = nccl_library.load_error()
     if not obstacle and sharing > 1 and not nccl_library.allows_shared_gpus():
-        obstacle = f"{sharing} ranks share a GPU, and NCCL needs one GPU per rank"
+        obstacle = (
+            f"{sharing} ranks share a GPU, and {library_name()} needs one GPU per rank"
+        )
     return _first_failure(fabric, obstacle)
 
 
@@ -144,7 +146,7 @@ def _connect(
         try:
             unique_id = b"" if fabric.rank else nccl_library.create_unique_id()
         except RuntimeError as error:
-            failure = f"NCCL cannot start ({nccl_library.explain(error)})"
+            failure = f"{library_name()} cannot start ({nccl_library.explain(error)})"
         if failure := _first_failure(fabric, failure):
             return failure
         self_test = _SelfTest(fabric, gpu, fabric.gather(unique_id)[0], model_bytes)
@@ -191,8 +193,8 @@ class _StatusVotes:
             self._fabric.broken = True
             raise FabricError(
                 f"rank {self._fabric.job_rank} waited {seconds:g} s for a rank that "
-                "stopped responding during NCCL's set-up: check the other ranks, or "
-                + USE_MPI_HINT
+                f"stopped responding during {library_name()}'s set-up: check the other "
+                f"ranks, or {USE_MPI_HINT}"
             ) from None
 
     def _poll(self) -> bool:
@@ -252,8 +254,10 @@ class _SelfTest:
                 if not self._wait(done, timeout, peer_failed):
                     return ""
         except (RuntimeError, TimeoutError) as error:
-            return f"NCCL's set-up failed ({nccl_library.explain(error)})"
-        return "" if self._is_correct() else "NCCL's self-test returned a wrong result"
+            return f"{library_name()}'s set-up failed ({nccl_library.explain(error)})"
+        if not self._is_correct():
+            return f"{library_name()}'s self-test returned a wrong result"
+        return ""
 
     def _wait(self, done: Completion, timeout: float, peer_failed: Completion) -> bool:
         """Wait for a collective or for a peer's failure; return whether it is done."""

@@ -97,17 +97,21 @@ class Communicator:
         return MPI.Get_library_version().partition("\n")[0].strip("\0 ")
 
     def reports_cuda_support(self) -> bool:
-        """Return whether the MPI library reports that it is CUDA-aware.
+        """Return whether the MPI library reports that it is CUDA-aware."""
+        return self._reports_support("cuda", "MPIX_Query_cuda_support")
 
-        This checks the memory allocation kinds of MPI 4.1, and then the older
-        ``MPIX_Query_cuda_support`` of MPICH and Open MPI in the loaded shared library.
-        """
-        if "cuda" in (self.comm.Get_info().get("mpi_memory_alloc_kinds") or ""):
+    def reports_rocm_support(self) -> bool:
+        """Return whether the MPI library reports that it is ROCm-aware."""
+        queries = "MPIX_Query_hip_support", "MPIX_Query_rocm_support"
+        return self._reports_support("rocm", *queries)
+
+    def _reports_support(self, memory_kind: str, *queries: str) -> bool:
+        """Check MPI 4.1's memory allocation kinds, then the library's older queries."""
+        if memory_kind in (self.comm.Get_info().get("mpi_memory_alloc_kinds") or ""):
             return True
         path = environment.libmpi_path()
         library = ctypes.CDLL(path) if path else None
-        query = getattr(library, "MPIX_Query_cuda_support", lambda: 0)
-        return bool(query())
+        return any(getattr(library, name, lambda: 0)() for name in queries)
 
     def _count_cores(self) -> tuple[float, bool]:
         """Return this machine's usable cores and whether they are oversubscribed.

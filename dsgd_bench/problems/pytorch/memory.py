@@ -18,6 +18,8 @@ import torch
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, Device
+from dsgd_bench.arrays.cuda_environment import check_pytorch
+from dsgd_bench.arrays.gpu_platforms import likely_platform
 from dsgd_bench.arrays.kernels import address
 from dsgd_bench.errors import GpuError
 
@@ -170,6 +172,7 @@ class TorchContext:
         self.device = torch.device("cpu")
         if device.kind == "cuda":
             self.device = torch.device("cuda", device.number)  # type: ignore[attr-defined]
+            check_pytorch(likely_platform())  # it may have been loaded after CuPy
             self._limit_memory()
             self._stream = torch.cuda.Stream(self.device)
             self._event = device.xp.cuda.Event(disable_timing=True)

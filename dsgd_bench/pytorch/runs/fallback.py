@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from dsgd_bench.fabric.gpu.nccl_library import library_name
 from dsgd_bench.pytorch.job import world
 
 DELIBERATE_REASONS = ("requested", "a single rank does not communicate")
@@ -15,6 +16,6 @@ def warn_of_fallback(choice: Mapping[str, str] | None) -> None:
     if "share a GPU" in choice["why"]:
         remedy = "move each rank's model to its own GPU"
     world.warn_once(
-        f"collectives use MPI, which is usually much slower than NCCL, because "
-        f'{choice["why"]}: {remedy}, or pass collectives="mpi"'
+        f"collectives use MPI, which is usually much slower than {library_name()}, "
+        f'because {choice["why"]}: {remedy}, or pass collectives="mpi"'
     )

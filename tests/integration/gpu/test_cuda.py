@@ -189,5 +189,5 @@ def test_compile_all_leaves_nothing_to_compile(cuda):
 
 def test_describes_the_gpu(cuda):
     facts = cuda.describe()
-    assert "compute capability" in facts["GPU"]
-    assert cuda.cupy.__version__ in facts["CUDA"]
+    assert "compute capability" in facts["GPU"] or "gfx" in facts["GPU"]
+    assert cuda.cupy.__version__ in facts[cuda.PLATFORM.name]

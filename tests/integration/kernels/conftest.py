@@ -1,4 +1,4 @@
-"""Kernel backends: a host build with two thread orders, or a real GPU."""
+"""Kernel backends: the host, with two thread orders and warp sizes, or a real GPU."""
 
 from collections.abc import Callable
 from typing import Any
@@ -10,7 +10,7 @@ from dsgd_bench import arrays
 from dsgd_bench.arrays import codecs, dispatch, layers, updates
 from dsgd_bench.arrays.kernels import Kernels
 from tests.integration.kernels import on_host
-from tests.support.emulated_cuda.build import load_kernels
+from tests.support.emulated_cuda.build import HOST_VARIANTS, load_kernels
 
 Operation = Callable[..., None]
 
@@ -58,12 +58,11 @@ def library():
     return load_kernels()
 
 
-@pytest.fixture(
-    params=["ascending", "descending", pytest.param("gpu", marks=pytest.mark.gpu)]
-)
+@pytest.fixture(params=[*HOST_VARIANTS, pytest.param("gpu", marks=pytest.mark.gpu)])
 def backend(request, monkeypatch):
     if request.param == "gpu":
         return GpuBackend(request.getfixturevalue("device"))
-    library = request.getfixturevalue("library")
-    ascending = request.param == "ascending"
-    return HostBackend(on_host.kernels(library, ascending), monkeypatch)
+    request.getfixturevalue("library")
+    warp_threads, ascending = HOST_VARIANTS[request.param]
+    kernels = on_host.kernels(load_kernels(warp_threads), ascending)
+    return HostBackend(kernels, monkeypatch)

@@ -3,6 +3,8 @@
 // Blocks run sequentially, and each thread of a block is a fiber. A barrier that some
 // threads do not reach is reported as an error, where a GPU would hang or continue. Between
 // barriers, threads run in ascending or descending order, which exposes data races.
+//
+// With __HIP__, warps have 64 threads and only HIP's shuffle exists; otherwise 32 and CUDA's.
 
 #include <setjmp.h>
 #include <ucontext.h>
@@ -10,6 +12,7 @@
 #include <cmath>
 #include <cstring>
 #include <functional>
+#include <limits>
 #include <stdexcept>
 #include <tuple>
 #include <utility>
@@ -92,15 +95,35 @@ static void wait(State state)
 }
 
 inline void __syncthreads() { wait(State::at_block); }
-inline void __syncwarp() { wait(State::at_warp); }
 
-template <typename T> T __shfl_xor_sync(unsigned, T value, int distance)
+// Return the value of another lane, or NaN if that lane does not take part.
+template <typename T> T shuffle(T value, unsigned source)
 {
     const unsigned slot = running->shuffles++ % 2;
     running->shuffle_values[slot] = value;
-    __syncwarp();  // all lanes read this slot before any lane reuses it
-    return static_cast<T>(fibers[running->number ^ distance].shuffle_values[slot]);
+    wait(State::at_warp);  // all lanes read this slot before any lane reuses it
+    if (source >= blockDim.x || fibers[source].shuffles < running->shuffles)
+        return std::numeric_limits<T>::quiet_NaN();
+    return static_cast<T>(fibers[source].shuffle_values[slot]);
 }
+
+#ifdef __HIP__
+constexpr unsigned warp_threads = 64;
+
+// A lane whose partner is beyond its segment of `width` lanes gets its own value.
+template <typename T> T __shfl_xor(T value, int distance, int width = warp_threads)
+{
+    const unsigned lane = running->number, source = lane ^ distance;
+    return shuffle(value, source < (lane / width + 1) * width ? source : lane);
+}
+#else
+constexpr unsigned warp_threads = 32;
+
+template <typename T> T __shfl_xor_sync(unsigned, T value, int distance)
+{
+    return shuffle(value, running->number ^ distance);
+}
+#endif
 
 static void run_fiber()
 {
@@ -142,6 +165,19 @@ static void release(unsigned first, unsigned last, State barrier)
             fibers[k].state = State::ready;
 }
 
+// Release the lanes of a warp that wait in a shuffle. CUDA waits for all of its lanes. A
+// wavefront runs in lockstep, with the lanes on another path masked off.
+static void release_warp(unsigned first, unsigned last)
+{
+#ifdef __HIP__
+    for (unsigned k = first; k < last; ++k)
+        if (fibers[k].state == State::at_warp)
+            fibers[k].state = State::ready;
+#else
+    release(first, last, State::at_warp);
+#endif
+}
+
 static void run_block(bool ascending)
 {
     const unsigned threads = blockDim.x;
@@ -160,8 +196,8 @@ static void run_block(bool ascending)
                 progress = true;
             }
         }
-        for (unsigned k = 0; k < threads; k += 32)
-            release(k, k + 32 < threads ? k + 32 : threads, State::at_warp);
+        for (unsigned k = 0; k < threads; k += warp_threads)
+            release_warp(k, k + warp_threads < threads ? k + warp_threads : threads);
         release(0, threads, State::at_block);
     }
     for (unsigned k = 0; k < threads; ++k)

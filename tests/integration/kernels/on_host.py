@@ -24,6 +24,9 @@ EXPRESSIONS = (*name_expressions(), *convnet.name_expressions())
 COMPILER = shutil.which("g++")
 
 FLAGS = ("-std=c++17", "-O1", "-shared", "-fPIC", "-ffp-contract=off")
+DIALECT_FLAGS = {32: (), 64: ("-D__HIP__",)}
+"""By warp size, the flags that select CUDA or HIP."""
+
 WARNINGS = (
     "-Wall",
     "-Wextra",
@@ -41,17 +44,17 @@ extern "C" const char* launch_{number}(const unsigned* grid, unsigned threads, b
 """
 
 
-def build(folder: Path) -> ctypes.CDLL:
+def build(folder: Path, warp_threads: int = 32) -> ctypes.CDLL:
     """Load the library of all kernels in `folder`; the first process compiles it."""
-    library = folder / "kernels.so"
-    with (folder / "kernels.lock").open("w") as lock:
+    library = folder / f"kernels-{warp_threads}.so"
+    with library.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not library.exists():
-            _compile(library)
+            _compile(library, DIALECT_FLAGS[warp_threads])
     return ctypes.CDLL(str(library))
 
 
-def _compile(library: Path) -> None:
+def _compile(library: Path, dialect: tuple[str, ...]) -> None:
     parts = [f'#include "{path}"' for path in ("on_host.h", *SOURCE_FILES, LAYERS)]
     parts += [
         LAUNCHER_TEMPLATE.format(number=number, expression=expression)
@@ -62,6 +65,7 @@ def _compile(library: Path) -> None:
     command = [
         COMPILER,
         *FLAGS,
+        *dialect,
         *WARNINGS,
         f"-I{HERE}",
         str(program),

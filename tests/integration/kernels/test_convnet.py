@@ -12,6 +12,7 @@ from dsgd_bench.arrays import HOST, Device, dispatch, layers, updates, vectors
 from dsgd_bench.arrays.convnet import ConvKernels
 from dsgd_bench.problems import PROBLEMS
 from tests.integration.kernels import on_host
+from tests.support.emulated_cuda.build import HOST_VARIANTS, load_kernels
 
 MODULES = (
     arrays,
@@ -66,10 +67,11 @@ def matmul(a, b, out, precision):
     np.matmul(a, b, out=out)
 
 
-@pytest.fixture(params=["ascending", "descending"])
+@pytest.fixture(params=list(HOST_VARIANTS))
 def emulated(request, library, monkeypatch):
-    """Return a context that dispatches to host kernels in the given thread order."""
-    ascending = request.param == "ascending"
+    """Return a context that dispatches to one of the host builds of the kernels."""
+    warp_threads, ascending = HOST_VARIANTS[request.param]
+    library = load_kernels(warp_threads)
     kernels = on_host.kernels(library, ascending)
     conv_kernels = ConvKernels(on_host.functions(library, ascending), kernels)
     replacements = {

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 from mpi4py import MPI
 
+from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from tests.support import mock_gpu
 
@@ -41,6 +42,17 @@ def test_iallreduce_gets_host_memory_only(gpu_fabric_factory, fabric, asked):
     with device.averaging(x):
         pass
     np.testing.assert_allclose(x.get(), (fabric.size - 1) / 2)
+
+
+@pytest.mark.parametrize("rocm_aware", [False, True])
+def test_amd_gpus_need_a_rocm_aware_library(
+    gpu_fabric_factory, fabric, monkeypatch, rocm_aware
+):
+    monkeypatch.setattr("dsgd_bench.fabric.gpu.fabric.cupy_platform", lambda: ROCM)
+    mock_gpu.make_gpu_aware(fabric)  # for CUDA
+    fabric.reports_rocm_support = lambda: rocm_aware
+    device = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "auto")
+    assert device.transport.messages == ("gpu-aware" if rocm_aware else "staged")
 
 
 def test_ipc_is_chosen_if_additions_are_atomic(gpu_fabric_factory, fabric):

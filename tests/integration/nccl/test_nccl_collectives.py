@@ -68,7 +68,12 @@ def check_fallback(device, reason):
 def test_provenance_has_the_library_its_version_and_its_network(nccl, fabric):
     environment = dict(os.environ)
     device = connect(fabric)
-    device.gpu.describe = lambda: {"name": "mock", "cupy": 14, "runtime": 12}
+    device.gpu.describe = lambda: {
+        "name": "mock",
+        "cupy": 14,
+        "platform": "CUDA",
+        "runtime": 12,
+    }
     assert devices.describe(device, device.gpu)["gpu_collectives"] == {
         "library": "nccl",
         "why": "NCCL works",

@@ -37,6 +37,12 @@ SHARDED = (
     "asynchronous_algorithms_stay_near_allreduce",
     "synchronizations_do_not_grow_with_the_blocks",
 )
+ON_ROCM = (
+    "synchronous_algorithms_equal_the_cpu",
+    "asynchronous_algorithms_run_with_both_kinds_of_windows",
+    "sixteen_bits_travel_through_rccl",
+    "the_warning_of_a_shared_gpu_names_rccl",
+)
 ADAPTERS = "with_trainer", "with_lightning", "with_accelerate"
 MISSING = [x for x in ("accelerate", "lightning", "transformers") if not find_spec(x)]
 
@@ -57,3 +63,10 @@ def test_sharded_on_gpus(gpu_job, ranks, check):
 @pytest.mark.parametrize(("ranks", "check"), check_cases(2, ADAPTERS))
 def test_adapters_on_gpus(gpu_job, ranks, check):
     gpu_job(ranks, "framework_gpu").check(check)
+
+
+@pytest.mark.parametrize(("ranks", "check"), check_cases(2, ON_ROCM))
+def test_on_emulated_amd_gpus(gpu_job, ranks, check):
+    if reason := emulated_cuda.why_unavailable():
+        pytest.skip(reason)
+    gpu_job(ranks, "loop_rocm").check(check)

@@ -5,6 +5,8 @@ The package runs unchanged on tensors of device ``cuda:N``: PyTorch dispatches t
 CUDA kernels on the CPU. Both report to `driver.cpp`, which counts memory and
 synchronizations and detects missing ones. Tests read the counts from `support.gpus`.
 
+`rocm.install` turns the stand-in into CuPy's ROCm build.
+
 CUDA graphs, GPU-aware MPI and reduced-precision cuBLAS are not emulated, and Gloo
 replaces NCCL in PyTorch's process groups.
 """
@@ -17,8 +19,9 @@ from tests.support.emulated_cuda import build
 
 
 def is_cuda_build() -> bool:
-    """Return whether PyTorch has its own CUDA backend, without importing it."""
-    return bool(runpy.run_path(str(build.torch_folder() / "version.py"))["cuda"])
+    """Return whether PyTorch is built for CUDA or ROCm, without importing it."""
+    version = runpy.run_path(str(build.torch_folder() / "version.py"))
+    return bool(version["cuda"] or version.get("hip"))
 
 
 def why_unavailable() -> str:

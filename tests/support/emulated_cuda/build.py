@@ -15,6 +15,9 @@ from tests.support.paths import ROOT
 HERE = Path(__file__).parent
 CACHE = ROOT / "build" / "emulated-cuda"
 
+HOST_VARIANTS = {"warp32-ascending": (32, True), "warp64-descending": (64, False)}
+"""The warp sizes and thread orders with which the kernels are compared with NumPy."""
+
 
 def torch_folder() -> Path:
     """Return the folder of PyTorch, without importing it."""
@@ -66,8 +69,8 @@ def load_backend() -> ctypes.CDLL:
 
 
 @cache
-def load_kernels() -> ctypes.CDLL:
+def load_kernels(warp_threads: int = 32) -> ctypes.CDLL:
     """Return the package's CUDA kernels, compiled for the host."""
     sources = *on_host.SOURCE_FILES, on_host.LAYERS, on_host.HERE / "on_host.h"
     names = (Path(module.__file__) for module in (convnet, kernels, on_host))
-    return on_host.build(cache_folder(*sources, *names))
+    return on_host.build(cache_folder(*sources, *names), warp_threads)

@@ -19,13 +19,16 @@ _fibers = threading.Lock()
 class RawModule:
     """A kernel is taken to write every array whose parameter is not ``const``."""
 
+    warp_threads = 32
+
     def __init__(self, code, options, name_expressions):
         self._parameters = {
             name: parameters.split(",") for name, parameters in SIGNATURE.findall(code)
         }
 
     def get_function(self, expression):
-        run = on_host.functions(build.load_kernels(), ascending=True)(expression)
+        library = build.load_kernels(self.warp_threads)
+        run = on_host.functions(library, ascending=True)(expression)
         name = expression.partition("<")[0]
 
         def kernel(grid, block, arguments):

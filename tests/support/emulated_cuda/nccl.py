@@ -14,14 +14,13 @@ from functools import partial, reduce
 from pathlib import Path
 
 import numpy as np
-import torch
 
 from tests.support.emulated_cuda import streams
 from tests.support.emulated_cuda.arrays import launch, view_memory
 
 NCCL_FLOAT32, NCCL_FLOAT64, NCCL_UINT8 = "f", "d", "B"
 NCCL_SUM = partial(np.sum, initial=-0.0)  # a sum of negative zeros keeps their sign
-SIXTEEN_BIT_TYPES = {6: torch.float16, 9: torch.bfloat16}
+SIXTEEN_BIT_TYPES = {6: "float16", 9: "bfloat16"}
 POLL_SECONDS = 0.001
 
 available = True
@@ -50,7 +49,9 @@ groupEnd = groupStart
 
 def _sum_bits(dtype, vectors, axis):
     """Sum as a ring does, which rounds after each addition."""
-    terms = (torch.from_numpy(each).view(dtype) for each in vectors)
+    import torch  # studies of the built-in problems run without it
+
+    terms = (torch.from_numpy(each).view(getattr(torch, dtype)) for each in vectors)
     return reduce(torch.add, terms).view(torch.int16).numpy()
 
 

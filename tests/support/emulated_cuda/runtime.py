@@ -11,6 +11,7 @@ import numpy as np
 
 from tests.support.emulated_cuda import arrays, driver
 
+is_hip = False
 memcpyHostToDevice, memcpyDefault = 1, 4
 
 getDevice, streamWaitEvent = driver.get_device, driver.wait_event
@@ -25,7 +26,13 @@ def getDeviceCount():
 
 
 def getDeviceProperties(number):
-    return {"name": b"emulated", "totalGlobalMem": driver.DEVICE_BYTES}
+    return {
+        "name": b"emulated",
+        "totalGlobalMem": driver.DEVICE_BYTES,
+        "major": 9,
+        "minor": 0,
+        "multiProcessorCount": 1,
+    }
 
 
 def runtimeGetVersion():

@@ -11,7 +11,7 @@ from dsgd_bench.arrays import cuda_graphs
 from dsgd_bench.arrays.cuda_graphs import CudaGraphCache
 from tests.support import mock_gpu
 
-GPU = SimpleNamespace(kind="cuda")
+GPU = SimpleNamespace(has_graphs=True)
 X, Y, Z = np.zeros((3, 2))
 
 

@@ -113,6 +113,14 @@ def test_warns_of_a_gpu_baseline_without_nccl(tmp_path, kind, collectives, expec
     assert [expected in text for text in texts] == ([True] if expected else [])
 
 
+def test_amd_gpus_get_a_note_and_no_advice_for_nvidia(tmp_path):
+    gpus = [{"ranks": 2, "mps": False, "platform": "ROCm"}] * 2
+    study = study_with_provenance(tmp_path, gpus=gpus)
+    (shared,), (note,) = (warnings_of_kind(study, k) for k in ("shared-gpus", "rocm"))
+    assert shared.startswith("2 ranks shared one GPU: they competed")
+    assert "CuPy captures no graphs" in note
+
+
 def test_known_mpi_bug_is_listed_once_with_its_run_count(tmp_path):
     result = study_with_provenance(
         tmp_path, known_bugs=["some/project#1: it hangs: use another"]

@@ -1,0 +1,40 @@
+"""Checks of `DistributedOptimizer` on emulated GPUs that pose as AMD's."""
+# ruff: noqa: E402 - the other checks import the CuPy adapter, which reads the platform
+
+from tests.support.emulated_cuda import rocm
+
+rocm.install()
+
+import numpy as np
+import torch
+
+from tests.support import gpus
+from tests.support.loop_cases import ASYNCHRONOUS
+from tests.support.loop_gpu import (
+    synchronous_algorithms_equal_the_cpu,  # noqa: F401 - a check
+    train_on,
+)
+from tests.support.loop_habits import warnings_of_any_rank
+from tests.support.loop_sixteen_bit import CASES, sixteen_bits_lose_no_update
+
+
+def asynchronous_algorithms_run_with_both_kinds_of_windows():
+    for transport in ("ipc", "staged"):
+        for name in ASYNCHRONOUS:
+            model = train_on("cuda", name, {"transport": transport})
+            assert np.isfinite(model).all(), (name, transport)
+
+
+def sixteen_bits_travel_through_rccl():
+    sixteen_bits_lose_no_update("cuda", CASES[:3], collectives="nccl")
+
+
+def the_warning_of_a_shared_gpu_names_rccl():
+    with warnings_of_any_rank() as printed, torch.cuda.device(0):
+        train_on("cuda", "allreduce", {})
+    (line,) = printed
+    assert "slower than RCCL, because 2 ranks share a GPU, and RCCL needs" in line
+
+
+if __name__ == "__main__":
+    gpus.main(globals())
