@@ -35,7 +35,7 @@ SUITE_SUFFIX := $(if $(SAMPLE),-sample)
 .PHONY: help install smoke test test-all test-slow test-ranks test-torch test-kernels
 .PHONY: test-gpu show-gpu test-slurm test-hosts test-simgrid test-page test-wheel test-numpy
 .PHONY: fuzz chaos check docs reference leaderboard accuracy release coverage format clean
-.PHONY: test-oldest-torch test-nccl install-tools sample-factors results
+.PHONY: test-oldest-torch test-hiprtc test-nccl install-tools sample-factors results
 .DEFAULT_GOAL := help
 
 help: ## print this list
@@ -77,6 +77,9 @@ test-oldest-torch: $(VENV)/oldest-torch-only ## test the oldest supported PyTorc
 
 test-kernels: $(VENV)/kernels ## test the C kernels under sanitizers, and the CUDA kernels on the CPU
 	$(BIN)/python tests/run.py kernels
+
+test-hiprtc: $(VENV)/hiprtc-only ## compile the kernels for AMD GPUs; needs micromamba, or CONDA=conda
+	DSGD_BENCH_TEST_ROCM="$(CURDIR)/$(VENV)/rocm" $(BIN)/python tests/run.py hiprtc
 
 test-numpy: install ## run the tests of kernels and algorithms without the C extension
 	$(BIN)/python tests/run.py numpy$(SUITE_SUFFIX)
@@ -268,6 +271,11 @@ $(VENV)/oldest-torch-only: $(VENV)/installed | $(VENV)/compiled
 	$(CONDA) create --yes --quiet --prefix "$(OLDEST_TORCH)" --channel conda-forge \
 	    "python=$(PYTHON_VERSION)" "numpy>=2" safetensors \
 	    "pytorch=$$(sed -n 's/^ *torch>=//p' setup.cfg).0=cpu_generic*"
+	@touch $@
+
+$(VENV)/hiprtc-only: $(VENV)/installed | $(VENV)/compiled
+	$(CONDA) create --yes --quiet --prefix "$(CURDIR)/$(VENV)/rocm" --channel conda-forge \
+	    hip-runtime-amd=6.3.3
 	@touch $@
 
 INSTALL_APART = $(BIN)/pip install --quiet --no-deps --no-compile --upgrade --target
