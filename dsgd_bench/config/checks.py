@@ -375,7 +375,7 @@ def _stopping_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     yield (
         trial.budget == BudgetSpec(),
         "study.budget is empty: set at least one of seconds, steps, samples, epochs, "
-        "tokens",
+        "tokens, samples_per_rank",
     )
     yield (
         trial.budget.tokens and not trial.problem.sample_tokens,

@@ -252,9 +252,9 @@ def _check_mpi_job(machine: Machine, ranks: int) -> list[Diagnostic]:
         status = rank_process.launch_subcommand(machine, ranks, arguments, listen)
     except LaunchError as error:
         return [Diagnostic("launcher", str(error), BAD)]
-    diagnostics = [
-        Diagnostic("launcher", f"{launcher} ({launch.mpi_family(launcher)})", OK)
-    ]
+    family = launch.mpi_family(launcher)
+    origin = "not part of a known MPI library" if family == "unknown" else family
+    diagnostics = [Diagnostic("launcher", f"{launcher} ({origin})", OK)]
     if status or not results:
         cause = next((line for line in output if "dsgd-bench:" in line), None)
         cause = cause or " ".join(output[-3:]) or "no output"

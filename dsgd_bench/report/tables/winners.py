@@ -91,7 +91,7 @@ def axis_labels(grid: WinnerMap, axis: int) -> tuple[str, dict[float, str]]:
 def build_section(study: StudyReport) -> TableSection | None:
     """Return a study's map of winners; None if it does not sweep two settings."""
     grid = study_winner_map(study)
-    return grid and TableSection(TITLE, build_table(grid), notes(grid))
+    return TableSection(TITLE, build_table(grid), notes(grid)) if grid else None
 
 
 def build_table(grid: WinnerMap) -> ReportTable:

@@ -82,6 +82,13 @@ const unclipped = (element) => {
   return text.width > 0 && text.left >= frame.left
     && text.right <= Math.min(frame.right, view.innerWidth) && element.textContent;
 };
+const winners = () => {
+  const table = page.querySelector(".verdicts table");
+  const column = [...table.tHead.rows[0].cells].findIndex(
+    (head) => head.textContent.trim() === "winner");
+  return [...table.tBodies[0].rows].map((row) => [
+    unclipped(row.cells[column]), row.cells[column + 1].textContent]);
+};
 const leaders = () => [...page.querySelectorAll(
   "tr[data-badge=fastest], tr[data-badge=tied]"
 )].map((row) => [".algorithm", ".result"].map((c) => unclipped(row.querySelector(c))));
@@ -277,25 +284,25 @@ def test_rows_and_trials_link_to_each_other(visit, width):
 
 @pytest.mark.parametrize("width", WIDTHS)
 def test_the_page_opens_with_the_winner_and_a_readable_loss_figure(visit, width):
-    sentences, leaders, tops, scale, caption = visit(
+    winners, leaders, tops, scale, caption = visit(
         UNCLIPPED
         + """
         const image = page.querySelector(".opening img");
         const svg = await (await view.fetch(image.currentSrc)).text();
         const points = parseFloat(svg.match(/width="([\\d.]+)pt"/)[1]);
-        return [[...page.querySelectorAll(".verdicts li")].map(unclipped), leaders(),
+        return [winners(), leaders(),
           [".verdicts", ".opening", ".results", ".papers", ".trials"].map(
             (part) => page.querySelector(part).getBoundingClientRect().top),
           image.getBoundingClientRect().width / points, image.alt];""",
         width,
     )
-    assert len(sentences) == len(FACTORS)
-    assert all(sentences)
+    assert len(winners) == len(FACTORS)
+    assert all(name for name, _ in winners)
     assert len(leaders) >= len(FACTORS)
     assert all(name and time for name, time in leaders)
     name, time = leaders[0]
-    assert name in sentences[0]
-    assert f"{time.split()[0]} s" in sentences[0]
+    assert winners[0][0].startswith(name)
+    assert winners[0][1] == time.split()[0]
     assert tops == sorted(tops)
     assert tops[0] < 200
     assert "loss of the average model" in caption
@@ -318,10 +325,10 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
     rows = [replace(row, trial=replace(row.trial, slowdown="s" * 80)) for row in rows]
     study = StudyReport.of(CollectedTrials(Path("n" * 80), rows=rows))
     (folder / "long.html").write_text(page.render([study], "", []))
-    leaders, sentences, first, conditions, needed = visit(
+    leaders, winners, first, conditions, needed = visit(
         UNCLIPPED
         + """
-        return [leaders(), [...page.querySelectorAll(".verdicts li")].map(unclipped),
+        return [leaders(), winners(),
           unclipped(page.querySelector("h1 + section h2, h1 + p")),
           [...page.querySelectorAll("tr[data-badge=fastest] .algorithm")].map(
             (cell) => view.getComputedStyle(cell, "::before").content),
@@ -330,7 +337,7 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
         "long.html",
     )
     assert needed <= 390
-    assert sentences == [verdict.text for verdict in study.verdicts]
+    assert [name for name, _ in winners] == [v.winner.algorithm for v in study.verdicts]
     assert bool(study.control_warning) == bool(target)
     assert first == (study.control_warning or study.name)
     for (name, time), verdict in zip(leaders, study.verdicts, strict=True):

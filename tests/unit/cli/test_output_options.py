@@ -14,10 +14,10 @@ from dsgd_bench.cli.output_options import OutputMode, add_output_options
         ([], True, OutputMode(full=False, fom=False)),
         (["--fom"], True, OutputMode(full=False, fom=True)),
         (["--verbose"], True, OutputMode(full=True, fom=True)),
-        ([], False, OutputMode(full=True, fom=True)),
+        ([], False, OutputMode(full=False, fom=True)),
     ],
 )
-def test_only_a_terminal_gets_the_short_report(monkeypatch, argv, terminal, expected):
+def test_a_pipe_adds_the_fom_lines(monkeypatch, argv, terminal, expected):
     monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
     parser = argparse.ArgumentParser()
     add_output_options(parser)
