@@ -2,6 +2,7 @@
 
 import errno
 import io
+import mmap
 import os
 import pickle
 import re
@@ -101,8 +102,7 @@ def load_checkpoint(path: FilePath, *, weights_only: bool | None = True) -> Any:
     try:
         files.size(Path(path))
         check_complete(Path(path))
-        can_map = zipfile.is_zipfile(path)
-        return torch.load(path, "cpu", weights_only=weights_only, mmap=can_map)
+        return torch.load(path, "cpu", weights_only=weights_only, mmap=can_map(path))
     except OSError as error:
         raise ConfigError(
             f"cannot read the checkpoint {path} ({error.strerror}): check the path"
@@ -111,6 +111,16 @@ def load_checkpoint(path: FilePath, *, weights_only: bool | None = True) -> Any:
         if "Unsupported global" in str(error):  # PyTorch explains what to allow
             raise
         raise damage_error(path) from error
+
+
+def can_map(path: FilePath) -> bool:
+    """Return whether a file's format and its file system let ``torch.load`` map it."""
+    try:
+        with Path(path).open("rb") as file:
+            mmap.mmap(file.fileno(), 1, access=mmap.ACCESS_COPY).close()
+    except (OSError, ValueError):  # the latter for an empty file
+        return False
+    return zipfile.is_zipfile(path)
 
 
 def check_complete(path: Path) -> None:

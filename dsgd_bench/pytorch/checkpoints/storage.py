@@ -2,6 +2,8 @@
 
 The states of all ranks together can exceed a node's memory. On their way into a
 checkpoint they are therefore kept in a file, of which only the pages in use are mapped.
+Where files cannot be mapped, as on Cray's DVS and some FUSE mounts, the folder of
+temporary files is the next choice, and host memory the last.
 """
 
 import math
@@ -16,6 +18,8 @@ from pathlib import Path
 
 import torch
 
+from dsgd_bench.io import files
+
 ALIGNMENT_BYTES = 64
 MIN_FILE_BYTES = 2**20
 
@@ -26,15 +30,28 @@ class _ScratchFiles:
     """Allocates bytes in nameless files, which vanish with their last tensor."""
 
     def __init__(self, folder: Path | None) -> None:
-        self._folder = folder
+        self._folders = [None] if folder is None else [folder, None]
         self._mapping: mmap.mmap | None = None
         self._descriptor = -1
         self._used = self._total = 0
 
     def allocate(self, nbytes: int) -> torch.Tensor:
+        while self._folders:
+            folder = self._folders[0]
+            try:
+                return self._allocate_in(folder, nbytes)
+            except OSError as error:
+                is_full = error.errno in files.DISK_FULL_ERRNOS
+                if is_full and folder is not None:  # the checkpoint would not fit
+                    raise
+                self.close()
+                del self._folders[0]
+        return torch.empty(nbytes, dtype=torch.uint8, device="cpu")
+
+    def _allocate_in(self, folder: Path | None, nbytes: int) -> torch.Tensor:
         mapping = self._mapping
         if mapping is None or self._used + nbytes > len(mapping):
-            mapping = self._add_file(max(nbytes, self._total, MIN_FILE_BYTES))
+            mapping = self._add_file(folder, max(nbytes, self._total, MIN_FILE_BYTES))
         start = self._used
         if hasattr(os, "posix_fallocate"):  # or a full disk would cause SIGBUS
             os.posix_fallocate(self._descriptor, start, nbytes)
@@ -42,11 +59,11 @@ class _ScratchFiles:
         self._total += nbytes
         return torch.frombuffer(mapping, dtype=torch.uint8, count=nbytes, offset=start)
 
-    def _add_file(self, nbytes: int) -> mmap.mmap:
+    def _add_file(self, folder: Path | None, nbytes: int) -> mmap.mmap:
         self.close()
-        if self._folder is not None:
-            self._folder.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryFile(dir=self._folder) as file:
+        if folder is not None:
+            folder.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryFile(dir=folder) as file:
             file.truncate(nbytes)
             self._descriptor = os.dup(file.fileno())
         self._mapping, self._used = mmap.mmap(self._descriptor, nbytes), 0

@@ -305,13 +305,15 @@ class DistributedAccelerator(ReplicaAccelerator):
         """Resume from `save_state`, and show the average that it saved; collective."""
         if input_dir is None and self.project_configuration.automatic_checkpoint_naming:
             input_dir = next(reversed(self._named_folders()), None)
+        can_map = False
         if input_dir is not None:
             owners = {"optimizer": self._optimizers, "scheduler": self._schedulers}
             needed = [f"{name}.bin" for name, prepared in owners.items() if prepared]
             folders.check_folder(Path(input_dir).expanduser(), needed)
+            can_map = files.can_map(Path(input_dir).expanduser() / "optimizer.bin")
         # The optimizer's file holds the state of every rank.
         kwargs.setdefault("map_location", "cpu")
-        load_kwargs = {"mmap": True, **(load_kwargs or {})}
+        load_kwargs = {"mmap": can_map, **(load_kwargs or {})}
         with nullcontext() if self._managed is None else self._managed.loading():
             super().load_state(input_dir, load_kwargs, **kwargs)
         self._show_average()
