@@ -345,6 +345,9 @@ SQLITE_MESSAGES = {
 }
 """Error messages by SQLite error code."""
 
+LOCK_ERRORS = ("SQLITE_IOERR_LOCK", "SQLITE_IOERR_RDLOCK")
+"""Errors on a file system without locks, such as Lustre mounted without ``flock``."""
+
 ROLLBACK_ERRORS = (
     sqlite3.SQLITE_READONLY,
     sqlite3.SQLITE_CANTOPEN,
@@ -371,6 +374,8 @@ def _open_database(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
     except sqlite3.Error as error:
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # primary result code
         message = SQLITE_MESSAGES.get(code, f"cannot be used ({printable(str(error))})")
+        if getattr(error, "sqlite_errorname", "") in LOCK_ERRORS:
+            message = "cannot be locked: keep it on a file system with file locking"
         journal = Path(f"{path}-journal")
         if code in ROLLBACK_ERRORS and user_text.exists(journal):
             message = (

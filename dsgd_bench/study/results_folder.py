@@ -24,9 +24,12 @@ def check_writable(folder: Path) -> None:
 
 def unwritable_error(folder: Path, cause: OSError) -> TraceError:
     """Return the error to raise for a results folder that cannot be written."""
+    remedy = "free some space"
+    if isinstance(cause, PermissionError):
+        remedy = "have its owner run chmod -R g+w on it, and use umask 002"
     return TraceError(
         f"the results folder {folder} cannot be written ({cause}): choose another "
-        "with --results, or free some space"
+        f"with --results, or {remedy}"
     )
 
 

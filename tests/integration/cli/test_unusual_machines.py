@@ -86,6 +86,20 @@ def test_hosts_with_the_same_name_count_as_two_nodes(dsgd_bench):
 
 
 @pytest.mark.slow
+def test_a_group_can_write_all_results_under_its_umask(dsgd_bench):
+    previous = os.umask(0o002)
+    try:
+        process = dsgd_bench.start("run", dsgd_bench.study())
+    finally:
+        os.umask(previous)
+    output, errors = process.communicate(timeout=TIMEOUT_SECONDS)
+    assert "DSGD_BENCH_RESULT OK" in output, errors
+    paths = list((dsgd_bench.folder / "results").rglob("*"))
+    assert {"trace.h5", "report.html"} <= {path.name for path in paths}
+    assert [path for path in paths if path.stat().st_mode & 0o060 != 0o060] == []
+
+
+@pytest.mark.slow
 def test_rejects_links_of_an_unknown_host(dsgd_bench):
     machine = dsgd_bench.machine("[links]\nrate = 1e9\nhosts = { nowhere = 1e8 }\n")
     process = dsgd_bench("run", dsgd_bench.study(), "--machine", machine)

@@ -262,3 +262,14 @@ def test_no_statement_needs_more_than_sqlite_3_26(tmp_path, new_runs, monkeypatc
     archive.count_unfiltered(tmp_path / "new.db")
     assert any(each.startswith("CREATE TABLE") for each in statements)
     assert [each for each in statements if AFTER_3_26.search(each)] == []
+
+
+def test_names_a_file_system_without_locks(tmp_path, new_runs, monkeypatch):
+    def connect(*_args, **_kwargs):
+        error = sqlite3.OperationalError("disk I/O error")
+        error.sqlite_errorname = "SQLITE_IOERR_LOCK"
+        raise error
+
+    monkeypatch.setattr(sqlite3, "connect", connect)
+    with pytest.raises(TraceError, match="a file system with file locking"):
+        archive.add_runs(tmp_path / "new.db", new_runs)
