@@ -9,11 +9,17 @@
 #SBATCH --job-name=dsgd-bench
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=2
+#SBATCH --cpus-per-task=1
+# Count cores, not hardware threads.
+#SBATCH --threads-per-core=1
 #SBATCH --time=00:30:00
 # Other jobs on the same nodes would disturb the timings.
 #SBATCH --exclusive
 
 # module load YOUR_MPI    # if dsgd-bench was installed for the site's library
+
+# Since Slurm 22.05, srun does not inherit --cpus-per-task from the job.
+export SRUN_CPUS_PER_TASK=${SLURM_CPUS_PER_TASK:-1}
 
 # --mpi must suit the MPI library: pmi2 for MPICH and Intel MPI, pmix for Open MPI.
 # -K1 and mpi4py's runner end all ranks when one fails. Arguments go to `dsgd-bench run`.

@@ -106,6 +106,8 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
         Maximum number of ranks per node. A job requests as few nodes as this allows.
     cores_per_rank : int or None
         Cores per rank, by default `threads_per_rank`. Add one for a progress thread.
+        With SMT, a rank uses one hardware thread of each core, unless `options` or the
+        launcher has ``--threads-per-core`` or ``--hint``.
     gpus_per_node : int
         GPUs per node; 0 requests none.
     account, partition, qos, constraint : str or None
@@ -121,8 +123,8 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
     at_once : int or None
         Maximum number of array tasks that run concurrently; by default unlimited.
     modules : tuple of str
-        Environment modules to load, in order, after ``module purge`` and before the
-        preamble.
+        Environment modules to load, in order, before the preamble. All templates but
+        ``cray`` run ``module purge`` first.
     options : tuple of str
         Additional sbatch options, such as ``--mem=0``.
     """

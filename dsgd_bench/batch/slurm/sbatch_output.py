@@ -35,6 +35,11 @@ INCONCLUSIVE_PHRASES = re.compile(
 
 BY_SIZE = "set slurm.partitions to choose the partition by the job's size"
 
+CORE_KEYS = (
+    "slurm.ranks_per_node or slurm.cores_per_rank (to count hardware threads as cores, "
+    "add --threads-per-core=2 to slurm.options)"
+)
+
 REMEDIES = {
     r"configuration (source|file)": (
         "Slurm is not configured on this host: submit from a login node, or use "
@@ -51,9 +56,7 @@ REMEDIES = {
         "lower slurm.time, or choose a slurm.qos or a partition that allows it"
     ),
     r"(min|max|grp)gres": f"check slurm.gpus_per_node, or {BY_SIZE}",
-    r"more processors": (
-        f"lower slurm.ranks_per_node or slurm.cores_per_rank, or {BY_SIZE}"
-    ),
+    r"more processors": f"lower {CORE_KEYS}, or {BY_SIZE}",
     r"min(node|cpu|tres|mem)": f"the job is below a minimum size: {BY_SIZE}",
     r"(max|grp)(node|cpu|tres|mem)": (
         f"the job is above a maximum size: check slurm.qos, or {BY_SIZE}"
@@ -74,10 +77,8 @@ REMEDIES = {
     r"gres|\bgpus?\b": "check slurm.gpus_per_node",
     r"exclusive|oversubscri": "set slurm.exclusive = false if the site shares nodes",
     r"memory": "check the memory in slurm.options",
-    r"node configuration": (
-        f"check slurm.ranks_per_node and slurm.cores_per_rank, or {BY_SIZE}"
-    ),
-    r"cpu count": "lower slurm.ranks_per_node or slurm.cores_per_rank",
+    r"node configuration": f"check {CORE_KEYS}, or {BY_SIZE}",
+    r"cpu count": f"lower {CORE_KEYS}",
     r"connect": "the batch system may be down; try again later",
 }
 """Pattern in sbatch's error message -> remedy; the first match is used.

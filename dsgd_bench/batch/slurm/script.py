@@ -22,6 +22,9 @@ PASSED_KEYS = (
 )
 """Keys of the machine file's [slurm] table that are passed to templates unchanged."""
 
+SMT_OPTIONS = ("--thr", "--hint", "--ntasks-per-c", "--extra-", "-B")
+"""Prefixes of the options with which a user decides how hardware threads are used."""
+
 UNSAFE_CHARACTERS = "'\"`\\"
 """Characters that Slurm interprets differently from a shell on ``#SBATCH`` lines."""
 
@@ -40,6 +43,7 @@ def _template_variables(
     submission: Submission, group: TrialGroup, folder: Path
 ) -> dict[str, Any]:
     """Return all template variables."""
+    spec = cast(SlurmSpec, group.batch)
     common = script.template_variables(submission, group, folder)
     log = "slurm-%A_%a.out" if group.jobs > 1 else "slurm-%j.out"
     log_folder = _check_sbatch_value(
@@ -57,6 +61,10 @@ def _template_variables(
             "ranks_per_node": group.ranks_per_node,
             "plane": _plane_size(group),
             "cores_per_rank": group.cores_per_rank,
+            "whole_cores": not any(
+                option.startswith(SMT_OPTIONS)
+                for option in (*spec.options, *submission.machine.launcher)
+            ),
             "array": group.jobs,
             "here": _check_sbatch_value(common["here"], "the working directory"),
             "log": f"{log_folder}/{log}",

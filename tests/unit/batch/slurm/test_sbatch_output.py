@@ -87,6 +87,7 @@ POLICY = (
         ("QOSMinGRES", POLICY, "slurm.gpus_per_node"),
         ("", POLICY, "sacctmgr"),
         ("", "Invalid account or account/partition combination", "slurm.account"),
+        ("", "Requested node configuration is not available", "--threads-per-core=2"),
         ("", "Node count specification invalid", "slurm.partitions"),
         ("", "Requested time limit is invalid (exceeds some limit)", "slurm.time"),
     ],

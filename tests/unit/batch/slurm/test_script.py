@@ -113,8 +113,9 @@ def test_all_slurm_settings_appear_in_the_script(submit_folder, template):
     assert options["--mem"] == "0"
     assert options["--kill-on-invalid-dep"] == "yes"
     assert options["--cpus-per-task"] == "1"  # equals the thread count
+    assert ("\nmodule purge\n" in text) == (template != "cray.sbatch.j2")
     submission = [
-        "module purge",
+        *(["module purge"] if template != "cray.sbatch.j2" else []),
         "module load gcc/13",
         "module load mpi",
         "module list",
@@ -145,7 +146,9 @@ def test_array_has_at_most_one_task_per_trial(submit_folder):
     )
 
 
-@pytest.mark.parametrize("name", ["slurm-cpu.toml", "slurm-gpu.toml"])
+@pytest.mark.parametrize(
+    "name", [p.name for p in sorted(TEMPLATES_FOLDER.glob("slurm-*.toml"))]
+)
 def test_shipped_machine_files_render_valid_scripts(submit_folder, name):
     submission = Submission(
         read_study(submit_folder / "study.toml"),
