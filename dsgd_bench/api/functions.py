@@ -89,7 +89,7 @@ def run(
 
     environment.check_integer_variables()
     environment.check_working_directory()
-    if environment.launcher_world_size() is not None:
+    if environment.is_rank():
         raise LaunchError(
             "this process is a rank of an MPI job, but db.run launches its own ranks: "
             "start the program without mpiexec, or use dsgd-bench run"

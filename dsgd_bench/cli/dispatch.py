@@ -5,12 +5,13 @@ import errno
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import NoReturn
 
 from dsgd_bench import __version__
 from dsgd_bench.cli.arguments import Subparsers, format_section
 from dsgd_bench.cli.exit_codes import FAILED, INTERRUPTED, STOPPED, USAGE_ERROR
-from dsgd_bench.errors import DsgdError, StoppedError
+from dsgd_bench.errors import ConfigError, DsgdError, StoppedError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.escape import printable
@@ -51,6 +52,9 @@ COMMANDS = Registry[Callable[[Subparsers], None]](
 )
 """Registry of the functions that add each subcommand. The last four subcommands are
 internal: the suite launches them on MPI ranks."""
+
+RANK_COMMANDS = ("run", "probe", "worker", "check-rank", "doctor-rank", "bench-rank")
+"""The commands whose processes form one MPI job if a launcher starts them."""
 
 HELP_SECTIONS = {
     "run studies": {
@@ -126,6 +130,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         argv = sys.argv[1:] if argv is None else argv
         arguments = parser(argv[0] if argv else "").parse_args(argv)
         environment.check_working_directory()
+        if argv[0] not in RANK_COMMANDS:
+            _warn_of_copies(argv[0])
         status = int(arguments.handler(arguments))
         printing.flush()  # a write error during interpreter exit would go unreported
         return status
@@ -141,6 +147,17 @@ def main(argv: Sequence[str] | None = None) -> int:
         return FAILED
     except OSError as error:
         return _report_os_error(error)
+
+
+def _warn_of_copies(command: str) -> None:
+    """Warn, on the second process only, if a launcher has started several."""
+    with suppress(ConfigError):  # this command does not depend on the variables
+        if environment.launcher_rank() == 1:
+            printing.print_stderr(
+                f"dsgd-bench: warning: a launcher has started {command} several "
+                "times, and each process repeats the whole command: start it without "
+                "mpiexec or srun; only run and probe form an MPI job"
+            )
 
 
 def _report_os_error(error: OSError) -> int:

@@ -70,9 +70,10 @@ def report_outcome(
         fully_written = written.complete
     printing.print_lines(saved_models.describe(study, outcome.folder))
     status = _exit_code(outcome, study_status)
-    if output.fom:
-        printing.print_lines([report.sentinel(status in (0, TARGET_MISSED), ids)])
-    return status if fully_written or status not in (0, TARGET_MISSED) else FAILED
+    is_valid = status in (0, TARGET_MISSED)
+    if output.fom and not (is_valid and outcome.locked):  # those trials may yet fail
+        printing.print_lines([report.sentinel(is_valid, ids)])
+    return status if fully_written or not is_valid else FAILED
 
 
 def _print_unfinished(outcome: "StudyOutcome") -> None:

@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from dsgd_bench.batch import job_env
+from dsgd_bench.batch.slurm import step
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import cgroups
 
@@ -16,18 +17,30 @@ THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"
 
 WORLD_SIZE_VARIABLES = (
     "OMPI_COMM_WORLD_SIZE",
+    "MV2_COMM_WORLD_SIZE",
     "PMI_SIZE",
+    "JSM_NAMESPACE_SIZE",
+    "FLUX_JOB_SIZE",
     *job_env.variable_names("tasks"),
 )
 """Variables in which launchers report the number of ranks, most reliable first."""
 
 RANK_VARIABLES = (
     "OMPI_COMM_WORLD_RANK",
+    "MV2_COMM_WORLD_RANK",  # MVAPICH's mpirun_rsh
     "PMI_RANK",
+    "PMI_ID",  # Hydra's mpiexec -pmi-port
     "PMIX_RANK",
+    "JSM_NAMESPACE_RANK",  # IBM's jsrun
+    "FLUX_TASK_RANK",
+    "PALS_RANKID",  # HPE's mpiexec
+    "ALPS_APP_PE",  # Cray's aprun
     *job_env.variable_names("rank"),
 )
 """Variables in which launchers report a process's rank, most reliable first."""
+
+UNSIZED_RANK_VARIABLES = ("PMI_ID", "PMIX_RANK", "PALS_RANKID", "ALPS_APP_PE")
+"""Rank variables of the launchers that leave it to MPI to report the world size."""
 
 MINIMUM_VALUES = dict.fromkeys(
     (*WORLD_SIZE_VARIABLES, *job_env.variable_names("nodes"), *THREAD_VARIABLES), 1
@@ -110,11 +123,34 @@ def check_integer_variables() -> None:
         read_integer(name)
 
 
-def launcher_world_size() -> int | None:
-    """Return the number of ranks reported by the launcher; None outside MPI jobs.
+def is_rank() -> bool:
+    """Return whether a launcher has started this process as a rank of an MPI job.
 
-    An interactive shell in a batch job may be a single-task step, which does not count
-    as an MPI job.
+    Raises
+    ------
+    ConfigError
+        If a variable is invalid; see `read_integer`.
+    """
+    variables = _launcher_variables()
+    if any(variables.get(name) for name in WORLD_SIZE_VARIABLES):
+        return launcher_world_size() is not None
+    return any(variables.get(name) for name in UNSIZED_RANK_VARIABLES)
+
+
+def _launcher_variables() -> Mapping[str, str]:
+    """Return the environment without the variables of an enclosing job step."""
+    variables = step.without_shell_variables(os.environ)
+    if variables.get("PMI_ID"):  # the step is that of Hydra's proxies, one per node
+        steps = job_env.variable_names("tasks")
+        return {name: value for name, value in variables.items() if name not in steps}
+    return variables
+
+
+def launcher_world_size() -> int | None:
+    """Return the number of ranks reported by the launcher; None if not reported.
+
+    A single-task step of a batch job does not count as an MPI job, and neither does an
+    interactive shell.
 
     Raises
     ------
@@ -126,8 +162,9 @@ def launcher_world_size() -> int | None:
         for system in job_env.JOB_VARIABLES
         if system.launchers
     )
+    variables = _launcher_variables()
     for name in WORLD_SIZE_VARIABLES:
-        count = read_integer(name)
+        count = read_integer(name, variables)
         is_interactive_shell = count == 1 and in_batch_job and "OMPI" not in name
         if count is not None and not is_interactive_shell:
             return count
@@ -142,7 +179,8 @@ def launcher_rank() -> int | None:
     ConfigError
         If a variable is invalid; see `read_integer`.
     """
-    ranks = (read_integer(name) for name in RANK_VARIABLES)
+    variables = _launcher_variables()
+    ranks = (read_integer(name, variables) for name in RANK_VARIABLES)
     return next((rank for rank in ranks if rank is not None), None)
 
 

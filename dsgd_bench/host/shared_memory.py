@@ -20,6 +20,7 @@ import math
 import os
 import shutil
 import tempfile
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
@@ -265,6 +266,27 @@ def _read_records(folder: Path) -> Iterator[tuple[Path, SegmentOwner]]:
                 tuple(file) for file in owner.files or ()
             ]:
                 yield record_path, owner
+
+
+def remove_unused(pattern: str, before: float, folder: Path = SHM) -> None:
+    """Remove matching files that were last modified `before` a time and are unused."""
+    old = {}
+    for path in folder.glob(pattern):
+        with suppress(OSError):
+            if (status := path.lstat()).st_mtime < before:
+                old[status.st_dev, status.st_ino] = path
+    in_use = set().union(*map(_files_in_use, _running_pids())) if old else set()
+    for file_id in old.keys() - in_use:
+        with suppress(OSError):  # it belongs to another user
+            old[file_id].unlink()
+
+
+def start_time(pid: int) -> float | None:
+    """Return when a process started, in seconds since the epoch; None if it is gone."""
+    if (state := _process_state(pid)) is None:
+        return None
+    boot_time = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
+    return boot_time + state[1] / os.sysconf("SC_CLK_TCK")
 
 
 def sees_all_processes() -> bool:

@@ -112,6 +112,25 @@ def lock_folder(folder: Path) -> Iterator[bool]:
             _release_lease(folder / LEASE, lease)
 
 
+def is_held_by_sibling_command(folder: Path) -> bool:
+    """Return whether a locked folder's owner is a command that may share our launcher.
+
+    Other batch jobs, such as the tasks of an array, are meant to share a folder, and so
+    are a simulation and its helper processes.
+    """
+    import multiprocessing
+
+    try:
+        owner = LeaseOwner.from_json(files.read_text(folder / LEASE))
+    except OSError:
+        return False
+    own = _current_owner()
+    helpers = {child.pid for child in multiprocessing.active_children()}
+    is_helper = owner.kernel == own.kernel and owner.process in helpers
+    is_same_job = (owner.job, owner.start) == (own.job, own.start)
+    return is_same_job and not is_helper and multiprocessing.parent_process() is None
+
+
 @contextmanager
 def _host_lock(folder: Path) -> Iterator[str]:
     """Try to hold the host-local lock; yield `ACQUIRED`, `BUSY` or `UNSUPPORTED`."""

@@ -40,7 +40,6 @@ def available_for_ranks(machine: Machine) -> int | None:
 
     That is the case on other hosts, in a job that starts later, and inside an MPI job.
     """
-    in_mpi_job = environment.launcher_world_size() is not None
-    if machine.batch or in_mpi_job or not runs_on_this_host(machine):
+    if machine.batch or environment.is_rank() or not runs_on_this_host(machine):
         return None
     return environment.available_memory()

@@ -13,7 +13,7 @@ import signal
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -22,10 +22,10 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
 import msgspec
 
 from dsgd_bench.batch import job_env
+from dsgd_bench.batch.slurm import step
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError
 from dsgd_bench.fabric.mpi.initialization import missing_library_error
 from dsgd_bench.host import (
-    cma,
     environment,
     identity,
     milestones,
@@ -39,7 +39,7 @@ from dsgd_bench.io.trial_folder import TRACE, TrialFolder
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import UNSET, Machine
-from dsgd_bench.study import launch, stopping
+from dsgd_bench.study import launch, rank_environment, stopping
 from dsgd_bench.study.watchdog import (
     MIN_STARTUP_SECONDS,
     HeartbeatMonitor,
@@ -89,7 +89,7 @@ def main(path: Path) -> int:
         loader.trust(job.trial.sources)
         seconds = job.machine.watchdog
         with _startup_watchdog(seconds, folder, heartbeat_file=path) as watchdog:
-            fabric = connect(job.trial.mpi_ranks)
+            fabric = connect(job.trial.mpi_ranks, swept=job.trial.env)
             gc.freeze()  # scanning the imported modules costs a tenth of the start-up
             gc.enable()
             watchdog.heartbeat_file = None if fabric.rank else path
@@ -344,11 +344,15 @@ def launch_subcommand(
 
 
 def connect(
-    ranks: int | None = None, initialize: Callable[[], None] | None = None
+    ranks: int | None = None,
+    initialize: Callable[[], None] | None = None,
+    *,
+    swept: Collection[str] = (),
 ) -> "MpiFabric":
     """Initialize MPI and return the fabric; `ranks` is the expected world size.
 
-    `initialize` replaces mpi4py's own initialization.
+    `initialize` replaces mpi4py's own initialization. The environment variables named
+    in `swept` get no default.
 
     Raises
     ------
@@ -357,9 +361,15 @@ def connect(
         different MPI library than the loaded one starts N jobs of one rank each.
     """
     shared_memory.register_rank()
-    cma.disable_if_forbidden(os.environ)
+    rank_environment.prepare(swept)
+    if ranks is None and step.uses_pmi2(os.environ):
+        from dsgd_bench.study import stale_segments
+
+        stale_segments.remove_on_this_node()
     if initialize is not None:
         initialize()
+    elif rank_environment.requests_gpu_support():
+        rank_environment.initialize_with_available_gpu_support()
     try:
         from dsgd_bench.fabric.mpi.fabric import create_world_fabric
     except (ImportError, RuntimeError) as error:
@@ -370,13 +380,15 @@ def connect(
     expected = ranks or started
     mismatched = any(count not in (None, fabric.size) for count in (expected, started))
     if mismatched or (environment.launcher_rank() or 0) >= fabric.size:
-        _reject_world_size(fabric, max(expected or 0, started or 0, 2))
+        # If the launcher reports no size, rank 0 cannot notice that it is alone.
+        reporter = 0 if mismatched else fabric.size
+        _reject_world_size(fabric, max(expected or 0, started or 0, 2), reporter)
     return fabric
 
 
-def _reject_world_size(fabric: "MpiFabric", expected: int) -> NoReturn:
-    """Fail because the world size is wrong; only the first process reports it."""
-    if environment.launcher_rank():
+def _reject_world_size(fabric: "MpiFabric", expected: int, reporter: int) -> NoReturn:
+    """Fail because the world size is wrong; only the process `reporter` says so."""
+    if (environment.launcher_rank() or 0) != reporter:
         raise SystemExit(EXIT_INVALID)
     from dsgd_bench.host import mpi_bugs
 

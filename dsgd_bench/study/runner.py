@@ -14,7 +14,7 @@ ranks of that job.
 import enum
 import time
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 from msgspec import structs
@@ -22,7 +22,7 @@ from msgspec import structs
 from dsgd_bench.config import inputs
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.host import shared_memory
-from dsgd_bench.io import input_files
+from dsgd_bench.io import input_files, printing
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -112,6 +112,7 @@ def run_study(
         stale_segments.remove(machine)
     jobs = build_jobs(study, machine)
     remaining, retry = list(enumerate(jobs, 1)), True
+    warn_once = cache(partial(_warn_of_second_command, outcome.folder))
     while remaining and retry:
         finished_before = outcome.finished
         # Checked before the trials, so that the last helper's results are not missed.
@@ -125,6 +126,7 @@ def run_study(
                 outcome,
                 display,
                 execute or partial(launch_trial, display=display),
+                warn_once,
             )
         ]
         # Retry locked trials: if their owner has died, nobody else would run them.
@@ -133,6 +135,16 @@ def run_study(
             time.sleep(POLL_SECONDS)
     outcome.locked = len(remaining)
     return outcome
+
+
+def _warn_of_second_command(folder: Path) -> None:
+    """Warn of what an unknown launcher would cause: one command for each process."""
+    printing.print_stderr(
+        f"dsgd-bench: warning: another command is running trials in {folder}, and the "
+        "two compete for any nodes that they share; if one launcher has started both, "
+        "it was not recognized: start dsgd-bench without it, and name it as launcher "
+        "in the machine file"
+    )
 
 
 def begin_study(folder: Path, machine: Machine) -> StudyOutcome:
@@ -174,8 +186,12 @@ def _process_trial(
     outcome: StudyOutcome,
     display: StudyDisplay,
     execute: TrialExecutor,
+    on_contention: Callable[[], None],
 ) -> bool:
-    """Run or skip one trial; return False if another process has locked it."""
+    """Run or skip one trial; return False if another process has locked it.
+
+    `on_contention` is then called if one launcher may have started both processes.
+    """
     trial = job.trial
     folder = outcome.places.of(trial)
     if folder.outcome == TrialOutcome.FINISHED:  # no lock is needed to skip it
@@ -187,14 +203,17 @@ def _process_trial(
     try:
         with lock.lock_folder(folder.path) as acquired:
             decision = decide(job, folder, outcome.since, acquired=acquired)
-            if decision is Decision.LOCKED and outcome.has_helpers:
+            is_locked = decision is Decision.LOCKED
+            if is_locked and lock.is_held_by_sibling_command(folder.path):
+                on_contention()
+            if is_locked and outcome.has_helpers:
                 return False  # a helper will finish it before this run ends
             if decision is Decision.RUN:
                 job = outcome.with_previous_trial(job)
                 outcome.record(trial, _run_locked_trial(execute, job, folder), display)
             else:
                 record_not_run(decision, folder, outcome, trial, display)
-            return decision is not Decision.LOCKED
+            return not is_locked
     except TraceError as error:  # affects only this folder, so continue with the rest
         outcome.record(trial, failed(str(error)), display)
     return True

@@ -5,12 +5,16 @@ MPICH derives its segment names from that name, so new ranks attach to segments 
 killed ranks, and fail or hang in ``MPI_Init`` (MPICH 5.0.2, Slurm 22.05).
 """
 
+import fcntl
 import os
 import subprocess
 from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
 
 from dsgd_bench.batch import job_env
-from dsgd_bench.host import environment
+from dsgd_bench.batch.slurm import step
+from dsgd_bench.host import environment, shared_memory
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 
@@ -51,6 +55,26 @@ def cleanup_command(machine: Machine, variables: Mapping[str, str]) -> list[str]
     nodes = environment.read_integer(job.nodes, variables) or 1
     one_task_per_node = [f"--nodes={nodes}", f"--ntasks={nodes}", "--ntasks-per-node=1"]
     return ["srun", "--mpi=none", *one_task_per_node, "sh", "-c", REMOVE_SCRIPT]
+
+
+def remove_on_this_node(folder: Path = shared_memory.SHM) -> None:
+    """Remove this node's stale segments, in a rank that the user's ``srun`` started.
+
+    Other ranks may be in ``MPI_Init`` already. Their segments are newer than this task,
+    since Slurm forks all tasks of a node before it lets any run. The lock prevents a
+    name from being removed again after a faster rank has reused it.
+    """
+    if not environment.read_integer(job_env.job_variables().restarts):
+        return
+    task = environment.read_integer(step.TASK_PID_VARIABLE) or os.getpid()
+    with suppress(OSError):
+        descriptor = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            started = shared_memory.start_time(task) or 0.0
+            shared_memory.remove_unused("mpich_shm_*", started - 1.0, folder)
+        finally:
+            os.close(descriptor)
 
 
 def remove(machine: Machine) -> None:

@@ -35,6 +35,12 @@ def started_processes() -> int:
     return by_torchrun or environment.launcher_world_size() or 1
 
 
+def is_alone() -> bool:
+    """Return whether this process is known, without MPI, to be the only rank."""
+    has_unknown_size = environment.is_rank() and not environment.launcher_world_size()
+    return started_processes() == 1 and not has_unknown_size
+
+
 def reject_torch_launcher() -> None:
     """Reject several processes from a launcher like torchrun that has no store.
 

@@ -89,7 +89,7 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Run and report a study, on the enclosing MPI job's ranks if there is one."""
     environment.check_integer_variables()
-    if environment.launcher_world_size() is not None:
+    if environment.is_rank():
         if arguments.tune:
             raise ConfigError(
                 "--tune cannot be used inside an MPI job: run dsgd-bench tune first, "

@@ -185,7 +185,7 @@ def _parent_ranks() -> list[int] | None:
         return None
     if RANKS_VARIABLE in os.environ:
         return [int(word) for word in os.environ[RANKS_VARIABLE].split()]
-    if user_loop.started_processes() == 1:
+    if user_loop.is_alone():
         return None
     raise LaunchError(
         "get_rank() is first called in a child process, such as a DataLoader worker: "

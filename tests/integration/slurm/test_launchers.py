@@ -1,7 +1,9 @@
 """Every launcher of every MPI library starts one MPI world across two nodes."""
 
+import os
 import re
 import shlex
+import subprocess
 import sys
 
 import pytest
@@ -12,7 +14,7 @@ from dsgd_bench.config.machine import read_machine
 from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.study import launch
 from dsgd_bench.trace.reader import open_trace
-from tests.integration.slurm.virtual_cluster import FAMILY, LAUNCHERS, ROOT
+from tests.integration.slurm.virtual_cluster import FAMILY, JOB_SECONDS, LAUNCHERS, ROOT
 from tests.support.small_study import on_two_nodes
 
 
@@ -72,3 +74,36 @@ def test_srun_without_mpi_support_gives_a_clear_error(slurm, option):
     assert "4 ranks were requested, but this MPI job has size 1" in reason
     assert "--mpi" in reason
     assert not (folder / READY).exists()
+
+
+@pytest.mark.skipif(FAMILY != "mpich", reason="this Slurm has only the pmi2 plugin")
+def test_a_direct_srun_command_gets_the_settings_of_submit(slurm):
+    program = (
+        "import os; from dsgd_bench.study import user_loop; "
+        "print(user_loop.connect().size, os.environ['MPIR_CVAR_CH4_NETMOD'])"
+    )
+    job = slurm.submit(f"srun --mpi=pmi2 -n 2 $PYTHON -c {shlex.quote(program)}")
+    slurm.wait(job)
+    assert slurm.output(job).count("2 ofi") == 2, slurm.output(job)
+
+
+@pytest.mark.skipif(FAMILY != "mpich", reason="this Slurm has only the pmi2 plugin")
+def test_a_study_runs_from_an_interactive_shell(slurm):
+    machine = slurm.machine(LAUNCHERS["srun"])
+    study = slurm.write("tiny.toml", on_two_nodes())
+    run = f"{sys.executable} -m dsgd_bench run {study} --machine {machine}"
+    srun = ["srun", "-N2", "--ntasks-per-node=2", "--mpi=pmi2"]
+    keyboard, terminal = os.openpty()
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal, "wb") as screen:  # noqa: PTH123
+        keys.write(f"{run} </dev/null >shell.out 2>&1; exit\n".encode())
+        done = subprocess.run(
+            [*srun, "--pty", "bash", "--norc"],
+            cwd=slurm.folder,
+            env=slurm.env,
+            stdin=screen,
+            stdout=subprocess.DEVNULL,
+            timeout=JOB_SECONDS,
+            check=False,
+        )
+    assert done.returncode in (0, 4), slurm.printed()
+    assert "DSGD_BENCH_RESULT OK" in slurm.printed()

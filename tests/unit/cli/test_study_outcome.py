@@ -97,3 +97,13 @@ def test_report_and_run_print_the_same_study_hash(tmp_path, capsys):
     _, out = report_outcome(capsys, folder, outcome)
     dispatch.main(["report", str(folder)])
     assert out.splitlines()[-1] == capsys.readouterr().out.splitlines()[-1]
+
+
+def test_no_ok_line_while_another_process_runs_trials(tmp_path, capsys):
+    folder = save_earlier_run(tmp_path / "toy", Machine())
+    outcome = make_outcome(folder, Machine(), (0, 1))
+    outcome.locked = 1
+    code, out = report_outcome(capsys, folder, outcome)
+    assert code in (0, exit_codes.TARGET_MISSED)
+    assert "1 trials are being run by another" in out
+    assert "DSGD_BENCH_RESULT" not in out

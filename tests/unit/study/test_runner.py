@@ -1,12 +1,17 @@
 """Handling of each trial's folder by the runner, before any rank is started."""
 
+import errno
+import multiprocessing
 import os
+import tempfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import ERROR, READY, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -75,6 +80,34 @@ def test_leaves_a_locked_trial_to_its_owner(tmp_path: Path) -> None:
     assert not outcome.failed
 
 
+@pytest.mark.parametrize(("owner", "warnings"), [("", 1), ("7", 1), ("8", 0)])
+def test_warns_of_a_second_command_unless_it_is_another_job(
+    tmp_path, monkeypatch, capsys, owner, warnings
+):
+    """An unknown launcher starts several commands; an array's tasks are other jobs."""
+    monkeypatch.setenv("SLURM_JOB_ID", owner)
+    with lock.lock_folder(make_trial_folder(tmp_path)):
+        monkeypatch.setenv("SLURM_JOB_ID", owner and "7")
+        run(tmp_path)
+    assert capsys.readouterr().err.count("another command is running") == warnings
+
+
+@pytest.mark.parametrize(
+    ("function", "value"),
+    [
+        ("active_children", [SimpleNamespace(pid=os.getpid())]),
+        ("parent_process", SimpleNamespace()),
+    ],
+)
+def test_a_simulation_and_its_helpers_are_one_command(
+    tmp_path, monkeypatch, function, value
+):
+    with lock.lock_folder(tmp_path):
+        assert lock.is_held_by_sibling_command(tmp_path)
+        monkeypatch.setattr(multiprocessing, function, lambda: value)
+        assert not lock.is_held_by_sibling_command(tmp_path)
+
+
 @pytest.mark.parametrize(
     ("marker", "acquired", "ends", "expected"),
     [
@@ -137,3 +170,12 @@ def test_trial_that_cannot_be_locked_is_shown_with_its_own_number(
     runner.run_study(study, FAILING_MACHINE, tmp_path, Saying())
     assert [trial for trial, _ in events] == [TRIAL, TRIAL, odd, odd]
     assert [text for _, text in events][::2] == ["1/2", "2/2"]
+
+
+def test_a_folder_of_another_user_gets_advice_on_sharing(tmp_path, monkeypatch):
+    def refuse(**_keywords):
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(tempfile, "TemporaryFile", refuse)
+    with pytest.raises(TraceError, match=r"chmod -R g\+w on it, and use umask 002"):
+        run(tmp_path)

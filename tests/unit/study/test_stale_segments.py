@@ -1,6 +1,7 @@
 """Cleanup of stale MPICH segments on the nodes of a requeued job."""
 
 import mmap
+import os
 import subprocess
 
 import pytest
@@ -50,3 +51,20 @@ def test_failed_cleanup_warns_and_continues(monkeypatch, capsys, tmp_path):
         monkeypatch.setenv(name, value)
     stale_segments.remove(PMI2_MACHINE)
     assert "could not be removed" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("restarts", ["0", "1"])
+def test_a_rank_removes_only_unused_segments_of_an_earlier_start(
+    restarts, monkeypatch, tmp_path
+):
+    monkeypatch.setenv("SLURM_RESTART_COUNT", restarts)
+    monkeypatch.setenv("SLURM_TASK_PID", str(os.getpid()))
+    names = {"mpich_shm_used", "mpich_shm_left", "mpich_shm_new", "other"}
+    for name in names:
+        (tmp_path / name).touch()
+        if name != "mpich_shm_new":
+            os.utime(tmp_path / name, (1e9, 1e9))
+    with (tmp_path / "mpich_shm_used").open():
+        stale_segments.remove_on_this_node(tmp_path)
+    removed = names - {path.name for path in tmp_path.iterdir()}
+    assert removed == ({"mpich_shm_left"} if restarts == "1" else set())
