@@ -37,6 +37,19 @@ def test_crossing_must_hold_half_of_the_time(pattern, expected):
     assert sustained_index(100.0 + np.arange(len(pattern)), margins) == expected
 
 
+@pytest.mark.parametrize(
+    ("times", "pattern", "expected"),
+    [
+        ([100, 101, 102, 103, 140, 150], "+++---", None),  # 2 s at the target, 47 off
+        ([100, 140, 141, 142, 143, 144, 150], "++-----", 0),  # 40 s at it, 9 off
+        ([100, 101, 102, 103, 140, 141], "+++--+", 5),
+    ],
+)
+def test_time_counts_and_not_the_number_of_points(times, pattern, expected):
+    margins = [-1.0 if sign == "+" else 1.0 for sign in pattern]
+    assert sustained_index(times, margins) == expected
+
+
 def test_rise_long_after_crossing_does_not_undo_it():
     overfitting = np.where((TIMES >= 1.0) & (TIMES <= 1.6), -1.0, np.inf)
     assert TIMES[sustained_index(TIMES, overfitting)] == 1.0
