@@ -37,18 +37,20 @@ class Recommendation:
         win, cannot run, or are not part of the study.
     results : Results
         The simulations behind the ranking, as returned by `dsgd_bench.simulate`.
-        For a long run they are timing runs of the leading algorithms, without
-        sharding or a target, and are simulated on first use.
+        For a long run they are timing runs of the baseline and the three leading
+        plans, each on its own ranks and batch, and are simulated on first use.
     failed : tuple of str
         One message per failed simulation, with the reason.
     timing : str
         The table of all algorithms with their timing; empty for an untuned ranking.
     settings : mapping
-        The chosen settings of each ranked algorithm, by study key.
+        The chosen settings of each ranked algorithm, by study key. For a long run they
+        include its plan's ranks and batch.
     notes : tuple of str
         The tuning effort, the algorithms left out, and the limits of the prediction.
     confirmation : tuple of Path
-        Study files that confirm the three fastest algorithms on the real machine.
+        Study files that confirm the three fastest algorithms on the real machine. A
+        long run has one for each plan in `results`, the recommended one first.
     summary : str
         The short answer for a long run; empty for a ranking from short runs.
     rows : tuple of dict

@@ -51,8 +51,11 @@ def _describe_choice(forecast: Forecast) -> str:
     factor, speedup = best.factor, forecast.speedup(best)
     if best is baseline or speedup is None or isinstance(factor, Unknown):
         share = format_percent(best.state.communication_share)
+        others = "nothing else"
+        if len(forecast.runnable) < len(forecast.predictions):
+            others += " that a training loop can run"
         return (
-            f"{start} This is plain PyTorch; nothing else is shown to be faster. "
+            f"{start} This is plain PyTorch; {others} is shown to be faster. "
             f"Communication takes {share} % of the time."
         )
     value, low, high = map(format_ratio, speedup)

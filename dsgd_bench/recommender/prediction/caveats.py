@@ -72,8 +72,17 @@ def list_caveats(forecast: Forecast) -> Iterator[str]:
     yield from _describe_profile(forecast)
     if conditions.settings:
         yield "Only the algorithms that --set names were compared with all-reduce."
+    yield from _describe_unrunnable(forecast)
     if assumed := list(_assumed(forecast)):
         yield f"Assumed: {'; '.join(assumed)}."
+
+
+def _describe_unrunnable(forecast: Forecast) -> Iterator[str]:
+    methods = (each.plan.method for each in forecast.predictions)
+    reasons = {each.candidate.label: each.why_only_in_studies for each in methods}
+    for label, reason in reasons.items():
+        if reason:
+            yield f"Only a study can run {label}, so it is not recommended ({reason})."
 
 
 def _describe_resharding(forecast: Forecast) -> Iterator[str]:

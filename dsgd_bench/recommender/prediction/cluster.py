@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.config import conditions as studies
 from dsgd_bench.config.conditions import Conditions, network_of, with_inter_node_link
+from dsgd_bench.config.sweep import Table
 from dsgd_bench.exchanges.batch_shares import MIN_GAIN, divide_batch
 from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
 from dsgd_bench.fabric.virtual.network import Interconnect, exposed_seconds
@@ -70,6 +71,7 @@ class Cluster:
         )
         seconds = np.full((ranks, SAMPLED_STEPS), conditions.gradient_seconds)
         samples = merged_steps.with_slowdowns(flat, seconds)
+        self._slowdown = flat.slowdown
         self.persistence = samples.persistence
         self._sort_units(samples.factors)
         self.network_between = cache(self._network_between)
@@ -150,6 +152,29 @@ class Cluster:
             return SlowLinksSpec()
         bandwidth = (self.conditions.link_bandwidth or 0.0) * self._span(layout)
         return SlowLinksSpec(ranks=tuple(workers), bandwidth=bandwidth)
+
+    def slowdown_table(self, layout: Layout, share: float = 1.0) -> Table:
+        """Return the ``[slowdown]`` of a study on the ranks of a layout.
+
+        The stragglers prolong only a `share` of that study's gradient time.
+        """
+        place = {rank: k for k, rank in enumerate(self._ranks(layout).tolist())}
+        given = self._slowdown
+        table: Table = {}
+        speeds = [
+            f"{seconds},{place[int(rank)]},{1 + share * (float(factor) - 1):g}"
+            for seconds, rank, factor in (line.split(",") for line in given.speeds)
+            if int(rank) in place
+        ]
+        slow = [place[rank] for rank in given.ranks if rank in place]
+        if speeds:
+            table = {"kind": "recorded", "speeds": speeds}
+        elif slow and given.factor > 1:
+            factor = 1 + share * (given.factor - 1)
+            table = {"kind": "constant", "ranks": slow, "factor": factor}
+        if (links := self.slow_links(layout)).ranks:
+            table["links"] = {"ranks": list(links.ranks), "bandwidth": links.bandwidth}
+        return table
 
     def _span(self, layout: Layout) -> int:
         return math.ceil(layout.ranks_per_worker / self.per_node)

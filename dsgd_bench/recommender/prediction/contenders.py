@@ -33,7 +33,7 @@ def unranked_contenders(forecast: Forecast) -> list[Prediction]:
     best = forecast.gain(forecast.recommended)
     could_win = [
         each
-        for each in forecast.predictions
+        for each in forecast.runnable
         if isinstance(each.factor, Unknown)
         and each.break_even(forecast.baseline)
         > MARGIN * best * max(1.0, each.factor.at_least)

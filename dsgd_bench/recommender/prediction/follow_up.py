@@ -1,17 +1,12 @@
-"""Studies that check a prediction: the missing sample factors, and the step times."""
+"""The study that measures the sample factors that a prediction lacks."""
 
 import math
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from msgspec import structs
-
-from dsgd_bench.algorithms import OVERLAPPED_BASELINE
-from dsgd_bench.analysis.comparison import REFERENCE
-from dsgd_bench.config import conditions, networks, to_toml
-from dsgd_bench.config.conditions import PROXY_BUCKETS, Conditions
-from dsgd_bench.config.study import read_study
+from dsgd_bench.config import conditions, to_toml
+from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.recommender.prediction.cluster import SPEED_STEP, Cluster
 from dsgd_bench.recommender.prediction.layout import Layout
@@ -25,9 +20,6 @@ from dsgd_bench.tuning import study_file
 
 STEPS, GLOBAL_BATCH = 1500, 32
 """The least steps of a measurement, and its sequences per step."""
-
-SIMULATED_DIMENSION = 4096
-"""Elements of the dummy model whose messages have the real model's size."""
 
 DEFAULT_WORKLOAD: Table = {
     "problem": {"kind": "transformer", "length": 16, "heads": 2},
@@ -103,44 +95,3 @@ def _stragglers(cluster: Cluster, layout: Layout) -> Table:
 def _with_two_workers(given: Conditions) -> Conditions:
     """Return conditions that a study can compare algorithms under."""
     return given if given.workers > 1 else replace(given, ranks_per_worker=1)
-
-
-def _timing_tables(forecast: Forecast) -> Table:
-    """Return the machine's tables, with the baselines and the leading algorithms."""
-    leading = forecast.ranked[: confirmation.TOP]
-    algorithms = [
-        {"kind": REFERENCE},
-        {"kind": OVERLAPPED_BASELINE, "buckets": PROXY_BUCKETS},
-        *({"kind": each.kind, **each.plan.method.settings} for each in leading),
-    ]
-    tables = conditions.build_study(_with_two_workers(forecast.conditions), 1).tables
-    return tables | {"algorithm": algorithms}
-
-
-def write_timing_study(forecast: Forecast, results: Path) -> Path:
-    """Write the study that measures the leading algorithms' step times on MPI."""
-    nbytes = forecast.conditions.bytes or 0
-    text = confirmation.timing_text(_timing_tables(forecast), nbytes)
-    return confirmation.write_study(results, confirmation.TIMING, text)
-
-
-def simulated_timing_study(forecast: Forecast) -> Study:
-    """Return the study that simulates the leading algorithms' first exchanges."""
-    given = _with_two_workers(forecast.conditions)
-    tables = confirmation.timing_tables(
-        _timing_tables(forecast), SIMULATED_DIMENSION * confirmation.FLOAT32_BYTES
-    )
-    changes = {"study.repeats": 1}
-    study = read_study(
-        tables, changes, name="recommend-timing", node_sizes=[given.ranks]
-    )
-    study = networks.with_networks(study, lambda _: given.network())
-    # A simulated codec shrinks 32-bit values, whatever the model's precision.
-    wide = structs.replace(given.network(), wire_bytes=2 * (given.bytes or 0))
-    trials = tuple(
-        structs.replace(trial, network=wide)
-        if conditions.has_unfit_codec(trial, given)
-        else trial
-        for trial in study.trials
-    )
-    return structs.replace(study, trials=trials)

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.winners import WinnerMap
 from dsgd_bench.api.execution import results_of
 from dsgd_bench.api.results import Results
@@ -23,6 +22,7 @@ from dsgd_bench.recommender.prediction import (
     caveats,
     contenders,
     follow_up,
+    plan_study,
     prediction_map,
     records,
     script,
@@ -33,6 +33,7 @@ from dsgd_bench.recommender.prediction.prediction import Prediction
 from dsgd_bench.recommender.prediction.predictor import Forecast, Predictor
 from dsgd_bench.recommender.prediction.thresholds import Sweep
 from dsgd_bench.recommender.recommendation import Recommendation, confirmation_command
+from dsgd_bench.recommender.short_runs import confirmation
 from dsgd_bench.recommender.simulations import Simulator
 from dsgd_bench.recommender.workload import Scenario
 from dsgd_bench.report.export.records import records_to_csv
@@ -94,21 +95,26 @@ def recommend(
         [*_wrapped(changes), *_draw_speedups(bandwidths, folder)],
         _wrapped(notes, "- "),
     )
-    order = [each.kind for each in forecast.ranked]
-    faster = sum(map(forecast.is_faster, forecast.ranked)) if forecast.winner else 0
-    order.insert(faster, REFERENCE)
+    cluster, order = forecast.cluster, forecast.order
+    settings = {
+        each.kind: plan_study.study_settings(cluster, each.plan, scenario.replaced)
+        for each in order
+    }
     return Recommendation(
         scenario.conditions,
-        tuple(order),
+        tuple(settings),
         answer.describe_verdict(forecast),
         " ".join(changes),
-        tuple(kind for kind in ALGORITHMS if kind not in order),
+        tuple(kind for kind in ALGORITHMS if kind not in settings),
         DeferredResults(partial(_simulate_timing, forecast, simulate)),
         failed=(),
         timing=table.full_table(forecast),
-        settings=_study_settings(forecast),
+        settings=settings,
         notes=(*notes, caveats.METHOD),
-        confirmation=(follow_up.write_timing_study(forecast, folder),),
+        confirmation=tuple(
+            plan_study.write_timing_study(cluster, each, folder)
+            for each in _leading(forecast)
+        ),
         summary="\n\n".join("\n".join(lines) for lines in blocks if lines),
         rows=records.list_records(forecast),
         script=render_script(forecast, _scripted(forecast)),
@@ -118,8 +124,8 @@ def recommend(
 
 def _scripted(forecast: Forecast) -> Prediction:
     """Return the recommended plan, or the best one of the algorithms in ``--set``."""
-    if forecast.conditions.settings and forecast.predictions:
-        return forecast.winner or forecast.predictions[0]
+    if forecast.conditions.settings and forecast.runnable:
+        return forecast.winner or forecast.runnable[0]
     return forecast.recommended
 
 
@@ -145,14 +151,10 @@ def describe_conditions(forecast: Forecast) -> str:
     return description.describe_conditions(forecast.conditions, as_workers=False)
 
 
-def _study_settings(forecast: Forecast) -> dict[str, dict[str, object]]:
-    return {REFERENCE: {}} | {
-        each.kind: {
-            f"algorithm.{key}": value
-            for key, value in each.plan.method.settings.items()
-        }
-        for each in forecast.ranked
-    }
+def _leading(forecast: Forecast) -> list[Prediction]:
+    """Return the baseline and the plans to confirm, the recommended one first."""
+    beyond = forecast.ranked[confirmation.TOP :]
+    return [each for each in forecast.order if each not in beyond]
 
 
 def describe_details(recommendation: Recommendation) -> list[str]:
@@ -235,7 +237,8 @@ def _open_questions(forecast: Forecast, scenario: Scenario, results: Path) -> li
 
 
 def _simulate_timing(forecast: Forecast, simulate: Simulator) -> Results:
-    study = follow_up.simulated_timing_study(forecast)
+    plans = [each.plan for each in _leading(forecast)]
+    study = plan_study.simulated_timing_study(forecast.cluster, plans)
     return results_of(simulate(study), study)
 
 

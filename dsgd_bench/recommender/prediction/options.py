@@ -86,7 +86,8 @@ class Options:
         if workers < 2 and not method.is_baseline:
             is_enlarged = layout.ranks_per_worker > cluster.group
             return TOO_LITTLE_MEMORY if is_enlarged else TOO_FEW_WORKERS
-        if reason := method.why_unsupported():
+        is_requested_anyway = cluster.conditions.settings and method.why_only_in_studies
+        if (reason := method.why_unsupported()) and not is_requested_anyway:
             return reason
         if cluster.model.gpus_needed(method.state_bytes) > layout.shards:
             return "its state does not fit the GPUs"

@@ -1,6 +1,6 @@
 """The `Plan`: the one description of a run that is timed, checked and printed."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
@@ -124,6 +124,12 @@ class Method:
         )
         refusal = support.why_unsupported(self.algorithm, self.loop_settings, layout)
         return refusal.reason if refusal else ""
+
+    @cached_property
+    def why_only_in_studies(self) -> str:
+        """The reason why a training loop cannot run it in any layout; else empty."""
+        plain = replace(self, layout=Layout(self.layout.workers))
+        return "" if self.is_all_reduce else plain.why_unsupported()
 
     @property
     def name(self) -> str:

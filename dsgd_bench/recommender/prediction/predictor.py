@@ -62,9 +62,14 @@ class Forecast:
         return speedup is not None and speedup.low > 1
 
     @property
+    def runnable(self) -> list[Prediction]:
+        """The `predictions` that a training script can run."""
+        return [p for p in self.predictions if not p.plan.method.why_only_in_studies]
+
+    @property
     def winner(self) -> Prediction | None:
         """The preferred plan that is shown to beat the baseline, if there is one."""
-        contenders = (p for p in self.predictions if p.cost < self.baseline.cost)
+        contenders = (p for p in self.runnable if p.cost < self.baseline.cost)
         return next(filter(self.is_faster, contenders), None)
 
     @property
@@ -75,7 +80,7 @@ class Forecast:
     @property
     def fastest(self) -> Prediction:
         """The plan with the shortest expected time, however uncertain that is."""
-        return max((self.recommended, *self.predictions), key=self.gain)
+        return max((self.recommended, *self.runnable), key=self.gain)
 
     @property
     def answer(self) -> str:
@@ -90,6 +95,13 @@ class Forecast:
             if each.is_ranked:
                 best.setdefault(each.kind, each)
         return list(best.values())
+
+    @property
+    def order(self) -> list[Prediction]:
+        """The `ranked` plans and the baseline, with the recommended one first."""
+        ranked = self.ranked
+        faster = sum(map(self.is_faster, ranked)) if self.winner else 0
+        return [*ranked[:faster], self.baseline, *ranked[faster:]]
 
 
 class Predictor:

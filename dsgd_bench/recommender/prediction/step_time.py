@@ -22,6 +22,7 @@ from dsgd_bench.recommender.timing.merged_steps import (
 )
 from dsgd_bench.recommender.timing.steady_state import SteadyState, Work
 from dsgd_bench.spec.model_size import DEFAULT_GPU, PRECISION_BYTES
+from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 
 
@@ -52,7 +53,7 @@ class Timer:
         )
         overheads = np.full(layout.workers, added)
         work = Work(payload_of(cluster, method), samples, overheads, on_nics)
-        state = self._measure(_trial(cluster, plan, work.payload), work)
+        state = self._measure(_trial(cluster, plan), work)
         last = state.step_seconds * method.setup.workers / layout.workers
         computing = last * (1 - state.communication_share)
         seconds = last + (passes - 1) * (computing + added)
@@ -84,22 +85,29 @@ def payload_of(cluster: Cluster, method: Method) -> Payload:
     return compression.payload_of(method.exchange.spec, exchanged, network)
 
 
-def _trial(cluster: Cluster, plan: Plan, payload: Payload) -> Trial:
-    layout, exchange = plan.layout, plan.method.exchange
-    network, links = cluster.network_between(layout), cluster.slow_links(layout)
+def network_of(cluster: Cluster, plan: Plan) -> NetworkSpec:
+    """Return the network in which each worker of a plan is a single rank."""
+    layout = plan.layout
+    network = cluster.network_between(layout)
     if plan.method.is_all_reduce and layout.ranks_per_worker == 1:
         network = cluster.network_of_all_reduce(layout)
     if network.background.probability:  # other jobs come and go once per exchange
         compute = plan.batch.tokens * cluster.length.seconds_per_token
-        transfer = payload.wire_bytes * per_byte(network.inter_node.bandwidth)
+        nbytes = payload_of(cluster, plan.method).wire_bytes
+        transfer = nbytes * per_byte(network.inter_node.bandwidth)
         period = plan.method.setup.every * compute + transfer
         background = structs.replace(network.background, period=period)
         network = structs.replace(network, background=background)
+    return network
+
+
+def _trial(cluster: Cluster, plan: Plan) -> Trial:
+    layout, exchange = plan.layout, plan.method.exchange
     return structs.replace(
         with_algorithm(cluster.template, exchange.kind, dict(exchange.settings)),
         ranks=layout.workers,
-        network=network,
-        slowdown=SlowdownSpec(links=links),
+        network=network_of(cluster, plan),
+        slowdown=SlowdownSpec(links=cluster.slow_links(layout)),
     )
 
 

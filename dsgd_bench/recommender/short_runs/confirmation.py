@@ -92,11 +92,11 @@ def write_studies(
         texts = {UNTUNED: f"{UNTUNED_HEADER}\n{text}"}
     size = trial.network.wire_bytes if trial.network else 0
     if size and size != plan.model_bytes(trial):
-        texts[TIMING] = timing_text(tables, size)
+        texts[TIMING] = _timing_text(tables, size)
     return tuple(write_study(results, name, text) for name, text in texts.items())
 
 
-def timing_text(tables: Table, model_bytes: int) -> str:
+def _timing_text(tables: Table, model_bytes: int) -> str:
     """Return the file of a study that times the algorithms of `tables` on MPI."""
     timing = _with_flat_baseline(timing_tables(tables, model_bytes))
     return f"{TIMING_HEADER}\n{to_toml.format_tables(timing)}"

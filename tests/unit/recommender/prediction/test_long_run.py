@@ -27,7 +27,7 @@ from dsgd_bench.recommender.prediction.candidates import CORE_ALGORITHMS, Candid
 from dsgd_bench.recommender.prediction.predictor import Predictor
 from dsgd_bench.sample_factors.evidence import Evidence
 from dsgd_bench.spec.argument_types import parse_bandwidth
-from tests.support.plans import only
+from tests.support.plans import only, predict
 from tests.support.recommend_studies import SOFTMAX_STUDY
 
 FACTORS = """\
@@ -37,6 +37,11 @@ sgp,4,1.3,1.2,1.4,0,1,1
 adpsgd,4,1.3,1.2,1.4,6,1,1
 dasgd,4,1.5,1.3,1.7,12,1,4
 powersgd,4,1.2,1.1,1.3,0,8,1
+"""
+
+SERVER_FACTORS = f"""\
+{FACTORS.splitlines()[0]},settings
+asgd,2,1,1,1,9,1,1,"{{""servers"": 2}}"
 """
 
 SMALL = {"ranks": 4, "parameters": "1B", "global_batch": 2**15, "efficiency": "k.csv"}
@@ -71,6 +76,35 @@ def test_time_is_steps_times_factor_times_step_time():
     seconds = 20e9 / 2**15 * 2 * (12 + ring / 8)
     assert local.seconds.value == pytest.approx(seconds, rel=0.03)
     assert local.gpu_hours == pytest.approx(4 * seconds / 3600, rel=0.03)
+
+
+def test_gpu_hours_count_the_server():
+    Path("k.csv").write_text(FACTORS + "asgd,3,1,1,1,9,1,1\n")
+    served = predict(Conditions(**SMALL), "asgd")
+    assert served.plan.method.computing_ranks == 3
+    assert served.gpu_hours == pytest.approx(4 * served.seconds.value / 3600)
+
+
+@pytest.mark.slow
+def test_requested_algorithm_is_ranked_even_if_no_loop_can_run_it():
+    settings = ["algorithm.kind=asgd", "algorithm.servers=2"]
+    Path("k.csv").write_text(SERVER_FACTORS)
+    result = db.recommend(Conditions(**SMALL, settings=settings), progress=False)
+    assert result.order == ("allreduce", "asgd")
+    assert result.settings["asgd"]["algorithm.servers"] == 2
+    assert result.script == result.baseline_script
+    assert "nothing else that a training loop can run" in result.verdict
+    assert any(note.startswith("Only a study can run") for note in result.notes)
+
+
+def test_plan_that_no_loop_can_run_never_wins():
+    Path("k.csv").write_text(SERVER_FACTORS)
+    forecast = only("kind=asgd", "servers=2", **SMALL)
+    served = forecast.predictions[0]
+    instant = replace(served, state=replace(served.state, step_seconds=1e-3))
+    forecast = replace(forecast, predictions=(instant,))
+    assert forecast.is_faster(instant)
+    assert forecast.recommended is forecast.order[0] is forecast.baseline
 
 
 def test_winner_needs_evidence_for_its_regime_and_an_interval_above_one():
@@ -124,7 +158,7 @@ def test_answer_and_its_statements_on_other_conditions(monkeypatch):
     assert result.rows[0]["settings"]["outer_momentum"] == 0.9
     pruned = Predictor(given).answer(given).recommended
     assert pruned.seconds.value == result.rows[0]["seconds"]
-    assert result.settings["allreduce"] == {}
+    assert result.settings["diloco"]["study.ranks"] == result.rows[0]["ranks"]
     assert "dpsgd" in result.left_out
     assert Path(re.search("figure: (.*)", repr(result))[1]).is_file()
     assert not list(Path("results").rglob("trace.h5"))
