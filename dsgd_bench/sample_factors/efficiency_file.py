@@ -134,7 +134,13 @@ def read_efficiency_file(path: Path) -> list[Row]:
                 f"{where}: the row is cut off, or has no {formats.KEY}: restore the "
                 f"row, or write {formats.EFFICIENCY.version} in that column"
             )
-        formats.EFFICIENCY.check(int(cells[formats.KEY] or 1), where)
+        version = int(cells[formats.KEY] or 1)
+        if rows and version > formats.EFFICIENCY.version:
+            raise ConfigError(
+                f"{where}: {formats.KEY} is {version}, unlike in the rows above: "
+                "delete this row if it holds totals, or else update dsgd-bench"
+            )
+        formats.EFFICIENCY.check(version, where)
         try:
             rows.append(_parse_row(cells, path, line, ignored))
         except ValueError as error:

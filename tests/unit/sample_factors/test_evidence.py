@@ -347,6 +347,7 @@ def test_a_damaged_file_gets_one_line_that_names_the_fault(tmp_path):
         (whole.replace("measured", "guessed"), "the status is 'guessed'"),
         (whole.replace("{}", "{"), "not a JSON object"),
         (whole[:-2] + "2", "update dsgd-bench"),
+        (whole + whole.splitlines()[-1][:-1] + "2", "this row if it holds totals"),
     ):
         path.write_text(text)
         with pytest.raises(ConfigError, match=fault) as error:
