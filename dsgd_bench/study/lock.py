@@ -13,6 +13,7 @@ import json
 import os
 import platform
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -250,6 +251,24 @@ def _owner_may_be_alive(path: Path, *, has_host_lock: bool) -> bool:
         return age < STALE_SECONDS  # another container, whose PIDs are meaningless here
     if owner.job and owner.job == current.job:
         return owner.start == current.start and age < STALE_SECONDS
+    return age < STALE_SECONDS
+
+
+def is_leased(folder: Path) -> bool:
+    """Return whether a trial's lease is fresh, unless its owner is known to be dead.
+
+    It writes nothing, and therefore trusts this host's clock.
+    """
+    path = folder / LEASE
+    try:
+        age = time.time() - path.stat().st_mtime
+        owner = LeaseOwner.from_json(files.read_text(path))
+    except OSError:
+        return False
+    current = _current_owner()
+    is_local = (owner.kernel, owner.processes) == (current.kernel, current.processes)
+    if owner.kernel and is_local and owner.process not in (0, current.process):
+        return age < STALE_SECONDS and _is_other_process_running(owner.process)
     return age < STALE_SECONDS
 
 

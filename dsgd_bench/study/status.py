@@ -242,7 +242,7 @@ def _trial_state(folder: TrialFolder, jobs: set[str]) -> str:
     if state == TrialOutcome.FAILED:
         return state
     alive = any(map(states.is_active, jobs))
-    if _has_fresh_lease(folder) and (alive or not jobs):
+    if lock.is_leased(folder.path) and (alive or not jobs):
         return "running"
     if alive:
         return "queued"
@@ -257,11 +257,3 @@ def _has_fresh_shard(folder: TrialFolder) -> bool:
             for shard in list_shards(folder.path)
         )
     return False
-
-
-def _has_fresh_lease(folder: TrialFolder) -> bool:
-    """Return whether the trial's lease is fresh; its owner may have died recently."""
-    try:
-        return time.time() - folder.lease.stat().st_mtime < lock.STALE_SECONDS
-    except OSError:
-        return False

@@ -5,6 +5,7 @@ import multiprocessing
 import os
 import shutil
 import signal
+import subprocess
 import sys
 import threading
 import time
@@ -375,3 +376,21 @@ def test_pid_from_another_container_is_not_checked_for_liveness(tmp_path, monkey
         lease.write_text(lock._current_owner().to_json())
     assert lock._owner_may_be_alive(lease, has_host_lock=False)
     assert not lock._owner_may_be_alive(lease, has_host_lock=True)
+
+
+def test_lease_of_a_dead_process_on_this_host_does_not_count_as_running(tmp_path):
+    def is_leased_by(**changes):
+        owner = json.loads(lock._current_owner().to_json()) | changes
+        (tmp_path / LEASE).write_text(json.dumps(owner))
+        return lock.is_leased(tmp_path)
+
+    assert not lock.is_leased(tmp_path)
+    with subprocess.Popen(["true"]) as ended:
+        pass
+    assert is_leased_by()
+    assert is_leased_by(process=os.getppid())
+    assert not is_leased_by(process=ended.pid)
+    assert is_leased_by(process=ended.pid, processes="another container")
+    assert is_leased_by(process=ended.pid, kernel="another host")
+    os.utime(tmp_path / LEASE, (0, 0))
+    assert not lock.is_leased(tmp_path)
