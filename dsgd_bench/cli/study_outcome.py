@@ -70,10 +70,12 @@ def report_outcome(
         fully_written = written.complete
     printing.print_lines(saved_models.describe(study, outcome.folder))
     status = _exit_code(outcome, study_status)
+    if status in (0, TARGET_MISSED) and not fully_written:
+        status = FAILED
     is_valid = status in (0, TARGET_MISSED)
     if output.fom and not (is_valid and outcome.locked):  # those trials may yet fail
         printing.print_lines([report.sentinel(is_valid, ids)])
-    return status if fully_written or not is_valid else FAILED
+    return status
 
 
 def _print_unfinished(outcome: "StudyOutcome") -> None:

@@ -90,7 +90,7 @@ def run(
     _kill_orphans()
     marker = f"{os.getpid()}-{time.monotonic_ns()}-{_pid_scope()}"
     process = None
-    with _interrupt_on_signals(), _CapturedOutput(command[0], log) as output:
+    with interrupt_on_signals(), _CapturedOutput(command[0], log) as output:
         try:
             with _defer_interrupts():  # Python discards exceptions in fork handlers
                 process = _start(command, {**env, MARKER_VARIABLE: marker}, output.sink)
@@ -306,7 +306,7 @@ def _kill_orphans() -> None:
 
 
 @contextmanager
-def _interrupt_on_signals() -> Iterator[None]:
+def interrupt_on_signals() -> Iterator[None]:
     """Make SIGTERM and SIGHUP raise KeyboardInterrupt, as SIGINT does."""
     with _signal_handler(signal.default_int_handler, signal.SIGTERM, signal.SIGHUP):
         yield

@@ -9,6 +9,7 @@ import errno
 import os
 import shutil
 import stat
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from io import BytesIO
@@ -17,6 +18,9 @@ from typing import IO, BinaryIO
 
 SCRATCH_PREFIX = ".dsgd-bench-"
 """Name prefix of the temporary files used for atomic writes."""
+
+STALE_SCRATCH_SECONDS = 3600.0
+"""Time without a write after which a temporary file's writer is presumed dead."""
 
 MAX_READ_BYTES = 64 * 2**20
 """Default size limit for reading a file, in bytes."""
@@ -209,6 +213,15 @@ def atomic_replace(path: Path) -> Iterator[Path]:
         with suppress(OSError):
             scratch.unlink()
         raise
+
+
+def remove_stale_scratch(folder: Path) -> None:
+    """Remove the temporary files that killed writers have left in a folder."""
+    with suppress(OSError):
+        for path in folder.glob(SCRATCH_PREFIX + "[0-9a-f]" * 16):
+            with suppress(OSError):
+                if time.time() - path.lstat().st_mtime > STALE_SCRATCH_SECONDS:
+                    path.unlink()
 
 
 def disk_full_message(error: BaseException, path: Path | None = None) -> str:

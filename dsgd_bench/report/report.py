@@ -14,7 +14,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.escape import printable
-from dsgd_bench.io.files import write_text
+from dsgd_bench.io.files import remove_stale_scratch, write_text
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import brief, verdict
 from dsgd_bench.report.collect import collect
@@ -146,6 +146,8 @@ class Report:
             Whether to also draw the figures that are omitted by default.
         """
         out = Path(out)
+        remove_stale_scratch(out)
+        remove_stale_scratch(out / FIGURES)
         drawings, remarks = _draw_figures(
             self.studies, out / FIGURES, formats=formats, all_figures=every_figure
         )
@@ -298,10 +300,10 @@ class StudyStatus:
                 if run.trial.id in valid and not study.is_user_loop:
                     yield from mllog.mllog_lines(open_trace(study.traces[run.trial.id]))
 
-    def sentinel(self) -> str:
-        """Return the final status line: FAIL if any trial crashed or is invalid."""
+    def sentinel(self, *, is_written: bool = True) -> str:
+        """Return the last line: FAIL for a crashed or invalid trial, or no report."""
         ids = [trial for trial, _ in self.states]
-        return sentinel(not (self.crashed or self.invalid), ids)
+        return sentinel(is_written and not (self.crashed or self.invalid), ids)
 
 
 @np.errstate(all="ignore")  # damaged traces can contain infinities

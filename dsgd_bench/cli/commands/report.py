@@ -53,6 +53,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the tables of results folders, and write their report."""
+    from dsgd_bench.host.processes import interrupt_on_signals
     from dsgd_bench.report import read_report
 
     study_report = read_report(*arguments.results)
@@ -60,10 +61,11 @@ def execute(arguments: argparse.Namespace) -> int:
     output = OutputMode.choose(arguments)
     print_machine_readable(study_status, mllog=arguments.mllog, fom=output.fom)
     out = arguments.out or arguments.results[0]
-    written = study_report.write(
-        out, arguments.figure_format, every_figure=arguments.all_figures
-    )
+    with interrupt_on_signals():  # so that a half-written file is removed
+        written = study_report.write(
+            out, arguments.figure_format, every_figure=arguments.all_figures
+        )
     printing.print_lines(output.lines(written))
     if output.fom:
-        printing.print_lines([study_status.sentinel()])
+        printing.print_lines([study_status.sentinel(is_written=written.complete)])
     return 0 if written.complete else FAILED

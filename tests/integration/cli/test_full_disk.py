@@ -113,7 +113,7 @@ def test_results_are_printed_if_the_report_cannot_be_written(dsgd_bench, on_disk
     assert "FOM time_per_epoch[allreduce" in process.stdout
     message = " ".join(process.stdout.split())
     assert "cannot be written to disk/tiny (No space left on device)" in message
-    assert "DSGD_BENCH_RESULT OK" in message
+    assert "DSGD_BENCH_RESULT FAIL" in message
     assert not temporary_files(process.stdout)
 
 

@@ -107,3 +107,12 @@ def test_no_ok_line_while_another_process_runs_trials(tmp_path, capsys):
     assert code in (0, exit_codes.TARGET_MISSED)
     assert "1 trials are being run by another" in out
     assert "DSGD_BENCH_RESULT" not in out
+
+
+def test_last_line_is_fail_if_the_report_cannot_be_written(tmp_path, capsys):
+    folder = save_earlier_run(tmp_path / "toy", Machine())
+    (folder / "summary.csv").mkdir()
+    code, out = report_outcome(capsys, folder, make_outcome(folder, Machine()))
+    assert code == dispatch.main(["report", str(folder)]) == exit_codes.FAILED
+    for text in out, capsys.readouterr().out:
+        assert text.splitlines()[-1].startswith("DSGD_BENCH_RESULT FAIL")

@@ -2,12 +2,15 @@
 
 import csv
 import json
+import os
 import re
+import signal
 from dataclasses import replace
 
 import pytest
 
-from dsgd_bench.cli import dispatch
+from dsgd_bench.cli import dispatch, exit_codes
+from dsgd_bench.io import files
 from dsgd_bench.report import read_report, write_report
 from tests.support import synthetic
 from tests.support.untrusted_text import (
@@ -141,3 +144,41 @@ def test_failed_figure_is_reported_and_the_rest_is_written(
     assert not [
         name for name in (tmp_path / "o" / "figures").iterdir() if "part" in name.name
     ]
+
+
+@pytest.mark.usefixtures("few_figures")
+def test_sigterm_during_a_write_leaves_no_temporary_file(
+    toy_study, tmp_path, monkeypatch
+):
+    def terminate(*_):
+        signal.raise_signal(signal.SIGTERM)
+
+    def too_late(*_):
+        pytest.fail("SIGTERM would have killed the process")
+
+    monkeypatch.setattr(files.shutil, "copymode", terminate)
+    handlers = {
+        signal.SIGTERM: signal.signal(signal.SIGTERM, too_late),
+        signal.SIGINT: signal.getsignal(signal.SIGINT),
+    }
+    try:
+        code = dispatch.main(["report", str(toy_study), "--out", str(tmp_path / "o")])
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    assert code == exit_codes.INTERRUPTED
+    assert not list(tmp_path.rglob(f"{files.SCRATCH_PREFIX}*"))
+
+
+@pytest.mark.usefixtures("few_figures")
+def test_removes_only_the_temporary_files_of_a_killed_report(toy_study, tmp_path):
+    out, name = tmp_path / "o", files.SCRATCH_PREFIX + "0123456789abcdef"
+    (out / "figures").mkdir(parents=True)
+    stale = [out / name, out / "figures" / name]
+    users, in_use = out / f"{files.SCRATCH_PREFIX}notes", out / name.replace("0", "1")
+    for path in *stale, users:
+        path.touch()
+        os.utime(path, (0, 0))
+    in_use.touch()
+    write_report(toy_study, out=out)
+    assert set(out.rglob(f"{files.SCRATCH_PREFIX}*")) == {users, in_use}
