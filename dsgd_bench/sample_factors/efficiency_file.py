@@ -126,7 +126,8 @@ def read_efficiency_file(path: Path) -> list[Row]:
             f'line, followed by rows such as "{LAYOUT.example}"'
         )
     names = [column.names[0] for column in LAYOUT.columns]
-    ignored, rows = _unknown_columns(path, header, names), []
+    ignored = _unknown_columns(path, header, names)
+    rows: list[Row] = []
     for line, _, values in table:
         cells, where = dict(zip(names, values, strict=True)), f"{path}, line {line}"
         if formats.KEY in header and not cells[formats.KEY]:

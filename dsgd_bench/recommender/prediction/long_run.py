@@ -14,6 +14,7 @@ from dsgd_bench.analysis.winners import WinnerMap
 from dsgd_bench.api.execution import results_of
 from dsgd_bench.api.results import Results
 from dsgd_bench.config import conditions
+from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
 from dsgd_bench.recommender import description
@@ -95,11 +96,7 @@ def recommend(
         [*_wrapped(changes), *_draw_speedups(bandwidths, folder)],
         _wrapped(notes, "- "),
     )
-    cluster, order = forecast.cluster, forecast.order
-    settings = {
-        each.kind: plan_study.study_settings(cluster, each.plan, scenario.replaced)
-        for each in order
-    }
+    settings = _study_settings(forecast, scenario)
     return Recommendation(
         scenario.conditions,
         tuple(settings),
@@ -112,7 +109,7 @@ def recommend(
         settings=settings,
         notes=(*notes, caveats.METHOD),
         confirmation=tuple(
-            plan_study.write_timing_study(cluster, each, folder)
+            plan_study.write_timing_study(forecast.cluster, each, folder)
             for each in _leading(forecast)
         ),
         summary="\n\n".join("\n".join(lines) for lines in blocks if lines),
@@ -149,6 +146,14 @@ def _verdict_and_code(forecast: Forecast) -> list[str]:
 def describe_conditions(forecast: Forecast) -> str:
     """Describe the conditions, without the workers, which depend on the plan."""
     return description.describe_conditions(forecast.conditions, as_workers=False)
+
+
+def _study_settings(forecast: Forecast, scenario: Scenario) -> dict[str, Table]:
+    cluster, workload = forecast.cluster, scenario.replaced
+    return {
+        each.kind: plan_study.study_settings(cluster, each.plan, workload)
+        for each in forecast.order
+    }
 
 
 def _leading(forecast: Forecast) -> list[Prediction]:

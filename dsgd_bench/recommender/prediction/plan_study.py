@@ -155,7 +155,7 @@ def _tables(cluster: Cluster, plan: Plan, nbytes: int, added: float = 0.0) -> Ta
     layout, batch, compute = plan.layout, plan.batch, cluster.template.compute
     gradient = _gradient_seconds(cluster, plan)
     share = gradient / (gradient + added)
-    tables = {
+    tables: Table = {
         "study": {"ranks": layout.ranks, "ranks_per_worker": layout.ranks_per_worker},
         "algorithm": [_algorithm_table(plan)],
         "compute": {
