@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.batch.records import JobRecord
@@ -31,6 +31,13 @@ class SubmitResponse:
     cluster: str = ""
 
 
+class JobRequest(NamedTuple):
+    """A job that is yet to be submitted: its trials, and the script that runs them."""
+
+    group: TrialGroup
+    script: str
+
+
 class BatchSystem(Protocol):
     """Interface to a batch system.
 
@@ -45,10 +52,10 @@ class BatchSystem(Protocol):
     def cluster(self) -> str:
         """The cluster that jobs are submitted to; empty for this host's default."""
 
-    def check_node_counts(self, groups: Sequence[TrialGroup]) -> None:
-        """Raise a `ConfigError` if it is certain that a group cannot get its nodes."""
+    def check_node_counts(self, jobs: Sequence[JobRequest]) -> None:
+        """Raise a `ConfigError` if it is certain that a job cannot get its nodes."""
 
-    def memory_per_node(self, groups: Sequence[TrialGroup]) -> int | None:
+    def memory_per_node(self, jobs: Sequence[JobRequest]) -> int | None:
         """Return the bytes of the largest node that a job may get; None if unknown."""
 
     def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:

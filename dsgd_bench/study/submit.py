@@ -11,7 +11,7 @@ from pathlib import Path
 from msgspec import structs
 
 from dsgd_bench.batch import records, registry, script, states
-from dsgd_bench.batch.base import BatchSystem, SubmitResponse
+from dsgd_bench.batch.base import BatchSystem, JobRequest, SubmitResponse
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
 from dsgd_bench.config import naming, nodes
 from dsgd_bench.config.identity import trial_id
@@ -158,10 +158,13 @@ def check_sizes(submission: Submission) -> None:
     unfinished = [
         trial for trial in study.trials if not places.of(trial).ready.exists()
     ]
-    groups = _group_by_size(submission, unfinished)
-    for group in groups:
-        system.render(submission, group, submission.folder / JOBS_FOLDER)
-    system.check_node_counts([group for group in groups if group.trials[0].nodes])
+    folder = submission.folder / JOBS_FOLDER
+    jobs = [
+        JobRequest(group, system.render(submission, group, folder))
+        for group in _group_by_size(submission, unfinished)
+    ]
+    # Of a study sized by ranks, the jobs that the batch system accepts are submitted.
+    system.check_node_counts([job for job in jobs if job.group.trials[0].nodes])
 
 
 def _group_by_size(

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dsgd_bench.batch import script, states
-from dsgd_bench.batch.base import SubmitResponse
+from dsgd_bench.batch.base import JobRequest, SubmitResponse
 from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.batch.local import supervisor, tickets
 from dsgd_bench.batch.local.tickets import Ticket
@@ -35,14 +35,14 @@ class LocalQueue:
     def cluster(self) -> str:
         return platform.node()
 
-    def check_node_counts(self, groups: Sequence[TrialGroup]) -> None:
-        if (nodes := max((group.nodes for group in groups), default=1)) > 1:
+    def check_node_counts(self, jobs: Sequence[JobRequest]) -> None:
+        if (nodes := max((job.group.nodes for job in jobs), default=1)) > 1:
             raise ConfigError(
                 f"the study has a job on {nodes} nodes, but the local queue has one: "
                 "use --nodes 1, or a machine file with a [slurm] table"
             )
 
-    def memory_per_node(self, groups: Sequence[TrialGroup]) -> int | None:  # noqa: ARG002
+    def memory_per_node(self, jobs: Sequence[JobRequest]) -> int | None:  # noqa: ARG002
         return None  # the plan has checked the memory of this host
 
     def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:

@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 from collections.abc import Iterable
+from itertools import zip_longest
 
 from dsgd_bench.errors import ConfigError
 
@@ -161,6 +162,23 @@ def check_script(text: str, template: str, jobs: int) -> None:
             raise ConfigError(
                 f"the template {template} has the line {line!r}: {reason}"
             )
+
+
+def find_value(text: str, name: str, short: str = "") -> str:
+    """Return the last value of an option in a job script; "" if it is not given.
+
+    An option without a value gives its own name.
+    """
+    value = ""
+    for line in _directives(text):
+        arguments = _directive_arguments(line)
+        for argument, following in zip_longest(arguments, arguments[1:], fillvalue=""):
+            option, _, attached = argument.partition("=")
+            if short and argument.startswith(short):
+                value = argument.removeprefix(short) or following or name
+            elif name in (option, _full_name(option)):
+                value = attached or following or name
+    return value
 
 
 def _directives(text: str) -> list[str]:

@@ -1,99 +1,122 @@
-"""The limits of Slurm's partitions on node counts, and the memory of their nodes.
+"""The limits of Slurm's partitions on node counts, and the sizes of their nodes.
 
-By default Slurm accepts a job that its partition can never run, and leaves it pending.
-``sbatch --test-only`` does not tell such a job from one that waits for a drained node.
+Slurm may accept a job that its partition can never run, and then leaves it pending or
+fails it without a log. ``sbatch --test-only`` does not tell such a job from one that
+waits for a drained node. Wherever Slurm's answer is unclear, sbatch decides.
 """
 
 import os
 import re
 from collections.abc import Sequence
-from typing import NamedTuple, cast
+from functools import cached_property
+from typing import NamedTuple
 
+from dsgd_bench.batch.base import JobRequest
 from dsgd_bench.batch.groups import TrialGroup
-from dsgd_bench.batch.slurm import commands, script
+from dsgd_bench.batch.slurm import commands, options
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io.escape import printable
-from dsgd_bench.spec.batch import SlurmSpec
-
-_FIELD = re.compile(r"(\w+)=(\S+)")
-_NO_SUBMIT_PLUGIN = re.compile(r"^JobSubmitPlugins\s*= \(null\)", re.MULTILINE)
 
 UNCONFIGURED_MIB = 1
 """The memory that Slurm reports for a node whose ``RealMemory`` is not set."""
 
+_FIELD = re.compile(r"(\w+)=(\S+)")
+_NODE_SIZE = re.compile(r"^(\S+) (\d{1,9}) (\d{1,12}) *$", re.MULTILINE)
+_NO_SUBMIT_PLUGIN = re.compile(r"^JobSubmitPlugins\s*= \(null\)", re.MULTILINE)
+
 
 class Partition(NamedTuple):
-    """A partition, with the range of nodes that a job may ask for."""
+    """A partition, with the range of nodes that a job without a QOS may ask for."""
 
     name: str
     is_default: bool
-    nodes: range
+    limits: range
+    total_nodes: int
+
+    def node_counts(self, *, has_qos: bool) -> range:
+        """Return the possible node counts; a QOS may lift limits, but not add nodes."""
+        return range(1, self.total_nodes + 1) if has_qos else self.limits
 
 
-def check_node_counts(groups: Sequence[TrialGroup]) -> None:
-    """Reject node counts that their partition cannot give, if Slurm says so.
+class NodeSize(NamedTuple):
+    """The CPUs and the memory of some nodes of a partition."""
+
+    partition: str
+    cpus: int
+    mib: int
+
+
+class Cluster:
+    """Slurm's description of the cluster; each part is queried when first needed."""
+
+    @cached_property
+    def partitions(self) -> list[Partition]:
+        """The partitions that have nodes."""
+        output = _query("scontrol", "--all", "--oneliner", "show", "partition")
+        return [*filter(None, map(_parse_partition, output.splitlines()))]
+
+    @cached_property
+    def _defaults(self) -> list[Partition]:
+        if self.partitions and _NO_SUBMIT_PLUGIN.search(
+            _query("scontrol", "show", "config")
+        ):
+            return [each for each in self.partitions if each.is_default]
+        return self.partitions  # the site's plug-in may choose any
+
+    @cached_property
+    def _node_sizes(self) -> list[NodeSize]:
+        output = _query("sinfo", "--all", "--noheader", "--exact", "--format=%R %c %m")
+        rows = _NODE_SIZE.findall(output)
+        return [NodeSize(name, int(cpus), int(mib)) for name, cpus, mib in rows]
+
+    def candidates(self, script: str) -> list[Partition]:
+        """Return the partitions to which Slurm may send a job."""
+        if names := _option(script, "--partition", "-p"):
+            return [each for each in self.partitions if each.name in names.split(",")]
+        return self.partitions if _option(script, "--reservation") else self._defaults
+
+    def node_sizes(self, script: str) -> list[NodeSize]:
+        """Return the sizes of the nodes that a job may get."""
+        names = {each.name for each in self.candidates(script)}
+        return [n for n in self._node_sizes if n.partition in names] if names else []
+
+
+def check_node_counts(jobs: Sequence[JobRequest]) -> None:
+    """Reject jobs that their partition cannot run.
 
     Raises
     ------
     ConfigError
-        If a job has more or fewer nodes than each partition that it may go to allows.
+        If a job has more or fewer nodes than each partition that it may go to allows,
+        or needs more CPUs on a node than their largest node has.
     """
-    if not groups:
-        return
-    partitions = _read_partitions(has_qos=bool(cast(SlurmSpec, groups[0].batch).qos))
-    for group in groups if partitions else ():
-        candidates = _candidates(group, partitions)
-        if candidates and not any(group.nodes in each.nodes for each in candidates):
-            raise _size_error(group.nodes, candidates, partitions)
+    cluster = Cluster()
+    for group, script in jobs:
+        _check_nodes(group.nodes, script, cluster)
+        if not _option(script, "--overcommit", "-O"):
+            _check_cpus(group, cluster.node_sizes(script))
 
 
-def memory_per_node(groups: Sequence[TrialGroup]) -> int | None:
+def memory_per_node(jobs: Sequence[JobRequest]) -> int | None:
     """Return the bytes of the largest node that a job may get; None if unknown."""
-    partitions = _read_partitions(has_qos=False) if groups else []
-    names = {each.name for group in groups for each in _candidates(group, partitions)}
-    if not names:
-        return None
-    selection = f"--partition={','.join(sorted(names))}"
-    sizes = _query("sinfo", "--noheader", "--exact", selection, "--format=%m")
-    mib = [int(size) for size in re.findall(r"^(\d{1,12}) *$", sizes, re.MULTILINE)]
+    cluster = Cluster()
+    mib = [node.mib for job in jobs for node in cluster.node_sizes(job.script)]
     return max(mib) * 2**20 if mib and min(mib) > UNCONFIGURED_MIB else None
 
 
-def _read_partitions(*, has_qos: bool) -> list[Partition]:
-    """Return the partitions; a QOS may lift their limits, but not add nodes."""
-    partitions = []
-    output = _query("scontrol", "--all", "--oneliner", "show", "partition")
-    for line in output.splitlines():
-        fields = dict(_FIELD.findall(line))
-        numbers = {k: int(v) for k, v in fields.items() if re.fullmatch(r"\d{1,9}", v)}
-        if "PartitionName" in fields and (total := numbers.get("TotalNodes")):
-            limits = {} if has_qos else numbers
-            low = max(limits.get("MinNodes", 1), 1)
-            high = min(limits.get("MaxNodes", total), total)
-            name, is_default = fields["PartitionName"], fields.get("Default") == "YES"
-            partitions.append(Partition(name, is_default, range(low, high + 1)))
-    return partitions
-
-
-def _candidates(group: TrialGroup, partitions: list[Partition]) -> list[Partition]:
-    """Return the partitions to which Slurm may send a job."""
-    if names := script.select_partition(group) or os.environ.get("SBATCH_PARTITION"):
-        return [each for each in partitions if each.name in names.split(",")]
-    if _NO_SUBMIT_PLUGIN.search(_query("scontrol", "show", "config")):
-        return [each for each in partitions if each.is_default]
-    return partitions  # the site's plug-in may choose any
-
-
-def _size_error(
-    nodes: int, candidates: list[Partition], partitions: list[Partition]
-) -> ConfigError:
+def _check_nodes(nodes: int, script: str, cluster: Cluster) -> None:
+    has_qos = bool(_option(script, "--qos", "-q"))
+    counts = {p.name: p.node_counts(has_qos=has_qos) for p in cluster.partitions}
+    allowed = {each.name: counts[each.name] for each in cluster.candidates(script)}
+    if not allowed or any(nodes in each for each in allowed.values()):
+        return
     limits = " and ".join(
-        f"the partition {name} allows {sizes.start} to {sizes.stop - 1}"
-        for name, _, sizes in candidates
+        f"the partition {name} allows {each.start} to {each.stop - 1}"
+        for name, each in allowed.items()
     )
-    others = ", ".join(each.name for each in partitions if nodes in each.nodes)
+    others = ", ".join(name for name, each in counts.items() if nodes in each)
     remedy = f", or name another in slurm.partitions ({others})" if others else ""
-    return ConfigError(
+    raise ConfigError(
         printable(
             f"the study has a job on {nodes} node{'s' * (nodes > 1)}, but {limits}: "
             f"change --nodes{remedy}; nothing was submitted"
@@ -101,8 +124,42 @@ def _size_error(
     )
 
 
+def _check_cpus(group: TrialGroup, sizes: Sequence[NodeSize]) -> None:
+    largest = max(sizes, key=lambda node: node.cpus, default=None)
+    needed = group.ranks_per_node * group.cores_per_rank
+    if largest and needed > largest.cpus:
+        raise ConfigError(
+            printable(
+                f"{group.ranks_per_node} ranks per node need {needed} CPUs, but the "
+                f"nodes of the partition {largest.partition} have at most "
+                f"{largest.cpus}: lower slurm.ranks_per_node or slurm.cores_per_rank; "
+                "nothing was submitted"
+            )
+        )
+
+
+def _parse_partition(line: str) -> Partition | None:
+    fields = dict(_FIELD.findall(line))
+    numbers = {k: int(v) for k, v in fields.items() if re.fullmatch(r"\d{1,9}", v)}
+    if "PartitionName" not in fields or not (total := numbers.get("TotalNodes")):
+        return None
+    low = max(numbers.get("MinNodes", 1), 1)
+    high = min(numbers.get("MaxNodes", total), total)
+    is_default = fields.get("Default") == "YES"
+    return Partition(fields["PartitionName"], is_default, range(low, high + 1), total)
+
+
+def _option(script: str, name: str, short: str = "") -> str:
+    """Return the value that sbatch will see for an option; "" if it is not given."""
+    variable = f"SBATCH_{name.removeprefix('--').upper()}"
+    inherited = os.environ.get(variable, "")
+    if inherited and variable not in options.variables_to_hide(script):
+        return inherited
+    return options.find_value(script, name, short)
+
+
 def _query(*command: str) -> str:
-    """Return the output of a command; empty if it fails, so that sbatch decides."""
+    """Return the output of a command; empty if it fails."""
     try:
         return commands.run_command(command).stdout
     except LaunchError:

@@ -56,7 +56,7 @@ def _template_variables(
             "job_name": _check_sbatch_value(
                 f"{submission.study.name}-{group.ranks}", "the study's name"
             ),
-            "partition": select_partition(group),
+            "partition": _partition(group),
             "nodes": group.nodes,
             "ranks_per_node": group.ranks_per_node,
             "plane": _plane_size(group),
@@ -72,7 +72,7 @@ def _template_variables(
     )
 
 
-def select_partition(group: TrialGroup) -> str | None:
+def _partition(group: TrialGroup) -> str | None:
     """Return the partition of a job, or None for the site's default.
 
     Raises

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from dsgd_bench.batch import states
-from dsgd_bench.batch.base import SubmitResponse
+from dsgd_bench.batch.base import JobRequest, SubmitResponse
 from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.batch.records import JobRecord
 from dsgd_bench.batch.script import SCRIPT_FILE
@@ -30,11 +30,11 @@ class Slurm:
     def cluster(self) -> str:
         return os.environ.get(commands.CLUSTERS_VARIABLE, "")
 
-    def check_node_counts(self, groups: Sequence[TrialGroup]) -> None:
-        partitions.check_node_counts(groups)
+    def check_node_counts(self, jobs: Sequence[JobRequest]) -> None:
+        partitions.check_node_counts(jobs)
 
-    def memory_per_node(self, groups: Sequence[TrialGroup]) -> int | None:
-        return partitions.memory_per_node(groups)
+    def memory_per_node(self, jobs: Sequence[JobRequest]) -> int | None:
+        return partitions.memory_per_node(jobs)
 
     def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
         return script.render(submission, group, folder)

@@ -1,12 +1,13 @@
 """Node counts that a partition cannot give are rejected before any job is queued."""
 
+import os
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
-from dsgd_bench.batch.groups import TrialGroup
+from dsgd_bench.batch.base import JobRequest
 from dsgd_bench.batch.registry import SYSTEMS
-from dsgd_bench.config import read_machine, read_study
 from tests.support.fake_slurm import MACHINE, install_fake_slurm
 
 SCONTROL = """#!/bin/sh
@@ -20,10 +21,8 @@ esac
 """
 
 SINFO = """#!/bin/sh
-case $* in
-*--partition=small*) printf '%s\\n' {small_nodes} ;;
-*--partition=large*) echo 8000 ;;
-esac
+printf 'small 4 %s\\n' {small_mib}
+echo large 16 8000
 """
 
 
@@ -51,16 +50,23 @@ def install_command(slurm, name, script):
         ("1,8", 'partition = "small,large"', "(null)", ""),
         ("1,8", "partitions = { small = 2, large = 8 }", "(null)", ""),
         ("1,8", 'partition = "unlisted"', "(null)", ""),  # sbatch decides
+        ("1,8", 'options = ["--reservation=mine"]', "(null)", ""),
+        ("1", "cores_per_rank = 2", "(null)", ""),
+        ("1", "cores_per_rank = 3", "(null)", "need 6 CPUs, but the nodes of the"),
+        ("1", "cores_per_rank = 3", "lua", ""),
+        ("1", 'cores_per_rank = 3\noptions = ["--overcommit"]', "(null)", ""),
     ],
 )
 def test_all_node_counts_are_submitted_or_none(
     slurm, capsys, nodes, keys, plugins, error
 ):
     install_command(slurm, "scontrol", SCONTROL.format(plugins=plugins))
+    install_command(slurm, "sinfo", SINFO.format(small_mib=1000))
     Path("machine.toml").write_text(MACHINE + keys)
     status = slurm.submit("--nodes", nodes)
     assert error in capsys.readouterr().err
-    assert (status, slurm.sbatch_calls()) == ((2, 0) if error else (0, 2))
+    jobs = len(nodes.split(","))
+    assert (status, slurm.sbatch_calls()) == ((2, 0) if error else (0, jobs))
 
 
 def test_sbatch_decides_if_scontrol_fails(slurm):
@@ -68,21 +74,23 @@ def test_sbatch_decides_if_scontrol_fails(slurm):
 
 
 @pytest.mark.parametrize(
-    ("keys", "small_nodes", "mib"),
+    ("directive", "variable", "small_mib", "mib"),
     [
-        ("", "1000 2000", 2000),
-        ('partition = "large"', "1000", 8000),
-        ('partition = "unlisted"', "1000", None),
-        ("", "1000 1", None),  # a node without RealMemory may have any size
-        ("", "", None),
+        ("--exclusive", "", "1000 2000", 2000),
+        ("--exclusive", "", "1000 1", None),  # a node without RealMemory
+        ("--exclusive", "large", "1000", 8000),
+        ("--partition=small", "large", "1000", 1000),  # submit hides the variable
+        ("--partition=unlisted", "", "1000", None),
+        ("--partition large", "", "1000", 8000),
+        ("--part=large", "", "1000", 8000),
+        ("-p small -plarge", "", "1000", 8000),
     ],
 )
-def test_memory_is_that_of_the_largest_node_of_the_partition(
-    slurm, keys, small_nodes, mib
+def test_memory_is_that_of_the_largest_node_that_the_script_may_get(
+    slurm, directive, variable, small_mib, mib
 ):
     install_command(slurm, "scontrol", SCONTROL.format(plugins="(null)"))
-    install_command(slurm, "sinfo", SINFO.format(small_nodes=small_nodes))
-    Path("machine.toml").write_text(MACHINE + keys)
-    batch = read_machine(Path("machine.toml")).batch
-    group = TrialGroup(read_study(Path("study.toml")).trials, None, batch, 1)
-    assert SYSTEMS["slurm"].memory_per_node([group]) == (mib and mib * 2**20)
+    install_command(slurm, "sinfo", SINFO.format(small_mib=small_mib))
+    job = JobRequest(group=None, script=f"#!/bin/sh\n#SBATCH {directive}\n")
+    with mock.patch.dict(os.environ, SBATCH_PARTITION=variable):
+        assert SYSTEMS["slurm"].memory_per_node([job]) == (mib and mib * 2**20)
