@@ -99,6 +99,16 @@ def check_size_keys(study_table: Table) -> None:
             )
 
 
+def reject_ranks_per_node(tables: Table) -> None:
+    """Raise a `ConfigError` that says where the ranks per node are set instead."""
+    if "ranks_per_node" in _study_table(tables):
+        raise ConfigError(
+            "the key study.ranks_per_node does not exist: set slurm.ranks_per_node in "
+            "the machine file, give the number to the launcher, or set "
+            "network.ranks_per_node for a simulation"
+        )
+
+
 def without_replaced_size(tables: Table, overrides: Table) -> Table:
     """Return `tables` without the ranks if `overrides` sets nodes, and vice versa."""
     written = _study_table(tables)

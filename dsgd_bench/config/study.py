@@ -330,10 +330,11 @@ def _expand_trials(
     exclusions = _read_exclusions(table.pop("exclude", []))
     for name in table:
         tables = (*SECTIONS, NETWORK, "exclude", tuned.TUNE)
-        schema.check_choice(name, tables, f"the table {name}")
+        schema.check_choice(name, tables, f"the table {name}", locate_key(name))
     for name in ("study", "problem", "algorithm"):
         if name not in table:
             raise ConfigError(f"the table {name} is missing: add [{name}]")
+    nodes.reject_ranks_per_node(table)
     study_table = schema.read_table(
         table["study"], STUDY_TABLE_KEYS, "study", locate_key=locate_key
     )

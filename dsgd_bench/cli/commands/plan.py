@@ -172,7 +172,8 @@ def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
     table = create_table(title=f"study {study.name}", title_justify="left")
     for heading in TEXT_COLUMNS:
         table.add_column(heading)
-    for heading in NUMERIC_COLUMNS:
+    has_nodes = any(cost.trial.planned_nodes for cost in costs)
+    for heading in ("nodes",) * has_nodes + NUMERIC_COLUMNS:
         table.add_column(Text(heading), justify="right")
     groups: dict[tuple[str, str, int, int, str], list[plan.TrialCost]] = {}
     sweep_labels = _sweep_labels([cost.trial for cost in costs])
@@ -196,6 +197,7 @@ def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
             f"{label}, {sweep_label}" if sweep_label else label,
             slowdown,
             first.graph,
+            *[str(first.trial.planned_nodes or "")] * has_nodes,
             str(ranks),
             str(len(group)),
             format_size(model_bytes),

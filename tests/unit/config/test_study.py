@@ -53,6 +53,8 @@ def test_straggler_study_matches_the_paper():
 UNKNOWN_NAMES = [
     ("optimizer.momentm=0.9", ("optimizer.momentm", "momentum", "weight_decay")),
     ("problem.bach=3", ("problem.bach", "'batch'", "conditioning")),
+    ("nodes=2,4", ("the table nodes", "'study.nodes'")),
+    ("study.ranks_per_node=2", ("slurm.ranks_per_node", "network.ranks_per_node")),
     ("optimiser.lr=1", ("the table optimiser", "'optimizer'", "slowdown")),
     ("algorithm.lr=1", ("algorithm.lr", "'optimizer.lr'")),
     ("algorithm.graph='ring'", ("algorithm.graph for allreduce does not exist",)),

@@ -36,3 +36,12 @@ def test_brackets_in_a_graph_name_are_not_markup(tmp_path, capsys, name):
     argv += ["--set", f'algorithm.graph="{graph}"', "--set", "exclude=[]"]
     assert dispatch.main(["plan", str(tmp_path / "x.toml"), *argv]) == 0
     assert graph in capsys.readouterr().out
+
+
+def test_a_study_sized_by_nodes_has_a_column_for_them(capsys):
+    options = ["--nodes", "1,3", "--set", "algorithm.kind=allreduce"]
+    assert dispatch.main(["plan", "smoke", "--machine", "slurm-cpu", *options]) == 0
+    rows = [line.split() for line in capsys.readouterr().out.splitlines()]
+    assert ["algorithm", "slowdown", "graph", "nodes", "ranks"] in [r[:5] for r in rows]
+    sizes = [row[2:4] for row in rows if row[:2] == ["allreduce", "none"]]
+    assert sizes == [["1", "2"], ["3", "6"]]
