@@ -80,6 +80,8 @@ NUMERIC_COLUMNS = (
 )
 """Headings of the numeric columns."""
 
+RowKey = tuple[str, str, int, int, str]
+"""Algorithm, slowdown, ranks, bytes of the model, and the other swept settings."""
 
 MAX_COLUMN_LINES = 60
 """Above this number of columns, runs of numeric columns share one line."""
@@ -175,21 +177,7 @@ def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
     has_nodes = any(cost.trial.planned_nodes for cost in costs)
     for heading in ("nodes",) * has_nodes + NUMERIC_COLUMNS:
         table.add_column(Text(heading), justify="right")
-    groups: dict[tuple[str, str, int, int, str], list[plan.TrialCost]] = {}
-    sweep_labels = _sweep_labels([cost.trial for cost in costs])
-    for cost, sweep_label in zip(costs, sweep_labels, strict=True):
-        trial = cost.trial
-        key = (
-            naming.label(trial.algorithm),
-            naming.slowdown_label(trial),
-            trial.mpi_ranks,
-            cost.model_bytes,
-            sweep_label,
-        )
-        groups.setdefault(key, []).append(cost)
-    for (label, slowdown, ranks, model_bytes, sweep_label), group in sorted(
-        groups.items()
-    ):
+    for (label, slowdown, ranks, model_bytes, sweep_label), group in _group_rows(costs):
         first = group[0]
         sent, gap, seconds = first.bytes_per_step, first.spectral_gap, first.seconds
         messages = first.messages_per_step
@@ -208,6 +196,25 @@ def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
             "unknown" if seconds is None else f"{seconds:.1f}",
         )
     return table
+
+
+def _group_rows(
+    costs: Sequence[plan.TrialCost],
+) -> list[tuple[RowKey, list[plan.TrialCost]]]:
+    """Return the repeats of each configuration, in the order of the table."""
+    groups: dict[RowKey, list[plan.TrialCost]] = {}
+    sweep_labels = _sweep_labels([cost.trial for cost in costs])
+    for cost, sweep_label in zip(costs, sweep_labels, strict=True):
+        trial = cost.trial
+        key = (
+            naming.label(trial.algorithm),
+            naming.slowdown_label(trial),
+            trial.mpi_ranks,
+            cost.model_bytes,
+            sweep_label,
+        )
+        groups.setdefault(key, []).append(cost)
+    return sorted(groups.items())
 
 
 def _describe_evaluation(cost: plan.TrialCost) -> str:
