@@ -21,6 +21,7 @@ from numpy.typing import ArrayLike, NDArray
 
 from dsgd_bench.arrays import convnet, hip
 from dsgd_bench.arrays.blas import PRECISIONS, Blas
+from dsgd_bench.arrays.buffer_pool import BufferPool
 from dsgd_bench.arrays.convnet import ConvKernels
 from dsgd_bench.arrays.cublas import Cublas
 from dsgd_bench.arrays.cuda_environment import (
@@ -47,6 +48,11 @@ MPS_PIPE_DIRECTORY = "/tmp/nvidia-mps"
 
 LAYERS_SOURCE = Path(__file__).with_name("layers.cu")
 
+MAX_STAGED_BYTES = 2**16
+"""Largest array for ``cupy.array``, whose pinned copy would stay in CuPy's pool."""
+
+HOST_ALLOC_PORTABLE = 1
+
 MIN_BFLOAT16_CAPABILITY = 80
 """Minimum compute capability for TF32 and bfloat16 matrix products."""
 
@@ -63,6 +69,17 @@ except ImportError as error:
     ) from None
 
 PLATFORM = ROCM if cupy.cuda.runtime.is_hip else CUDA
+
+
+def _allocate_pinned(nbytes: int) -> int:
+    return int(cupy.cuda.runtime.hostAlloc(nbytes, HOST_ALLOC_PORTABLE))
+
+
+def _free_pinned(start: int) -> None:
+    cupy.cuda.runtime.freeHost(start)
+
+
+PINNED_POOL = BufferPool(_allocate_pinned, _free_pinned)
 
 
 class Gpu(Device):
@@ -120,8 +137,10 @@ class Gpu(Device):
         cupy.get_default_memory_pool().set_limit(size=int(share * total / ranks))
 
     def free_unused_memory(self) -> None:
-        """Return the unused blocks of CuPy's memory pool to the GPU."""
+        """Free the unused blocks of the pools of GPU memory and pinned memory."""
         cupy.get_default_memory_pool().free_all_blocks()
+        cupy.get_default_pinned_memory_pool().free_all_blocks()
+        PINNED_POOL.free_unused()
 
     def _check_precision(self) -> None:
         if self.precision not in PRECISIONS:
@@ -155,7 +174,12 @@ class Gpu(Device):
 
     def put(self, values: ArrayLike) -> NDArray[Any]:
         """Return a copy of host `values` on this GPU."""
-        return cupy.array(values)  # type: ignore[no-any-return]
+        host = np.asarray(values)
+        if host.nbytes <= MAX_STAGED_BYTES or not host.flags.c_contiguous:
+            return cupy.array(host)  # type: ignore[no-any-return]
+        out: NDArray[Any] = cupy.empty(host.shape, host.dtype)
+        copy(host, out)
+        return out
 
     def finish(self) -> None:
         """Wait for all work that this thread has queued on the GPU."""

@@ -9,13 +9,12 @@ from functools import cache
 from typing import Any
 
 import cupy
-import cupyx
 import numpy as np
 from cupy.cuda import runtime
 from numpy.typing import DTypeLike, NDArray
 
 from dsgd_bench.arrays import hip
-from dsgd_bench.arrays.cuda import PLATFORM, SideStream, start_copy
+from dsgd_bench.arrays.cuda import PINNED_POOL, PLATFORM, SideStream, start_copy
 from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.arrays.kernels import address
 
@@ -38,7 +37,7 @@ def chunks(x: NDArray[Any]) -> Sequence[slice]:
 
 def empty_pinned_like(like: NDArray[Any]) -> NDArray[Any]:
     """Return a pinned (page-locked) host vector with the size and dtype of `like`."""
-    return cupyx.empty_pinned(like.size, like.dtype)  # type: ignore[no-any-return]
+    return PINNED_POOL.empty(like.size, like.dtype)
 
 
 def start_side_copy(

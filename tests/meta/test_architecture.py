@@ -66,7 +66,7 @@ ADAPTERS = {
     },
     "h5py": {"trace"},
     "cupy": {"arrays/cuda.py", "arrays/memory.py", "fabric/gpu/nccl_library.py"},
-    "cupyx": {"arrays/cuda.py", "arrays/memory.py"},
+    "cupyx": {"arrays/cuda.py"},
     "jinja2": {
         "batch/script.py",
         "recommender/prediction/script.py",

@@ -10,6 +10,7 @@ from dsgd_bench.pytorch import DistributedOptimizer, get_rank, get_world_size
 from dsgd_bench.pytorch.gpu_memory import peak_bytes
 from dsgd_bench.pytorch.settings import read_settings
 from tests.support import gpus
+from tests.support.emulated_cuda import runtime
 
 LAYERS, WIDTH = 8, 128
 PARAMETERS = LAYERS * WIDTH * (WIDTH + 1)
@@ -122,6 +123,35 @@ def sixteen_bits_need_no_further_vector():
     rows = {"allreduce": 20, "localsgd": 20, "adpsgd": 20, "sgp": 28, "dasgd": 28}
     for kind, expected in rows.items():
         check_row(kind, expected, {"communication_dtype": "bfloat16"})
+
+
+def check_pinned(expected, kind, **options):
+    """Check the pinned bytes per parameter in a block, and that none outlast it."""
+    counts, finish = [], DistributedOptimizer.finish
+
+    def counting_finish(optimizer):
+        counts.append(runtime.pinned_bytes() / PARAMETERS)
+        finish(optimizer)
+
+    with mock.patch.object(DistributedOptimizer, "finish", counting_finish):
+        train(kind, **frequent(kind) | options)
+    assert abs(counts[0] - expected) < 0.1, (kind, options, counts)
+    assert runtime.pinned_bytes() == 0, (kind, options)
+
+
+# These limits give this model as many chunks as a large one has.
+@mock.patch("dsgd_bench.arrays.vectors.BLOCK_BYTES", 2**12)
+@mock.patch("dsgd_bench.exchanges.staged_sum_replicas.MIN_RECEIVER_BYTES", 0)
+def pinned_memory_is_what_the_manual_says():
+    rows = {"allreduce": 0, "localsgd": 0, "diloco": 0, "sgp": 8}
+    for kind, expected in (rows | {"adpsgd": 4.5, "dasgd": 8.5}).items():
+        check_pinned(expected, kind, transport="staged")
+    check_pinned(8, "diloco", offload_outer_state=True)
+    for kind in ("adpsgd", "dasgd"):
+        check_pinned(0, kind, transport="ipc")
+    through_mpi = {"transport": "staged", "collectives": "mpi"}
+    check_pinned(4, "allreduce", **through_mpi)
+    check_pinned(2, "allreduce", communication_dtype="bfloat16", **through_mpi)
 
 
 CHECKS = {

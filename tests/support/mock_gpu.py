@@ -27,6 +27,8 @@ import numpy as np
 from numpy.lib.mixins import NDArrayOperatorsMixin
 from numpy.typing import NDArray
 
+from dsgd_bench.arrays.buffer_pool import BufferPool
+
 CHUNK_BYTES = 16
 """Chosen small so that test vectors are transferred in several chunks."""
 
@@ -308,6 +310,9 @@ class Gpu:
     def finish(self) -> None:
         finish()
 
+    def free_unused_memory(self) -> None:
+        _PINNED_POOL.free_unused()
+
 
 def copy_from_host(values: NDArray[Any], out: Vector) -> None:
     start_copy(values.copy(), out)
@@ -333,8 +338,22 @@ def chunks(x: Any) -> list[slice]:
     return [slice(start, min(start + step, x.size)) for start in range(0, x.size, step)]
 
 
+_HOST_BLOCKS: dict[int, NDArray[np.uint8]] = {}
+
+
+def _allocate_host(nbytes: int) -> int:
+    block = np.empty(nbytes, np.uint8)
+    _HOST_BLOCKS[block.ctypes.data] = block
+    return int(block.ctypes.data)
+
+
+_PINNED_POOL = BufferPool(_allocate_host, _HOST_BLOCKS.__delitem__)
+
+
 def empty_pinned_like(like: Any) -> NDArray[Any]:
-    return _garbage((like.size,), like.dtype)
+    values = _PINNED_POOL.empty(like.size, like.dtype)
+    values.view(np.uint8).fill(0xFF)  # NaN in every floating-point format
+    return values
 
 
 def start_side_copy(stream: SideStream, values: Any, out: Any) -> Callable[[], None]:

@@ -45,12 +45,7 @@ from dsgd_bench.fabric.gpu.nccl_setup import (
     CollectivesSetting,
     choose_collectives,
 )
-from dsgd_bench.fabric.gpu.staging import (
-    GpuBus,
-    MappedWindow,
-    StagedMessages,
-    StagingBuffers,
-)
+from dsgd_bench.fabric.gpu.staging import GpuBus, MappedWindow, StagedMessages
 from dsgd_bench.fabric.wrapped import WrappedFabric
 
 if TYPE_CHECKING:
@@ -272,7 +267,6 @@ class GpuFabric(WrappedFabric):
         self._mpi, self.gpu = fabric, gpu
         self.transport, self.collectives, self._nccl = transport, collectives, nccl
         self._gpu_aware = transport.messages == "gpu-aware"
-        self._staging = StagingBuffers()
         fabric.attach_gpu(gpu.use)
 
     def average(self, x: Array) -> None:
@@ -296,7 +290,7 @@ class GpuFabric(WrappedFabric):
         self._mpi.finish_average(x, entered)
 
     def _sum_chunks(self, x: Array) -> None:
-        host = self._staging[x]
+        host = memory.empty_pinned_like(x)
         for part in memory.stream_to_host(x, host):
             self._mpi.sum(host[part])
             cuda.start_copy(host[part], x[part])
@@ -322,7 +316,7 @@ class GpuFabric(WrappedFabric):
         if self._gpu_aware or not on_gpu(values):
             self._fabric.all_to_all(values, out)
             return
-        host_values, host_out = self._staging[values], self._staging[out]
+        host_values, host_out = map(memory.empty_pinned_like, (values, out))
         with self._timed_as_transfer():
             arrays.copy(values, host_values)
         self._fabric.all_to_all(host_values, host_out)
@@ -338,7 +332,7 @@ class GpuFabric(WrappedFabric):
         if self._gpu_aware or not on_gpu(values):
             self._fabric.all_gather(values)
             return
-        host, length = self._staging[values], values.size // self.size
+        host, length = memory.empty_pinned_like(values), values.size // self.size
         local_block = slice(self.rank * length, (self.rank + 1) * length)
         with self._timed_as_transfer():
             arrays.copy(values[local_block], host[local_block])
@@ -358,7 +352,7 @@ class GpuFabric(WrappedFabric):
 
     @contextmanager
     def _staged_averaging(self, x: Array) -> Iterator[None]:
-        host = self._staging[x]
+        host = memory.empty_pinned_like(x)
         with self._timed_as_transfer():
             arrays.copy(x, host)
         with self._fabric.averaging(host):
@@ -397,9 +391,10 @@ class GpuFabric(WrappedFabric):
         return _GpuHelperThread(self._fabric.helper(), self.gpu)
 
     def close(self) -> None:
-        """Free the NCCL communicator, if any; collective."""
+        """Free the NCCL communicator, if any, and unused memory; collective."""
         if self._nccl:
             self._nccl.close()
+        self.gpu.free_unused_memory()
 
 
 class _GpuAwareMessages:

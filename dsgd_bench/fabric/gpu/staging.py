@@ -3,8 +3,8 @@
 Each vector has its own pinned buffer and is copied in chunks, so that copying one chunk
 overlaps with transferring the previous one. A chunk is passed to MPI only after its
 copy has finished. Received data is valid on the GPU only after `flush`, `arrive` or
-`wait` returns. Buffers are allocated on first use from CuPy's pinned memory pool, which
-the warm-up has filled.
+`wait` returns. Buffers come from a pool, which the warm-up has filled, and a message
+holds its buffer only while it is in flight.
 """
 
 from collections import deque
@@ -67,6 +67,10 @@ class StagingBuffers:
             self._buffers[key] = memory.empty_pinned_like(x)
         return self._buffers[key]
 
+    def release(self) -> None:
+        """Return all buffers to the pool; no transfer may still use them."""
+        self._buffers.clear()
+
 
 class StagedMessages:
     """`base.Messages` that stages GPU vectors; both ends must stage in the same way.
@@ -126,6 +130,7 @@ class StagedMessages:
         self.arrive()
         self._messages.wait()
         self._buffers_in_flight.clear()
+        self._staging.release()
 
     def take(self, out: NDArray[Any]) -> tuple[int, int]:
         return self._messages.take(out)
@@ -223,6 +228,7 @@ class MappedWindow:
 
     def free(self) -> None:
         cuda.finish()
+        self._staging.release()
         del self.local
         self._mapped.close()
         self.memory = np.zeros(0, self.memory.dtype)  # no view may outlive the memory

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support import emulated_cuda
 from tests.support.rank_jobs import check_cases
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(660)]
@@ -21,9 +22,12 @@ CHECKS = (
     "spared_vectors_change_no_result",
     "sixteen_bits_need_no_further_vector",
     "no_rank_allocates_on_the_gpu_of_the_server",
+    "pinned_memory_is_what_the_manual_says",
 )
 
 
 @pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS))
 def test_peak_memory(gpu_job, ranks, check):
+    if check.startswith("pinned") and emulated_cuda.is_cuda_build():
+        pytest.skip("only emulated GPUs count pinned memory")
     gpu_job(ranks, "loop_gpu_memory").check(check)

@@ -77,10 +77,13 @@ def install() -> None:
         "cupy",
         __version__="14.0",
         cuda=cuda,
-        array=arrays.array,
+        array=runtime.staged_array,
         ndarray=arrays.ndarray,
         RawModule=kernels.RawModule,
         get_default_memory_pool=MemoryPool,
+        get_default_pinned_memory_pool=lambda: SimpleNamespace(
+            free_all_blocks=runtime.cached_pinned.clear
+        ),
         **{name: partial(arrays.call, getattr(np, name)) for name in FUNCTIONS.split()},
     )
     _add_module("cupyx", empty_pinned=runtime.empty_pinned)

@@ -65,12 +65,46 @@ def empty_pinned(length, dtype):
     return values
 
 
+_allocated: dict[int, np.ndarray] = {}
+_registered: dict[int, int] = {}
+cached_pinned: set[int] = set()
+"""Sizes of the blocks that ``cupy.array`` has left in CuPy's pool of pinned memory."""
+
+
+def pinned_bytes():
+    """Return the host memory that is locked now, apart from small staging slots."""
+    allocated = sum(block.nbytes for block in _allocated.values())
+    return allocated + sum(_registered.values()) + sum(cached_pinned)
+
+
+def staged_array(values, dtype=None):
+    """Act as ``cupy.array``, which stages in a block of the next power of two."""
+    result = arrays.array(values, dtype)
+    if not isinstance(values, arrays.ndarray):
+        cached_pinned.add(1 << (result.nbytes - 1).bit_length())
+    return result
+
+
+def hostAlloc(nbytes, flags):
+    block = empty_pinned(nbytes, np.uint8)
+    _allocated[block.ctypes.data] = block
+    return block.ctypes.data
+
+
+def freeHost(address):
+    driver.synchronize_device()
+    del _allocated[address]
+
+
 def hostRegister(address, nbytes, flags):
     """Map host memory. Other ranks may write to it, so no copy to it is withheld."""
     driver.map_host(address, nbytes)
+    _registered[address] = nbytes
 
 
-hostUnregister = driver.unmap_host
+def hostUnregister(address):
+    driver.unmap_host(address)
+    _registered.pop(address, None)
 
 
 @dataclass
