@@ -1,0 +1,173 @@
+"""Conservation of updates under real threads, which the simulator does not run."""
+
+import os
+import re
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from itertools import product
+from unittest import mock
+
+import numpy as np
+import pytest
+from mpi4py import MPI
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.fabric.mpi.communicator import Communicator
+from dsgd_bench.spec.trial import OptimizerSpec
+from dsgd_bench.testing.harness import final_global_model, run_rank, worker_records
+from tests.support import mock_gpu
+from tests.support.preemption import PACKAGE, preempted
+from tests.support.worlds import DEVICE_VARIABLE, MpiRanks
+
+pytestmark = [pytest.mark.mpi(min_size=2), pytest.mark.timeout(180)]
+
+SIZE = MPI.COMM_WORLD.size
+DIMENSION = 12
+
+HOST_PLACES = {"one node": "", "several nodes": "mpi"}
+PLACES = HOST_PLACES | {"staged": "stand-in:staged", "ipc": "stand-in:ipc"}
+"""Locations of the models, with their values of `DEVICE_VARIABLE`."""
+
+EXCHANGES = [
+    ("adpsgd", {}, "staged_replicas"),
+    ("adpsgd-overlapped", {}, "replicas sixteen_bit/replicas"),
+    ("adpsgd-waitfree", {}, "wait_free_replicas"),
+    ("allreduce-bucketed", {"buckets": 3}, "sixteen_bit/all_reduce"),
+    ("allreduce-compressed", {"buckets": 3}, "compressed_buckets"),
+    ("dasgd", {}, "sum_replicas staged_sum_replicas sixteen_bit/sum_replicas"),
+    ("dpsgd", {}, "neighbor_exchange"),
+    ("odsgd", {}, "parameter_server"),
+    ("osgp", {}, "overlapped_push_sum"),
+    ("powersgd", {"buckets": 3}, "low_rank_buckets"),
+    ("ssp", {"slack": 1}, "gated_server"),
+    ("swift", {}, "latest_mailbox"),
+]
+"""Algorithms and settings, with the exchanges that they run on helper threads."""
+
+IN_CI = "adpsgd-overlapped", "allreduce-bucketed", "dasgd"
+
+
+@contextmanager
+def placed(place):
+    """Let new fabrics treat small models like large ones in this `place`."""
+    with ExitStack() as stack:
+        enter = stack.enter_context
+        enter(mock.patch.dict(os.environ, {DEVICE_VARIABLE: PLACES[place]}))
+        enter(mock.patch("dsgd_bench.fabric.mpi.window.MIN_REQUEST_BYTES", 0))
+        enter(
+            mock.patch("dsgd_bench.exchanges.staged_sum_replicas.MIN_RECEIVER_BYTES", 0)
+        )
+        if place not in HOST_PLACES:
+            enter(mock_gpu.installed())
+        # Intel MPI gets no request-based RMA, even between nodes.
+        if place in ("several nodes", "staged") and "Intel" not in MPI.get_vendor()[0]:
+            alone = lambda self, _: frozenset({self.rank})  # noqa: E731
+            enter(mock.patch.object(Communicator, "_shared_memory_ranks", alone))
+        yield
+
+
+def train(kind, settings):
+    """Take steps without compute time, in which worker k adds 1 to element k.
+
+    Every sum of updates is then exact in 16 bits. SWIFT gets equal elements instead.
+    """
+    algorithm = ALGORITHMS[kind]
+    workers = SIZE - ("center" in algorithm.traits)
+    updates = np.ones((SIZE, DIMENSION)) if kind == "swift" else np.eye(SIZE, DIMENSION)
+
+    def work(fabric):
+        return run_rank(
+            fabric,
+            kind,
+            start=np.zeros(DIMENSION),
+            slope=lambda rank, *_: -updates[rank],
+            settings={**algorithm.checked_with, **settings},
+            optimizer=OptimizerSpec(lr=float(workers)),
+            steps=6 if algorithm.synchronous else 24,
+            compute=0.0,
+        )
+
+    return MpiRanks().together(SIZE, work)
+
+
+def check_conservation(kind, settings, records):
+    algorithm = ALGORITHMS[kind]
+    total = -sum(record.gradient_sum for record in worker_records(records))
+    assert total.any()
+    if algorithm.synchronous:  # some of them compress, but none depends on timing
+        pairs = zip(records, train(kind, settings), strict=True)
+        comparisons = [(ours.final, undisturbed.final) for ours, undisturbed in pairs]
+    elif "eventually-identical" in algorithm.traits:
+        comparisons = [(record.final, total) for record in records]
+    elif "mean-preserving" in algorithm.traits:
+        comparisons = [(final_global_model(records), total)]
+    elif "push-sum" in algorithm.traits:
+        mass = sum(record.state.arrays["mass"] for record in records)
+        comparisons = [(mass / SIZE, [*total, 1.0])]
+    else:  # a mailbox drops outdated models, but never mixes the parts of two
+        comparisons = [(record.final, record.final[0]) for record in records]
+    for actual, expected in comparisons:
+        np.testing.assert_allclose(actual, expected, rtol=0, atol=1e-9)
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "exchanges"),
+    [
+        pytest.param(*row, id=row[0], marks=[pytest.mark.ci] * (row[0] in IN_CI))
+        for row in EXCHANGES
+    ],
+)
+def test_no_update_is_lost(kind, settings, exchanges):
+    formats, threaded = [{}], set()
+    if ALGORITHMS[kind].sixteen_bit:
+        formats += [{"communication_dtype": name} for name in ("bfloat16", "float16")]
+    for place, wire in product(PLACES, formats):
+        print(place, wire)  # shown after a failure
+        with placed(place):
+            with preempted() as files:
+                records = train(kind, settings | wire)
+            check_conservation(kind, settings | wire, records)
+        threaded |= files
+    threaded = set().union(*MPI.COMM_WORLD.allgather(threaded))
+    assert {f"exchanges/{name}.py" for name in exchanges.split()} <= threaded
+
+
+def test_every_exchange_with_a_helper_thread_is_listed():
+    folder = PACKAGE / "exchanges"
+    starting = {
+        str(path.relative_to(folder).with_suffix(""))
+        for path in folder.rglob("*.py")
+        if re.search(r"\.(begin|during)\(", path.read_text(encoding="utf-8"))
+    }
+    listed = {name for *_, names in EXCHANGES for name in names.split()}
+    assert starting - listed == {"communication_thread"}
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("place", HOST_PLACES)
+def test_threads_get_their_own_results_of_atomic_operations(place):
+    threads, rounds = 3, 40
+
+    def work(fabric):
+        counters, locks = fabric.words(threads), fabric.words(threads)
+        target = (fabric.rank + 1) % fabric.size
+
+        def count(index):
+            step, seen = 1000**index, []
+            for old in range(0, rounds * step, step):
+                seen += [
+                    counters.read(target, index) - old,
+                    counters.add(step, target, index) - old,
+                    locks.compare_and_swap(old, old + step, target, index) - old,
+                ]
+            return seen
+
+        with preempted(), ThreadPoolExecutor(threads) as pool:
+            errors = list(pool.map(count, range(threads)))
+        fabric.barrier()
+        counters.free()
+        locks.free()
+        return errors
+
+    with placed(place):
+        assert not np.any(MpiRanks().together(SIZE, work))
