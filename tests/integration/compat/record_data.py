@@ -212,7 +212,9 @@ def portable(member):
     """Drop rendered reports, logs and caches, and the owner of every other file."""
     path = Path(member.name)
     unneeded = {".png", ".svg", ".html", ".md", ".txt", ".pyc", ".sh", ".xz"}
-    if path.parts[0] == "queued" or path.name.startswith("gradient-seconds"):
+    if path.parts[0] == "queued" or path.name.startswith(
+        ("gradient-seconds", "pending")
+    ):
         unneeded = set()
     if path.suffix in unneeded or path.name in ("__pycache__", ".lock"):
         return None

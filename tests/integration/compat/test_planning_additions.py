@@ -64,6 +64,30 @@ def test_a_report_keeps_its_figures_and_keys(capsys):
     assert set(keys) <= set(json_keys(summary))
 
 
+@pytest.mark.slow
+def test_a_balancing_plugin_and_the_added_warnings_are_kept(
+    tmp_path, monkeypatch, capsys
+):
+    def warning_kinds():
+        (study,) = json.loads(Path("results/plugin/summary.json").read_text())[
+            "studies"
+        ]
+        return {warning["kind"] for warning in study["warnings"]}
+
+    monkeypatch.chdir(unpack("32a2772e-plugin", tmp_path / "plugin"))
+    Path("balanced.py").unlink()  # a report needs only the stored facts
+    trials = [db.open_trace(path).trial for path in contents("trace.h5")]
+    facts = [trial.plugin_facts.algorithm for trial in trials if trial.plugin_facts]
+    assert [each.balances for each in facts] == [True]
+    added = {"missing", "not-sustained", "not-exercised"}
+    assert added <= warning_kinds()
+    assert dispatch.main(["report", "results/plugin"]) == 0
+    assert added <= warning_kinds()
+    printed = figures_of_merit(capsys.readouterr().out)
+    released = figures_of_merit(Path("plugin.fom").read_text())
+    assert {key: printed.get(key) for key in released} == released
+
+
 def test_pending_trials_and_partitions_are_read():
     folder = Path("queued/partial")
     for job_list in folder.glob("jobs/*/trials.txt"):
