@@ -41,7 +41,11 @@ relative difference within which each rank must repeat its time in them."""
 
 
 def divide_batch(
-    total: int, speeds: ArrayLike, limits: ArrayLike | None = None, fixed: float = 0.0
+    total: int,
+    speeds: ArrayLike,
+    limits: ArrayLike | None = None,
+    fixed: float = 0.0,
+    least: int = 1,
 ) -> Shares:
     """Divide `total` samples so that the last rank finishes as early as possible.
 
@@ -58,6 +62,8 @@ def divide_batch(
         The largest number of samples that a rank can take.
     fixed : float
         The part of a rank's time that does not shrink with its batch, in samples.
+    least : int
+        The smallest share, as far as `total` and the limits allow it.
 
     Raises
     ------
@@ -71,13 +77,14 @@ def divide_batch(
     if total < len(speed):
         fastest = np.argsort(-speed, kind="stable")[:total]
         return tuple(int(rank in fastest) for rank in range(len(speed)))
+    low = np.minimum(limit, min(least, total // len(speed)))
     # Bisect for the common finishing time, then hand out the remainder one by one.
     early, late = 0.0, (total + fixed) / speed.min()
     for _ in range(60):
         middle = (early + late) / 2
-        fits = np.clip(np.floor(middle * speed - fixed), 1, limit).sum() <= total
+        fits = np.clip(np.floor(middle * speed - fixed), low, limit).sum() <= total
         early, late = (middle, late) if fits else (early, middle)
-    shares = np.clip(np.floor(early * speed - fixed), 1, limit).astype(int).tolist()
+    shares = np.clip(np.floor(early * speed - fixed), low, limit).astype(int).tolist()
 
     def finish_with_one_more(rank: int) -> tuple[float, int]:
         full = shares[rank] >= limit[rank]
@@ -125,6 +132,8 @@ class Balancer:
         Number of ranks that share it.
     limits : int or array of shape (ranks,), optional
         The largest number of samples that a rank can take.
+    least : int
+        The smallest number.
 
     Attributes
     ----------
@@ -137,8 +146,10 @@ class Balancer:
         If the limits cannot hold `total` samples.
     """
 
-    def __init__(self, total: int, ranks: int, limits: ArrayLike | None = None) -> None:
-        self._total, self._limits = total, limits
+    def __init__(
+        self, total: int, ranks: int, limits: ArrayLike | None = None, least: int = 1
+    ) -> None:
+        self._total, self._limits, self._least = total, limits, least
         self._equal = divide_batch(total, np.ones(ranks), limits)
         self.state = np.zeros(2 + (3 + WINDOW_STEPS[-1]) * ranks)
         self._steps, self._fixed = self.state[0:1], self.state[1:2]
@@ -199,7 +210,7 @@ class Balancer:
         def step_time(shares: ArrayLike) -> float:
             return float(((fixed + np.asarray(shares)) / speeds).max())
 
-        shares = divide_batch(self._total, speeds, self._limits, fixed)
+        shares = divide_batch(self._total, speeds, self._limits, fixed, self._least)
         gain_needed = MIN_GAIN if self.shares == self._equal else MIN_GAIN / 2
         is_faster = step_time(shares) <= (1 - TOLERANCE) * step_time(self._shares)
         # A rank that has recovered gets its work back, even for a small gain.

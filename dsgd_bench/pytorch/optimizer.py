@@ -29,7 +29,7 @@ from dsgd_bench.pytorch.balancing.balancing import (
 from dsgd_bench.pytorch.balancing.idle_time import IdleTimer
 from dsgd_bench.pytorch.balancing.options import read_number
 from dsgd_bench.pytorch.balancing.sampler import BalancedSampler, balancing_of
-from dsgd_bench.pytorch.balancing.schedules import ScheduleCheck
+from dsgd_bench.pytorch.balancing.schedules import ScheduleCheck, with_current_rates
 from dsgd_bench.pytorch.checkpoints import (
     ownership,
     saved_settings,
@@ -214,7 +214,9 @@ class DistributedOptimizer(Optimizer):
         self._balancing = balancing = balancing_of(sampler)
         if balancing is not None:
             settings = self._settings
-            balancing.bind(settings, self.workers, lambda: self.global_steps)
+            balancing.bind(
+                self._module, settings, self.workers, lambda: self.global_steps
+            )
             steps = balancing.options.steps_per_epoch(self.workers)
             steps = settings.steps_per_epoch or steps
             self._settings = replace(settings, steps_per_epoch=steps)
@@ -436,6 +438,7 @@ class DistributedOptimizer(Optimizer):
     def _fail(self, error: BaseException) -> None:
         if (run := self._run) is not None:
             self._close(RankState(run.steps, run.steps))
+            self._global_steps = run.global_steps
             self._lacks_arrays = run.has_arrays
             self._stop.close(has_failed=True)
             if self._balancing is not None:
@@ -489,6 +492,7 @@ class DistributedOptimizer(Optimizer):
         self._idle.count_call(seconds)
         if self._balancing is not None and self._balancing.feed is not None:
             self._balancing.feed.exclude(seconds)
+            self._balancing.catch_up_schedulers()
 
     def _exchange(self, value: Contribution) -> list[Contribution]:
         with self._calling(value[1]) as run, self._waiting():
@@ -575,7 +579,8 @@ class DistributedOptimizer(Optimizer):
                     "DistributedOptimizer as sampler, or remove the weight"
                 )
             return nullcontext()
-        self._schedules.check(run.steps, self.global_steps // self.workers)
+        if not self._balancing.schedules.current:
+            self._schedules.check(run.steps, self._balancing.steps)
         self._guards.model.synchronize()  # the sampler reads the clock
         terms = (
             None if weight is None else read_number(weight, NonNegativeFloat, "weight")
@@ -602,7 +607,7 @@ class DistributedOptimizer(Optimizer):
         """
         for pre_hook in internals.optimizer_hooks(self, "state_dict_pre"):
             pre_hook(self)
-        state = replace(self._completed(self._current_state()), offset=self._offset)
+        state = self._up_to_date(self._completed(self._current_state()), self.rank)
         saved = self._with_position(state.to_dict(self._with_settings(self._owner())))
         if self._settings.is_sharded:
             saved = sharded_state.wrap_state(saved, self.rank)
@@ -618,14 +623,23 @@ class DistributedOptimizer(Optimizer):
             pre_hook(self)
         states, position = self._gather_states(), self._with_position({})
         ownership.note_gather(is_empty=states is None)
+        if self._balancing is not None:
+            self._balancing.catch_up_schedulers()
         if states is None:
             return None
-        states = {rank: replace(s, offset=self._offset) for rank, s in states.items()}
+        states = {rank: self._up_to_date(state, rank) for rank, state in states.items()}
         names = set(LocalModel(self._module).names)
         mixes = self._settings.buffers in (None, "average")
         gathered = GatheredState.of(self._layout, states, names, mixes=mixes)
         saved = gathered.to_dict(self._with_settings(self._method()))
         return self._after_hooks(saved | position)
+
+    def _up_to_date(self, state: RankState, rank: int) -> RankState:
+        """Give the state of a `rank` the progress on which all have just agreed."""
+        state, balancing = replace(state, offset=self._offset), self._balancing
+        if balancing and rank < self.workers and balancing.catch_up_schedulers():
+            state.optimizers = with_current_rates(state.optimizers, self.optimizers)
+        return state
 
     def _with_position(self, state: dict[str, Any]) -> dict[str, Any]:
         return state if self._balancing is None else self._balancing.add_position(state)
@@ -714,6 +728,10 @@ class DistributedOptimizer(Optimizer):
                 state = RankState.from_dict(state_dict, self._owner())
                 saved_settings.check_settings(state_dict, state, self._settings)
                 self._load(state, has_settings=saved_settings.KEY in state_dict)
+        if self._balancing is not None:  # one rank's state lacks the others' steps
+            self._global_steps = self._balancing.loaded_global_steps - self._offset
+            if not self._is_managed:
+                self._balancing.warn_of_other_batch()
         if self.global_steps and not self._is_managed:
             warn_of_lost_position(state_dict, is_balanced=self._balancing is not None)
         for post_hook in internals.optimizer_hooks(self, "load_state_dict_post"):

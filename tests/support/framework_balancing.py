@@ -16,6 +16,7 @@ import accelerate
 import lightning
 import pytest
 import torch
+import torchmetrics
 import transformers
 from lightning.pytorch.callbacks import ModelCheckpoint
 from lightning.pytorch.utilities.exceptions import SIGTERMException
@@ -332,6 +333,71 @@ def a_rank_without_a_batch_evaluates_and_saves(folder):
                 assert WORLD.allreduce(len(run.samples)) == samples
 
 
+def lightnings_epoch_metrics_count_every_sample_once(folder):
+    """The ranks' counts differ, and step 2 leaves only one batch of 3 samples."""
+
+    class Logging(Model):
+        def __init__(self, run):
+            super().__init__(run)
+            self.total = torchmetrics.SumMetric()
+
+        def training_step(self, batch):
+            index = batch["index"].float()
+            options = {"sync_dist": True, "on_epoch": True, "batch_size": len(index)}
+            self.log("mean", index.mean(), **options)
+            self.log("sum", index.sum(), reduce_fx="sum", **options)
+            self.log("min", index.min(), reduce_fx="min", **options)
+            self.total(index)
+            self.log("total", self.total, on_epoch=True)
+            return self(**batch)["loss"]
+
+        def on_train_batch_end(self, *_):
+            self.log("constant", 7.0, sync_dist=True, on_epoch=True, batch_size=1)
+
+        def on_train_epoch_end(self):
+            self.logged = dict(self.trainer.callback_metrics)
+
+    for algorithm, path in ("allreduce", None), ("adpsgd", None), ("adpsgd", "step=2"):
+        run = Run(folder / algorithm, algorithm, {"shares": [1, 3]})
+        model = Logging(run)
+        run.sgd.param_groups[0]["params"] = list(model.parameters())
+        saver = ModelCheckpoint(
+            run.folder, "{step}", save_top_k=-1, every_n_train_steps=2
+        )
+        lightning.Trainer(
+            strategy=DistributedStrategy(**run.method),
+            accelerator="cpu",
+            max_epochs=1,
+            accumulate_grad_batches=run.passes,
+            callbacks=[saver],
+            default_root_dir=run.folder,
+        ).fit(
+            model,
+            DataLoader(DATA[:35], run.batch),
+            ckpt_path=path and run.folder / f"{path}.ckpt",
+        )
+        used = WORLD.allreduce(run.samples)
+        assert len(used) == (3 if path else 35)
+        expected = {"mean": sum(used) / len(used), "sum": sum(used), "min": min(used)}
+        for name, value in (expected | {"total": sum(used), "constant": 7}).items():
+            assert model.logged[f"{name}_epoch"].item() == pytest.approx(value), name
+
+
+def trainer_logs_the_mean_loss_of_a_model_that_ignores_the_token_count(folder):
+    """Without ``balance``, Trainer would multiply this loss by the number of ranks."""
+
+    class Ignoring(Model):
+        def forward(self, index, labels, **_):
+            return super().forward(index, labels)
+
+    expected, losses = in_one_process(by_tokens=True)
+    run = Run(folder, "allreduce", {"shares": [1, 3]}, passes=1, by_tokens=True)
+    run.model.__class__ = Ignoring
+    with_trainer(run)
+    assert run.losses == pytest.approx(losses, rel=1e-5)
+    assert_close(weights(run.model), expected, atol=1e-10)
+
+
 def claiming_ranks_stop_at_the_same_step(folder):
     def send_signal(run):
         if get_rank() == 1 and run.steps[-1] == 2:
@@ -458,6 +524,8 @@ CHECKS = [
     frameworks_follow_global_progress_past_a_stalled_rank,
     balance_works_with_loader_processes_and_other_algorithms,
     a_rank_without_a_batch_evaluates_and_saves,
+    lightnings_epoch_metrics_count_every_sample_once,
+    trainer_logs_the_mean_loss_of_a_model_that_ignores_the_token_count,
     claiming_ranks_stop_at_the_same_step,
     a_balanced_epoch_continues_after_unfreezing,
     balance_can_be_switched_at_a_checkpoint,

@@ -6,12 +6,16 @@ Stragglers are simulated on the sampler's clock, so that no check depends on tim
 import contextlib
 import copy
 import io
+import itertools
+import os
 import signal
+import tempfile
 import threading
 import time
 from collections import Counter
 from functools import cache
 from itertools import chain
+from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
@@ -29,10 +33,12 @@ from dsgd_bench.pytorch import (
     get_rank,
     get_world_size,
     init_process_group,
+    load_checkpoint,
+    save_checkpoint,
 )
 from dsgd_bench.pytorch.balancing import claims, feed, idle_time
 from dsgd_bench.pytorch.job import world
-from tests.support import rank_checks
+from tests.support import manual, rank_checks
 
 RANK, SIZE = get_rank(), get_world_size()
 
@@ -387,6 +393,138 @@ def checkpoints_resume_in_mid_epoch():
         check_resuming(algorithm, gathers=False, in_block=True)
     for algorithm in ("asgd", "ssgd"):
         check_resuming(algorithm)
+
+
+def a_checkpoint_keeps_the_batch_that_was_claimed_ahead():
+    """Across nodes, a worker has claimed its next batch before its loader draws it."""
+    loop = Loop(10 * 8 * SIZE, "adpsgd")
+    with loop.block():
+        loop.sampler._balancing.feed.division._counter._claims_ahead = True
+        next(loop.epoch())
+        state = loop.optimizer.state_dict()
+    assert len(state["sampler"]["carried"]) == 8 * SIZE
+    resumed = Loop(len(loop.data), "adpsgd")
+    resumed.steps = loop.steps
+    resumed.optimizer.load_state_dict(state)
+    resumed.train(1).assert_covers(1)
+
+
+class Endless:
+    """A batch sampler that never ends, so that loader processes never restart."""
+
+    def __init__(self, sampler):
+        self._sampler = sampler
+
+    def __iter__(self):
+        while True:
+            yield from self._sampler
+
+
+def a_loader_may_prefetch_across_epochs():
+    """The script sets an epoch after the loader has begun it, and saves near an end."""
+    for algorithm, steps in itertools.product(("allreduce", "adpsgd"), (4, 9)):
+        options = {"shares": [*range(1, SIZE + 1)]} if algorithm == "allreduce" else {}
+        loop, resumed = (Loop(40 * SIZE - 3, algorithm, **options) for _ in range(2))
+        endless = Endless(loop.sampler)
+        loop.loader = DataLoader(
+            loop.data, batch_sampler=endless, num_workers=1, prefetch_factor=steps - 2
+        )
+        with loop.block():
+            for step, _ in zip(range(1, steps + 1), loop.epoch(0), strict=False):
+                if step == 5 and algorithm == "allreduce":
+                    assert loop.sampler.epoch == 1
+                    loop.sampler.set_epoch(1)
+            state = loop.optimizer.state_dict()
+        resumed.steps = loop.steps
+        resumed.optimizer.load_state_dict(state)
+        resumed.train(4).assert_covers(4)
+        if algorithm == "allreduce":
+            resumed.assert_equals_one_process()
+
+
+def batch_norm_gets_two_samples():
+    """Also in an epoch's last batch, and in one that is too short for all ranks."""
+    for algorithm, batch_size, rest in itertools.product(
+        ("allreduce", "adpsgd"), (3, 4), (1, SIZE + 1)
+    ):
+        model = nn.Sequential(make_model(), nn.BatchNorm1d(1).double())
+        with mock.patch.dict(globals(), make_model=lambda model=model: model):
+            loop = Loop(8 * batch_size * SIZE + rest, algorithm, batch_size)
+        loop.cost = lambda _: 100.0 if RANK == 0 else 1.0
+        with loop.block():
+            list(loop.epoch())
+            loop.assert_covers(1)
+            assert RANK or algorithm != "allreduce" or loop.sizes[4] == 2
+            state = loop.optimizer.state_dict()
+            state["sampler"] |= {"epoch": 0, "offset": len(loop.data) - 3}
+            loop.optimizer.load_state_dict(state)
+            list(loop.epoch())
+
+
+def ranks_may_skip_their_own_batches():
+    def kept(loader, skipped):
+        for number, batch in enumerate(loader):
+            if number % 7 in (1, 3):
+                skipped.append(batch[0].tolist())
+            else:
+                yield batch
+
+    for depth in (0, 2):
+        loop = Loop(60 * 8 * SIZE, "adpsgd")
+        loop.loader = kept(Prefetching(loop.loader, depth), loop.steps)
+        loop.train(1).assert_covers(1)
+
+
+def run_recipe(algorithm, path, batch_size, fails_after=None):
+    """Run the manual's loop, and return the step and the metric of each evaluation."""
+    page = manual.HOW_TO / "load-balancing.md"
+    (recipe,) = (x for x in manual.code_blocks(page, "python") if "INTERVAL" in x)
+    data, model, printed = make_data(40 * SIZE + 5), make_model(), []
+    sampler = BalancedSampler(data, batch_size)
+
+    def compute_loss(model, batch):
+        time.sleep(0.002 * (RANK == 1))
+        return (model(batch[1]) - batch[2]).square().mean()
+
+    def save(state, path):
+        if len(printed) <= (fails_after or len(printed)):
+            save_checkpoint(state, path)
+
+    names = {"itertools": itertools, "os": os, "torch": torch, "path": path}
+    names |= {"DistributedOptimizer": DistributedOptimizer, "algorithm": algorithm}
+    names |= {"OneCycleLR": torch.optim.lr_scheduler.OneCycleLR}
+    names |= {"save_checkpoint": save, "load_checkpoint": load_checkpoint}
+    names |= {"model": model, "adamw": make_adamw(model), "compute_loss": compute_loss}
+    names |= {"sampler": sampler, "loader": DataLoader(data, batch_sampler=sampler)}
+    names |= {"validate": lambda _: (RANK, 1), "average_metric": average_metric}
+    names |= {"STEPS": 22, "INTERVAL": 6, "print": lambda *row: printed.append(row)}
+    exec(recipe, names)
+    workers = names["optimizer"].workers
+    first, *others = gather(printed)[:workers]
+    assert others == [first] * (workers - 1)
+    assert {metric for _, metric in first} == {(workers - 1) / 2}
+    assert RANK or names["scheduler"].last_epoch == 22
+    return [step for step, _ in first]
+
+
+def the_manuals_loop_evaluates_together_and_resumes():
+    """Under `allreduce` an epoch has six steps, so intervals and epochs coincide."""
+    algorithms = "allreduce", "diloco", "adpsgd", "dasgd", "osgp", "asgd", "odsgd"
+    for algorithm in algorithms:
+        with tempfile.TemporaryDirectory() as folder:
+            path = Path(gather(folder)[0], "state.pt")
+            steps = run_recipe(algorithm, path, 8, fails_after=1)
+            resumed = run_recipe(algorithm, path, 4)
+        assert all(a // 6 < b // 6 or b >= 22 for a, b in itertools.pairwise(steps))
+        assert resumed[0] > steps[0]
+        assert min(resumed[-1], steps[-1]) >= 22
+        if ALGORITHMS[algorithm].end_together:
+            assert [steps[0], *resumed] == steps == [6, 12, 18, 22]
+    # With three times the batch, the last step passes the end of the schedule.
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(gather(folder)[0], "state.pt")
+        run_recipe("allreduce", path, 8, fails_after=1)
+        assert run_recipe("allreduce", path, 24) == [12, 18, 24]
 
 
 def a_checkpoint_resumes_with_other_ranks_and_batches():

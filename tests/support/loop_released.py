@@ -45,10 +45,9 @@ def resume_sampler_states(form):
         samples = itertools.chain(*before, *world.connect().gather(visited))
         assert sorted(samples) == expected_samples, case
         assert result.isfinite().all(), case
-        if get_world_size() == len(stored):
-            assert rate == 0.04 * 0.5 ** len(sampler_states.MILESTONES), case
-            if case not in sampler_states.UNORDERED:
-                torch.testing.assert_close(result, expected, rtol=0, atol=1e-12)
+        assert rate == 0.04 * 0.5 ** len(sampler_states.MILESTONES), case
+        if get_world_size() == len(stored) and case not in sampler_states.UNORDERED:
+            torch.testing.assert_close(result, expected, rtol=0, atol=1e-12)
 
 
 def sampler_states_resume():

@@ -1,19 +1,28 @@
 """The connection between a `BalancedSampler` and its `DistributedOptimizer`."""
 
+import math
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import replace
+from fractions import Fraction
+from types import FrameType
 from typing import TYPE_CHECKING, Any, cast
 
+import torch
+
 from dsgd_bench.errors import ConfigError, LoopError
+from dsgd_bench.pytorch.balancing import progress
 from dsgd_bench.pytorch.balancing.claims import ClaimedBatches
-from dsgd_bench.pytorch.balancing.epochs import Position
-from dsgd_bench.pytorch.balancing.feed import Division, Feed
+from dsgd_bench.pytorch.balancing.epochs import Batching, Position
+from dsgd_bench.pytorch.balancing.feed import Division, DrawBatch, Feed
 from dsgd_bench.pytorch.balancing.options import (
     SamplerOptions,
     count_samples,
     fingerprint,
 )
+from dsgd_bench.pytorch.balancing.progress import Progress
+from dsgd_bench.pytorch.balancing.schedules import EpochLengths, Resumption, Schedules
 from dsgd_bench.pytorch.balancing.shares import BalancedBatches, SharedBatches
 from dsgd_bench.pytorch.balancing.weights import GradientWeights
 from dsgd_bench.pytorch.job import collectives, world
@@ -25,8 +34,6 @@ if TYPE_CHECKING:
 
 STATE_KEY = "sampler"
 """Key of the sampler's position in the state of a `DistributedOptimizer`."""
-
-DrawBatch = Callable[[], list[int] | None]
 
 
 def check_same_sampler(fabric: "MpiFabric", balancing: "Balancing | None") -> None:
@@ -59,11 +66,13 @@ class Balancing:
     Attributes
     ----------
     options : SamplerOptions
-        The sampler's arguments.
+        The sampler's arguments, completed for the model.
     feed : Feed or None
         The batches of the open block, on a rank that takes steps.
-    global_steps : callable
-        Returns the steps of all ranks together.
+    schedules : Schedules
+        The schedulers that follow `steps`.
+    is_length_known, is_unit_known : bool
+        Whether the script has read the sampler's length, and `steps_per_epoch`.
     has_equal_steps : bool
         Whether the ranks divide every batch even under an asynchronous algorithm,
         because the script relies on equal step counts.
@@ -72,9 +81,12 @@ class Balancing:
     """
 
     def __init__(self, dataset: object, options: SamplerOptions) -> None:
-        self._dataset, self.options = dataset, options
+        self._dataset, self._given, self.options = dataset, options, options
         self.feed: Feed | None = None
-        self.global_steps: Callable[[], int] = int
+        self._global_steps: Callable[[], int] = int
+        self._progress: Progress | None = None
+        self.schedules = Schedules(EpochLengths(0, 0, 0))
+        self.is_length_known = self.is_unit_known = False
         self._settings: LoopSettings | None = None
         self._fabric: MpiFabric | None = None
         self._weights: GradientWeights | None = None
@@ -91,9 +103,30 @@ class Balancing:
         return self._ranks or world.get_world_size()
 
     @property
+    def epochs(self) -> Fraction:
+        """The samples that all ranks have trained on, in epochs."""
+        if self._progress is None:
+            return Fraction(0)
+        return self._progress.epochs(self._global_steps())
+
+    @property
+    def steps(self) -> int:
+        """The same progress in whole steps."""
+        return math.floor(self.epochs * self.schedules.lengths.counted)
+
+    @property
+    def steps_per_epoch(self) -> int:
+        """The amount by which an epoch increases `steps`."""
+        counted = self.schedules.lengths.counted
+        return counted or self.options.steps_per_epoch(self.ranks)
+
+    @property
     def epoch(self) -> int:
-        """The epoch that was set or loaded last, or else that of the latest pass."""
-        return self._start.epoch if self._chosen is None else self._chosen
+        """The epoch that was set or loaded last, or else that of the next step."""
+        if self._chosen is not None:
+            return self._chosen
+        pending = list(self.feed.pending) if self.feed else []
+        return (pending[0].plan.start if pending else self._start).epoch
 
     def set_epoch(self, epoch: int) -> None:
         """Choose the epoch of the next pass."""
@@ -125,28 +158,51 @@ class Balancing:
         return self._claims.next_global_step(cast(Feed, self.feed).pending)
 
     @property
+    def has_idle_workers(self) -> bool:
+        """Whether the current pass has too few batches for all workers to claim one."""
+        return self._claims.has_idle_workers
+
+    @property
     def _claims(self) -> ClaimedBatches:
         return cast(ClaimedBatches, cast(Feed, self.feed).division)
 
     def bind(
-        self, settings: LoopSettings, ranks: int, global_steps: Callable[[], int]
+        self,
+        model: torch.nn.Module,
+        settings: LoopSettings,
+        ranks: int,
+        global_steps: Callable[[], int],
     ) -> None:
         """Serve an optimizer that has `ranks` ranks that take steps."""
         self._require_free()
         is_synchronous = settings.algorithm.end_together or self.has_equal_steps
+        self.options = self._given.for_model(model)
         self.options.check(ranks, is_synchronous=is_synchronous)
-        self._settings, self._ranks, self.global_steps = settings, ranks, global_steps
+        self._settings, self._ranks, self._global_steps = settings, ranks, global_steps
+        self._progress = self._new_progress()
+        lengths = EpochLengths(*[self._progress.steps_per_epoch] * 3)
+        self.schedules = Schedules(lengths, may_lag=self.claims_batches)
         if self.options.shares and not is_synchronous and world.get_rank() == 0:
             world.warn_once(
                 f"shares has no effect under {settings.spec.kind}, whose ranks claim "
                 "batches at their own pace"
             )
-        is_indivisible = is_synchronous and self.options.batch_size == 1 < ranks
-        if is_indivisible and world.get_rank() == 0:
+        size = self.options.batch_size
+        is_indivisible = is_synchronous and size == self.options.min_batch_size
+        if is_indivisible and ranks > 1 and world.get_rank() == 0:
             world.warn_once(
-                "a slow rank cannot get less than a batch of 1 sample, so the load is "
-                "not balanced: use larger batches with fewer accumulation steps"
+                f"a slow rank cannot get less than a batch of {size} "
+                f"sample{'s' * (size > 1)}, so the load is not balanced: use larger "
+                "batches with fewer accumulation steps"
             )
+
+    def _batching(self) -> Batching:
+        """Return the batches that all ranks divide, or that a worker claims."""
+        group = self._settings.ranks_per_worker if self._settings else 1
+        return self.options.batching(self.ranks, group if self.claims_batches else None)
+
+    def _new_progress(self) -> Progress:
+        return Progress(self._batching(), self.options.steps_per_epoch(self.ranks))
 
     def _require_free(self) -> None:
         if self._is_open:
@@ -175,15 +231,14 @@ class Balancing:
             start = self._start
             place = {"the position": f"{start.offset} in epoch {start.epoch}"}
             collectives.check_ranks_agree(fabric, place, "", "state of the sampler")
-            division = self._create_division(fabric, settings)
+            division = self._create_division(fabric)
             self.feed = Feed(division, self.options.accumulation_steps)
             self._weights = GradientWeights(model, self.feed.expected_weight)
 
-    def _create_division(self, fabric: "MpiFabric", settings: LoopSettings) -> Division:
+    def _create_division(self, fabric: "MpiFabric") -> Division:
         options, ranks = self.options, fabric.size
-        batching, limits = options.batching(ranks), options.limits(ranks)
+        batching, limits = self._batching(), options.limits(ranks)
         if self.claims_batches:
-            batching = options.batching(ranks, settings.ranks_per_worker)
             return ClaimedBatches(batching, fabric)
         if ranks == 1 or options.shares:
             return SharedBatches(batching, fabric.rank, options.shares or [1], limits)
@@ -200,7 +255,7 @@ class Balancing:
     def _averages_gradients(self) -> bool:
         return bool(self._settings and "identical" in self._settings.algorithm.traits)
 
-    def begin_pass(self) -> DrawBatch:
+    def begin_pass(self, caller: FrameType | None) -> DrawBatch:
         """Return the function that draws the next batch of a new pass, or None."""
         if self._settings is None:
             raise LoopError(
@@ -219,15 +274,19 @@ class Balancing:
             self._start, self._sought, self._is_resuming = self._sought, None, False
             return feed.begin(self._start)
         chosen, self._chosen = self._chosen, None
-        is_resuming = self._is_resuming and not feed.has_advanced
-        if chosen is None:
-            chosen = self._start.epoch + feed.has_advanced
+        continues = feed.continues(caller)
+        has_advanced = feed.has_advanced or continues
+        is_resuming = self._is_resuming and not has_advanced
+        # The script's latest choice can be for a pass that its loader had begun ahead.
+        is_ahead = continues and bool(feed.unused)
+        if chosen is None or (is_ahead and chosen <= self._start.epoch):
+            chosen = self._start.epoch + has_advanced
         if is_resuming and chosen < self._start.epoch:
             self._warn_of_skipped_epochs()
-            return lambda: None
+            return lambda _: None
         if not (is_resuming and chosen == self._start.epoch):
             self._start, self._is_resuming = Position(chosen), False
-        return feed.begin(self._start)
+        return feed.begin(self._start, continues=continues)
 
     def _warn_of_skipped_epochs(self) -> None:
         if world.get_rank() == 0:
@@ -240,18 +299,18 @@ class Balancing:
         """Outside a block, give out equal shares and leave the position as it is."""
         rank, ranks = world.get_rank(), self.ranks
         if rank >= ranks:
-            return lambda: None
+            return lambda _: None
         batching, limits = self.options.batching(ranks), self.options.limits(ranks)
         division = SharedBatches(batching, rank, [1] * ranks, limits)
         draw = Feed(division, batching.passes).begin(Position(self.epoch))
 
-        def draw_outside() -> list[int] | None:
+        def draw_outside(caller: FrameType | None) -> list[int] | None:
             if self._is_open:
                 raise LoopError(
                     "an iteration over a BalancedSampler began before the "
                     "DistributedOptimizer block: call iter(loader) inside the block"
                 )
-            return draw()
+            return draw(caller)
 
         return draw_outside
 
@@ -272,6 +331,7 @@ class Balancing:
         ):  # the run rejects a server's step
             yield
             return
+        self.schedules.count_step()
         with self.feed.step() as draw:
             weight = draw.weight
             if terms is not None and self._averages_gradients:
@@ -293,25 +353,37 @@ class Balancing:
     def agree(self, leaders: "MpiFabric") -> None:
         """Learn the progress of all workers, which have paused; collective."""
         if self.feed is not None:
-            self.feed.division.agree(leaders, self.feed.pending)
+            self.feed.division.agree(leaders, self.feed.unused)
         elif self.claims_batches:
             leaders.gather(None)  # a server's part in `ClaimedBatches.agree`
 
     def _position(self) -> Position:
         feed = self.feed
-        return (feed and feed.division.position(feed.pending)) or self._start
+        return (feed and feed.division.position(feed.unused)) or self._start
+
+    def catch_up_schedulers(self) -> bool:
+        """Advance them after the ranks have met; return whether any may have lagged."""
+        if self.claims_batches:
+            self.schedules.catch_up(self.epochs)
+        return self.claims_batches and bool(self.schedules.current)
 
     def add_position(self, state: dict[str, Any]) -> dict[str, Any]:
-        """Add the position to an optimizer's `state`, which a pause has just saved."""
-        if self._is_lost:
+        """Add the position and the progress to a `state` that a pause has saved."""
+        if self._is_lost or self._progress is None:
             return state
-        return state | {STATE_KEY: self.options.order.to_state(self._position())}
+        return state | {
+            STATE_KEY: self.options.order.to_state(self._position()),
+            progress.STATE_KEY: self._progress.to_state(self._global_steps()),
+        }
 
     @contextmanager
     def resuming(self, state: object) -> Iterator[None]:
         """Check the position in an optimizer's `state`, and adopt it after its load."""
-        saved = state.get(STATE_KEY) if isinstance(state, Mapping) else None
-        position = None if saved is None else self.options.order.from_state(saved)
+        saved = state if isinstance(state, Mapping) else {}
+        place, counts = saved.get(STATE_KEY), saved.get(progress.STATE_KEY)
+        position = None if place is None else self.options.order.from_state(place)
+        new = self._new_progress()
+        resumed = None if counts is None else new.resumed(counts, position)
         yield
         if self.feed is not None:
             self.feed.restart()
@@ -319,6 +391,58 @@ class Balancing:
         self._start = position or Position(self._start.epoch)
         if position is not None:
             self._chosen = None
+        self._progress = loaded = resumed or self._infer_progress(saved, position)
+        # A script that has read the unit has derived its limits and intervals from it.
+        first = loaded.steps_per_epoch
+        counted = self.steps_per_epoch if self.is_unit_known else first
+        has_current_rates = resumed is not None or not self.claims_batches
+        step = loaded.steps(loaded.start_steps) if has_current_rates else None
+        self.schedules = Schedules(
+            EpochLengths(first, new.steps_per_epoch, counted),
+            may_lag=self.claims_batches,
+            resumption=Resumption(step, self.is_length_known),
+        )
+
+    def _infer_progress(
+        self, state: Mapping[str, Any], position: Position | None
+    ) -> Progress:
+        """Return the progress of a loaded state that does not record it.
+
+        Such a state lacks the batch size too. On other ranks, its position shows
+        whether the global batch or each rank's batch has stayed the same.
+        """
+        new, global_steps = self._new_progress(), self._global_steps()
+        ranks = state.get("layout", {}).get("workers", self.ranks)
+        if ranks == self.ranks:
+            start = new.epochs(global_steps)
+            return replace(new, start_steps=global_steps, start=start)
+        if position is None:
+            return new.at_step(global_steps // ranks, global_steps)
+        used = position.offset - len(position.carried)
+        epochs = position.epoch + used / new.batching.kept
+        lengths = new.steps_per_epoch, self.options.steps_per_epoch(ranks) or 1
+        step = global_steps // ranks
+        length = min(lengths, key=lambda each: abs(each * epochs - step))
+        return replace(new, steps_per_epoch=length).at_step(step, global_steps)
+
+    @property
+    def loaded_global_steps(self) -> int:
+        """The steps of all ranks together in the state that was loaded last."""
+        return self._progress.start_steps if self._progress else 0
+
+    def warn_of_other_batch(self) -> None:
+        """Warn if the run has begun with another global batch."""
+        first, own, counted = self.schedules.lengths
+        if own == first or world.get_rank():
+            return
+        unit, stale = "old", "len(loader)"
+        if counted == own:
+            unit, stale = "new", "fixed numbers of steps"
+        world.warn_once(
+            f"the global batch has changed, so an epoch takes {own} steps instead of "
+            f"{first}, and sampler.steps counts {unit} ones: derive limits, intervals "
+            f"and a LambdaLR from sampler.steps_per_epoch, and not from {stale}"
+        )
 
     def close(self) -> None:
         """End a block, after its last pause; collective."""

@@ -47,13 +47,16 @@ class _Progress(NamedTuple):
         The start of each pass that it has begun.
     claimed : list of int
         For each of them, the number of the batch after its last claim.
-    unused : list of int
-        The batches of its current pass that it holds.
+    unused : list of tuple
+        The pass and the number of each batch that it holds.
+    ahead : int
+        Number of its latest passes that only its loader has reached.
     """
 
     starts: list[Position]
     claimed: list[int]
-    unused: list[int]
+    unused: list[tuple[int, int]]
+    ahead: int = 0
 
 
 class BatchCounter:
@@ -168,13 +171,12 @@ class ClaimedBatches:
         self._all: list[_Progress] = []
         self._taken: list[int] = []
         self._earlier_passes = self._earlier_batches = 0
-        self._epoch_batches = len(batching.bounds(batching.kept)) - 1
         self.max_steps = sys.maxsize
 
     def begin(self, start: Position, *, is_repeat: bool) -> None:
         own, counter = self._own, self._counter
-        self._plan = EpochPlan(self._batching, start)
-        self._earlier_batches = max(0, self._epoch_batches - len(self._plan))
+        self._plan = EpochPlan(self._batching, start, len(own.starts) - is_repeat)
+        self._earlier_batches = max(0, self._batching.batches - len(self._plan))
         if is_repeat:
             own.starts[-1] = start
             counter.held.extendleft(reversed(self._taken))
@@ -184,6 +186,11 @@ class ClaimedBatches:
             own.starts.append(start)
             own.claimed.append(0)
         self._taken.clear()
+
+    @property
+    def has_idle_workers(self) -> bool:
+        """Whether the current pass has fewer batches than there are workers."""
+        return len(self._plan or ()) < self._counter.workers
 
     def _note_claims(self) -> None:
         self._counter.settle()
@@ -223,8 +230,11 @@ class ClaimedBatches:
 
     def agree(self, fabric: "MpiFabric", pending: Sequence[Draw]) -> None:
         self._note_claims()
-        unused = [*(draw.number for draw in pending), *self._counter.held]
-        gathered = fabric.gather(self._own._replace(unused=unused))
+        latest = len(self._own.starts) - 1
+        unused = [(draw.plan.index, draw.number) for draw in pending]
+        unused += [(latest, number) for number in self._counter.held]
+        ahead = latest - pending[0].plan.index if pending else 0
+        gathered = fabric.gather(self._own._replace(unused=unused, ahead=ahead))
         self._all = gathered[: self._counter.workers]
 
     def position(self, pending: Sequence[Draw]) -> Position | None:
@@ -235,12 +245,12 @@ class ClaimedBatches:
     def _merge(self) -> Position | None:
         """Return the position in the latest pass, which carries what others lack."""
         starts = max((each.starts for each in self._all), key=len, default=[])
-        first = min((len(each.starts) for each in self._all), default=0)
+        reached = [len(each.starts) - each.ahead for each in self._all] or [0]
         carried: list[int] = []
-        for number in range(max(first - 1, 0), len(starts)):
+        for number in range(max(min(reached) - 1, 0), max(reached)):
             plan = EpochPlan(self._batching, starts[number])
             unused, claimed = self._unused(number)
-            is_latest = number == len(starts) - 1
+            is_latest = number == max(reached) - 1
             for batch in [*unused, *range(claimed, 0 if is_latest else len(plan))]:
                 carried += plan.batch(batch) if batch < len(plan) else []
             if is_latest:
@@ -255,7 +265,7 @@ class ClaimedBatches:
                 unused.append(worker)
                 continue
             claimed = max(claimed, each.claimed[number])
-            unused += each.unused if len(each.starts) == number + 1 else []
+            unused += [batch for index, batch in each.unused if index == number]
         return sorted(unused), claimed
 
     def restart(self) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import accumulate, pairwise
 from typing import Any, NamedTuple
 
@@ -34,8 +35,8 @@ class Draw(NamedTuple):
 
     Attributes
     ----------
-    number : int
-        The batch of the `EpochPlan` to which they belong.
+    plan, number : EpochPlan, int
+        The pass over the data, and its batch, to which they belong.
     batches : list of list of int
         The indices of each forward pass.
     shares : tuple of int
@@ -44,6 +45,7 @@ class Draw(NamedTuple):
         This rank's share relative to the mean share.
     """
 
+    plan: "EpochPlan"
     number: int
     batches: list[list[int]]
     shares: tuple[int, ...]
@@ -110,6 +112,8 @@ class Batching:
         Number of ranks that divide a batch.
     least : int
         Number of batches that an epoch should at least have.
+    min_batch_size : int
+        Fewest samples in one forward pass of one rank.
     """
 
     order: DataOrder
@@ -118,30 +122,39 @@ class Batching:
     passes: int
     ranks: int
     least: int = 1
+    min_batch_size: int = 1
+
+    @cached_property
+    def batches(self) -> int:
+        """Number of batches in a whole epoch."""
+        return len(self.bounds(self.kept)) - 1
 
     def bounds(self, samples: int) -> np.ndarray:
         """Return the first place of each batch, followed by `samples`.
 
-        A remainder too small to give each forward pass a sample takes some from the
+        A remainder too small to give each forward pass its samples takes some from the
         previous batch, or else joins that batch.
         """
-        smallest = self.passes * self.ranks
-        size = self.batch_size * smallest
+        smallest = self.min_batch_size * self.passes * self.ranks
+        size = self.batch_size * self.passes * self.ranks
         bounds = np.append(np.arange(0, samples, size), samples)
         if len(bounds) <= self.least and samples >= self.least * smallest:
             return np.arange(self.least + 1) * samples // self.least
         if len(bounds) > 2 and samples - bounds[-2] < smallest:
-            if self.batch_size == 1:
+            if samples - bounds[-3] < 2 * smallest:
                 return np.delete(bounds, -2)
             bounds[-2] = samples - smallest
         return bounds
 
 
 class EpochPlan:
-    """The numbered batches that are left of an epoch; the same on all ranks."""
+    """The numbered batches that are left of an epoch; the same on all ranks.
 
-    def __init__(self, batching: Batching, start: Position) -> None:
-        self._batching, self.start = batching, start
+    `index` counts the earlier passes of a block, where ranks may be in different ones.
+    """
+
+    def __init__(self, batching: Batching, start: Position, index: int = 0) -> None:
+        self._batching, self.start, self.index = batching, start, index
         rest = batching.order.indices(start.epoch)[start.offset : batching.kept]
         self._indices = np.concatenate([np.array(start.carried, np.int64), rest])
         self._bounds = batching.bounds(len(self._indices))
@@ -162,9 +175,10 @@ class EpochPlan:
             stop - (stop - start) * left // passes for left in range(passes, -1, -1)
         ]
         # Only the end of an epoch that resumes on more ranks can be too short for all.
-        batches = [batch[a:b] or batch[:1] for a, b in pairwise(cuts)]
+        stand_in = batch[: self._batching.min_batch_size]
+        batches = [batch[a:b] or stand_in for a, b in pairwise(cuts)]
         weight = shares[rank] * len(shares) / len(batch)
-        return Draw(number, batches, tuple(shares), weight)
+        return Draw(self, number, batches, tuple(shares), weight)
 
     def position(self, number: int, carried: Iterable[int] = ()) -> Position:
         """Return the position before batch `number`, with further `carried` samples."""

@@ -4,11 +4,14 @@ A loader draws batches ahead of their use, so drawn batches wait in a queue, and
 step takes the oldest. Weights, compute times and saved positions all follow the steps.
 """
 
+import inspect
+import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from types import FrameType
 from typing import TYPE_CHECKING, Protocol
 
 from dsgd_bench.errors import LoopError
@@ -16,6 +19,12 @@ from dsgd_bench.pytorch.balancing.epochs import Draw, Position
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+CHECKED_STEPS = 6
+"""Steps that tell gradient accumulation from batches that are skipped at random."""
+
+DrawBatch = Callable[[FrameType | None], list[int] | None]
+"""Returns a pass's next batch or None, given the frame that requests it."""
 
 
 class Division(Protocol):
@@ -53,6 +62,9 @@ class Division(Protocol):
 class Feed:
     """Matches the batches that a loader draws with the steps of the loop.
 
+    A loader that has filled its queue requests one batch for each that it delivers, so
+    the requests between two steps reveal the batches that the loop has skipped.
+
     Parameters
     ----------
     division : Division
@@ -71,25 +83,81 @@ class Feed:
         self.pending: deque[Draw] = deque()
         self._batches: deque[list[int]] = deque()
         self._lock = threading.Lock()  # a loader may draw in a thread of its own
-        self._pass: object = None
-        self._is_exhausted = self._has_stepped = self._had_surplus = False
-        self._stepping_thread, self._requests = 0, 0
+        self._stepping_thread = threading.current_thread()
+        self._first_counts: list[int] = []
+        self._depth = sys.maxsize
         self._returned_at = time.perf_counter()
+        self._reset()
+
+    def _reset(self) -> None:
+        self.pending.clear()
+        self._batches.clear()
+        self._requests = self._surplus = 0
+        self._is_counting = False
+        self._end_pass()
+
+    def _end_pass(self) -> None:
+        self._pass: object = None
+        self._requesters: set[object] = set()  # of the request that found the end
+        self._is_exhausted = self._has_stepped = self._has_just_ended = False
 
     @property
     def has_advanced(self) -> bool:
         """Whether the current pass has had a step, or has no batch for this rank."""
         return self._has_stepped or (self._is_exhausted and not self.pending)
 
-    def begin(self, start: Position) -> Callable[[], list[int] | None]:
+    @property
+    def unused(self) -> Sequence[Draw]:
+        """The `pending` draws, unless the loop has skipped them at the pass's end."""
+        is_past = self._requests > len(self.pending) * self._passes
+        is_over = self._is_counting and self._is_exhausted and is_past
+        return () if is_over else self.pending
+
+    def continues(self, caller: FrameType | None) -> bool:
+        """Return whether `caller` belongs to the loader that has ended the last pass.
+
+        Such a loader runs on across epochs, and will deliver the batches in its queue.
+        Any other one is new, and the batches of the previous one are lost with it.
+        """
+        return not self._requesters.isdisjoint(self._identify(caller))
+
+    def _identify(self, caller: FrameType | None) -> Iterator[object]:
+        """Yield the frames and the thread that can belong to a request's loader."""
+        if threading.current_thread() is not self._stepping_thread:
+            yield threading.current_thread()
+        frame = caller
+        while frame is not None:
+            if frame is caller or frame.f_code.co_flags & inspect.CO_GENERATOR:
+                yield frame
+            frame = frame.f_back
+
+    def begin(self, start: Position, *, continues: bool = False) -> DrawBatch:
         """Begin a pass, and return the function that draws its next batch."""
         with self._lock:
-            is_repeat = self._pass is not None and not self.has_advanced
+            is_repeat = self._pass is not None and not (self.has_advanced or continues)
             self.division.begin(start, is_repeat=is_repeat)
-            self._reset()
+            if continues:
+                self._keep_queue()
+            else:
+                self._reset()
             this = self._pass = object()
-        self._returned_at = time.perf_counter()
-        return lambda: self._next_batch(this)
+        if not self.pending:
+            self._returned_at = time.perf_counter()
+        return lambda caller: self._next_batch(this, caller)
+
+    def _keep_queue(self) -> None:
+        """End a pass, but keep the draws that its loader has yet to deliver."""
+        if self._has_just_ended:  # the new pass answers the request that found the end
+            self._requests = max(0, self._requests - 1)
+        elif self._is_counting:  # an inner loader has run empty, and will fill up again
+            queued = len(self.pending) - self._requests // self._passes
+            if queued > 0 and self._requests:  # some ask once more when they are empty
+                queued = len(self.pending) - (self._requests - 1) // self._passes
+            self._depth = min(self._depth, max(0, queued))
+            while len(self.pending) > self._depth:
+                self.pending.popleft()
+            self._is_counting = False
+        self._end_pass()
 
     def restart(self) -> None:
         """Forget all passes, since a state has been loaded."""
@@ -97,13 +165,7 @@ class Feed:
             self.division.restart()
             self._reset()
 
-    def _reset(self) -> None:
-        self.pending.clear()
-        self._batches.clear()
-        self._pass = None
-        self._is_exhausted = self._has_stepped = self._had_surplus = False
-
-    def _next_batch(self, this: object) -> list[int] | None:
+    def _next_batch(self, this: object, caller: FrameType | None) -> list[int] | None:
         with self._lock:
             if this is not self._pass:
                 raise LoopError(
@@ -111,14 +173,18 @@ class Feed:
                     "begun, a state was loaded, or the block has ended: iterate over "
                     "the loader anew, and use another sampler for other purposes"
                 )
-            self._requests += threading.get_ident() == self._stepping_thread
+            self._requests += threading.current_thread() is self._stepping_thread
+            self._has_just_ended = False
             if not (self._batches or self._is_exhausted):
                 draw = self.division.draw(self.pending)
-                self._is_exhausted = draw is None
+                self._is_exhausted = self._has_just_ended = draw is None
                 if draw is not None:
                     self.pending.append(draw)
                     self._batches.extend(draw.batches)
-            return self._batches.popleft() if self._batches else None
+            if self._batches:
+                return self._batches.popleft()
+            self._requesters = set(self._identify(caller))
+            return None
 
     def expected_weight(self) -> float:
         """Return the weight of the next step."""
@@ -141,14 +207,10 @@ class Feed:
         self._returned_at = time.perf_counter()
 
     def _take_draw(self) -> Draw:
-        # A loader that has filled its queue draws one batch for each that it delivers.
-        used = self._requests if self._has_stepped else self._passes
-        skipped = max(0, used - self._passes) // self._passes
-        if used > self._passes and self._had_surplus:
-            raise LoopError(
-                f"the loop takes {used} batches per step, but its BalancedSampler has "
-                f"accumulation_steps={self._passes}: pass accumulation_steps={used}"
-            )
+        if self._is_counting:
+            self._check_accumulation(self._requests)
+            self._surplus += max(0, self._requests - self._passes)
+        skipped, self._surplus = divmod(self._surplus, self._passes)
         for _ in range(min(skipped, len(self.pending) - 1)):
             self.pending.popleft()
         if len(self.pending) <= bool(self._batches):
@@ -157,9 +219,22 @@ class Feed:
                 "BalancedSampler: pass it to the DataLoader as batch_sampler, and take "
                 "one step for every accumulation_steps batches"
             )
-        self._had_surplus, self._has_stepped = used > self._passes, True
-        self._stepping_thread, self._requests = threading.get_ident(), 0
+        self._has_stepped = self._is_counting = True
+        self._stepping_thread, self._requests = threading.current_thread(), 0
+        self._has_just_ended = False
         return self.pending[0]
+
+    def _check_accumulation(self, batches: int) -> None:
+        """Raise `LoopError` if the first steps all have the same surplus of batches."""
+        counts = self._first_counts
+        if len(counts) < CHECKED_STEPS:
+            counts.append(batches)
+            if counts.count(batches) == CHECKED_STEPS and batches > self._passes:
+                raise LoopError(
+                    f"the loop takes {batches} batches per step, but its "
+                    f"BalancedSampler has accumulation_steps={self._passes}: pass "
+                    f"accumulation_steps={batches}"
+                )
 
     def exclude(self, seconds: float) -> None:
         """Leave a wait for other ranks out of this step's compute time."""

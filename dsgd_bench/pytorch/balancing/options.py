@@ -3,11 +3,12 @@
 import numbers
 import zlib
 from collections.abc import Iterator, Sequence, Sized
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Self
 
 import numpy as np
 import torch
+from torch.nn.modules.batchnorm import _BatchNorm
 from torch.utils.data import IterableDataset, Subset, TensorDataset
 
 from dsgd_bench.errors import ConfigError
@@ -95,6 +96,7 @@ class SamplerOptions:
     accumulation_steps: int
     shares: tuple[float, ...] | None
     max_batch_size: int | tuple[int, ...] | None
+    min_batch_size: int | None
 
     @classmethod
     def read(cls, dataset: object, **given: Any) -> Self:
@@ -105,6 +107,14 @@ class SamplerOptions:
         if limit is not None:
             read = read_number if isinstance(limit, numbers.Real) else _read_numbers
             limit = read(limit, PositiveInt, "max_batch_size")
+        batch_size = read_number(given["batch_size"], PositiveInt, "batch_size")
+        if (least := given["min_batch_size"]) is not None:
+            least = read_number(least, PositiveInt, "min_batch_size")
+            if least > (most := min([batch_size, *np.ravel(limit or batch_size)])):
+                raise ConfigError(
+                    f"min_batch_size is {least}, but batch_size or max_batch_size is "
+                    f"only {most}: reduce it"
+                )
         order = DataOrder(
             count_samples(dataset),
             schema.read_value(given["shuffle"], bool, "shuffle"),
@@ -112,12 +122,20 @@ class SamplerOptions:
         )
         return cls(
             order,
-            read_number(given["batch_size"], PositiveInt, "batch_size"),
+            batch_size,
             schema.read_value(given["drop_last"], bool, "drop_last"),
             read_number(given["accumulation_steps"], PositiveInt, "accumulation_steps"),
             shares,
             limit,
+            least,
         )
+
+    def for_model(self, model: torch.nn.Module) -> Self:
+        """Return the options with the smallest batch that the model's layers accept."""
+        if self.min_batch_size is not None:
+            return self
+        has_batch_norm = any(isinstance(each, _BatchNorm) for each in model.modules())
+        return replace(self, min_batch_size=min(1 + has_batch_norm, self.batch_size))
 
     def limits(self, ranks: int) -> Sequence[int] | None:
         """Return the largest batch of each of `ranks` ranks, if there is a limit."""
@@ -128,15 +146,14 @@ class SamplerOptions:
         """Return the global batches of `ranks` ranks, or those of a `group` of them."""
         samples, passes = self.order.samples, self.accumulation_steps
         kept = samples - self.drop_last * (samples % (self.batch_size * passes * ranks))
-        group = group or ranks
+        group, least = group or ranks, self.min_batch_size or 1
         return Batching(
-            self.order, kept, self.batch_size, passes, group, ranks // group
+            self.order, kept, self.batch_size, passes, group, ranks // group, least
         )
 
     def steps_per_epoch(self, ranks: int) -> int:
         """Return the mean number of steps of a rank, rounded up."""
-        batching = self.batching(ranks)
-        return len(batching.bounds(batching.kept)) - 1
+        return self.batching(ranks).batches
 
     def check(self, ranks: int, *, is_synchronous: bool) -> None:
         """Raise `ConfigError` unless the arguments suit `ranks` training ranks."""

@@ -1,12 +1,14 @@
 """`BalancedSampler`: a batch sampler that gives slow ranks less work."""
 
+import sys
 from collections.abc import Iterator, Sequence, Sized
 
 from torch.optim.lr_scheduler import LRScheduler
 from torch.utils.data import Sampler
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.pytorch.balancing.balancing import Balancing, DrawBatch
+from dsgd_bench.pytorch.balancing.balancing import Balancing
+from dsgd_bench.pytorch.balancing.feed import DrawBatch
 from dsgd_bench.pytorch.balancing.options import SamplerOptions, read_number
 from dsgd_bench.spec.ranges import FirstSeed
 
@@ -40,6 +42,9 @@ class BalancedSampler(Sampler[list[int]]):
         takes steps. By default they follow the measured speeds.
     max_batch_size : int or sequence of int, optional
         The largest batch that fits in the memory of a rank, or of each rank.
+    min_batch_size : int, optional
+        The smallest batch of any rank. The default is 2 for a model with batch
+        normalization, and otherwise 1.
 
     Raises
     ------
@@ -58,6 +63,7 @@ class BalancedSampler(Sampler[list[int]]):
         accumulation_steps: int = 1,
         shares: Sequence[float] | None = None,
         max_batch_size: int | Sequence[int] | None = None,
+        min_batch_size: int | None = None,
     ) -> None:
         self._options = SamplerOptions.read(
             dataset,
@@ -68,6 +74,7 @@ class BalancedSampler(Sampler[list[int]]):
             accumulation_steps=accumulation_steps,
             shares=shares,
             max_batch_size=max_batch_size,
+            min_batch_size=min_batch_size,
         )
         self._balancing = Balancing(dataset, self._options)
 
@@ -76,17 +83,27 @@ class BalancedSampler(Sampler[list[int]]):
 
     def __len__(self) -> int:
         """Return the mean number of batches of a rank in a whole epoch."""
-        return self.steps_per_epoch * self._options.accumulation_steps
+        balancing = self._balancing
+        balancing.is_length_known = True
+        steps = balancing.options.steps_per_epoch(balancing.ranks)
+        return steps * self._options.accumulation_steps
 
     @property
     def steps_per_epoch(self) -> int:
-        """The mean number of steps of a rank in a whole epoch, rounded up."""
-        return self._options.steps_per_epoch(self._balancing.ranks)
+        """The amount by which a whole epoch increases `steps`; constant once read."""
+        self._balancing.is_unit_known = True
+        return self._balancing.steps_per_epoch
 
     @property
     def steps(self) -> int:
-        """The mean number of steps that a rank has taken: the progress of all ranks."""
-        return self._balancing.global_steps() // self._balancing.ranks
+        """The samples that all ranks have trained on, counted in global batches.
+
+        A run that resumes with another global batch keeps counting in its first one,
+        unless the script has read `steps_per_epoch` before it loads the state.
+        Under an asynchronous algorithm the count can lag and skip values, but it is the
+        same on all ranks after ``averaged()`` and after a state is saved or loaded.
+        """
+        return self._balancing.steps
 
     @property
     def epoch(self) -> int:
@@ -109,10 +126,10 @@ class BalancedSampler(Sampler[list[int]]):
         """Advance a learning rate scheduler to `steps`, in place of its ``step()``.
 
         Under an asynchronous algorithm the ranks take different numbers of steps, but
-        all then follow one schedule of `steps_per_epoch` steps per epoch.
+        all then follow one schedule of `steps_per_epoch` steps per epoch. Evaluations
+        and checkpoints bring the scheduler up to date as well.
         """
-        for _ in range(self.steps - scheduler.last_epoch):
-            scheduler.step()
+        self._balancing.schedules.follow(scheduler, self._balancing.epochs)
 
 
 def balancing_of(sampler: object) -> Balancing | None:
@@ -136,7 +153,8 @@ class _Batches(Iterator[list[int]]):
         self._draw: DrawBatch | None = None
 
     def __next__(self) -> list[int]:
-        self._draw = self._draw or self._balancing.begin_pass()
-        if (batch := self._draw()) is None:
+        caller = sys._getframe().f_back
+        self._draw = self._draw or self._balancing.begin_pass(caller)
+        if (batch := self._draw(caller)) is None:
             raise StopIteration
         return batch

@@ -8,7 +8,13 @@ import numpy as np
 from dsgd_bench.exchanges.batch_shares import Balancer, Shares, divide_batch
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.measured_shares import ShareExchange
-from dsgd_bench.pytorch.balancing.epochs import Batching, Draw, EpochPlan, Position
+from dsgd_bench.pytorch.balancing.epochs import (
+    Batching,
+    Draw,
+    EpochPlan,
+    Position,
+    equal_shares,
+)
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -41,7 +47,8 @@ class SharedBatches:
     ) -> None:
         self._batching, self._rank, self._limits = batching, rank, limits
         self._full = batching.batch_size * batching.ranks
-        self._shares = divide_batch(self._full, shares, limits)
+        self._least = batching.min_batch_size
+        self._shares = divide_batch(self._full, shares, limits, least=self._least)
         self._plan: EpochPlan | None = None
         self._drawn = 0
 
@@ -72,8 +79,11 @@ class SharedBatches:
         if samples == self._full * passes:
             return tuple(passes * share for share in shares)
         each_pass, extra = divmod(samples, passes)
+        if self._least > 1 and (ranks := each_pass // self._least or 1) < len(shares):
+            return equal_shares(samples, ranks) + (0,) * (len(shares) - ranks)
         if not extra:
-            return tuple(passes * n for n in divide_batch(each_pass, shares, limits))
+            shares = divide_batch(each_pass, shares, limits, least=self._least)
+            return tuple(passes * share for share in shares)
         # Passes of unequal size weight samples unequally, which speed must not affect.
         step_limits = limits and [passes * limit for limit in limits]
         return divide_batch(samples, np.ones(len(shares)), step_limits)
@@ -82,9 +92,9 @@ class SharedBatches:
         pass
 
     def position(self, pending: Sequence[Draw]) -> Position | None:
-        if self._plan is None:
-            return None
-        return self._plan.position(pending[0].number if pending else self._drawn)
+        if pending:
+            return pending[0].plan.position(pending[0].number)
+        return None if self._plan is None else self._plan.position(self._drawn)
 
     def agree(self, fabric: "MpiFabric", pending: Sequence[Draw]) -> None:
         pass
@@ -108,7 +118,7 @@ class BalancedBatches(SharedBatches):
         meets_every_step: bool,
     ) -> None:
         super().__init__(batching, fabric.rank, [1] * fabric.size, limits)
-        balancer = Balancer(self._full, fabric.size, limits)
+        balancer = Balancer(self._full, fabric.size, limits, self._least)
         max_lag = 1 if meets_every_step else MAX_LAG_STEPS
         self._measured = ShareExchange(fabric, balancer, CheckpointState(), max_lag)
 
@@ -116,9 +126,9 @@ class BalancedBatches(SharedBatches):
         return self._measured.shares_after(steps)
 
     def complete(self, draw: Draw, seconds: float, ahead: int) -> None:
-        passes, epoch = self._batching.passes, self._plan and self._plan.start.epoch
+        passes, epoch = self._batching.passes, draw.plan.start.epoch
         is_full = draw.shares == tuple(passes * share for share in self._shares)
-        checksum = hash((epoch or 0, draw.shares)) % 2**32
+        checksum = hash((epoch, draw.shares)) % 2**32
         self._measured.record(seconds if is_full else 0.0, ahead, checksum)
         self._shares = self._measured.shares
 

@@ -12,6 +12,7 @@ from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
+import torch
 from lightning.fabric.utilities.data import _auto_add_worker_init_fn
 from lightning.pytorch import Callback, callbacks
 from lightning.pytorch.plugins import precision
@@ -140,8 +141,8 @@ class DistributedStrategy(DDPStrategy):
         Its settings, and the other keyword arguments of `DistributedOptimizer`.
     balance : bool or dict
         Whether slow ranks get less work. A dictionary may hold ``max_batch_size``,
-        ``shares`` and ``accumulation_steps`` as for `BalancedSampler`, and ``weight``,
-        a function that counts the terms of a batch's loss.
+        ``min_batch_size``, ``shares`` and ``accumulation_steps`` as for
+        `BalancedSampler`, and ``weight``, a function that counts a batch's loss terms.
     process_group_backend, timeout : optional
         The backend and the time limit of Lightning's own collectives.
     **ddp_options
@@ -292,7 +293,7 @@ class DistributedStrategy(DDPStrategy):
             options["shuffle"] = not trainer.overfit_batches  # as under DDP
         sampler = balance.create_sampler(loader, **options)
         if self._batches is not None and self._managed and self._managed.is_running:
-            if sampler._options != self._managed.balancing.options:
+            if sampler._options != self._batches.batch_sampler._options:
                 raise ConfigError(
                     "the reloaded training loader has another length or batch size, "
                     "which balance cannot follow: keep both, or call fit() again"
@@ -322,10 +323,13 @@ class DistributedStrategy(DDPStrategy):
 
     def reduce(self, tensor: Any, group: Any = None, reduce_op: Any = "mean") -> Any:
         """Combine the ranks' tensors; a balanced step estimates it from its own."""
-        if not self._is_in_balanced_step:
-            return super().reduce(tensor, group, reduce_op)
-        is_sum = str(reduce_op or "sum").lower().endswith("sum")
-        return tensor * self.world_size if is_sum else tensor
+        operation = str(reduce_op or "sum").lower()
+        if self._is_in_balanced_step:
+            return tensor * self.world_size if operation.endswith("sum") else tensor
+        is_count = isinstance(tensor, torch.Tensor) and tensor.dtype == torch.int64
+        if is_count and self._batches and operation.endswith(("mean", "avg")):
+            tensor = tensor.float()  # or the mean of unequal sample counts is truncated
+        return super().reduce(tensor, group, reduce_op)
 
     def all_gather(self, *args: Any, **kwargs: Any) -> Any:
         """Stack the ranks' tensors, except in a balanced training step."""

@@ -70,8 +70,8 @@ class DistributedTrainer(Trainer):
         Its settings, and the other keyword arguments of `DistributedOptimizer`.
     balance : bool or dict
         Whether slow ranks get less work. A dictionary may hold ``max_batch_size``,
-        ``shares`` and ``accumulation_steps`` as for `BalancedSampler`, and ``weight``,
-        a function that counts the terms of a batch's loss.
+        ``min_batch_size``, ``shares`` and ``accumulation_steps`` as for
+        `BalancedSampler`, and ``weight``, a function that counts a batch's loss terms.
     """
 
     optimizer: Any

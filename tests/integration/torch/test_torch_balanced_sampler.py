@@ -1,7 +1,9 @@
 """`BalancedSampler` in one process: its epochs, its bad input and its stored state."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from itertools import product
+from itertools import chain, count, islice, repeat
+from operator import attrgetter
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +12,7 @@ from dsgd_bench.errors import ConfigError, LoopError
 
 torch = pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
 
+from torch.optim import lr_scheduler  # noqa: E402
 from torch.utils.data import DataLoader, DistributedSampler  # noqa: E402
 
 from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer  # noqa: E402
@@ -21,6 +24,7 @@ from dsgd_bench.pytorch.balancing.epochs import (  # noqa: E402
 )
 from dsgd_bench.pytorch.balancing.idle_time import RankTimes, describe_loss  # noqa: E402
 from dsgd_bench.pytorch.balancing.shares import SharedBatches  # noqa: E402
+from dsgd_bench.pytorch.job import world  # noqa: E402
 
 DATA = torch.arange(50)
 
@@ -56,11 +60,12 @@ def train(sampler, optimizer):
     return used
 
 
-@pytest.mark.parametrize(("batch_size", "passes"), list(product([1, 2, 5], [1, 3])))
-def test_every_pass_of_every_rank_has_samples_and_none_repeats(batch_size, passes):
-    for samples in range(3 * passes, 3 * passes * (2 * batch_size + 1)):
+@pytest.mark.parametrize("passes", [1, 3])
+@pytest.mark.parametrize(("size", "least"), [(1, 1), (2, 1), (5, 1), (3, 2), (5, 2)])
+def test_every_pass_of_every_rank_has_samples_and_none_repeats(size, least, passes):
+    for samples in range(3 * passes * least, 3 * passes * (2 * size + 1)):
         order = DataOrder(samples, False, 0)
-        batching, steps = Batching(order, samples, batch_size, passes, 3), []
+        batching, steps = Batching(order, samples, size, passes, 3, 1, least), []
         for rank in range(3):
             division = SharedBatches(batching, rank, [1, 2, 6], None)
             division.begin(Position(), is_repeat=False)
@@ -69,6 +74,7 @@ def test_every_pass_of_every_rank_has_samples_and_none_repeats(batch_size, passe
         for draws in zip(*steps, strict=True):
             assert sum(draw.weight for draw in draws) == pytest.approx(3)
             assert [len(draw.batches) for draw in draws] == [passes] * 3
+            assert min(len(b) for draw in draws for b in draw.batches) >= least
             used += [i for draw in draws for batch in draw.batches for i in batch]
         assert used == list(range(samples))
 
@@ -132,6 +138,9 @@ class Stream(torch.utils.data.IterableDataset):
         ({"shares": [0]}, "shares"),
         ({"shares": "fast"}, "one number per rank"),
         ({"max_batch_size": 3}, "cannot hold a global batch of 4"),
+        ({"min_batch_size": 0}, "min_batch_size"),
+        ({"min_batch_size": 5}, "is only 4"),
+        ({"min_batch_size": 3, "max_batch_size": [2]}, "is only 2"),
         ({"max_batch_size": [4, 4]}, "2 entries"),
     ],
 )
@@ -157,7 +166,7 @@ def test_sampler_and_optimizer_need_each_other():
 
 def test_undeclared_accumulation_is_rejected():
     with block() as (sampler, optimizer):
-        steps = zip(*[iter(sampler)] * 3, strict=False)
+        steps = zip(*[chain(sampler, sampler)] * 3, strict=False)
         with pytest.raises(LoopError, match="pass accumulation_steps=3"):
             [optimizer.step() for _ in steps]
     with block(accumulation_steps=2) as each, pytest.raises(LoopError, match="than 2"):
@@ -170,6 +179,141 @@ def test_a_skipped_batch_counts_as_used():
             if index != 1:
                 optimizer.step()
         assert optimizer.state_dict()["sampler"]["offset"] == 16
+
+
+def ahead(batches, depth):
+    """Yield batches after `depth` more have been requested, as loader processes do."""
+    batches = iter(batches)
+    queue = [next(batches, None) for _ in range(depth)]
+    while queue.append(next(batches, None)) or queue[0] is not None:
+        yield queue.pop(0)
+
+
+def stream(sampler, depth=0, **options):
+    for epoch in count(sampler.epoch):
+        sampler.set_epoch(epoch)
+        yield from ahead(DataLoader(DATA, batch_sampler=sampler, **options), depth)
+
+
+def in_thread(batches):
+    with ThreadPoolExecutor(1) as pool:
+        while True:
+            yield pool.submit(next, batches).result()
+
+
+LOADERS = {
+    "epochs": stream,
+    "prefetched epochs": lambda sampler: stream(sampler, 3),
+    "prefetched stream": lambda sampler: ahead(stream(sampler), 3),
+    "both prefetched": lambda sampler: ahead(stream(sampler, 3), 2),
+    "endless sampler": lambda sampler: ahead(chain.from_iterable(repeat(sampler)), 3),
+    "deeper than an epoch": lambda sampler: ahead(stream(sampler), 15),
+    "thread": lambda sampler: ahead(in_thread(stream(sampler)), 3),
+}
+
+
+def saved_place(optimizer):
+    """Return the number of batches of 4 samples before the saved position."""
+    saved = optimizer.state_dict()["sampler"]
+    return 13 * saved["epoch"] + saved["offset"] // 4
+
+
+@pytest.mark.parametrize("name", LOADERS)
+def test_the_position_follows_the_steps_of_any_loader_across_epochs(name):
+    with block() as (sampler, optimizer):
+        for step, _ in enumerate(islice(LOADERS[name](sampler), 40), 1):
+            optimizer.step()
+            assert saved_place(optimizer) == step
+
+
+@pytest.mark.parametrize("skipped", [{1, 3, 5, 8, 9}, {11, 12}, {12, 25}, {13, 26}])
+@pytest.mark.parametrize("name", ["epochs", "prefetched stream", "endless sampler"])
+def test_the_position_follows_a_loop_that_skips_batches(name, skipped):
+    with block() as (sampler, optimizer):
+        for index, _ in enumerate(islice(LOADERS[name](sampler), 30)):
+            if index not in skipped:
+                optimizer.step()
+                assert saved_place(optimizer) == index + 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("depth", "skipped"), [(0, {12}), (1, {3}), (3, {3})])
+def test_the_position_follows_a_stream_of_loader_processes(depth, skipped):
+    with block() as (sampler, optimizer):
+        batches = ahead(stream(sampler, num_workers=1), depth)
+        for index, _ in enumerate(islice(batches, 30)):
+            if index not in skipped:
+                optimizer.step()
+                assert saved_place(optimizer) == index + 1
+
+
+def test_an_epoch_whose_last_batch_is_skipped_is_complete():
+    with block() as (sampler, optimizer):
+        for batch in sampler:
+            if len(batch) == 4:
+                optimizer.step()
+        assert saved_place(optimizer) == 13
+
+
+def test_skipped_forward_passes_add_up_to_skipped_steps():
+    with block(accumulation_steps=2) as (sampler, optimizer):
+        kept = (batch for index, batch in enumerate(sampler) if index not in (2, 5))
+        for _ in islice(zip(kept, kept, strict=False), 3):
+            optimizer.step()
+        assert saved_place(optimizer) == 8
+
+
+def resume_with_half_the_batch(read_length=len):
+    """Return a sampler that has told its length, and its optimizer after one epoch."""
+    with block() as (sampler, optimizer):
+        train(sampler, optimizer)
+    sampler, state = BalancedSampler(DATA, 2), optimizer.state_dict()
+    assert read_length(sampler) == 25
+    world.warn_once.cache_clear()
+    (optimizer := wrap(sampler)).load_state_dict(state)
+    return sampler, optimizer
+
+
+@pytest.mark.parametrize(
+    ("read_length", "unit", "warning"),
+    [(len, 13, "counts old ones"), (attrgetter("steps_per_epoch"), 25, "new ones")],
+)
+def test_steps_keep_their_first_unit_unless_the_script_has_read_another(
+    read_length, unit, warning, capsys
+):
+    sampler, optimizer = resume_with_half_the_batch(read_length)
+    assert warning in capsys.readouterr().err
+    assert (sampler.steps, sampler.steps_per_epoch, len(sampler)) == (unit, unit, 25)
+    with optimizer:
+        train(sampler, optimizer)
+    assert (sampler.steps, optimizer.steps) == (2 * unit, 38)
+
+
+def test_a_schedule_that_cannot_be_followed_is_rejected():
+    sampler, optimizer = resume_with_half_the_batch(attrgetter("steps_per_epoch"))
+    partly_restored = lr_scheduler.MultiplicativeLR(optimizer, lambda _: 0.5)
+    partly_restored.last_epoch = 13
+    with pytest.raises(ConfigError, match="restores only a part of the schedule"):
+        sampler.step_scheduler(partly_restored)
+    sampler, optimizer = resume_with_half_the_batch()
+    with pytest.raises(ConfigError, match="LambdaLR may be based on len"):
+        sampler.step_scheduler(lr_scheduler.LambdaLR(optimizer, lambda _: 1.0))
+    with pytest.raises(ConfigError, match="follows a metric"):
+        sampler.step_scheduler(lr_scheduler.ReduceLROnPlateau(optimizer))
+    with pytest.raises(ConfigError, match="progress is incomplete"):
+        optimizer.load_state_dict(optimizer.state_dict() | {"progress": {}})
+
+
+def test_a_scheduler_that_was_saved_before_the_optimizer_resumes_at_its_own_rate():
+    with block() as (sampler, optimizer):
+        scheduler = lr_scheduler.ExponentialLR(optimizer, 0.5)
+        early = scheduler.state_dict()
+        train(sampler, optimizer)
+        sampler.step_scheduler(scheduler)
+        optimizer.load_state_dict(optimizer.state_dict())
+        scheduler.load_state_dict(early)
+        sampler.step_scheduler(scheduler)
+    assert optimizer.param_groups[0]["lr"] == 0.1 * 0.5**13
 
 
 def test_iterations_do_not_cross_each_other_or_the_start_of_the_block():
@@ -189,11 +333,11 @@ def test_iterations_do_not_cross_each_other_or_the_start_of_the_block():
 @pytest.mark.parametrize("is_one_node", [True, False])
 def test_a_slow_worker_does_not_hold_the_last_batches(depth, is_one_node):
     """Simulate 4 workers whose loaders draw `depth` batches ahead."""
-    count, batches, costs = [0], 1300, [8, 1, 1, 1]
+    total, batches, costs = [0], 1300, [8, 1, 1, 1]
 
     def add(value, *_):
-        count[0] += value
-        return count[0] - value
+        total[0] += value
+        return total[0] - value
 
     def adding(value, *_):
         new = add(value) + value

@@ -18,6 +18,7 @@ CORE = {
     "balanced_allreduce_equals_one_process",
     "frameworks_follow_global_progress_past_a_stalled_rank",
     "a_rank_without_a_batch_evaluates_and_saves",
+    "lightnings_epoch_metrics_count_every_sample_once",
     "misplaced_arguments_are_explained",
     "a_missing_optimizer_state_is_reported",
     "the_trainers_metrics_do_not_depend_on_the_shares",

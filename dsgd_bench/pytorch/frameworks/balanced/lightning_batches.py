@@ -6,14 +6,23 @@ from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import Any
 
+import torch
 from lightning.pytorch.trainer import call
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.pytorch.frameworks.balanced.global_steps import GlobalSteps
 from dsgd_bench.pytorch.frameworks.managed import ManagedOptimizer
 from dsgd_bench.pytorch.frameworks.overrides import overridden
+from dsgd_bench.pytorch.job.values import broadcast_value
+
+LOG_OPTIONS = (
+    *("fx", "name", "prog_bar", "logger", "on_step", "on_epoch", "reduce_fx"),
+    *("enable_graph", "add_dataloader_idx", "metric_attribute"),
+)
+"""Arguments of ``self.log`` that a logged metric stores under the same names."""
 
 
 def needs_equal_steps(trainer: Any) -> bool:
@@ -36,7 +45,7 @@ class BalancedBatches:
         self._trainer, self.loader = trainer, loader
         self._loop = trainer.fit_loop.epoch_loop
         self._further: Iterator[list[Any]] = iter(())
-        self._is_repeated = False
+        self._is_repeated = self._has_idle_workers = False
         self._outputs: dict[int, Any] = {}
 
     def __getattr__(self, name: str) -> Any:
@@ -77,6 +86,7 @@ class BalancedBatches:
         if trainer.max_steps >= 0:
             stop = min(stop, first + trainer.max_steps - trainer.global_step)
         steps = GlobalSteps(self._managed, self.loader, stop)
+        self._has_idle_workers = self._managed.balancing.has_idle_workers
         for step in range(first, stop):
             self._further = steps.own_steps(step)
             own = next(self._further, None)
@@ -104,6 +114,9 @@ class BalancedBatches:
         if ends_step and self._is_repeated:
             progress.increment_ready()
             progress.increment_completed()
+        if ends_step and self._has_idle_workers:
+            self._has_idle_workers = False
+            _share_metric_names(self._trainer)
         return self._outputs.get(place, {})
 
     def _train(self, run: Callable[..., Any], batches: list[Any], first: int) -> None:
@@ -119,3 +132,32 @@ class BalancedBatches:
             accumulates = index < first + len(batches) - 1
             with overridden(loop, _should_accumulate=partial(bool, accumulates)):
                 run(index, loop._build_kwargs({}, batch, index))
+
+
+def _share_metric_names(trainer: Any) -> None:
+    """Register rank 0's metrics, without samples, on ranks without a batch; collective.
+
+    At the end of the epoch, Lightning reduces the metrics that a rank has, in order.
+    """
+    results, module = trainer._results, trainer.lightning_module
+    own = {key: _log_arguments(metric) for key, metric in results.valid_items()}
+    for key, arguments in broadcast_value(own).items():
+        if key not in own:
+            if (number := arguments.pop("value")) is None:
+                value = attrgetter(arguments["metric_attribute"])(module)
+            else:
+                value = torch.tensor(number, device=module.device)
+            reduce = trainer.strategy.reduce
+            results.log(value=value, batch_size=0, sync_dist_fn=reduce, **arguments)
+        results[key] = results.pop(key)
+
+
+def _log_arguments(metric: Any) -> dict[str, Any]:
+    """Return arguments that log a `metric` again without changing its reduction."""
+    meta, value = metric.meta, None
+    if metric.is_tensor:
+        is_extreme = meta.is_max_reduction or meta.is_min_reduction
+        value = float(metric.value) if is_extreme or not meta.on_epoch else 0.0
+    options = {name: getattr(meta, name) for name in LOG_OPTIONS}
+    sync = {"sync_dist": meta.sync.should, "rank_zero_only": meta.sync.rank_zero_only}
+    return options | sync | {"value": value}

@@ -18,7 +18,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.pytorch.balancing.sampler import BalancedSampler
 from dsgd_bench.pytorch.job import world
 
-KEYS = ("max_batch_size", "shares", "accumulation_steps", "weight")
+KEYS = ("max_batch_size", "min_batch_size", "shares", "accumulation_steps", "weight")
 
 
 @dataclass(frozen=True)
