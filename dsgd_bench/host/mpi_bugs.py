@@ -98,6 +98,11 @@ def _open_mpi(
     return lambda f: f.family == "openmpi" and first <= f.version < end and when(f)
 
 
+def has_broken_compare_and_swap(version: Version) -> bool:
+    """Return whether ``osc/rdma`` of this Open MPI has the crash of ompi#7027."""
+    return (3,) <= version < (4, 0, 5) or (4, 1) <= version < (4, 1, 5)
+
+
 NEVER_FIXED: Version = (99,)
 
 BUGS = (
@@ -108,7 +113,8 @@ BUGS = (
         "Open MPI 4.1.5 or later",
         lambda f: (
             f.family == "openmpi"
-            and ((3,) <= f.version < (4, 0, 5) or (4, 1) <= f.version < (4, 1, 5))
+            and has_broken_compare_and_swap(f.version)
+            and f.nodes > 1  # on one node, the fabric uses osc/sm instead
             and f.node_ranks > 1
             and f.allows("osc", "rdma")
         ),

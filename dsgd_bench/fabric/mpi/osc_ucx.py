@@ -3,7 +3,6 @@
 The component gives each thread of each window its own UCX worker. Where UCX emulates
 RMA in software, as it does over TCP, an operation completes only while the workers of
 both ranks are polled. Each function here avoids one case in which they are not.
-``tests/integration/libraries/osc_ucx_hangs.py`` shows the hangs with mpi4py alone.
 """
 
 import os

@@ -13,7 +13,7 @@ import numpy as np
 from mpi4py import MPI
 
 from dsgd_bench.arrays import Array, Scratch, average, axpy
-from dsgd_bench.fabric.mpi import osc_ucx
+from dsgd_bench.fabric.mpi import allocation, osc_ucx
 from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.large_counts import check_count
 
@@ -77,8 +77,8 @@ class RawPairAverage:
         check_count(x.size)
         self._rank, self._neighbor = comm.rank, 1 - comm.rank
         self._type = MPI.Datatype.fromcode(x.dtype.char)
-        self._models = MPI.Win.Allocate(x.nbytes, x.itemsize, comm=comm)
-        self._locks = MPI.Win.Allocate(8, 8, comm=comm)
+        self._models = allocation.allocate(comm, x.nbytes, x.itemsize)
+        self._locks = allocation.allocate(comm, 8, 8)
         osc_ucx.keep_serving(self._locks, comm)
         self.memory = np.asarray(self._models.tomemory()).view(x.dtype)
         self.memory[:] = x

@@ -7,7 +7,7 @@ import numpy as np
 from mpi4py import MPI
 
 from dsgd_bench.arrays import rng
-from dsgd_bench.fabric.mpi import osc_ucx
+from dsgd_bench.fabric.mpi import allocation, osc_ucx
 from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.large_counts import check_count
 
@@ -31,7 +31,7 @@ class RawTraffic:
         # write the buffers once so that their pages are allocated
         self._send_buffer = np.full(nbytes // 4, 0.0, np.float32)
         self._receive_buffers = [np.full_like(self._send_buffer, 0.0) for _ in range(2)]
-        self._window = MPI.Win.Allocate(self._send_buffer.nbytes, 4, comm=comm)
+        self._window = allocation.allocate(comm, self._send_buffer.nbytes, 4)
         osc_ucx.keep_serving(self._window, comm)
         np.asarray(self._window.tomemory())[:] = 0
         comm.Barrier()

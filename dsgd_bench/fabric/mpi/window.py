@@ -11,7 +11,7 @@ from mpi4py import MPI
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.mpi import osc_ucx
+from dsgd_bench.fabric.mpi import allocation, osc_ucx
 from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.large_counts import MAX_INT_COUNT, check_count
 from dsgd_bench.host import shared_memory
@@ -31,7 +31,7 @@ NO_RANKS: frozenset[int] = frozenset()
 
 def allocate_window(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
     """Create a window with ``MPI_Win_allocate``, which can use shared memory."""
-    return MPI.Win.Allocate(nbytes, unit, comm=fabric.comm)
+    return allocation.allocate(fabric.comm, nbytes, unit)
 
 
 def allocate_shared_window(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
@@ -294,4 +294,7 @@ class MpiWordWindow(MpiWindow):
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
         del rank, index, seen  # only another attempt can detect a change
+        # The change may need this rank's MPI library, which an attempt on its own word
+        # does not drive in Open MPI's osc/ucx.
+        self._fabric.drive_progress()
         self._fabric.pause(seconds)
