@@ -557,12 +557,17 @@ def check_rma_progress(context: WarningContext) -> Iterator[str]:
         return
     names = ", ".join(dict.fromkeys(run.trial.algorithm for run in affected))
     count = f"In {len(affected)} of {len(runs)} asynchronous runs ({names}), RMA"
-    if any("waits" in _non_passive_verdicts(run.progress) for run in affected):
+    if waiting := [r for r in affected if "waits" in _non_passive_verdicts(r.progress)]:
+        remedy = (
+            "Give each rank a spare core for its progress thread"
+            if all(run.progress.get("thread") for run in waiting)
+            else 'Set progress = "auto" in the machine file'
+        )
         yield (
             f"{count} operations made no progress while their target rank was"
             " computing. Averaging then waits for the peer's gradient, so these"
-            ' algorithms look slower than they are. Set progress = "auto" in the'
-            " machine file, or use another MPI library (dsgd-bench doctor)."
+            f" algorithms look slower than they are. {remedy}, or use another MPI"
+            " library (dsgd-bench doctor)."
         )
     else:
         yield (

@@ -270,7 +270,7 @@ def _check_mpi_job(machine: Machine, ranks: int) -> list[Diagnostic]:
 
 def _check_mpi_results(result: MpiDiagnostics, ranks: int) -> list[Diagnostic]:
     path = result.libmpi_path or "unknown"
-    diagnostics = [
+    return [
         Diagnostic("ranks", f"{ranks} started in one MPI job", OK),
         Diagnostic(
             "MPI library",
@@ -281,7 +281,25 @@ def _check_mpi_results(result: MpiDiagnostics, ranks: int) -> list[Diagnostic]:
         *_check_library(result),
         *_check_rank_kernels(result.host_kernels),
         *_check_placement(result.placement, result.cores),
+        *_check_progress(result),
     ]
+
+
+def _progress_remedy(result: MpiDiagnostics) -> str:
+    """Return the first remedy for missing RMA progress that is not yet in effect."""
+    if not result.progress.thread:
+        return "set progress = 'auto' in the machine file"
+    if any(
+        place.node_ranks * (place.threads + 1) > result.cores
+        for place in result.placement
+    ):
+        return "the progress thread runs, but needs a spare core for each rank"
+    return "the progress thread does not help, so use another MPI library or RDMA"
+
+
+def _check_progress(result: MpiDiagnostics) -> list[Diagnostic]:
+    """Report for each RMA operation whether it needs its target to call MPI."""
+    diagnostics = []
     for locality, pair in result.progress.pairs.items():
         for name, progress in pair.operations.items():
             description = {
@@ -292,7 +310,7 @@ def _check_mpi_results(result: MpiDiagnostics, ranks: int) -> list[Diagnostic]:
                 ),
                 "waits": (
                     "no asynchronous RMA progress: blocks while the target rank "
-                    "computes; set progress = 'thread' in the machine file"
+                    f"computes; {_progress_remedy(result)}"
                 ),
             }[progress.verdict]
             diagnostics.append(

@@ -172,19 +172,23 @@ def test_more_hosts_for_more_ranks_cause_no_warning(tmp_path):
     assert result.studies[0].provenance["hosts"] == "node0 | node0, node1"
 
 
-@pytest.mark.parametrize("verdict", ["with-thread", "waits"])
-def test_warns_about_missing_rma_progress(study, verdict):
+@pytest.mark.parametrize(
+    ("verdict", "thread"), [("with-thread", True), ("waits", True), ("waits", False)]
+)
+def test_warns_about_missing_rma_progress(study, verdict, thread):
     folder = trial_folder_of(study, kind="adpsgd", factor=10.0)
     shutil.rmtree(folder)
     toy = synthetic.make_trace(synthetic.make_trial("adpsgd", factor=10.0))
     operations = {"put": {"verdict": "passive"}, "get": {"verdict": verdict}}
-    toy.progress = {"thread": True, "pairs": {"same_node": {"operations": operations}}}
+    pairs = {"same_node": {"operations": operations}}
+    toy.progress = {"thread": thread, "pairs": pairs}
     synthetic.save(toy, study)
     result = report.read_report(study)
     assert "In 1 of 2 asynchronous runs" in warning_text(result)
     assert "asynchronous runs (adpsgd)" in warning_text(result)
     expected = "made no progress" if verdict == "waits" else "only with a progress"
     assert expected in warning_text(result)
+    assert ("Set progress" in warning_text(result)) is not thread
 
 
 def test_warns_about_oversubscription_and_divergence(tmp_path):

@@ -1,6 +1,11 @@
-"""Diagnostics for a machine on which no MPI job can start."""
+"""Diagnostics of `doctor`, without starting an MPI job."""
+
+from types import SimpleNamespace
+
+import pytest
 
 from dsgd_bench.arrays import compiled
+from dsgd_bench.fabric import preflight
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import doctor, rank_process
 
@@ -16,6 +21,28 @@ def test_reports_the_error_of_a_failed_test_job(monkeypatch):
     assert launcher.verdict == doctor.OK
     assert ranks.verdict == doctor.BAD
     assert ranks.detail == "exit status 2: dsgd-bench: no MPI library can be loaded"
+
+
+@pytest.mark.parametrize(
+    ("thread", "cores", "remedy"),
+    [
+        (False, 4, "set progress = 'auto'"),
+        (True, 3, "spare core"),
+        (True, 4, "another MPI library"),
+    ],
+)
+def test_advises_no_remedy_that_is_in_effect(thread, cores, remedy):
+    waits = preflight.OperationProgress(0.06, preflight.WAITS)
+    pairs = {"same_node": preflight.PairProgress(0, 1, {"get": waits})}
+    job = SimpleNamespace(
+        progress=preflight.PreflightResult(thread=thread, pairs=pairs),
+        placement=[SimpleNamespace(node_ranks=2, threads=1)] * 2,
+        cores=cores,
+    )
+    (diagnostic,) = doctor._check_progress(job)
+    assert diagnostic.verdict == doctor.BAD
+    assert remedy in diagnostic.detail
+    assert ("set progress" in diagnostic.detail) is not thread
 
 
 def test_too_little_shared_memory_is_a_note(monkeypatch):
