@@ -52,6 +52,8 @@ class LaunchedRanks:
         Fabric that spans all ranks of the job.
     watchdog : Watchdog
         Monitors the progress of the ranks.
+    transport : str
+        The machine file's transport for vectors within a node.
 
     Attributes
     ----------
@@ -62,8 +64,10 @@ class LaunchedRanks:
 
     kind = "mpi"
 
-    def __init__(self, fabric: "MpiFabric", watchdog: Watchdog) -> None:
-        self._fabric, self._watchdog = fabric, watchdog
+    def __init__(
+        self, fabric: "MpiFabric", watchdog: Watchdog, transport: str = "auto"
+    ) -> None:
+        self._fabric, self._watchdog, self._transport = fabric, watchdog, transport
         self.in_local_work = False
 
     def select_cases(self, cases: list[Any]) -> list[Any]:
@@ -80,7 +84,9 @@ class LaunchedRanks:
             self._watchdog, fabric, group, None, WATCHDOG_SECONDS
         ):
             if group is not None:
-                transported: Any = devices.with_transport(group, arrays.HOST, "auto", 0)
+                transported: Any = devices.with_transport(
+                    group, arrays.HOST, self._transport, 0
+                )
                 results = transported.gather(work(transported))
                 if transported is not group:
                     transported.close()
@@ -155,6 +161,7 @@ def check_in_job(
             )
 
     arguments = ["check-rank", loader.reference_to(kind), str(size), *names]
+    arguments += ["--transport", machine.transport]
     status = rank_process.launch_subcommand(machine, size, arguments, handle_line)
     if status and started and started[-1] not in results:
         reason = abort_parser.reason() or f"the MPI job exited with status {status}"
@@ -198,13 +205,15 @@ class AbortParser:
         )
 
 
-def run_check_rank(algorithm: str, size: int, names: Sequence[str]) -> None:
+def run_check_rank(
+    algorithm: str, size: int, names: Sequence[str], transport: str = "auto"
+) -> None:
     """Run this process as one rank of the job that `check_in_job` launches."""
     rank_process.prepare_process()
     kind = resolve_algorithm(algorithm)
     fabric = rank_process.connect_with_watchdog(size)
     with rank_process.progress_watchdog(fabric, WATCHDOG_SECONDS) as watchdog:
-        ranks = LaunchedRanks(fabric, watchdog)
+        ranks = LaunchedRanks(fabric, watchdog, transport)
         for name in names:
             if fabric.rank == 0:
                 _report(name, ended=False)

@@ -22,6 +22,12 @@ def add_parser(subparsers: Subparsers) -> None:
         "ranks", type=argument_types.parse_rank_count, help="expected number of ranks"
     )
     command.add_argument("contracts", nargs="+", help="contracts to test")
+    command.add_argument(
+        "--transport",
+        choices=("auto", "shared", "mpi"),
+        default="auto",
+        help="transport for vectors within a node (default: auto)",
+    )
     command.set_defaults(handler=execute)
 
 
@@ -29,5 +35,7 @@ def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of the contract checks on MPI."""
     from dsgd_bench.testing import on_mpi
 
-    on_mpi.run_check_rank(arguments.name, arguments.ranks, arguments.contracts)
+    on_mpi.run_check_rank(
+        arguments.name, arguments.ranks, arguments.contracts, arguments.transport
+    )
     return 0
