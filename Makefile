@@ -36,6 +36,7 @@ SUITE_SUFFIX := $(if $(SAMPLE),-sample)
 .PHONY: test-gpu show-gpu test-slurm test-hosts test-simgrid test-page test-wheel test-numpy
 .PHONY: fuzz chaos check docs reference leaderboard accuracy release coverage format clean
 .PHONY: test-oldest-torch test-hiprtc test-nccl install-tools sample-factors results
+.PHONY: install-libraries test-libraries
 .DEFAULT_GOAL := help
 
 help: ## print this list
@@ -148,6 +149,13 @@ test-hosts: install ## run the tests on virtual hosts with slow links
 	@command -v ip || test "$$(id -u)" -ne 0 || { \
 	    apt-get update -qq && apt-get install -y -qq iproute2; }
 	$(BIN)/python tests/run.py hosts$(SUITE_SUFFIX)
+
+# A build that cannot be installed on this machine is reported, and its tests are skipped.
+install-libraries: install ## install builds of Open MPI, MPICH and MVAPICH into build/mpi; needs micromamba or conda
+	$(PYTHON) tests/integration/libraries/builds.py $(if $(SAMPLE),openmpi)
+
+test-libraries: install-libraries ## run the core algorithms on these builds, through MPI=system
+	$(BIN)/python tests/run.py libraries$(SUITE_SUFFIX)
 
 test-simgrid: install ## compare simulated messages with those of SimGrid
 	@/usr/bin/python3 -c "import simgrid" 2>/dev/null || test "$$(id -u)" -ne 0 || { \

@@ -27,7 +27,7 @@ TESTS = Path(__file__).resolve().parent
 ON_REQUEST = {
     TESTS / "integration" / name
     for name in (
-        *("browser", "gpu", "hosts", "kernels", "mpi"),
+        *("browser", "gpu", "hosts", "kernels", "libraries", "mpi"),
         *("nccl", "simgrid", "slurm", "wheel"),
     )
 }

@@ -127,6 +127,7 @@ OLDEST_TORCH = Launch(
 
 SLURM = Launch(("integration/slurm",), parallel=False)
 HOSTS = Launch(("integration/hosts",), parallel=False)
+LIBRARIES = Launch(("integration/libraries",), parallel=False)
 PAGE = Launch(("integration/browser",), parallel=False)
 WHEEL = Launch(("integration/wheel",), parallel=False)
 
@@ -147,6 +148,7 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     "nccl": (ON_NCCL, NCCL_LIBRARY),
     "slurm": (SLURM,),
     "hosts": (HOSTS,),
+    "libraries": (LIBRARIES,),
     "simgrid": (Launch(("integration/simgrid",)),),
     "page": (PAGE,),
     "wheel": (WHEEL,),
@@ -170,6 +172,7 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     "nccl-sample": sampled(ON_NCCL, NCCL_LIBRARY),
     "slurm-sample": (replace(SLURM, markers="ci or not slurm"),),
     "hosts-sample": (replace(HOSTS, markers="ci or not hosts"),),
+    "libraries-sample": (replace(LIBRARIES, markers="ci"),),
     "page-sample": sampled(PAGE),
     "wheel-sample": sampled(WHEEL),
     # subsets of the above, for working on one area

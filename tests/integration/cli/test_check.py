@@ -43,3 +43,13 @@ def test_finds_faults_that_occur_only_on_mpi(dsgd_bench, line, contract, message
     assert f"{contract} failed on 2 ranks, MPI:" in process.stdout
     assert message in process.stdout
     assert "Traceback" not in process.stdout + process.stderr
+
+
+@pytest.mark.slow
+def test_uses_the_transport_of_the_machine_file(dsgd_bench):
+    line = "assert worker.fabric.kind != 'mpi' or worker.fabric.reach == {worker.rank}"
+    (dsgd_bench.folder / "mine.py").write_text(PLUGIN_SOURCE.format(line=line))
+    (dsgd_bench.folder / "machine.toml").write_text('transport = "mpi"')
+    argv = ("--contract", "runs", "--ranks", "2", "--machine", "machine.toml")
+    process = dsgd_bench("check", "mine.py:mine", *argv)
+    assert "1 passed on MPI" in process.stdout, process.stdout + process.stderr

@@ -1,0 +1,140 @@
+"""The core algorithms on real builds of MPI libraries, with all data sent through MPI.
+
+Every job runs in the environment of ``MPI=system``, on three ranks: on one host, or on
+two emulated hosts, so that one pair of ranks shares a host and the others do not.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.host import processes
+from dsgd_bench.host.environment import THREAD_VARIABLES
+from dsgd_bench.study.launch import YIELD_VARIABLES
+from tests.integration.hosts.virtual_hosts import SCRIPT, Hosts, start_hosts
+from tests.integration.libraries.builds import (
+    BUILDS,
+    DEBIAN,
+    PREFIXES,
+    SYSTEM_PYTHON,
+    Build,
+)
+from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.slow
+
+RANKS = 3
+TIMEOUT_SECONDS = 540
+ALGORITHMS = ("allreduce", "adpsgd", "dasgd", "sgp", "odsgd")
+ON_SHARED_CORES = {
+    **YIELD_VARIABLES["mpich"],
+    **YIELD_VARIABLES["openmpi"],
+    **dict.fromkeys(THREAD_VARIABLES, "1"),
+    "OMPI_ALLOW_RUN_AS_ROOT": "1",
+    "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",
+    "OMPI_MCA_hwloc_base_binding_policy": "none",
+    "PRTE_MCA_hwloc_default_binding_policy": "none",
+}
+ON_ONE_HOST = {
+    "UCX_NET_DEVICES": "lo",
+    "OMPI_MCA_rmaps_base_oversubscribe": "1",
+    "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",
+}
+
+IN_CI = ("openmpi-ucx", 1)
+WITHOUT_WINDOWS = (DEBIAN, 2)
+"""Open MPI 4 has no thread-safe RMA over TCP."""
+
+
+def cell(build: str, host_count: int) -> object:
+    marks = [pytest.mark.ci] * ((build, host_count) == IN_CI)
+    marks += [pytest.mark.hosts] * (host_count > 1)
+    return pytest.param((build, host_count), marks=marks, id=f"{build}-{host_count}")
+
+
+for_each_working_cell = pytest.mark.parametrize(
+    "site",
+    [cell(b, n) for b in BUILDS for n in (1, 2) if (b, n) != WITHOUT_WINDOWS],
+    indirect=True,
+)
+
+
+@dataclass
+class Site:
+    """A build of an MPI library, and the hosts that its launcher uses."""
+
+    build: Build
+    host_count: int
+    launcher: list[object]
+    folder: Path
+
+    def run(self, *arguments: object) -> tuple[int, str]:
+        """Run a Python module on all ranks; return the exit status and the output."""
+        log = self.folder / "log.txt"
+        command = ["timeout", "-k", 10, TIMEOUT_SECONDS, *self.launcher, "-n", RANKS]
+        command += [SYSTEM_PYTHON, "-m", "mpi4py", "-m", *arguments]
+        variables = os.environ | ON_SHARED_CORES | self.build.environment()
+        variables |= ON_ONE_HOST if self.host_count == 1 else {}
+        variables["PYTHONPATH"] = os.pathsep.join([str(ROOT)] * 2)  # mpi4py drops one
+        status = processes.run(list(map(str, command)), variables, log)
+        output = log.read_text(errors="replace")
+        assert status != 124, f"the job hangs:\n{output}"
+        return status, output
+
+    def run_standard(self) -> tuple[int, str]:
+        """Run a short form of the small standard benchmark inside one MPI job."""
+        options = ["--set", "study.ranks=3", "--set", "slowdown.factor=4"]
+        options += ["--transport", "mpi", "--results", self.folder]
+        return self.run("dsgd_bench", "run", "smoke", *options)
+
+
+@pytest.fixture(scope="module")
+def two_hosts() -> Iterator[Hosts]:
+    hosts = Hosts(f"t{os.getpid()}-")
+    try:
+        start_hosts(hosts, "-n", 2, "--ranks-per-host", 2, "--bandwidth", "none")
+        yield hosts
+    finally:
+        if hosts.namespaces():
+            hosts.script("down")
+
+
+@pytest.fixture
+def site(request: pytest.FixtureRequest, tmp_path: Path) -> Site:
+    name, host_count = request.param
+    build = BUILDS[name]
+    if not (build.is_installed and SYSTEM_PYTHON.exists()):
+        pytest.skip(f"{build.package} is not installed; see make install-libraries")
+    launcher: list[object] = ["mpiexec"]
+    if host_count > 1:
+        prefix = request.getfixturevalue("two_hosts").prefix
+        launcher = [SCRIPT, "--prefix", prefix, "run", "ctl", "mpiexec"]
+    return Site(build, host_count, launcher, tmp_path)
+
+
+@for_each_working_cell
+def test_contracts_hold(site: Site) -> None:
+    status, output = site.run("tests.integration.libraries.contracts", *ALGORITHMS)
+    assert status == 0, output
+    assert f"library: {PREFIXES / site.build.package}/" in output
+    assert f"window: {site.build.variables.get('OMPI_MCA_osc', '')}" in output
+    assert f"hosts: {site.host_count}" in output
+    assert set(re.findall(r"holds: (\S+)", output)) == set(ALGORITHMS)
+
+
+@for_each_working_cell
+def test_standard_benchmark_runs(site: Site) -> None:
+    _, output = site.run_standard()
+    assert "DSGD_BENCH_RESULT OK" in output, output
+
+
+@pytest.mark.parametrize("site", [cell(*WITHOUT_WINDOWS)], indirect=True)
+def test_library_without_windows_is_rejected_with_a_remedy(site: Site) -> None:
+    status, output = site.run_standard()
+    assert status != 0
+    assert re.search("cannot create an RMA window .*: use Open MPI 5", output), output
+    assert "Traceback" not in output
