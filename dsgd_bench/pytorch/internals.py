@@ -4,10 +4,12 @@ They have no public equivalent, so check this module against each new PyTorch re
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import torch
+from torch.nn.utils import clip_grad
 from torch.optim import Optimizer
 from torch.optim import optimizer as torch_optimizer
 from torch.utils import _pytree
@@ -46,6 +48,23 @@ def loss_reduction(node: object) -> str:
     """Return the ``reduction`` of a loss function's autograd node, or else ``""``."""
     code = getattr(node, "_saved_reduction", None)
     return "" if code is None else ("none", "mean", "sum")[code]
+
+
+@contextmanager
+def observing_clipping(observe: Callable[[], None]) -> Iterator[None]:
+    """Call `observe` in PyTorch's clipping functions, however they were imported."""
+    group = clip_grad._group_tensors_by_device_and_dtype
+
+    def observed(*args: Any, **kwargs: Any) -> Any:
+        observe()
+        return group(*args, **kwargs)
+
+    clip_grad._group_tensors_by_device_and_dtype = observed
+    try:
+        yield
+    finally:
+        if clip_grad._group_tensors_by_device_and_dtype is observed:
+            clip_grad._group_tensors_by_device_and_dtype = group
 
 
 def is_shard(tensor: object) -> bool:

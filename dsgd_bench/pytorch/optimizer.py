@@ -556,9 +556,7 @@ class DistributedOptimizer(Optimizer):
                 loss = result = closure()
         found_inf = getattr(self, "found_inf", None)
         if self._checks is not None:
-            self._checks.check_step(
-                has_weight=weight is not None, has_scaler=found_inf is not None
-            )
+            self._checks.check_step(has_weight=weight is not None)
         with self._calling("step()") as run, self._weighted(run, weight):
             self._guards.check_step()
             if found_inf is not None and run.agree_on_overflow(bool(found_inf)):

@@ -12,6 +12,7 @@ from unittest import mock
 import pytest
 import torch
 from torch.nn.functional import cross_entropy, mse_loss
+from torch.nn.utils import clip_grad_norm_, clip_grad_value_, get_total_norm
 
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.pytorch import (
@@ -259,14 +260,24 @@ def a_summed_loss_is_reported():
 
 
 def clipping_before_the_average_is_reported():
-    for name, clips in product(("allreduce", "diloco"), (True, False)):
+    """Other edits commute with the average, and a norm may just be logged."""
+    clippings = (
+        lambda parameters: clip_grad_norm_(parameters, 100.0),
+        lambda parameters: clip_grad_value_(parameters, 100.0),
+    )
+    harmless = (
+        lambda parameters: None,
+        lambda parameters: [p.grad.div_(4) for p in parameters],
+        lambda parameters: parameters[0].grad.zero_(),
+        lambda parameters: get_total_norm([p.grad for p in parameters]),
+    )
+    for name, edit in product(("allreduce", "diloco"), clippings + harmless):
         model, optimizer = create(name)
         with warnings_of_any_rank() as printed, optimizer:
             batch_loss(model, 0).backward()
-            if clips:
-                torch.nn.utils.clip_grad_norm_(model.parameters(), 100.0)
+            edit([p for p in model.parameters() if p.grad is not None])
             optimizer.step()
-        assert len(printed) == (clips and name == "allreduce")
+        assert len(printed) == (edit in clippings and name == "allreduce")
         assert all("replace clip_grad_norm_" in line for line in printed)
 
 

@@ -8,7 +8,7 @@ import torch
 
 from dsgd_bench.pytorch.checks.identical_data import IdenticalDataCheck
 from dsgd_bench.pytorch.checks.summed_loss import is_summed, observing_losses
-from dsgd_bench.pytorch.internals import versions
+from dsgd_bench.pytorch.internals import observing_clipping, versions
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
@@ -47,12 +47,14 @@ class FirstStepChecks:
         steps = 2 if averages_gradients and not has_shares else 1
         self._data = IdenticalDataCheck(fabric, model, steps)
         self._hooks, self._is_summed = ExitStack(), False
+        self._has_clipped = False
         self._versions: dict[torch.Tensor, list[int]] = {}
         if fabric.rank or in_framework:
             return
         if has_shares:
             self._hooks.enter_context(observing_losses(self._note_loss))
         if averages_gradients and not model.is_sharded:
+            self._hooks.enter_context(observing_clipping(self._note_clipping))
             hook = torch.utils.hooks.unserializable_hook(partial(self._note_grad))
             for parameter in model.parameters:
                 handle = parameter.register_post_accumulate_grad_hook(hook)
@@ -61,11 +63,14 @@ class FirstStepChecks:
     def _note_loss(self, loss: object) -> None:
         self._is_summed = is_summed(loss)
 
+    def _note_clipping(self) -> None:
+        self._has_clipped = True
+
     def _note_grad(self, parameter: torch.Tensor) -> None:
         if parameter.grad is not None:
             self._versions[parameter] = versions([parameter.grad])
 
-    def check_step(self, *, has_weight: bool, has_scaler: bool) -> None:
+    def check_step(self, *, has_weight: bool) -> None:
         """Check a step's gradients, before they are weighted or unscaled."""
         self._data.note_step()
         if self._is_summed and not has_weight:
@@ -73,11 +78,11 @@ class FirstStepChecks:
                 "the loss is a sum over the batch, so BalancedSampler weights a rank's "
                 "gradient by its share twice: use the mean, as with reduction='mean'"
             )
-        if self._versions and not has_scaler and self._were_gradients_changed():
+        if self._has_clipped and self._were_gradients_changed():
             world.warn_once(
-                "the gradients were changed between backward() and step(), so clipping "
-                "there acts on each rank's gradient, and not on their average as under "
-                "DDP: replace clip_grad_norm_ with DistributedOptimizer's max_grad_norm"
+                "the gradients were clipped between backward() and step(), which acts "
+                "on each rank's gradient, and not on their average as under DDP: "
+                "replace clip_grad_norm_ with DistributedOptimizer's max_grad_norm"
             )
         self.remove_hooks()
 
@@ -89,7 +94,7 @@ class FirstStepChecks:
         """Stop watching the backward pass."""
         self._hooks.close()
         self._versions.clear()
-        self._is_summed = False
+        self._is_summed = self._has_clipped = False
 
     def close(self) -> None:
         """Complete the checks after the block's last pause; collective."""
