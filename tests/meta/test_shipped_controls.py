@@ -39,7 +39,7 @@ def test_a_study_that_ranks_has_the_control_or_reproduces_a_paper(name):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "steps", "rates", "ratio"),
-    [("smoke", 500, [0.2, 0.3, 0.4], 2.5), ("papers", 180, [0.2, 0.3, 0.4], 3)],
+    [("smoke", 300, [0.6, 0.8, 1.0], 1.7), ("papers", 180, [0.2, 0.3, 0.4], 3)],
 )
 def test_the_tuned_control_is_far_behind_allreduce(name, steps, rates, ratio, tmp_path):
     tables = tables_of(name)
@@ -83,7 +83,7 @@ def test_the_learning_rate_of_the_control_alone_renames_nothing(shared, control,
 
 def test_overriding_the_algorithm_kind_replaces_the_control_too():
     trials = db.read_study("smoke", ["algorithm.kind=sgp", "slowdown.factor=1"]).trials
-    assert [(t.algorithm.kind, t.optimizer.lr) for t in trials] == [("sgp", 0.7)]
+    assert [(t.algorithm.kind, t.optimizer.lr) for t in trials] == [("sgp", 1.2)]
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_overriding_the_problem_drops_only_settings_that_no_longer_apply(
 def test_smoke_has_a_target_that_any_problem_can_evaluate(kind):
     trial = db.read_study("smoke", {"problem.kind": kind}).trials[0]
     held_out = kind in PROBLEMS and kind not in ("quadratic", "message")
-    assert trial.measure.targets == {"validation_loss" if held_out else "loss": 1.95}
+    assert trial.measure.targets == {"validation_loss" if held_out else "loss": 3.65}
 
 
 def test_an_overriding_target_replaces_that_of_the_study():

@@ -69,10 +69,8 @@ class NewUser:
 def shorten(study: Path) -> None:
     """Reduce the 14 trials to seven short ones; the submit tests run all 14."""
     text = study.read_text()
-    for found, short in (("samples_per_rank = 2400", "seconds = 0.5"), ("[1, 4]", "1")):
-        assert found in text
-        text = text.replace(found, short)
-    study.write_text(text)
+    assert "[1, 4]" in text
+    study.write_text(text.replace("[1, 4]", "1"))
 
 
 def enable_yielding(machine: Path) -> None:

@@ -45,7 +45,7 @@ def test_the_sweep_of_the_readme_ends_in_a_report(slurm: Slurm):
     changes = (
         "algorithm.kind=allreduce",
         "slowdown.factor=1",
-        "study.budget={steps=200}",
+        "measure.target.validation_loss=4.2",
     )
     run(new)
     run(submit, *(f"--set={change}" for change in changes))
