@@ -53,7 +53,11 @@ class BatchSystem(Protocol):
         """The cluster that jobs are submitted to; empty for this host's default."""
 
     def check_node_counts(self, jobs: Sequence[JobRequest]) -> None:
-        """Raise a `ConfigError` if it is certain that a job cannot get its nodes."""
+        """Raise a `ConfigError` if it is certain that a job cannot get its nodes.
+
+        Of a study sized by ranks, the jobs that the batch system can run are submitted,
+        so the limits that it enforces itself are not checked.
+        """
 
     def memory_per_node(self, jobs: Sequence[JobRequest]) -> int | None:
         """Return the bytes of the largest node that a job may get; None if unknown."""

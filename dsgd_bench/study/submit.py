@@ -163,8 +163,7 @@ def check_sizes(submission: Submission) -> None:
         JobRequest(group, system.render(submission, group, folder))
         for group in _group_by_size(submission, unfinished)
     ]
-    # Of a study sized by ranks, the jobs that the batch system accepts are submitted.
-    system.check_node_counts([job for job in jobs if job.group.trials[0].nodes])
+    system.check_node_counts(jobs)
 
 
 def _group_by_size(

@@ -36,7 +36,8 @@ class LocalQueue:
         return platform.node()
 
     def check_node_counts(self, jobs: Sequence[JobRequest]) -> None:
-        if (nodes := max((job.group.nodes for job in jobs), default=1)) > 1:
+        counts = [group.nodes for group, _ in jobs if group.trials[0].nodes]
+        if (nodes := max(counts, default=1)) > 1:
             raise ConfigError(
                 f"the study has a job on {nodes} nodes, but the local queue has one: "
                 "use --nodes 1, or a machine file with a [slurm] table"

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from dsgd_bench.batch.base import JobRequest
 from dsgd_bench.batch.groups import TrialGroup
 from dsgd_bench.batch.slurm import commands, options
+from dsgd_bench.batch.slurm.sbatch_output import CORE_KEYS
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io.escape import printable
 
@@ -21,7 +22,7 @@ UNCONFIGURED_MIB = 1
 """The memory that Slurm reports for a node whose ``RealMemory`` is not set."""
 
 _FIELD = re.compile(r"(\w+)=(\S+)")
-_NODE_SIZE = re.compile(r"^(\S+) (\d{1,9}) (\d{1,12}) *$", re.MULTILINE)
+_NODE_SIZE = re.compile(r"^(\S+)((?: \d{1,12}){4}) *$", re.MULTILINE)
 _NO_SUBMIT_PLUGIN = re.compile(r"^JobSubmitPlugins\s*= \(null\)", re.MULTILINE)
 
 
@@ -39,11 +40,18 @@ class Partition(NamedTuple):
 
 
 class NodeSize(NamedTuple):
-    """The CPUs and the memory of some nodes of a partition."""
+    """The CPUs, the memory and the cores of some nodes of a partition."""
 
     partition: str
     cpus: int
     mib: int
+    sockets: int
+    cores_per_socket: int
+
+    @property
+    def cores(self) -> int:
+        """The number of cores, which is below that of the CPUs with SMT."""
+        return self.sockets * self.cores_per_socket
 
 
 class Cluster:
@@ -65,9 +73,10 @@ class Cluster:
 
     @cached_property
     def _node_sizes(self) -> list[NodeSize]:
-        output = _query("sinfo", "--all", "--noheader", "--exact", "--format=%R %c %m")
+        columns = "--format=%R %c %m %X %Y"
+        output = _query("sinfo", "--all", "--noheader", "--exact", columns)
         rows = _NODE_SIZE.findall(output)
-        return [NodeSize(name, int(cpus), int(mib)) for name, cpus, mib in rows]
+        return [NodeSize(name, *map(int, numbers.split())) for name, numbers in rows]
 
     def candidates(self, script: str) -> list[Partition]:
         """Return the partitions to which Slurm may send a job."""
@@ -88,13 +97,17 @@ def check_node_counts(jobs: Sequence[JobRequest]) -> None:
     ------
     ConfigError
         If a job has more or fewer nodes than each partition that it may go to allows,
-        or needs more CPUs on a node than their largest node has.
+        or needs more CPUs or cores on a node than their largest node has.
     """
     cluster = Cluster()
     for group, script in jobs:
-        _check_nodes(group.nodes, script, cluster)
-        if not _option(script, "--overcommit", "-O"):
-            _check_cpus(group, cluster.node_sizes(script))
+        is_overcommitted = _option(script, "--overcommit", "-O")
+        sizes = [] if is_overcommitted else cluster.node_sizes(script)
+        if group.trials[0].nodes:
+            _check_nodes(group.nodes, script, cluster)
+            _check_cpus(group, sizes)
+        if _option(script, "--threads-per-core") == "1":
+            _check_cores(group, sizes)
 
 
 def memory_per_node(jobs: Sequence[JobRequest]) -> int | None:
@@ -134,6 +147,20 @@ def _check_cpus(group: TrialGroup, sizes: Sequence[NodeSize]) -> None:
                 f"nodes of the partition {largest.partition} have at most "
                 f"{largest.cpus}: lower slurm.ranks_per_node or slurm.cores_per_rank; "
                 "nothing was submitted"
+            )
+        )
+
+
+def _check_cores(group: TrialGroup, sizes: Sequence[NodeSize]) -> None:
+    """Reject a job that fits only the hardware threads; Slurm fails it with no log."""
+    largest = max(sizes, key=lambda node: node.cores, default=None)
+    needed = group.ranks_per_node * group.cores_per_rank
+    if largest and largest.cores < needed <= max(node.cpus for node in sizes):
+        raise ConfigError(
+            printable(
+                f"{group.ranks_per_node} ranks per node need {needed} cores, but the "
+                f"nodes of the partition {largest.partition} have at most "
+                f"{largest.cores}: lower {CORE_KEYS}; nothing was submitted"
             )
         )
 

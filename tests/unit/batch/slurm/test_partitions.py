@@ -21,8 +21,8 @@ esac
 """
 
 SINFO = """#!/bin/sh
-printf 'small 4 %s\\n' {small_mib}
-echo large 16 8000
+printf 'small 4 %s 1 4\\n' {small_mib}
+echo large 16 8000 2 8
 """
 
 
@@ -67,6 +67,24 @@ def test_all_node_counts_are_submitted_or_none(
     assert error in capsys.readouterr().err
     jobs = len(nodes.split(","))
     assert (status, slurm.sbatch_calls()) == ((2, 0) if error else (0, jobs))
+
+
+@pytest.mark.parametrize("size", [(), ("--nodes", "1")])
+@pytest.mark.parametrize(
+    ("keys", "is_rejected"),
+    [
+        ("cores_per_rank = 1", False),
+        ("cores_per_rank = 2", True),
+        ('cores_per_rank = 2\noptions = ["--threads-per-core=2"]', False),
+    ],
+)
+def test_hardware_threads_do_not_count_as_cores(slurm, capsys, size, keys, is_rejected):
+    install_command(slurm, "scontrol", SCONTROL.format(plugins="(null)"))
+    install_command(slurm, "sinfo", "#!/bin/sh\necho small 4 1000 1 2")
+    Path("machine.toml").write_text(MACHINE + keys)
+    assert slurm.submit(*size) == (2 if is_rejected else 0)
+    assert ("need 4 cores, but" in capsys.readouterr().err) == is_rejected
+    assert bool(slurm.sbatch_calls()) != is_rejected
 
 
 def test_sbatch_decides_if_scontrol_fails(slurm):
