@@ -190,7 +190,9 @@ def run_script_job(kind, is_last, saved):
     names["train"] = train_with_checkpoints
     loop_scripts.run_script(names, SCRIPT_STEPS)
     saved["samples"] += sum(gather(sum(drawn)))
-    assert not is_last or total <= saved["samples"] < total + 2 * 4 * SIZE
+    if is_last:  # asynchronous ranks learn of the end late
+        excess = saved["samples"] - total
+        assert 0 <= excess < (total if kind == "adpsgd" else 4 * SIZE)
     return gather(saved)[0]
 
 
