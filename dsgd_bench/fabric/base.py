@@ -173,6 +173,7 @@ class Notifications(Protocol):
     """A channel for integers, with non-blocking sends and receives that time out.
 
     Notifications are unordered and, like control words, are not counted as traffic.
+    Only one thread per rank may use a channel at a time.
     """
 
     def send(self, value: int, rank: int) -> None:

@@ -74,6 +74,7 @@ def train(kind, settings):
     algorithm = ALGORITHMS[kind]
     workers = SIZE - ("center" in algorithm.traits)
     updates = np.ones((SIZE, DIMENSION)) if kind == "swift" else np.eye(SIZE, DIMENSION)
+    steps = 6 if algorithm.synchronous else 120 if kind == "dasgd" else 24
 
     def work(fabric):
         return run_rank(
@@ -83,7 +84,7 @@ def train(kind, settings):
             slope=lambda rank, *_: -updates[rank],
             settings={**algorithm.checked_with, **settings},
             optimizer=OptimizerSpec(lr=float(workers)),
-            steps=6 if algorithm.synchronous else 24,
+            steps=steps,
             compute=0.0,
         )
 
