@@ -12,7 +12,7 @@ def test_terminal_shows_failed_expectations_with_reasons(expectations_report):
     assert "adpsgd, 10x on rank 0: 1." in after
     assert "8 ranks share 2 cores" in " ".join(after.split())
     assert "On a slow network" not in after  # it applies to no run
-    assert max(map(len, after.splitlines())) <= 100
+    assert max(map(len, after.splitlines()[:-2])) <= 100  # paths are not wrapped
 
 
 @pytest.mark.parametrize("name", ["report.md", "report.html"])
