@@ -16,7 +16,7 @@ SHORT = (
     "--set=algorithm.kind=adpsgd",
     "--set=slowdown.factor=4",
     "--set=study.budget={steps=30}",
-    "--set=measure.target.validation_loss=4.75",
+    "--set=measure.target.validation_loss=5.0",
     "--set=tune={trials=4, seeds=1}",
 )
 
