@@ -19,6 +19,7 @@ nav:
       - Changelog: CHANGES.md
   - How-to:
       - Study files and sweeps: configs/README.md
+      - The standard benchmark: docs/how-to/standard.md
       - Stragglers and slow links: docs/how-to/slowdowns.md
       - Hyperparameter tuning: docs/how-to/tuning.md
       - Machine files: jobs/README.md

@@ -25,7 +25,7 @@ from dsgd_bench.algorithms.facts import STALENESS, BoundInputs
 from dsgd_bench.analysis.metrics.servers import LOAD_METRICS, ServerLoad
 from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.commands import listing
-from dsgd_bench.config import shipped, study_keys, tuned
+from dsgd_bench.config import benchmark, shipped, study_keys, tuned
 from dsgd_bench.history import archive
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.problems import PROBLEMS, catalog
@@ -33,6 +33,7 @@ from dsgd_bench.report import warnings
 from dsgd_bench.report.export.metrics import COLUMN_DESCRIPTIONS
 from dsgd_bench.report.tables import servers
 from dsgd_bench.spec import schema
+from dsgd_bench.spec.benchmark import BenchmarkSpec
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import PRESET_SOURCES, NetworkSpec
 from dsgd_bench.spec.ranges import RankCount
@@ -271,6 +272,10 @@ def study_key_page() -> Iterator[str]:
     yield SECTION_NOTES["tune"]
     options = schema.keys_of(TuneSpec)
     yield table(KEY_HEADER, key_rows(options, documented_fields(TuneSpec), "tune"))
+    yield "## `[benchmark]`"
+    yield SECTION_NOTES["benchmark"]
+    fields = documented_fields(BenchmarkSpec)
+    yield table(KEY_HEADER, key_rows(benchmark.table_keys(), fields, "benchmark"))
     yield "## Problem settings"
     yield "These keys belong in `[problem]`. [Data sets](data.md) describes the data."
     for kind, problem in PROBLEMS.items():
@@ -303,6 +308,9 @@ SECTION_NOTES = {
     "without a preset. See the [network model](../explanation/network-model.md).",
     "tune": "Options of the [hyperparameter search](../how-to/tuning.md). The keys "
     "cannot be swept.",
+    "benchmark": "The definition of the [standard benchmark](../how-to/standard.md). "
+    "Each `[size.NAME]` table supplies the keys that the study's other tables leave "
+    "open.",
 }
 """Introduction to each table of a study file."""
 

@@ -115,7 +115,7 @@ class Gpu(Device):
 
     def __init__(self, local_rank: int = 0, precision: str = "float32") -> None:
         check_pytorch(PLATFORM)
-        self.number = local_rank % _gpu_count()
+        self.number = local_rank % count_gpus()
         self.sharing = 1
         self.precision = precision
         self._thread = threading.local()
@@ -141,6 +141,14 @@ class Gpu(Device):
         cupy.get_default_memory_pool().free_all_blocks()
         cupy.get_default_pinned_memory_pool().free_all_blocks()
         PINNED_POOL.free_unused()
+
+    def available_memory(self) -> int:
+        """Return the bytes that this rank can still allocate."""
+        self.free_unused_memory()
+        pool = cupy.get_default_memory_pool()
+        share: int = cupy.cuda.runtime.memGetInfo()[0] // self.sharing
+        limit: int = pool.get_limit()
+        return min(share, limit - int(pool.used_bytes())) if limit else share
 
     def _check_precision(self) -> None:
         if self.precision not in PRECISIONS:
@@ -232,7 +240,7 @@ def _is_memory_error(error: Exception) -> bool:
     return "memory" in str(error).lower()
 
 
-def _gpu_count() -> int:
+def count_gpus() -> int:
     """Return the number of GPUs visible to this process."""
     runtime = cupy.cuda.runtime
     try:

@@ -1,6 +1,7 @@
 """Arguments and help layout that several commands share."""
 
 import argparse
+import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
@@ -58,6 +59,19 @@ class _NodesAction(argparse.Action):
         namespace.set = [*namespace.set, f"study.nodes={namespace.nodes}"]
 
 
+class _SizeAction(argparse.Action):
+    """The ``--size`` option, which is short for ``--set benchmark.size=...``."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,  # noqa: ARG002
+        namespace: argparse.Namespace,
+        values: str | Sequence[Any] | None,
+        option_string: str | None = None,  # noqa: ARG002
+    ) -> None:
+        namespace.set = [*namespace.set, f"benchmark.size={json.dumps(values)}"]
+
+
 def add_study_arguments(
     command: argparse.ArgumentParser,
     description: str = "study file, or the name of a shipped study, such as smoke",
@@ -90,6 +104,12 @@ def add_study_arguments(
         metavar="N,N,...",
         help="numbers of nodes, which replace the ranks of the study (default: from "
         "the study)",
+    )
+    command.add_argument(
+        "--size",
+        action=_SizeAction,
+        metavar="NAME",
+        help="model of the study standard: small, medium or large (default: medium)",
     )
 
 

@@ -62,7 +62,7 @@ def read_named_study(
     These are the nodes of the enclosing MPI job if `node_sizes` gives their ranks, and
     otherwise those of the simulated network, the batch job or the machine file.
     """
-    from dsgd_bench.config import networks
+    from dsgd_bench.config import benchmark_targets, networks
     from dsgd_bench.study import allocation, loader
 
     machine = read_machine(arguments)
@@ -71,9 +71,10 @@ def read_named_study(
         sizes = networks.node_sizes_of(arguments.profile)
     elif not job and (arguments.nodes_of == "job" or machine.local):
         job = allocation.find_allocation(machine)
-    return loader.read_study(
+    study = loader.read_study(
         arguments.study, [*arguments.set, *changes], node_sizes=sizes, allocation=job
     )
+    return benchmark_targets.for_machine(study, machine)
 
 
 def read_study_for_mpi(

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config import from_dict, groups, nodes
+from dsgd_bench.config import benchmark_targets, from_dict, groups, nodes
 from dsgd_bench.config.checks import check_trial
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
@@ -119,6 +119,7 @@ def with_simulated_network(
     ConfigError
         If a trial cannot be simulated, or the network cannot be built.
     """
+    study = benchmark_targets.with_simulated_gradients(study)
     if not has_network(study):
         default = None if study.node_sizes else DEFAULT_PRESET
         study = with_nodes_of(study, profile or default)
@@ -132,7 +133,7 @@ def with_simulated_network(
     if seed is not None:
         seed = read_value(from_dict.to_builtins(seed), Seed, "the scheduler seed")
         study = with_networks(study, lambda trial: _network_with(trial, seed=seed))
-    return study
+    return benchmark_targets.reduced_for_simulation(study)
 
 
 def with_cpu_cost(study: Study, profile: str | None) -> Study:

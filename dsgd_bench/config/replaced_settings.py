@@ -17,7 +17,9 @@ from dsgd_bench.spec.trial import TARGET_KEYS
 GENERATED_DATA_KEYS = {"samples", "features", "classes"}
 """Problem settings that describe generated data."""
 
-VALIDATED_PROBLEMS = [kind for kind in PROBLEMS if kind not in ("quadratic", "message")]
+VALIDATED_PROBLEMS = [
+    kind for kind in PROBLEMS if kind not in ("quadratic", "message", "synthetic")
+]
 """The problems that can have a validation loss; no plug-in has one."""
 
 

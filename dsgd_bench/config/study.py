@@ -18,6 +18,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import rng
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import (
+    benchmark,
     former_names,
     former_settings,
     from_dict,
@@ -151,10 +152,7 @@ def read_study(
         written = _load_tables(source, path)
         tables = _apply_overrides(written, changes, path.parent)
         former = any(map(former_names.are_used, (written, sweep.override({}, changes))))
-        layout = NodeLayout(*sizes, nodes.worker_ranks(tables))
-        kept, excluded, seed = _expand_trials(
-            tables, layout, shipped=is_shipped_study(path)
-        )
+        kept, excluded, seed = _expand_study(tables, sizes, path)
         trials = tuned.with_current_records(with_inputs(kept), path)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
@@ -316,6 +314,20 @@ def check_measured(study: Study) -> None:
             f"{study.path}: measure.stop_at_target needs the simulator, because MPI "
             "ranks evaluate only after a trial: use dsgd-bench simulate, or remove it"
         )
+
+
+def _expand_study(
+    tables: Table, sizes: tuple[tuple[int, ...], tuple[int, ...]], path: Path
+) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
+    """Apply `_expand_trials` to a study's tables, at its benchmark's size if any."""
+    tables, spec = benchmark.apply_size(tables)
+    layout = NodeLayout(*sizes, nodes.worker_ranks(tables))
+    kept, excluded, seed = _expand_trials(
+        tables, layout, shipped=is_shipped_study(path)
+    )
+    if spec is not None:
+        kept = [benchmark.mark_trial(trial, spec) for trial in kept]
+    return kept, excluded, seed
 
 
 def _expand_trials(

@@ -20,7 +20,7 @@ from dsgd_bench.analysis.regressions import (
 )
 from dsgd_bench.analysis.stats.paired import Significance, min_pairs
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.history import provenance_diff, regression_table
+from dsgd_bench.history import benchmarks, provenance_diff, regression_table
 from dsgd_bench.history.regression_table import ChangeRow
 from dsgd_bench.history.run_set import RunSet, pluralize
 from dsgd_bench.io.escape import printable
@@ -60,8 +60,10 @@ class RunComparison:
         Raises
         ------
         ConfigError
-            If the sets have no configuration in common.
+            If the sets have no configuration in common, or are results of different
+            versions or sizes of a benchmark.
         """
+        before, after = benchmarks.align(before, after)
         mixed = _mixed_configs(before, after)
         earlier, later = (_comparable(runs.rows, mixed) for runs in (before, after))
         changes = compare_runs(earlier, later, allowed or 0.0)

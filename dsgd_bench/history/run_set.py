@@ -84,5 +84,5 @@ def read_runs(folder: Path) -> RunSet:
         states.count(TrialOutcome.FINISHED),
     )
     invalid = finished - len(rows) + states.count(TrialOutcome.UNREADABLE)
-    unfinished = len(states) - failed - finished - states.count(TrialOutcome.UNREADABLE)
+    unfinished = states.count(TrialOutcome.MISSING) + states.count(TrialOutcome.STOPPED)
     return RunSet(str(folder), tuple(rows), failed, invalid, unfinished, traces)

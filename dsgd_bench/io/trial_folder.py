@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from dsgd_bench.io import files
 
-READY, ERROR, STOPPED = "READY", "ERROR", "STOPPED"
+READY, OMITTED, ERROR, STOPPED = "READY", "OMITTED", "ERROR", "STOPPED"
 """Marker files that record how a trial ended."""
 
 JOB, LOG, TRACE = "job.json", "log.txt", "trace.h5"
@@ -51,12 +51,16 @@ class TrialOutcome(enum.StrEnum):
     MISSING = "missing"
     """Never run, or interrupted."""
 
+    OMITTED = "omitted"
+    """Left out by a benchmark, because it does not fit the memory or the time."""
+
     UNREADABLE = "unreadable"
     """Finished, with a trace that cannot be read."""
 
 
 MARKER_OUTCOMES = {
     READY: TrialOutcome.FINISHED,
+    OMITTED: TrialOutcome.OMITTED,
     ERROR: TrialOutcome.FAILED,
     STOPPED: TrialOutcome.STOPPED,
 }
@@ -106,6 +110,11 @@ class TrialFolder(Struct, frozen=True):
     def ready(self) -> Path:
         """The marker file of a finished trial."""
         return self.path / READY
+
+    @property
+    def omitted(self) -> Path:
+        """The marker file of a trial that a benchmark left out, with the reason."""
+        return self.path / OMITTED
 
     @property
     def error(self) -> Path:
@@ -177,6 +186,23 @@ class TrialFolder(Struct, frozen=True):
             if (self.path / marker).exists():
                 return outcome
         return TrialOutcome.MISSING
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the trial is finished or omitted, so that it is not run again."""
+        return self.ready.exists() or self.omitted.exists()
+
+    @property
+    def omission(self) -> str:
+        """The reason why the trial was omitted; empty if it is not recorded."""
+        try:
+            return files.read_text(self.omitted).strip()
+        except OSError:
+            return ""
+
+    def omit(self, reason: str) -> None:
+        """Record that a benchmark leaves the trial out."""
+        files.write_text(self.omitted, reason + "\n")
 
     @property
     def reason(self) -> str:

@@ -19,7 +19,7 @@ from dsgd_bench.problems.base import (
     check_at_least,
     parse_dtype,
 )
-from dsgd_bench.spec.ranges import LargePositiveInt, PositiveInt
+from dsgd_bench.spec.ranges import LargePositiveInt, PositiveInt, VectorLength
 
 
 class MessageProblem:
@@ -49,7 +49,7 @@ class MessageProblem:
     def __init__(
         self,
         *,
-        dimension: PositiveInt = 1_000_000,
+        dimension: VectorLength = 1_000_000,
         samples: LargePositiveInt = 65_536,
         layers: PositiveInt = 1,
         seed: int = 0,

@@ -25,6 +25,7 @@ PROBLEMS = Registry[Callable[..., Problem]](
         "transformer": "transformer.Transformer",
         "quadratic": "quadratic.Quadratic",
         "message": "message.MessageProblem",
+        "synthetic": "synthetic.make_synthetic_problem",
         "torch": "pytorch.factory.make_torch_problem",
     },
     adapt_plugin,
@@ -89,14 +90,22 @@ def is_separable(spec: ProblemSpec) -> bool:
 
     With batch normalization or a mean over tokens it is not.
     """
-    return spec.kind in list(PROBLEMS) and spec.kind not in ("resnet20", "torch")
+    inseparable = ("resnet20", "synthetic", "torch")
+    return spec.kind in list(PROBLEMS) and spec.kind not in inseparable
 
 
 def is_layered(spec: ProblemSpec) -> bool:
     """Return whether a problem reports its gradient in parts; no code is loaded."""
     if spec.kind == "message":
         return bool(spec.settings.get("layers", 1) > 1)
-    return spec.kind in ("mlp", "lenet", "resnet20", "transformer", "torch")
+    return spec.kind in (
+        "mlp",
+        "lenet",
+        "resnet20",
+        "transformer",
+        "synthetic",
+        "torch",
+    )
 
 
 @cache  # called for each of thousands of trials

@@ -10,6 +10,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.report import verdict
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes
 from dsgd_bench.report.overview import Overview, build_overview
+from dsgd_bench.report.standard.answer import BenchmarkReport
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers, results, supplementary, verification
 from dsgd_bench.report.tables.numbers import format_percent
@@ -51,7 +52,7 @@ def render(studies: Sequence[StudyReport], columns: int) -> list[str]:
             summary = verification.render_text(study.verified, width)[:1]
             caveats += [wrap_paragraph(text, width) for text in summary]
         parts += [*caveats, ""] if caveats else []
-    usual = [study for study in studies if not study.own_answer]
+    usual = [study for study in studies if not isinstance(study, BenchmarkReport)]
     titles = [section.title for section in supplementary.sections(usual)]
     if len(studies) == 1:
         titles = [title.removeprefix(f"{studies[0].name}: ") for title in titles]
@@ -67,7 +68,7 @@ def format_opening(study: StudyReport, overview: Overview, width: int) -> list[s
     """Return the heading, the answer and the sections, each before a blank line."""
     width = min(width, renderers.MAX_TEXT_COLUMNS)
     parts = [*format_control_warning(study, width)]
-    parts += [*(overview.preformatted or [wrap_paragraph(study.heading, width)]), ""]
+    parts += [wrap_paragraph(study.heading, width), ""]
     for section in overview.tables:
         parts += _format_section(section, width)
     if overview.sentences:

@@ -1,5 +1,6 @@
 """Discovery, loading and verification of the trials under a results folder."""
 
+from collections import Counter
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -19,6 +20,7 @@ from dsgd_bench.errors import AccessError, DsgdError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import pending, trials, user_loop
 from dsgd_bench.trace.reader import Trace, read_fabric
 from dsgd_bench.trace.safe_read import translate_errors
@@ -64,6 +66,10 @@ class CollectedTrials:
         Duplicates: folders whose trial is also in a sibling folder named after its id.
     user_loop : bool
         Whether the trials are runs of a user's own training loop.
+    omitted : list of (Trial, str)
+        The trials that a benchmark has left out, each with the reason.
+    benchmark_size : str
+        The size of the benchmark that the trials belong to; empty if there is none.
     """
 
     folder: Path
@@ -81,12 +87,17 @@ class CollectedTrials:
     user_loop: bool = False
     inaccessible: list[str] = field(default_factory=list)
     missing: dict[str, str] = field(default_factory=dict)
+    omitted: list[tuple[Trial, str]] = field(default_factory=list)
+    benchmark_size: str = ""
 
     @property
     def name(self) -> str:
         """The study's name, taken from its folder without resolving symbolic links."""
         mark = ", simulated" if self.fabric == VIRTUAL else ""
-        return self.folder.absolute().name + mark + ", training loop" * self.user_loop
+        name = ", ".join(
+            filter(None, (self.folder.absolute().name, self.benchmark_size))
+        )
+        return name + mark + ", training loop" * self.user_loop
 
 
 def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedTrials]:
@@ -104,7 +115,7 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
     TraceError
         If there is no finished or failed trial at all.
     """
-    studies: dict[tuple[Path, str, bool], CollectedTrials] = {}
+    studies: dict[tuple[object, ...], CollectedTrials] = {}
     for trial in trials.find(folder):
         state, identifier = trial.outcome, trials.stored_trial_id(trial)
         if ids is not None and identifier not in ids:
@@ -112,9 +123,11 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
         trace = _try_open_trace(trial)
         study_folder, fabric = trial.path.parent, _detect_fabric(trial, trace)
         loop = user_loop.is_user_loop(trial)
+        settings = trace.trial if isinstance(trace, Trace) else trials.read_trial(trial)
+        size = settings.benchmark.size if settings and settings.benchmark else ""
         collected = studies.setdefault(
-            (study_folder, fabric, loop),
-            CollectedTrials(study_folder, fabric, user_loop=loop),
+            (study_folder, fabric, loop, _benchmark_key(settings)),
+            CollectedTrials(study_folder, fabric, user_loop=loop, benchmark_size=size),
         )
         if loop and state != TrialOutcome.FINISHED:
             state = TrialOutcome.FAILED  # a killed script leaves no marker file
@@ -124,6 +137,8 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
             _add_finished(collected, trial, trace)
         elif state == TrialOutcome.FAILED:
             _add_crashed(collected, trial, trace)
+        elif state == TrialOutcome.OMITTED and settings:
+            collected.omitted.append((settings, trial.omission))
         else:
             collected.unfinished.append(trial)
     if ids is None:
@@ -131,12 +146,30 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
     ended = {TrialOutcome.FINISHED, TrialOutcome.FAILED, TrialOutcome.UNREADABLE}
     if not any(ended & set(study.states.values()) for study in studies.values()):
         raise TraceError(_no_results_message(folder, list(studies.values())))
+    _number_equal_names(list(studies.values()))
     for collected in studies.values():
         rows = placements.separate_placements(collected.rows)
         rows = legacy_runs.with_common_crossing(rows)
         rows = legacy_runs.separate_legacy_runs(rows)
         collected.rows = obsolete_runs.separate_obsolete_runs(rows)
     return list(studies.values())
+
+
+def _benchmark_key(trial: Trial | None) -> tuple[object, ...]:
+    """Return the settings that the trials in one answer of a benchmark share."""
+    if trial is None or trial.benchmark is None:
+        return ()
+    network = trial.network and trial.network.name
+    return trial.benchmark, trial.compute.device, network, *sorted(trial.env.items())
+
+
+def _number_equal_names(studies: list[CollectedTrials]) -> None:
+    """Add numbers if one size of a benchmark has several answers in a folder."""
+    seen: Counter[tuple[Path, str]] = Counter()
+    for study in studies:
+        seen[key := (study.folder, study.name)] += 1
+        if study.benchmark_size and seen[key] > 1:
+            study.benchmark_size += f" ({seen[key]})"
 
 
 def _add_missing_trials(folder: Path, studies: list[CollectedTrials]) -> None:
@@ -285,6 +318,11 @@ def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:
                 f"no trial in {folder} has finished, and {pending.describe(missing)}:"
                 " wait for queued jobs (dsgd-bench status), or run or submit the study"
             )
+    if reasons := [reason for study in studies for _, reason in study.omitted]:
+        return (
+            f"the benchmark has omitted every trial in {folder} ({min(reasons)}): "
+            "choose a smaller --size"
+        )
     unfinished = sum(len(study.unfinished) for study in studies)
     if unfinished:
         return (

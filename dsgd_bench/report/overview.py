@@ -6,9 +6,9 @@ It holds the answer, the tables that show it at a glance, and each caveat once.
 
 from dataclasses import dataclass
 
-from dsgd_bench.io.escape import printable
 from dsgd_bench.report import verdict
 from dsgd_bench.report.conditions import describe_conditions
+from dsgd_bench.report.standard.answer import BenchmarkReport
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import losers, sweep_results, throughput, winners
 from dsgd_bench.report.tables.table import TableSection
@@ -23,8 +23,6 @@ class Overview:
 
     Attributes
     ----------
-    preformatted : tuple of str
-        The lines of a study's own answer, which replace the heading of its report.
     tables : tuple of TableSection
         The tables that give the answer; the first one has an empty title.
     sentences : tuple of str
@@ -37,7 +35,6 @@ class Overview:
         Limits of the answer, other than the study's warnings.
     """
 
-    preformatted: tuple[str, ...] = ()
     tables: tuple[TableSection, ...] = ()
     sentences: tuple[str, ...] = ()
     sections: tuple[TableSection, ...] = ()
@@ -47,9 +44,13 @@ class Overview:
 
 def build_overview(study: StudyReport) -> Overview:
     """Return the opening of a study's report."""
-    if study.own_answer:
-        lines = tuple(map(printable, study.own_answer.strip("\n").split("\n")))
-        return Overview(preformatted=lines, lists_configs=False)
+    if isinstance(study, BenchmarkReport):
+        return Overview(
+            tables=study.answer_tables,
+            sentences=study.outlier_findings,
+            lists_configs=False,
+            caveats=study.caveats,
+        )
     if len(study.verdicts) > 1:
         return _sweep_overview(study)
     return Overview(

@@ -24,6 +24,7 @@ VOLATILE_KEYS = (
     "workload_caveats",  # has its own warning
     "snapshot_budget",  # has its own warning
     "bare_traffic",  # measured before each run
+    "link_rates",  # likewise
     "links",  # runs on different links are already separate configurations
 )
 """Provenance keys that may differ between the runs of one table."""

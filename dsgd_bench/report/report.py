@@ -17,7 +17,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.files import remove_stale_scratch, write_text
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import brief, verdict
-from dsgd_bench.report.collect import collect
+from dsgd_bench.report.collect import CollectedTrials, collect
 from dsgd_bench.report.export import fom, mllog, summary_files
 from dsgd_bench.report.export.fom import sentinel
 from dsgd_bench.report.figures import style
@@ -34,6 +34,7 @@ from dsgd_bench.report.file_names import (
 from dsgd_bench.report.former_names import respell, were_used
 from dsgd_bench.report.html import page
 from dsgd_bench.report.overview import build_overview
+from dsgd_bench.report.standard.answer import BenchmarkReport
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     expectations,
@@ -333,10 +334,15 @@ def read_report(
         former_names = all(were_used(each.folder) for each in collected)
     for each in collected:
         each.rows = [respell(row, former=former_names) for row in each.rows]
-    unsorted = [(LoopReport if c.user_loop else StudyReport).of(c) for c in collected]
-    studies = sorted(unsorted, key=lambda study: study.name)
+    studies = sorted(map(_analyze, collected), key=lambda study: study.name)
     command = shlex.join(["dsgd-bench", "report", *map(str, folders)])
     return Report(tuple(_disambiguate_names(studies)), command)
+
+
+def _analyze(collected: CollectedTrials) -> StudyReport:
+    if collected.benchmark_size:
+        return BenchmarkReport.of(collected)
+    return (LoopReport if collected.user_loop else StudyReport).of(collected)
 
 
 def _outermost_folders(folders: Sequence[Path]) -> list[Path]:

@@ -57,9 +57,6 @@ class StudyReport:
         The winner of each condition, in the order of the table.
     missing : tuple of str
         Ids of the trials that were requested, but have not started.
-    own_answer : str
-        Preformatted lines, with a heading, that open the report instead of verdicts.
-        It is empty unless a benchmark defines its own form of the answer.
     """
 
     name: str
@@ -76,7 +73,6 @@ class StudyReport:
     traces: Mapping[str, Path] = field(default_factory=dict)
     verdicts: tuple[Verdict, ...] = ()
     missing: tuple[str, ...] = ()
-    own_answer: str = ""
 
     @classmethod
     def of(cls, collected: CollectedTrials) -> "StudyReport":

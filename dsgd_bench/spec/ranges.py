@@ -63,6 +63,9 @@ LayerWidths = Annotated[tuple[SmallPositiveInt, ...], Meta(max_length=64)]
 LayerCount = Annotated[int, Meta(ge=1, le=64)]
 """Number of layers in a neural network, or of attention heads in a layer."""
 
+VectorLength = Annotated[int, Meta(ge=1, le=2 * 10**9)]
+"""Number of elements in a model."""
+
 LargePositiveInt = Annotated[int, Meta(ge=1, le=10**15)]
 """A large count that is only accumulated, such as steps, samples or bytes."""
 

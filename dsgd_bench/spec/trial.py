@@ -15,6 +15,7 @@ from msgspec import Meta, Struct, field
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import stored_form
+from dsgd_bench.spec.benchmark import BenchmarkSpec
 from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.plugin_facts import PluginFacts
@@ -592,7 +593,8 @@ class Trial(
     run time, with their content hashes. `tuning` records the search that chose its
     settings, if there was one; it is not part of the trial's id. `env` holds its values
     of the environment variables that the machine file sweeps. `problem_rule` is the
-    version of the way it computes gradients and losses (`config.problem_rule`).
+    version of the way it computes gradients and losses (`config.problem_rule`). A trial
+    with a `benchmark` measures only throughput, under a fixed definition.
 
     A trial describes the run as its algorithm sees it, with a group of
     `ranks_per_worker` MPI ranks as one participant: `ranks` counts workers and servers,
@@ -620,6 +622,7 @@ class Trial(
     tuning: SearchRecord | None = None
     env: dict[str, str] = {}
     problem_rule: PositiveInt = 1
+    benchmark: BenchmarkSpec | None = None
 
     @property
     def mpi_ranks(self) -> int:
@@ -687,6 +690,7 @@ class Trial(
         _flatten(without_metadata, "", values)
         del values["plugin_facts"], values["inputs"], values["tuning"]
         del values["problem_rule"]
+        values.pop("benchmark", None)  # a leaf only if there is none
         del values["nodes"]  # reports go by the nodes that a run really had
         values["ranks"], values["problem.batch"] = self.mpi_ranks, self.rank_batch
         del values["measure.save_models"]  # it must not split repeats in a report

@@ -20,7 +20,7 @@ from dsgd_bench.study import (
     runner,
     trial_launch,
 )
-from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed
+from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed, omitted
 from dsgd_bench.study.runner import Decision, decide
 from dsgd_bench.study.watchdog import Watchdog
 
@@ -84,7 +84,7 @@ def _run_trial_on_ranks(
 ) -> TrialResult:
     """Run one trial on its ranks of the job while the others wait.
 
-    The outcome is finished or stopped, since a failure on any rank aborts the job.
+    The outcome is never a failure, since one on any rank aborts the job.
     """
     trial_fabric = fabric.split(allocation.select_ranks(job.trial, fabric.nodes()))
     with rank_process.watch_trial(
@@ -96,7 +96,9 @@ def _run_trial_on_ranks(
             rank_process.run_or_abort(trial_fabric, folder, work)
             trial_fabric.close()
         fabric.barrier()
-    stopped: bool = fabric.gather(folder.stopped.exists())[0]
+    stopped, omission = fabric.gather((folder.stopped.exists(), folder.omission))[0]
+    if omission:
+        return omitted(omission)
     return STOPPED if stopped else FINISHED
 
 

@@ -17,7 +17,7 @@ from dsgd_bench.trace.trials import TrialLocator
 
 @dataclass(frozen=True)
 class TrialResult:
-    """Outcome of one run of a trial: finished, stopped, or failed with a reason."""
+    """Outcome of one run of a trial: finished, stopped, omitted or failed."""
 
     outcome: TrialOutcome
     reason: str = ""
@@ -31,6 +31,11 @@ STOPPED = TrialResult(TrialOutcome.STOPPED)
 def failed(reason: str) -> TrialResult:
     """Return the outcome of a trial that failed for `reason`."""
     return TrialResult(TrialOutcome.FAILED, reason)
+
+
+def omitted(reason: str) -> TrialResult:
+    """Return the outcome of a trial that a benchmark leaves out for `reason`."""
+    return TrialResult(TrialOutcome.OMITTED, reason)
 
 
 class StudyDisplay(Protocol):
@@ -59,7 +64,7 @@ class StudyOutcome:
     machine : Machine
         The machine on which the trials run.
     finished : int
-        Number of trials that this run finished.
+        Number of trials that this run finished or omitted.
     skipped : list of Trial
         Trials that had already finished.
     locked : int
@@ -102,6 +107,9 @@ class StudyOutcome:
             self.finished += 1
             self.latest[_launch_key(trial)] = self.places.of(trial).name
             display.ended(trial, "finished")
+        elif result.outcome == TrialOutcome.OMITTED:
+            self.finished += 1
+            display.ended(trial, f"omitted ({result.reason})")
         else:
             self.failed.append((trial, result.reason))
             display.ended(trial, result.reason)

@@ -28,7 +28,7 @@ from dsgd_bench.spec.memory import MemoryDemand, SnapshotBudget, format_gib
 from dsgd_bench.spec.trial import ProblemSpec, Study, Trial
 from dsgd_bench.study import capacity, memory
 from dsgd_bench.study.plugin_checks import check_plugins
-from dsgd_bench.trial import gradient_time
+from dsgd_bench.trial import gradient_time, omission
 from dsgd_bench.trial.budget import step_limits, total_samples
 from dsgd_bench.trial.evaluation_limits import EvaluationLimits, choose_limits
 from dsgd_bench.trial.live_evaluation import frame_capacity
@@ -38,12 +38,15 @@ from dsgd_bench.trial.targets import prepare_for_target
 TRIAL_OVERHEAD_SECONDS = 2.0
 """Approximate time for the start-up, warm-up, evaluation and merging of one trial."""
 
+UNTIMED_ROUNDS = 5
+"""Rounds of a benchmark's traffic outside its budget: warm-up, last step, averaging."""
+
 GIB = 2**30
 
 INTERPRETER_BYTES = 60 * 2**20
 """Approximate memory of a Python process with its libraries."""
 
-LIBRARY_BYTES = {"torch": 200 * 2**20}
+LIBRARY_BYTES = dict.fromkeys(("synthetic", "torch"), 200 * 2**20)
 """Problem kind -> approximate extra memory of the libraries that only it loads."""
 
 SIMULATED_VECTORS = 3
@@ -271,6 +274,8 @@ def _snapshot_budget(
 ) -> SnapshotBudget:
     """Predict the budget on which the ranks will agree, and check that they fit."""
     vector_bytes = problem.dimension * problem.dtype.itemsize
+    if trial.benchmark:  # its ranks omit it if it does not fit
+        return SnapshotBudget(0, 0)
     sizes = RankMemory(trial, vector_bytes, problem.data_bytes, trial.ranks)
     demand = demand or memory_demand(trial)
     if available is None:
@@ -408,7 +413,8 @@ def _estimate_seconds(
         s = kind.slowest(slow_ranks if synchronous else math.ceil(slow_ranks / m))
         step_factor = s if synchronous else 1 / ((n - m) / n + m / (n * s))
         estimates += [r * gradient_seconds * step_factor for r in limits]
-    return min(estimates) + TRIAL_OVERHEAD_SECONDS if estimates else None
+    untimed = UNTIMED_ROUNDS * trial.benchmark.round_seconds if trial.benchmark else 0
+    return min(estimates) + TRIAL_OVERHEAD_SECONDS + untimed if estimates else None
 
 
 def _max_worker_steps(
@@ -491,7 +497,36 @@ def check(study: Study, machine: Machine) -> None:
         If the study has such a trial.
     """
     estimate_costs(study, machine)
+    if available := memory.available_for_ranks(machine):
+        check_benchmark_fits(study, available, "on this host", one_host=True)
     check_watchdog(study, machine)
+
+
+def check_benchmark_fits(
+    study: Study, available: int, place: str, *, one_host: bool = False
+) -> None:
+    """Reject a benchmark of which no trial fits into `available` bytes per node.
+
+    Raises
+    ------
+    ConfigError
+        If that is so. The memory of GPUs is known only on the ranks.
+    """
+    needed = [
+        omission.memory_needed(
+            trial,
+            model_bytes(trial),
+            trial.mpi_ranks if one_host else trial.ranks_per_node or 1,
+        )
+        for trial in study.trials
+        if trial.benchmark and trial.network is None
+    ]
+    if needed and min(needed) > available:
+        raise ConfigError(
+            f"{study.path}: this size fits no algorithm: the smallest needs "
+            f"{format_gib(min(needed))} {place}, where {format_gib(available)} is "
+            "available: choose a smaller --size, or use fewer ranks per node"
+        )
 
 
 def check_watchdog(study: Study, machine: Machine) -> None:

@@ -48,6 +48,7 @@ from dsgd_bench.study.watchdog import (
 )
 from dsgd_bench.trace.merging import mark_finished
 from dsgd_bench.trial.evaluation import ProgressCallback
+from dsgd_bench.trial.omission import OmittedError
 from dsgd_bench.trial.run import TrialRun
 
 if TYPE_CHECKING:
@@ -154,7 +155,7 @@ def _startup_watchdog(
 
 def _report_abort(folder: TrialFolder | None, message: str) -> None:
     """Report why the job is aborted, and record it unless the trial has finished."""
-    if folder is not None and not folder.ready.exists():
+    if folder is not None and not folder.is_settled:
         report_failure(folder, message)
     else:
         printing.print_stderr(f"dsgd-bench: {message}")
@@ -258,21 +259,30 @@ def run_trial(
             machine.progress,
             description,
             stop_monitor if stopping.may_be_stopped() else None,
-            machine.when_stopped == "resume",
+            machine.when_stopped == "resume" and not job.trial.benchmark,
             machine.resolved_gpu,
             machine.transport,
             folder.path.parent / job.earlier / TRACE if job.earlier else None,
             on_evaluation_progress=evaluating,
             demand=job.demand,
         )
-        finished = run(fabric)
-        if fabric.rank == 0 and finished:
-            mark_finished(folder)
-        elif fabric.rank == 0:
-            action = "resumes" if run.resumes else "restarts"
-            note = f"stopped cleanly: the trial {action} on the next run\n"
-            files.write_text(folder.stopped, note)
+        _run_and_mark(run, fabric, folder)
         fabric.barrier()
+
+
+def _run_and_mark(run: TrialRun, fabric: "MpiFabric", folder: TrialFolder) -> None:
+    try:
+        finished = run(fabric)
+    except OmittedError as reason:
+        if fabric.rank == 0:
+            folder.omit(str(reason))
+        return
+    if fabric.rank == 0 and finished:
+        mark_finished(folder)
+    elif fabric.rank == 0:
+        action = "resumes" if run.resumes else "restarts"
+        note = f"stopped cleanly: the trial {action} on the next run\n"
+        files.write_text(folder.stopped, note)
 
 
 def _check_nodes(required: int, fabric: "MpiFabric") -> None:

@@ -23,7 +23,7 @@ from dsgd_bench.config import inputs
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.host import shared_memory
 from dsgd_bench.io import input_files, printing
-from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
+from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
@@ -194,7 +194,7 @@ def _process_trial(
     """
     trial = job.trial
     folder = outcome.places.of(trial)
-    if folder.outcome == TrialOutcome.FINISHED:  # no lock is needed to skip it
+    if folder.is_settled:  # no lock is needed to skip it
         if _finished_by_helper(folder, outcome):
             display.starting(trial, *position)
         record_not_run(Decision.ALREADY_FINISHED, folder, outcome, trial, display)
@@ -225,7 +225,7 @@ def decide(job: Job, folder: TrialFolder, since: float, *, acquired: bool) -> De
     A trial that failed after the time `since` is not retried. Otherwise every element
     of a job array would attempt the same failing trial in turn.
     """
-    if folder.outcome == TrialOutcome.FINISHED:
+    if folder.is_settled:
         return Decision.ALREADY_FINISHED
     if not acquired:
         return Decision.LOCKED
@@ -287,7 +287,10 @@ def record_not_run(
 
 def _finished_by_helper(folder: TrialFolder, outcome: StudyOutcome) -> bool:
     """Return whether a finished trial counts as part of this run."""
-    return outcome.has_helpers and _modified_since(folder.ready, outcome.since)
+    markers = folder.ready, folder.omitted
+    return outcome.has_helpers and any(
+        _modified_since(marker, outcome.since) for marker in markers
+    )
 
 
 def _modified_since(marker: Path, since: float) -> bool:

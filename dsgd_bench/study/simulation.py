@@ -30,10 +30,16 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import outcomes, runner, saved_models
-from dsgd_bench.study.outcomes import FINISHED, StudyOutcome, TrialResult, failed
+from dsgd_bench.study.outcomes import (
+    FINISHED,
+    StudyOutcome,
+    TrialResult,
+    failed,
+    omitted,
+)
 from dsgd_bench.study.process_pool import helper_processes
 from dsgd_bench.trace import trials
-from dsgd_bench.trial import final_all_reduce, gradient_batching
+from dsgd_bench.trial import final_all_reduce, gradient_batching, omission
 from dsgd_bench.trial.budget import step_limits
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.model_saver import ModelSaver
@@ -136,6 +142,9 @@ def _simulate_trial(
     except KeyboardInterrupt:
         folder.fail("interrupted: it will be simulated again")
         raise
+    except omission.OmittedError as error:
+        folder.omit(str(error))
+        return omitted(str(error))
     except DsgdError as error:
         reason = str(error)
     except MemoryError:
@@ -158,6 +167,7 @@ def _run_ranks(job: Job, folder: TrialFolder, display: SimulationDisplay) -> Non
     """Run all ranks of a trial, and write its trace."""
     trial = job.trial
     problem = problems.make(trial.problem, trial.seed)
+    omission.admit_simulated(trial, problem)
     saver = ModelSaver(problem, folder.path) if trial.measure.save_models else None
     world, shared = _prepare(trial, problem, saver=saver)
     display.running(SimulationProgress(trial, world, shared))

@@ -20,6 +20,7 @@ from dsgd_bench.trace.reader import open_trace, read_fabric
 
 STATE_EXPLANATIONS = {
     "finished": "",
+    "omitted": "too large for the memory or the links; the report has the reasons",
     "failed": "submit --failed resubmits only these",
     "stopped": "stopped before the job ended; run or submit continues them",
     "running": "",
@@ -239,7 +240,7 @@ def _trial_state(folder: TrialFolder, jobs: set[str]) -> str:
     state = folder.outcome
     if state == TrialOutcome.FINISHED:
         return state if read_fabric(folder.trace) else TrialOutcome.UNREADABLE
-    if state == TrialOutcome.FAILED:
+    if state in (TrialOutcome.FAILED, TrialOutcome.OMITTED):
         return state
     alive = any(map(states.is_active, jobs))
     if lock.is_leased(folder.path) and (alive or not jobs):

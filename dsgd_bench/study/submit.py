@@ -117,7 +117,7 @@ def plan_submission(
         names = {trial_id(trial), folder.name}  # the folder may have a legacy id
         if trial_id(trial) in resubmit:
             to_submit.append(trial)
-        elif folder.ready.exists():
+        elif folder.is_settled:
             counts["finished"] += 1
         elif names & reserved:
             counts["unknown" if names & uncertain else "held"] += 1
@@ -155,15 +155,16 @@ def check_sizes(submission: Submission) -> None:
         )
     system = registry.SYSTEMS[batch.system]
     places = trials.TrialLocator(submission.folder)
-    unfinished = [
-        trial for trial in study.trials if not places.of(trial).ready.exists()
-    ]
+    unfinished = [trial for trial in study.trials if not places.of(trial).is_settled]
     folder = submission.folder / JOBS_FOLDER
     jobs = [
         JobRequest(group, system.render(submission, group, folder))
         for group in _group_by_size(submission, unfinished)
     ]
     system.check_node_counts(jobs)
+    is_benchmark = any(trial.benchmark for trial in unfinished)
+    if is_benchmark and (available := system.memory_per_node(jobs)):
+        plan.check_benchmark_fits(study, available, "per node")
 
 
 def _group_by_size(

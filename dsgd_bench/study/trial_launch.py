@@ -18,6 +18,7 @@ from dsgd_bench.study.outcomes import (
     StudyDisplay,
     TrialResult,
     failed,
+    omitted,
 )
 from dsgd_bench.study.watchdog import HeartbeatMonitor
 from dsgd_bench.trace import trials
@@ -52,10 +53,14 @@ def launch_trial(job: Job, folder: TrialFolder, display: StudyDisplay) -> TrialR
     except HangError as error:
         exit_problem = str(error)
     except KeyboardInterrupt:
-        if not folder.ready.exists():  # otherwise the trial had already finished
+        if not folder.is_settled:  # otherwise the trial had already finished
             _record_failure(folder, "interrupted: it will be run again")
         raise
-    for result, marker in ((FINISHED, folder.ready), (STOPPED, folder.stopped)):
+    for result, marker in (
+        (FINISHED, folder.ready),
+        (omitted(folder.omission), folder.omitted),
+        (STOPPED, folder.stopped),
+    ):
         if marker.exists():
             if exit_problem:
                 _warn_of_unclean_exit(job, folder, exit_problem)

@@ -289,7 +289,9 @@ def _split_collective_time(arrays: Arrays) -> None:
     latest = np.where(
         all_entered, entered[last_rank, np.arange(len(last_rank))], np.nan
     )
-    waited = np.clip(latest - entered, 0.0, exited - entered)
+    # A step with several collectives also computes between them.
+    in_collectives = np.minimum(exited - entered, arrays["transfer"])
+    waited = np.clip(latest - entered, 0.0, in_collectives)
     waited[:, ~all_entered] = 0.0
     arrays["waiting"] += waited
     arrays["transfer"] -= waited

@@ -77,6 +77,9 @@ class EvaluationSettings(Struct, frozen=True):
         Receives the final model and the models that meet the target.
     shared_replicas : bool
         Whether workers write to each other's replicas; see `trial.outdated_copies`.
+    only_batch : int
+        If not 0, a model's loss is that of one batch of this size, which shows whether
+        the model is finite at the cost of one gradient.
     """
 
     measure: MeasureSpec
@@ -87,6 +90,7 @@ class EvaluationSettings(Struct, frozen=True):
     progress: ProgressCallback | None = None
     saver: "ModelSaver | None" = None
     shared_replicas: bool = False
+    only_batch: int = 0
 
     @classmethod
     def for_trial(cls, trial: Trial, all_reduce_seconds: float) -> "EvaluationSettings":
@@ -100,6 +104,7 @@ class EvaluationSettings(Struct, frozen=True):
             identical=identical and not servers,  # servers are ahead of the workers
             all_reduce_seconds=float(np.nan_to_num(all_reduce_seconds)),
             shared_replicas=shares_replicas(algorithm),
+            only_batch=trial.problem.batch if trial.benchmark else 0,
         )
 
 
@@ -120,7 +125,7 @@ class _Candidate(Struct, frozen=True):
 def evaluate(
     problem: Problem,
     fabric: Fabric,
-    snapshots: Snapshots,
+    snapshots: Snapshots | None,
     final: TimedModel,
     settings: EvaluationSettings,
 ) -> Evaluations:
@@ -132,15 +137,18 @@ def evaluate(
         The trial's problem.
     fabric : Fabric
         Used for one all-reduce per evaluated point.
-    snapshots : Snapshots
-        This rank's snapshots, the first of which is the initial model.
+    snapshots : Snapshots or None
+        This rank's snapshots, the first of which is the initial model. Without them,
+        only the final model is evaluated.
     final : TimedModel
         This rank's model after the run.
     settings : EvaluationSettings
         Evaluation settings, identical on all ranks.
     """
-    models = [TimedModel(snapshots.model(s), s.steps, s.time) for s in snapshots.taken]
-    models.append(final)
+    models = [final]
+    if snapshots is not None:
+        taken = snapshots.taken
+        models[:0] = (TimedModel(snapshots.model(s), s.steps, s.time) for s in taken)
     history = [(model.time, model.steps) for model in models]
     candidates = fabric.agree(
         history, lambda histories: _candidates(histories, settings)
@@ -410,5 +418,13 @@ class _SnapshotEvaluator:
                 for model, buffer in zip(batch, on_device, strict=True):
                     copy(model, buffer)
                 batch = on_device
-            results += self._problem.evaluate(batch, self._settings.limits.sample)
+            results += self._evaluate_pass(batch)
         return results
+
+    def _evaluate_pass(self, models: Sequence[Array]) -> list[Evaluation]:
+        problem, settings = self._problem, self._settings
+        if not settings.only_batch:
+            return problem.evaluate(models, settings.limits.sample)
+        indices = np.arange(settings.only_batch) % problem.samples
+        losses = (problem.gradient(x, indices, np.empty_like(x)) for x in models)
+        return [Evaluation(loss, math.nan) for loss in losses]

@@ -37,7 +37,13 @@ from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, SlowdownSpec, Trial
 from dsgd_bench.trace.checkpoint import Checkpoint
 from dsgd_bench.trace.evaluations import Evaluations
-from dsgd_bench.trial import devices, final_all_reduce, mpi_baseline, preflight_reuse
+from dsgd_bench.trial import (
+    devices,
+    final_all_reduce,
+    mpi_baseline,
+    omission,
+    preflight_reuse,
+)
 from dsgd_bench.trial.budget import Budget, ServerBudget, total_samples
 from dsgd_bench.trial.evaluation import (
     EvaluationSettings,
@@ -68,7 +74,8 @@ class TimedPhaseResult(Struct, frozen=True):
     Attributes
     ----------
     snapshots : Snapshots or None
-        Models kept for evaluation; None if they were evaluated during the run.
+        Models kept for evaluation; None if they were evaluated during the run, or if
+        only the final model is.
     final : TimedModel
         The model after the run.
     elapsed : float
@@ -173,6 +180,8 @@ class TrialRun(Struct, frozen=True):
             If the trace cannot be written or a checkpoint cannot be read.
         GpuError
             If a GPU has too little memory.
+        OmittedError
+            If the trial belongs to a benchmark that leaves it out.
         """
         device = devices.select_device(fabric, self.trial.compute, self.gpu)
         with device.catch_out_of_memory(fabric.rank):
@@ -180,7 +189,9 @@ class TrialRun(Struct, frozen=True):
             self._check_plugins(problem, fabric)
             if self.trial.ranks_per_worker > 1 and fabric.kind == "mpi":
                 return self._run_in_group(cast("MpiFabric", fabric), device, problem)
-            return self._run(fabric, device, problem)
+            measured = omission.admit(fabric, self.trial, problem, device)
+            run = msgspec.structs.replace(self, provenance=self.provenance | measured)
+            return run._run(fabric, device, problem)
 
     def _run_in_group(
         self, world: "MpiFabric", device: Device, problem: Problem
@@ -277,7 +288,7 @@ class TrialRun(Struct, frozen=True):
         self, problem: Problem, fabric: Fabric
     ) -> SnapshotBudget | None:
         """Return the snapshot budget, or None if no snapshots are taken; collective."""
-        if self.shared is not None and self.shared.live:
+        if self.trial.benchmark or (self.shared is not None and self.shared.live):
             return None
         return agree_on_budget(
             fabric, self.trial, problem, self.demand, self.earlier_trace
@@ -433,8 +444,8 @@ class TrialRun(Struct, frozen=True):
             progress=self.on_evaluation_progress,
             saver=saver,
         )
-        snapshots = cast(Snapshots, result.snapshots)
-        return evaluate(problem, fabric, snapshots, result.final, settings), seconds
+        snapshots, final = result.snapshots, result.final
+        return evaluate(problem, fabric, snapshots, final, settings), seconds
 
     def _with_slow_links(self, fabric: Fabric) -> Fabric:
         """Add the trial's slow links to a fabric, unless they are simulated already."""
@@ -579,22 +590,23 @@ class TrialRun(Struct, frozen=True):
         """Return this rank's snapshots, if it takes any, and its model recorder."""
         if self.shared is not None and self.shared.live:
             return None, partial(self.shared.live.record, rank)
+        if snapshot_budget is None:
+            return None, lambda *_: False
         measure, budget = self.trial.measure, self.trial.budget
         by_time = budget == BudgetSpec(seconds=budget.seconds)
-        allowed = cast(SnapshotBudget, snapshot_budget)
         snapshots = Snapshots(
             x,
-            allowed.kept,
+            snapshot_budget.kept,
             target_loss=measure.target_loss,
             duration=budget.seconds if by_time else None,
-            scarce=allowed.limited,
+            scarce=snapshot_budget.limited,
         )
         if checkpoint is not None:
             columns = dict(zip(COLUMN_NAMES, checkpoint.rows.T, strict=True))
             snapshots.unpack(
                 checkpoint.copies, columns["start"] + columns["duration"] / 2
             )
-        elif allowed.limited:
+        elif snapshot_budget.limited:
             snapshots.prefault()
         return snapshots, snapshots.record
 

@@ -181,7 +181,7 @@ def agree_on_budget(
     )
     demand = demand or memory_demand(trial)
     free_unused_models(problem)  # of an earlier trial in the same MPI job
-    tightest = None if is_small or fabric.kind != "mpi" else _tightest_node(fabric)
+    tightest = None if is_small or fabric.kind != "mpi" else tightest_node(fabric)
     if tightest is None:
         return sizes.budget(demand, None)
     available, node_ranks, node = tightest
@@ -195,7 +195,7 @@ def agree_on_budget(
     raise ConfigError(f"the trial {shortage}")
 
 
-def _tightest_node(fabric: Fabric) -> tuple[int, int, str] | None:
+def tightest_node(fabric: Fabric) -> tuple[int, int, str] | None:
     """Return the fewest bytes available per rank, with that node's ranks and name."""
     nodes = fabric.nodes()
     fabric.barrier()  # every rank has loaded its data

@@ -40,6 +40,9 @@ FORBIDDEN_IMPORTS = {
 }
 """Package -> packages that it must not import, although the layering allows it."""
 
+UPWARD_IMPORTS = {"report/standard/factors.py": {"sample_factors"}}
+"""File -> packages of a later layer that it may import, as the manual explains."""
+
 ADAPTERS = {
     "mpi4py": {"fabric/mpi"},
     "greenlet": {
@@ -97,7 +100,9 @@ ADAPTERS = {
         "problems/torch_models.py",
         "problems/pytorch/parameters.py",
         "problems/pytorch/adapter.py",
+        "problems/pytorch/large_models.py",
         "problems/pytorch/loader.py",
+        "problems/pytorch/synthetic.py",
         "problems/pytorch/classification.py",
         "problems/pytorch/datasets.py",
         "problems/pytorch/task.py",
@@ -246,7 +251,9 @@ def test_detects_a_cycle_through_several_modules():
 def test_imports_follow_the_layers():
     violations = {
         relative_name(path): sorted(
-            imported_packages(path) - allowed_imports(package_name(path))
+            imported_packages(path)
+            - allowed_imports(package_name(path))
+            - UPWARD_IMPORTS.get(relative_name(path), set())
         )
         for path in FILES
     }

@@ -135,7 +135,7 @@ def test_overriding_the_problem_drops_only_settings_that_no_longer_apply(
 )
 def test_smoke_has_a_target_that_any_problem_can_evaluate(kind):
     trial = db.read_study("smoke", {"problem.kind": kind}).trials[0]
-    held_out = kind in PROBLEMS and kind not in ("quadratic", "message")
+    held_out = kind in PROBLEMS and kind not in ("quadratic", "message", "synthetic")
     assert trial.measure.targets == {"validation_loss" if held_out else "loss": 3.65}
 
 

@@ -25,6 +25,10 @@ SKIPPED_STEPS = 1
 MIN_STEPS = 3
 """Minimum number of remaining steps needed to compute a time per step."""
 
+UNSTEADY_FRACTION = 1 / 3
+"""Fraction of a worker's steps that a benchmark skips: balancing adapts in them, and
+queues fill."""
+
 
 def step_time_bounds(trace: "Trace") -> StepTimeBounds:
     """Return the link bandwidths of a run and the lower bounds that they imply."""
@@ -58,6 +62,18 @@ def time_per_step(trace: "Trace") -> float | None:
     ends = starts[last] + trace["duration"][is_worker][last]
     rates = (steps - skipped) / (ends - starts[:, skipped])
     return float(steps.size / rates.sum())
+
+
+def steady_throughput(trace: "Trace") -> float:
+    """Return the samples per second of all workers, after `UNSTEADY_FRACTION`."""
+    total = 0.0
+    for worker in np.flatnonzero(trace["serves"] == 0.0):
+        starts, samples = trace["start"][worker], trace["samples"][worker]
+        if steps := int(np.isfinite(starts).sum()):
+            first = int(UNSTEADY_FRACTION * steps)
+            end = starts[steps - 1] + trace["duration"][worker, steps - 1]
+            total += np.nansum(samples[first:steps]) / (end - starts[first])
+    return float(total)
 
 
 def _warm_up_steps(trial: "Trial") -> int:

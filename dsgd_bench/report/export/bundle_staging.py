@@ -72,6 +72,8 @@ class StagingFolder:
             target.job.write_text(json.dumps(job, indent=2), encoding="utf-8")
         if source.ready.exists():
             target.ready.touch()
+        if source.omitted.exists():
+            target.omit(source.omission)
         if source.error.exists():
             target.fail(self._policy.error(source.reason))
 

@@ -87,6 +87,8 @@ def fom_lines(
     for state, outcomes in COUNTED_OUTCOMES.items():
         count = sum(outcome in outcomes for outcome in states)
         yield format_fom(f"trials_{state}", count, "count")
+    if count := states.count(TrialOutcome.OMITTED):
+        yield format_fom("trials_omitted", count, "count")
     invalid = sum(bool(trial.failed) for trial in verified)
     yield format_fom("trials_invalid", invalid, "count")
     if with_target:

@@ -41,7 +41,7 @@ PROVENANCE_KEYS = frozenset({
     "host.memory_bytes", "host.memory_limit", "host.kernel", "host.load_average",
     "software.python", "software.packages", "software.blas", "host_kernels",
     "snapshot_budget", "gpu_collectives.library", "gpu_collectives.version",
-    "gpu_collectives.network", "gpu_group_collectives.library",
+    "gpu_collectives.network", "gpu_group_collectives.library", "link_rates",
 })  # fmt: skip
 """Published provenance keys; `environment` is filtered separately."""
 

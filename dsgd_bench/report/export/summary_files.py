@@ -93,7 +93,6 @@ def _markdown_opening(study: StudyReport) -> list[str]:
     """Return the paragraphs of a study's heading, answer and caveats."""
     overview = build_overview(study)
     parts = [f"## {safe(study.heading)}", safe(study.control_warning)]
-    parts += ["\n".join(f"    {line}".rstrip() for line in overview.preformatted)]
     parts += [part for each in overview.tables for part in _markdown_section(each)]
     parts += map(safe, overview.sentences)
     parts += [part for each in overview.sections for part in _markdown_section(each)]

@@ -83,6 +83,7 @@ CUDA_MODULE = {
 
 # Kernels draw from the CPU's generator, which PyTorch seeds and saves anyway.
 RANDOM_MODULE = {
+    "default_generators": tuple(torch.Generator() for _ in range(8)),
     "manual_seed": create_no_op(),
     "manual_seed_all": create_no_op(),
     "get_rng_state": lambda device="cuda": torch.get_rng_state(),

@@ -17,8 +17,8 @@ from dsgd_bench.problems.softmax import Softmax
 from dsgd_bench.problems.transformer import Transformer
 from tests.support.small_problems import small_problem
 
-KINDS = [kind for kind in PROBLEMS if kind != "torch"]
-"""The remaining kind runs the same tests in test_torch_contracts.py."""
+KINDS = [kind for kind in PROBLEMS if kind not in ("synthetic", "torch")]
+"""The remaining kinds need PyTorch, and are tested in integration/torch."""
 
 
 @dataclass(frozen=True)

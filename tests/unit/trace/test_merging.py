@@ -31,6 +31,19 @@ def test_collective_time_is_split_at_last_arrival(finished_trial):
     np.testing.assert_allclose(result["injected_asked"][1], 2 * STEP_SECONDS)
 
 
+def test_computation_between_collectives_is_not_counted_as_waiting():
+    arrays = {
+        "meeting_start": np.array([[0.0], [5.0]]),
+        "meeting_end": np.array([[6.0], [6.0]]),
+        "transfer": np.array([[2.0], [1.0]]),
+        "waiting": np.zeros((2, 1)),
+        "waited_for": np.full((2, 1), np.nan),
+    }
+    merging._split_collective_time(arrays)
+    assert arrays["transfer"].tolist() == [[0.0], [1.0]]
+    assert arrays["waiting"].tolist() == [[2.0], [0.0]]
+
+
 @pytest.mark.parametrize(("hosts", "nodes"), [(["a", "a"], 1), (["a", "b"], 2)])
 def test_the_main_settings_are_plain_attributes(finished_trial, hosts, nodes):
     trial = reader.open_trace(finished_trial / "trace.h5").trial

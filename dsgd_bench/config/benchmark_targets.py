@@ -1,0 +1,89 @@
+"""Adaptation of a benchmark study to where it runs: a Slurm job, or the simulator."""
+
+from typing import Any
+
+from msgspec import structs
+
+from dsgd_bench.arrays.cuda_environment import format_install_command
+from dsgd_bench.config import benchmark
+from dsgd_bench.config.benchmark import BENCHMARK, EMULATED, SIZE
+from dsgd_bench.config.study import read_study
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.host import environment
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import BudgetSpec, Study, Trial
+
+SIMULATED_DIMENSION = 256
+"""Length of the vector that stands for the model in a simulation."""
+
+MAX_RANKS_WITH_REPEATS = 16
+"""Above this size a simulation has one repeat, because the ranks average its draws."""
+
+MAX_RANKS_WITH_FULL_BUDGET, SHORT_BUDGET_FRACTION = 256, 0.6
+"""Above this size a simulation runs for this fraction of the time budget."""
+
+
+def for_machine(study: Study, machine: Machine) -> Study:
+    """Return a benchmark on the GPUs that a machine file requests from Slurm, if any.
+
+    This host is then a login node, which says nothing about the compute nodes.
+    """
+    is_open = BENCHMARK in study.tables and not benchmark.given_device(study.tables)
+    if not (is_open and machine.slurm) or environment.launcher_world_size():
+        return study
+    uses_gpus = machine.slurm.gpus_per_node > 0
+    if uses_gpus and not benchmark.has_cupy():
+        benchmark.warn_of_unused_gpus(f"it needs CuPy: {format_install_command()}")
+        uses_gpus = False
+    return read_study(study, {"compute.device": "cuda" if uses_gpus else "cpu"})
+
+
+def with_simulated_gradients(study: Study) -> Study:
+    """Return a benchmark with gradient times that the simulator can use.
+
+    Raises
+    ------
+    ConfigError
+        If the size has no published gradient time, and the study gives none.
+    """
+    if BENCHMARK not in study.tables:
+        return study
+    size = study.tables[BENCHMARK]["size"]
+    changes: dict[str, Any] = {"compute.device": "cpu"}
+    if EMULATED in study.tables[SIZE][size]:
+        changes["benchmark.gradients"] = EMULATED
+    study = read_study(study, changes)
+    if any(trial.compute.mode == "measured" for trial in study.trials):
+        raise ConfigError(
+            f"{study.path}: the size {size} has no published gradient time to "
+            "simulate: give --compute-from the trace of a run, or choose another --size"
+        )
+    return study
+
+
+def reduced_for_simulation(study: Study) -> Study:
+    """Return a simulated benchmark in a form that is quick at any number of ranks."""
+    if BENCHMARK not in study.tables:
+        return study
+    trials = (
+        _reduced(trial)
+        for trial in study.trials
+        if not trial.repeat or trial.mpi_ranks <= MAX_RANKS_WITH_REPEATS
+    )
+    return structs.replace(study, trials=tuple(trials))
+
+
+def _reduced(trial: Trial) -> Trial:
+    problem, network, seconds = trial.problem, trial.network, trial.budget.seconds
+    if network is None or network.wire_bytes or problem.kind != "message":
+        return trial
+    nbytes = problem.settings["dimension"] * {"float32": 4, "float64": 8}[problem.dtype]
+    settings = problem.settings | {"dimension": SIMULATED_DIMENSION}
+    if seconds and trial.mpi_ranks > MAX_RANKS_WITH_FULL_BUDGET:
+        budget = BudgetSpec(seconds=SHORT_BUDGET_FRACTION * seconds)
+        trial = structs.replace(trial, budget=budget)
+    return structs.replace(
+        trial,
+        problem=structs.replace(problem, settings=settings),
+        network=structs.replace(network, wire_bytes=nbytes),
+    )

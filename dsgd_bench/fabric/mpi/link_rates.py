@@ -1,0 +1,46 @@
+"""A quick measurement of the bandwidth that each rank gets while all ranks send."""
+
+from collections import Counter
+from collections.abc import Sequence
+
+import numpy as np
+
+from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+MESSAGE_BYTES = 16 * 2**20
+"""Size of a message: more than TCP's buffers, and little beside a trial's traffic."""
+
+REPETITIONS, TIME_LIMIT_SECONDS = 4, 0.3
+"""The fastest repetition counts. None starts after this time, except the second."""
+
+
+def ring_order(nodes: Sequence[str]) -> list[int]:
+    """Return the ranks in an order in which neighbors are on different nodes."""
+    seen: Counter[str] = Counter()
+    local_ranks = []
+    for node in nodes:
+        local_ranks.append(seen[node])
+        seen[node] += 1
+    return sorted(range(len(nodes)), key=local_ranks.__getitem__)
+
+
+def measure_link_rates(fabric: MpiFabric) -> list[tuple[int, float]]:
+    """Return each rank's sender in a ring, and its bandwidth in bit/s; collective."""
+    order, comm = ring_order(fabric.nodes()), fabric.comm
+    position = order.index(fabric.rank)
+    source, target = order[position - 1], order[(position + 1) % fabric.size]
+    sent, received = np.ones((2, MESSAGE_BYTES), np.uint8)
+    durations: list[float] = []
+    while len(durations) < REPETITIONS:
+        fabric.barrier()
+        started = fabric.now()
+        receiving, sending = comm.Irecv(received, source), comm.Isend(sent, target)
+        fabric.wait(receiving)
+        durations.append(fabric.now() - started)
+        fabric.wait(sending)
+        if (
+            len(durations) > 1
+            and fabric.agree(sum(durations), max) > TIME_LIMIT_SECONDS
+        ):
+            break
+    return fabric.gather((source, 8 * MESSAGE_BYTES / min(durations)))

@@ -1,0 +1,1 @@
+"""The answer of the standard benchmark: throughput by algorithm, condition and size."""

@@ -1,0 +1,78 @@
+"""The heading of the answer: what was run, and on which machine."""
+
+import statistics
+from collections.abc import Iterator, Sequence
+
+from dsgd_bench.analysis.labels import ENV_PREFIX
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.report.platform import describe_platform
+from dsgd_bench.report.standard.grid import JobSize
+from dsgd_bench.report.standard.outliers import measure_links, runs_of
+from dsgd_bench.report.tables.numbers import format_number, format_si
+
+MAX_NAMED_HOSTS = 4
+"""Number of hosts up to which all are named; otherwise the first and the last are."""
+
+
+def describe_benchmark(runs: Sequence[RunMetrics], sizes: Sequence[JobSize]) -> str:
+    """Return the heading, given the finished runs and the sizes in ascending order."""
+    settings = runs[0].trial.factors
+    model = settings["benchmark.model"] or settings["problem.kind"]
+    definition = (
+        f"Standard benchmark {settings['benchmark.version']}, size "
+        f"{settings['benchmark.size']}: {model} "
+        f"({format_si(runs[0].traffic.model_bytes, 'B')}), batch "
+        f"{settings['problem.batch']} per rank, {_describe_gradients(runs[0])}."
+    )
+    return f"{definition} {'; '.join(_describe_machine(runs, sizes))}."
+
+
+def _describe_machine(
+    runs: Sequence[RunMetrics], sizes: Sequence[JobSize]
+) -> Iterator[str]:
+    settings, is_simulated = runs[0].trial.factors, runs[0].fabric == "virtual"
+    if is_simulated:
+        yield f"Simulated on {settings['network.name'] or 'its own network'}"
+    else:
+        yield _name_hosts(runs)
+    per_node = sorted({-(-x.ranks // x.nodes) for x in sizes if x.nodes}) or [1]
+    yield f"{' or '.join(map(str, per_node))} rank{'s' * (per_node != [1])} per node"
+    if not is_simulated:
+        yield from (_name_gpus(runs), *describe_platform(runs))
+    if links := measure_links(runs_of(runs, sizes[-1])):
+        rate = format_si(statistics.median_high(links.values()), "bit/s")
+        yield f"measured {rate} per rank"
+    for key, value in settings.items():
+        if key.startswith(ENV_PREFIX):
+            yield f"{key.removeprefix(ENV_PREFIX)} = {value}"
+
+
+def _describe_gradients(run: RunMetrics) -> str:
+    settings = run.trial.factors
+    if seconds := settings["compute.seconds"]:
+        source = settings["benchmark.source"]
+        return f"gradients emulated at {format_number(1e3 * seconds)} ms" + (
+            f" ({source})" if source else ""
+        )
+    if settings["compute.mode"] == "resampled":
+        return "gradient times resampled from a trace"
+    on_gpu = settings["compute.device"] != "cpu"
+    library = "CuPy" if on_gpu else "NumPy"
+    if settings["problem.kind"] == "synthetic":
+        library = "PyTorch"
+    return f"gradients computed with {library} in {settings['compute.precision']}"
+
+
+def _name_hosts(runs: Sequence[RunMetrics]) -> str:
+    listed = (run.provenance.get("hosts") for run in runs)
+    hosts = sorted({str(x) for each in listed if isinstance(each, list) for x in each})
+    if len(hosts) > MAX_NAMED_HOSTS:
+        return f"{len(hosts)} hosts from {hosts[0]} to {hosts[-1]}"
+    return f"Host{'s' * (len(hosts) > 1)} {', '.join(hosts) or 'not recorded'}"
+
+
+def _name_gpus(runs: Sequence[RunMetrics]) -> str:
+    listed = (run.provenance.get("gpu") for run in runs)
+    kinds = {str(x) for each in listed if isinstance(each, list) for x in each}
+    names = " and ".join(sorted({kind.partition(",")[0] for kind in kinds}))
+    return f"{names} GPUs" if names else "no GPUs"

@@ -1,0 +1,144 @@
+"""Omission of a benchmark's trials that do not fit the memory or the time.
+
+Both are known only on the ranks, so each trial decides before it allocates its models.
+"""
+
+from typing import TYPE_CHECKING, Any, cast
+
+import numpy as np
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.facts import evaluate_amount
+from dsgd_bench.arrays import Device
+from dsgd_bench.errors import DsgdError, GpuError
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.problems import Problem
+from dsgd_bench.spec.benchmark import RATES_KEY
+from dsgd_bench.spec.memory import format_gib
+from dsgd_bench.spec.network import NetworkSpec
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trial.snapshot_budget import (
+    EVALUATION_VECTORS,
+    free_unused_models,
+    memory_demand,
+    tightest_node,
+)
+
+if TYPE_CHECKING:
+    from dsgd_bench.arrays.cuda import Gpu
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+MEMORY, TRAFFIC = "memory", "traffic"
+"""The causes of an omission, with one of which its reason begins."""
+
+
+class OmittedError(DsgdError):
+    """Raised on all ranks of a trial that is not run; the message is the reason."""
+
+
+def admit(
+    fabric: Fabric, trial: Trial, problem: Problem, device: Device
+) -> dict[str, Any]:
+    """Check that a benchmark's trial fits, and return provenance entries; collective.
+
+    Raises
+    ------
+    OmittedError
+        If it does not fit.
+    """
+    if trial.benchmark is None or fabric.kind != "mpi":
+        return {}
+    from dsgd_bench.fabric.mpi.link_rates import measure_link_rates
+
+    model_bytes = problem.dimension * problem.dtype.itemsize
+    free_unused_models(problem)  # of an earlier trial in the same MPI job
+    if tightest := tightest_node(fabric):
+        available, ranks, _ = tightest
+        needed = memory_needed(trial, model_bytes, ranks)
+        _check_memory(needed, ranks * available, "per node")
+    if device.kind != "cpu":
+        _check_gpu_memory(fabric, trial, problem, cast("Gpu", device))
+    if fabric.size == 1:
+        return {}
+    rates = measure_link_rates(cast("MpiFabric", fabric))
+    slowest = min(rate for _, rate in rates)
+    _check_traffic(trial, 8 * model_bytes / slowest, len(set(fabric.nodes())))
+    return {RATES_KEY: rates}
+
+
+def admit_simulated(trial: Trial, problem: Problem) -> None:
+    """Raise `OmittedError` if a benchmark's traffic is too slow on its network."""
+    if trial.benchmark is None:
+        return
+    network = cast(NetworkSpec, trial.network)
+    nodes = -(-trial.mpi_ranks // network.ranks_per_node)
+    bandwidth = network.intra_node.bandwidth
+    if nodes > 1:
+        share = min(1.0, network.rails / network.ranks_per_node)
+        bandwidth = share * network.inter_node.bandwidth
+    model_bytes = network.wire_bytes or problem.dimension * problem.dtype.itemsize
+    if bandwidth:
+        _check_traffic(trial, 8 * model_bytes / bandwidth, nodes)
+
+
+def memory_needed(trial: Trial, model_bytes: int, ranks: int) -> int:
+    """Return the host memory that `ranks` ranks of a trial need on one node."""
+    if trial.compute.device != "cpu":
+        return ranks * EVALUATION_VECTORS * model_bytes
+    return _training_bytes(trial, model_bytes, ranks)
+
+
+def _training_bytes(trial: Trial, model_bytes: int, ranks: int) -> int:
+    demand = memory_demand(trial)
+    return (ranks * demand.vectors + demand.server_vectors) * model_bytes
+
+
+def _check_memory(needed: int, available: int, place: str) -> None:
+    if needed > available:
+        raise OmittedError(
+            f"{MEMORY}: needs {format_gib(needed)} {place} "
+            f"({format_gib(available)} available)"
+        )
+
+
+def _check_gpu_memory(
+    fabric: Fabric, trial: Trial, problem: Problem, device: "Gpu"
+) -> None:
+    """Check the memory that remains beside a gradient's activations; collective."""
+    model_bytes = problem.dimension * problem.dtype.itemsize
+    available = 0
+    try:
+        with device.catch_out_of_memory(fabric.rank):
+            x = problem.initial()
+            g = np.zeros_like(x)
+            problem.gradient(x, np.arange(trial.rank_batch) % problem.samples, g)
+            available = device.available_memory() + 2 * model_bytes
+    except GpuError:
+        pass
+    needed = _training_bytes(trial, model_bytes, 1)
+    _check_memory(needed, fabric.agree(available, min), "per GPU")
+
+
+def _check_traffic(trial: Trial, model_seconds: float, nodes: int) -> None:
+    """Check a round, given the time in which every rank can send one model."""
+    seconds = model_seconds * _models_per_round(trial, nodes)
+    if trial.benchmark and seconds > trial.benchmark.round_seconds:
+        raise OmittedError(
+            f"{TRAFFIC}: needs {seconds:.3g} s per round (limit "
+            f"{trial.benchmark.round_seconds:g} s)"
+        )
+
+
+def _models_per_round(trial: Trial, nodes: int) -> float:
+    """Return the models that the busiest rank transfers in one step of all workers."""
+    algorithm = ALGORITHMS[trial.algorithm.kind]
+    setup = algorithm.setup(trial.algorithm.settings, trial.ranks)
+    if trial.ranks == 1:
+        return 0.0
+    if setup.servers:  # replies overlap with the gradients of the next round
+        return setup.workers / setup.servers + 1
+    if evaluate_amount(algorithm.all_reduced, setup) == 1:
+        # The ranks of a node reduce their gradients first, and then share its traffic.
+        members = nodes if nodes > 1 else trial.ranks
+        return 2 * (members - 1) / trial.ranks
+    return float(algorithm.models(setup)[1])

@@ -1,0 +1,37 @@
+"""``compare`` on results of the standard benchmark."""
+
+import pytest
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.history.regression_report import RunComparison
+from dsgd_bench.history.run_set import read_runs
+from tests.support.standard_runs import simulate_standard
+
+pytestmark = pytest.mark.slow
+
+
+def runs_of(folder, *changes, profile="infiniband-100"):
+    changes = "algorithm.kind=dasgd", "study.nodes=2", *changes
+    return read_runs(simulate_standard(folder, *changes, profile=profile))
+
+
+def test_machines_with_different_ranks_per_node_are_paired_by_nodes(tmp_path):
+    one, eight = runs_of(tmp_path / "a"), runs_of(tmp_path / "b", profile="nvlink-efa")
+    comparison = RunComparison.of(one, eight)
+    changes = {c.after.first.trial.slowdown: c for c in comparison.changes}
+    assert len(changes) == 3
+    assert changes["none"].comparison.ratio.value == pytest.approx(1 / 8, rel=0.05)
+    assert "dasgd" in comparison.terminal()
+
+
+@pytest.mark.parametrize(
+    ("change", "named"),
+    [
+        ("benchmark.size=large", "size large"),
+        ("benchmark.version=2", "version 2"),
+        ("problem.batch=8", "problem.batch = 8"),
+    ],
+)
+def test_different_definitions_are_refused(change, named, tmp_path):
+    with pytest.raises(ConfigError, match=f"{named}.*not comparable"):
+        RunComparison.of(runs_of(tmp_path / "a"), runs_of(tmp_path / "b", change))
