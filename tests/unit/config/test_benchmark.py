@@ -67,7 +67,7 @@ def test_a_submitted_benchmark_follows_the_gpus_of_the_machine_file(
     monkeypatch.setattr(benchmark, "_detect_device", lambda: "cpu" if gpus else "cuda")
     path = tmp_path / "machine.toml"
     keys = "template = 'mpich.sbatch.j2'", "time = '9'", f"gpus_per_node = {gpus}"
-    path.write_text("\n".join(["[slurm]", *keys]))
+    path.write_text("\n".join(["[slurm]", "ranks_per_node = 4", *keys]))
     study = read_study("standard", ["benchmark.size=small"])
     submitted = benchmark_targets.for_machine(study, read_machine(path))
     assert {trial.compute.device for trial in submitted.trials} == {device}
