@@ -30,6 +30,16 @@ pytestmark = pytest.mark.slow
 RANKS = 3
 TIMEOUT_SECONDS = 540
 ALGORITHMS = ("allreduce", "adpsgd", "dasgd", "sgp", "odsgd")
+SHORTENED = (
+    "study.repeats=1",
+    'slowdown=[{kind="constant", ranks=[0], factor=3, mode="added"}]',
+    "study.budget.seconds=0.5",
+    "problem.batch=2",
+    "problem.samples=64",
+    "measure.sample=4",
+    "compute.device=cpu",
+    "benchmark.round_seconds=1000",  # no trial is omitted on a busy machine
+)
 ON_SHARED_CORES = {
     **YIELD_VARIABLES["mpich"],
     **YIELD_VARIABLES["openmpi"],
@@ -87,9 +97,9 @@ class Site:
 
     def run_standard(self) -> tuple[int, str]:
         """Run a short form of the small standard benchmark inside one MPI job."""
-        options = ["--set", "study.ranks=3", "--set", "slowdown.factor=4"]
-        options += ["--transport", "mpi", "--results", self.folder]
-        return self.run("dsgd_bench", "run", "smoke", *options)
+        options = [word for change in SHORTENED for word in ("--set", change)]
+        options += ["--size", "small", "--transport", "mpi", "--results", self.folder]
+        return self.run("dsgd_bench", "run", "standard", *options)
 
 
 @pytest.fixture(scope="module")
@@ -128,8 +138,9 @@ def test_contracts_hold(site: Site) -> None:
 
 @for_each_working_cell
 def test_standard_benchmark_runs(site: Site) -> None:
-    _, output = site.run_standard()
-    assert "DSGD_BENCH_RESULT OK" in output, output
+    status, output = site.run_standard()
+    assert status == 0, output
+    assert "FOM trials_finished 6 count" in output
 
 
 @pytest.mark.parametrize("site", [cell(*WITHOUT_WINDOWS)], indirect=True)
