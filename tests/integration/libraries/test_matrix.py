@@ -130,7 +130,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Site:
 def test_contracts_hold(site: Site) -> None:
     status, output = site.run("tests.integration.libraries.contracts", *ALGORITHMS)
     assert status == 0, output
-    assert f"library: {PREFIXES / site.build.package}/" in output
+    assert f"library: {(PREFIXES / site.build.package).resolve()}/" in output
     assert f"window: {site.build.variables.get('OMPI_MCA_osc', '')}" in output
     assert f"hosts: {site.host_count}" in output
     assert set(re.findall(r"holds: (\S+)", output)) == set(ALGORITHMS)
