@@ -60,7 +60,7 @@ def admit(
         _check_gpu_memory(fabric, trial, problem, cast("Gpu", device))
     if fabric.size == 1:
         return {}
-    rates = measure_link_rates(cast("MpiFabric", fabric))
+    rates = measure_link_rates(cast("MpiFabric", fabric), model_bytes)
     slowest = min(rate for _, rate in rates)
     _check_traffic(trial, 8 * model_bytes / slowest, len(set(fabric.nodes())))
     return {RATES_KEY: rates}

@@ -7,8 +7,8 @@ import numpy as np
 
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-MESSAGE_BYTES = 16 * 2**20
-"""Size of a message: more than TCP's buffers, and little beside a trial's traffic."""
+MIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES = 2**20, 16 * 2**20
+"""Range of a message's size, which is the model's if that is within it."""
 
 REPETITIONS, TIME_LIMIT_SECONDS = 4, 0.3
 """The fastest repetition counts. None starts after this time, except the second."""
@@ -24,12 +24,13 @@ def ring_order(nodes: Sequence[str]) -> list[int]:
     return sorted(range(len(nodes)), key=local_ranks.__getitem__)
 
 
-def measure_link_rates(fabric: MpiFabric) -> list[tuple[int, float]]:
+def measure_link_rates(fabric: MpiFabric, model_bytes: int) -> list[tuple[int, float]]:
     """Return each rank's sender in a ring, and its bandwidth in bit/s; collective."""
     order, comm = ring_order(fabric.nodes()), fabric.comm
     position = order.index(fabric.rank)
     source, target = order[position - 1], order[(position + 1) % fabric.size]
-    sent, received = np.ones((2, MESSAGE_BYTES), np.uint8)
+    nbytes = min(max(model_bytes, MIN_MESSAGE_BYTES), MAX_MESSAGE_BYTES)
+    sent, received = np.ones((2, nbytes), np.uint8)
     durations: list[float] = []
     while len(durations) < REPETITIONS:
         fabric.barrier()
@@ -43,4 +44,4 @@ def measure_link_rates(fabric: MpiFabric) -> list[tuple[int, float]]:
             and fabric.agree(sum(durations), max) > TIME_LIMIT_SECONDS
         ):
             break
-    return fabric.gather((source, 8 * MESSAGE_BYTES / min(durations)))
+    return fabric.gather((source, 8 * nbytes / min(durations)))
