@@ -6,6 +6,9 @@ from msgspec import Struct
 
 from dsgd_bench.spec.ranges import PositiveInt, PositiveSeconds
 
+SLOW_LINK_FRACTION = 0.6
+"""Bandwidth, relative to the median link's, below which a link is named."""
+
 RATES_KEY = "link_rates"
 """Key of each rank's sender and measured bandwidth in the provenance of a trace."""
 

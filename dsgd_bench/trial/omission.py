@@ -3,6 +3,7 @@
 Both are known only on the ranks, so each trial decides before it allocates its models.
 """
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
@@ -13,7 +14,7 @@ from dsgd_bench.arrays import Device
 from dsgd_bench.errors import DsgdError, GpuError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems import Problem
-from dsgd_bench.spec.benchmark import RATES_KEY
+from dsgd_bench.spec.benchmark import RATES_KEY, SLOW_LINK_FRACTION
 from dsgd_bench.spec.memory import format_gib
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import Trial
@@ -61,9 +62,20 @@ def admit(
     if fabric.size == 1:
         return {}
     rates = measure_link_rates(cast("MpiFabric", fabric), model_bytes)
-    slowest = min(rate for _, rate in rates)
-    _check_traffic(trial, 8 * model_bytes / slowest, len(set(fabric.nodes())))
+    slowest, nodes = min(rate for _, rate in rates), fabric.nodes()
+    remark = describe_slowest_link(rates, nodes)
+    _check_traffic(trial, 8 * model_bytes / slowest, len(set(nodes)), remark)
     return {RATES_KEY: rates}
+
+
+def describe_slowest_link(rates: list[tuple[int, float]], nodes: Sequence[str]) -> str:
+    """Return a clause on the slowest link if it is an outlier, and otherwise ``""``."""
+    ordered = sorted((x, source, target) for target, (source, x) in enumerate(rates))
+    rate, source, target = ordered[0]
+    is_outlier = rate < SLOW_LINK_FRACTION * ordered[len(ordered) // 2][0]
+    if not is_outlier or nodes[source] == nodes[target]:
+        return ""
+    return f"; the link from {nodes[source]} to {nodes[target]} is unusually slow"
 
 
 def admit_simulated(trial: Trial, problem: Problem) -> None:
@@ -119,13 +131,15 @@ def _check_gpu_memory(
     _check_memory(needed, fabric.agree(available, min), "per GPU")
 
 
-def _check_traffic(trial: Trial, model_seconds: float, nodes: int) -> None:
+def _check_traffic(
+    trial: Trial, model_seconds: float, nodes: int, remark: str = ""
+) -> None:
     """Check a round, given the time in which every rank can send one model."""
     seconds = model_seconds * _models_per_round(trial, nodes)
     if trial.benchmark and seconds > trial.benchmark.round_seconds:
         raise OmittedError(
             f"{TRAFFIC}: needs {seconds:.3g} s per round (limit "
-            f"{trial.benchmark.round_seconds:g} s)"
+            f"{trial.benchmark.round_seconds:g} s){remark}"
         )
 
 

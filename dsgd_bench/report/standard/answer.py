@@ -110,7 +110,9 @@ class BenchmarkReport(StudyReport):
             if cause:
                 causes[cause].setdefault(position.algorithm, f"on {where} {detail}")
         for cause, details in causes.items():
-            listed = "; ".join(f"{name} {text}" for name, text in details.items())
+            parts = [f"{name} {text}".split("; ") for name, text in details.items()]
+            remarks = dict.fromkeys(remark for each in parts for remark in each[1:])
+            listed = "; ".join([*(each[0] for each in parts), *remarks])
             yield f"Omitted for {cause}: {listed}."
 
     def _describe_changes(self) -> Iterator[str]:

@@ -12,14 +12,11 @@ from numpy.typing import NDArray
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.report.standard.grid import JobSize
 from dsgd_bench.report.tables.numbers import format_number, format_si
-from dsgd_bench.spec.benchmark import RATES_KEY
+from dsgd_bench.spec.benchmark import RATES_KEY, SLOW_LINK_FRACTION
 from dsgd_bench.trace.reader import open_trace
 
 SLOW_RANK_FACTOR = 1.2
 """Time per gradient, relative to the median rank's, from which a rank is named."""
-
-SLOW_LINK_FRACTION = 0.6
-"""Bandwidth, relative to the median link's, below which a link is named."""
 
 MAX_NAMED = 3
 """Number of ranks or links that a sentence names; the rest are counted."""
