@@ -4,6 +4,7 @@ CuPy and PyTorch use CUDA's names on both, and so does this package: the device 
 ``"cuda"``, and the collectives are ``"nccl"``. This module does not import either.
 """
 
+import os
 import re
 import sys
 from dataclasses import dataclass
@@ -131,4 +132,5 @@ def likely_platform() -> GpuPlatform:
     if platform := cupy_platform() or pytorch_platform() or driver_platform():
         return platform
     packages = " ".join(installed_cupy_packages())  # a login node may have no driver
-    return ROCM if "rocm" in packages or "amd" in packages else CUDA
+    has_rocm_build = "rocm" in packages or "amd" in packages
+    return ROCM if has_rocm_build or os.environ.get("ROCM_PATH") else CUDA

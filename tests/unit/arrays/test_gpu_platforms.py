@@ -16,11 +16,13 @@ OPEN_GPU = "arrays.get_device('cuda')"
 ROCM_PYTORCH = "sys.modules['torch.version'] = type('Version', (), {'hip': '7.0.5'})"
 
 
-@pytest.mark.parametrize("sign", ["pytorch", "driver", "package"])
-def test_missing_cupy_names_the_rocm_build(tmp_path, sign):
+@pytest.mark.parametrize("sign", ["pytorch", "driver", "package", "module"])
+def test_missing_cupy_names_the_rocm_build(tmp_path, monkeypatch, sign):
     (tmp_path / "cupy.py").write_text(
         "raise ImportError('a page\\nof text') from ImportError('no libamdhip64.so.7')"
     )
+    if sign == "module":
+        monkeypatch.setenv("ROCM_PATH", "/opt/rocm")
     if sign == "driver":
         (tmp_path / "kfd").touch()
     if sign == "package":
