@@ -100,6 +100,12 @@ def check_mpi_job(study: Study, rank_nodes: Sequence[str]) -> None:
     size, counts = len(rank_nodes), {trial.mpi_ranks for trial in study.trials}
     if (needed := max(counts, default=0)) <= size:
         return
+    if size == 1 and environment.is_rank() and not environment.launcher_world_size():
+        raise LaunchError(
+            f"study {study.name} needs {needed} ranks but this MPI job has 1: start "
+            f"{needed} processes; if you did, the launcher does not match the MPI "
+            f"library {environment.libmpi_path()}"
+        )
     remedies = [f"add {ALL_RANKS_OPTION} to run it on {size}"] * bool(study.tables)
     if fitting := [count for count in sorted(counts) if count <= size]:
         options = " ".join(f"--ranks {count}" for count in fitting)

@@ -14,7 +14,7 @@ from pathlib import Path
 from dsgd_bench.batch import job_env
 from dsgd_bench.batch.slurm import step
 from dsgd_bench.errors import LaunchError
-from dsgd_bench.host import environment, provenance
+from dsgd_bench.host import environment, missing_mpi, provenance
 from dsgd_bench.host.environment import THREAD_VARIABLES
 from dsgd_bench.spec.machine import UNSET, Machine
 
@@ -206,8 +206,7 @@ def find_launcher(program: str, python: str) -> str:
     if path is None:
         raise LaunchError(
             f"the launcher {program!r} is neither next to {python} nor on the PATH: "
-            "install an MPI library, for example `pip install mpich`, or set another "
-            "launcher in the machine file"
+            + missing_mpi.launcher_remedy(os.environ)
         )
     return path
 

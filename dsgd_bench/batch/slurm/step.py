@@ -36,6 +36,13 @@ def uses_pmix(variables: Mapping[str, str]) -> bool:
     return variables.get("PMIX_NAMESPACE", "").startswith("slurm.pmix.")
 
 
+def mpi_plugin(variables: Mapping[str, str]) -> str:
+    """Return the MPI plugin with which ``srun`` started this process; "" if unknown."""
+    if uses_pmi2(variables):
+        return "pmi2"
+    return "pmix" if uses_pmix(variables) else ""
+
+
 def nested_launch_variables(variables: Mapping[str, str]) -> Mapping[str, str]:
     """Return the environment for a launcher that may be started inside a step.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -24,6 +25,7 @@ from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
 from dsgd_bench.io import printing
 
 if TYPE_CHECKING:
+    from dsgd_bench.spec.machine import Machine
     from dsgd_bench.study import submit
 
 DESCRIPTION = """\
@@ -84,6 +86,7 @@ def execute(arguments: argparse.Namespace) -> int:
     )
     submission = replace(submission, study=study)
     warn_about_mpi_bugs(study, machine, submission.max_nodes)
+    _warn_about_shadowed_mpi(machine)
     if not arguments.dry_run:
         pending.record(study, results, is_part=bool(arguments.nodes))
     action = print_dry_run if arguments.dry_run else submit_jobs
@@ -175,6 +178,19 @@ def _render_scripts(submission: Submission, plan: submit.SubmissionPlan) -> list
         )
         for group in plan.groups
     ]
+
+
+def _warn_about_shadowed_mpi(machine: Machine) -> None:
+    """Warn if the jobs load a site's MPI library, but their ranks would use a wheel."""
+    from dsgd_bench.host import environment, mpi_bugs
+
+    if machine.slurm is None or "MPI4PY_LIBMPI" in {*os.environ, *machine.env}:
+        return
+    modules = ":".join(machine.slurm.modules)
+    site = environment.site_mpi({"LOADEDMODULES": modules} if modules else os.environ)
+    if site and mpi_bugs.installed_wheel():
+        warning = environment.describe_shadowing(site)
+        printing.print_stderr(f"dsgd-bench: warning: {warning}")
 
 
 def _warn_about_withheld_variables(

@@ -1,5 +1,7 @@
 """Loading and initialization of MPI as two steps; an import of mpi4py does both."""
 
+import os
+
 from dsgd_bench.errors import LaunchError
 
 
@@ -17,10 +19,10 @@ def load_library() -> str:
 
 def missing_library_error(cause: Exception) -> LaunchError:
     """Return the error for a failed import of ``mpi4py.MPI``."""
-    return LaunchError(
-        f"no MPI library can be loaded ({cause}): install one, for example `pip "
-        "install mpich`, or load the site's MPI module"
-    )
+    from dsgd_bench.host import missing_mpi
+
+    explanation = missing_mpi.explain_library(str(cause), os.environ)
+    return LaunchError(f"no MPI library can be loaded: {explanation}")
 
 
 def initialize() -> None:

@@ -34,6 +34,15 @@ def test_ranks_on_a_pmi_port_form_one_job(dsgd_bench):
     assert "another command" not in process.stderr
 
 
+def test_the_first_process_is_not_advised_to_run_alone(dsgd_bench):
+    study = dsgd_bench.study(), "--set", "study.ranks=2"
+    process = dsgd_bench.start("run", *study, PALS_RANKID="0")
+    _, message = process.communicate(timeout=TIMEOUT_SECONDS)
+    assert process.returncode == 2
+    assert "the launcher does not match the MPI library" in message
+    assert "study.ranks=all" not in message
+
+
 def test_the_second_process_reports_that_the_library_ignores_its_launcher(dsgd_bench):
     process = dsgd_bench.start("run", dsgd_bench.study(), PALS_RANKID="1")
     _, message = process.communicate(timeout=TIMEOUT_SECONDS)

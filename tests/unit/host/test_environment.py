@@ -311,6 +311,21 @@ WHEEL = f"{sys.prefix}/lib/libmpi.so.12"
 
 
 @pytest.mark.parametrize(
+    ("family", "variables", "remedy"),
+    [
+        ("mpich", {"PMI_JOBID": "7.0"}, "the mpiexec that belongs"),
+        ("openmpi", {"PMI_JOBID": "7.0"}, "--mpi=pmix"),
+        ("openmpi", {"PMIX_NAMESPACE": "slurm.pmix.7.0"}, "the mpiexec that belongs"),
+        ("mpich", {"CRAY_MPICH_DIR": "/opt/cray"}, "wheel shadows Cray MPICH"),
+    ],
+)
+def test_mismatch_remedy_is_not_in_effect(monkeypatch, family, variables, remedy):
+    step = {"SLURM_JOB_ID": "7", "SLURM_STEP_ID": "0"}
+    monkeypatch.setattr(os, "environ", step | variables)
+    assert remedy in environment.launcher_mismatch_message(1, 4, WHEEL, family)
+
+
+@pytest.mark.parametrize(
     ("library", "variables", "message"),
     [
         (WHEEL, {}, ""),
