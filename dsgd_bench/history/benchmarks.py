@@ -15,7 +15,8 @@ def align(before: RunSet, after: RunSet) -> tuple[RunSet, RunSet]:
     Raises
     ------
     ConfigError
-        If both have a benchmark's results, but none of the same definition.
+        If both have a benchmark's results, but none of the same definition or number
+        of nodes.
     """
     earlier, later = (
         set(filter(None, map(_definition, runs.rows))) for runs in (before, after)
@@ -26,12 +27,26 @@ def align(before: RunSet, after: RunSet) -> tuple[RunSet, RunSet]:
             f"({' and '.join(sorted(later))}) are not comparable: run the same version "
             "and size of the benchmark on both machines"
         )
+    _check_common_nodes(before, after)
     by_nodes = _has_one_shape(before.rows) and _has_one_shape(after.rows)
     first, second = (
         replace(runs, rows=tuple(_rekeyed(row, by_nodes=by_nodes) for row in runs.rows))
         for runs in (before, after)
     )
     return first, second
+
+
+def _check_common_nodes(before: RunSet, after: RunSet) -> None:
+    earlier, later = (
+        sorted({run.trial.nodes for run in runs.rows if _definition(run)})
+        for runs in (before, after)
+    )
+    if earlier and later and set(earlier).isdisjoint(later):
+        raise ConfigError(
+            f"{before.name} (nodes: {', '.join(map(str, earlier))}) and {after.name} "
+            f"(nodes: {', '.join(map(str, later))}) have no node count in common: run "
+            "the benchmark on the same number of nodes"
+        )
 
 
 def _definition(run: RunMetrics) -> str:

@@ -21,7 +21,10 @@ def test_machines_with_different_ranks_per_node_are_paired_by_nodes(tmp_path):
     changes = {c.after.first.trial.slowdown: c for c in comparison.changes}
     assert len(changes) == 3
     assert changes["none"].comparison.ratio.value == pytest.approx(1 / 8, rel=0.05)
-    assert "dasgd" in comparison.terminal()
+    lines = [line.split() for line in comparison.terminal().split("\n")]
+    assert lines[1][0] == "nodes"
+    assert lines[2][:3] == ["samples/s", "samples/s", "time"]
+    assert lines[4][:4] == ["2", "dasgd", "none", "734"]
 
 
 @pytest.mark.parametrize(
@@ -35,3 +38,9 @@ def test_machines_with_different_ranks_per_node_are_paired_by_nodes(tmp_path):
 def test_different_definitions_are_refused(change, named, tmp_path):
     with pytest.raises(ConfigError, match=f"{named}.*not comparable"):
         RunComparison.of(runs_of(tmp_path / "a"), runs_of(tmp_path / "b", change))
+
+
+def test_different_node_counts_are_named(tmp_path):
+    two, one = runs_of(tmp_path / "a"), runs_of(tmp_path / "b", "study.nodes=1")
+    with pytest.raises(ConfigError, match=r"nodes: 2.*nodes: 1.*no node count"):
+        RunComparison.of(two, one)
