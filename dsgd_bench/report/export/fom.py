@@ -24,6 +24,7 @@ from dsgd_bench.report.export.metrics import (
     FREE_AVERAGE,
     SUSTAINED_TIME,
     TARGET_RESOLUTION,
+    THROUGHPUT,
 )
 
 SENTINEL = "DSGD_BENCH_RESULT"
@@ -174,7 +175,8 @@ def _metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
         never = float("inf")
         reached = row.target.seconds
         yield "time_to_target", never if reached is None else reached, "s"
-    for metric in FOM_METRICS:
+    is_benchmark = "benchmark.version" in row.trial.factors
+    for metric in (*[THROUGHPUT] * is_benchmark, *FOM_METRICS):
         value = metric.of(row)
         if value is not None:
             yield metric.name, value, metric.unit

@@ -56,6 +56,9 @@ SUSTAINED_TIME = ExportedMetric(
     lambda row: row.target.seconds if row.target.is_sustained else None,
 )
 NODES = ExportedMetric("nodes", "", lambda row: row.trial.nodes or None)
+THROUGHPUT = ExportedMetric(
+    "samples_per_second", "1/s", lambda row: row.times.samples_per_second
+)
 
 FOM_METRICS = (
     ExportedMetric("time_per_epoch", "s", lambda row: row.times.per_epoch),
@@ -261,6 +264,7 @@ COLUMN_DESCRIPTIONS = {
     "more_repeats": "Estimated number of additional repeats needed for significance.",
     "time_per_epoch": "Samples per epoch divided by the workers' total throughput in "
     "samples per second.",
+    "samples_per_second": "Total throughput of the workers.",
     "tokens_per_second": "Total throughput of the workers; empty if the problem has no "
     "tokens.",
     "time_per_step": "Number of workers divided by their total gradients per second, "

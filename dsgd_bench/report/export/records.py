@@ -27,6 +27,7 @@ from dsgd_bench.report.export.metrics import (
     RUN_METRICS,
     SUSTAINED_TIME,
     TARGET_RESOLUTION,
+    THROUGHPUT,
     TO_TARGET_METRICS,
     ExportedMetric,
 )
@@ -162,7 +163,11 @@ def added_columns(summary: ConfigSummary) -> Record:
         FieldHeading("trial_ids"): " ".join(row.trial.id for row in group.rows),
     }
     earlier = target_details(group) | limits | tuned | _group_fields(group) | sustained
-    return earlier | index | {CROSSING: compared_crossing(group)}
+    return earlier | index | {CROSSING: compared_crossing(group)} | _throughput(group)
+
+
+def _throughput(group: RunGroup) -> Record:
+    return {FieldHeading(THROUGHPUT.name, THROUGHPUT.unit): group.median(THROUGHPUT.of)}
 
 
 def _group_fields(group: RunGroup) -> Record:
@@ -193,6 +198,7 @@ def run_records(studies: Sequence[StudyReport]) -> list[Record]:
         | _group_fields(RunGroup((row,)))
         | {FieldHeading(SUSTAINED_TIME.name, "s"): SUSTAINED_TIME.of(row)}
         | {FieldHeading(NODES.name): NODES.of(row)}
+        | _throughput(RunGroup((row,)))
         for study in studies
         for row in study.rows
     ]

@@ -28,6 +28,7 @@ from dsgd_bench.report.export.metrics import (
     MAX_METRICS,
     NODES,
     RUN_METRICS,
+    THROUGHPUT,
 )
 from dsgd_bench.report.overview import build_overview
 from dsgd_bench.report.study import StudyReport
@@ -233,7 +234,7 @@ def _search_json(record: SearchRecord | None) -> dict[str, Any] | None:
 
 
 def _run_json(row: RunMetrics) -> dict[str, Any]:
-    metrics = (*RUN_METRICS, *GROUP_METRICS, NODES)
+    metrics = (*RUN_METRICS, *GROUP_METRICS, NODES, THROUGHPUT)
     numbers = {metric.name: metric.of(row) for metric in metrics}
     parts = {name: getter(row) for name, getter in JSON_ONLY_FIELDS.items()}
     return (

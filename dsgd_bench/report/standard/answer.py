@@ -18,12 +18,13 @@ from dsgd_bench.report.tables.table import ReportTable, TableSection
 from dsgd_bench.spec.trial import Trial
 
 THROUGHPUT_NOTE = (
-    "The first row of a condition names the leader. Percentages are scaling efficiency:"
-    " throughput over that of ranks that only compute."
+    "The first row of a condition names the leader. Percentages are scaling efficiency,"
+    " relative to ranks that only compute."
 )
 
 FACTOR_NOTE = (
-    f"Throughput is not time to target; throughput {PER_FACTOR} is its inverse."
+    f'"{PER_FACTOR}" discounts the extra samples needed to reach a target, with an'
+    " interval."
 )
 
 BREAK_EVEN_NOTE = (

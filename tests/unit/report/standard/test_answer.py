@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+import dsgd_bench as db
 from dsgd_bench.cli import dispatch
 from dsgd_bench.report import read_report
 from dsgd_bench.report.report import render_text_files
@@ -55,6 +56,16 @@ def test_throughput_and_efficiency_equal_their_closed_forms(report):
     assert grid.throughput(rivals["dasgd"]) == pytest.approx(never_waiting, rel=0.01)
     assert rivals["allreduce"].first.trial.algorithm == "allreduce-balanced"
     assert "1468 100%" in report.brief()
+
+
+def test_programs_can_read_the_throughput(report, folder):
+    name = "FOM samples_per_second[dasgd,ranks=4,slowdown=none,"
+    (line,) = (x for x in report.status().fom_lines() if x.startswith(name))
+    assert float(line.split()[2]) == pytest.approx(4 * RANK_THROUGHPUT, rel=0.01)
+    results = db.load(folder)
+    for table in (results.points, results.trials):
+        on_one_node = table["samples_per_second"][table["nodes"] == 1]
+        assert max(on_one_node) == pytest.approx(RANK_THROUGHPUT, rel=0.01)
 
 
 def test_an_algorithm_with_too_much_traffic_gets_its_reason(report, folder, capsys):
