@@ -1,4 +1,4 @@
-"""Figure of a sweep over node counts: time to target and throughput, with the ideal."""
+"""Figure of a sweep over node counts: time to target and throughput."""
 
 from collections.abc import Callable, Sequence
 from math import inf
@@ -109,10 +109,9 @@ def _plot_panel(
     first, _, best = min(
         points, key=lambda p: (p[0], not p[1].can_win, -quantity.exponent * p[2].value)
     )
-    ideal = [best.value * (size / first) ** quantity.exponent for size in sweep.sizes]
-    axes.plot(
-        sweep.sizes, ideal, "--", color=mpl.rcParams["text.color"], lw=1, label="ideal"
-    )
+    linear = [best.value * (size / first) ** quantity.exponent for size in sweep.sizes]
+    color = mpl.rcParams["text.color"]
+    axes.plot(sweep.sizes, linear, "--", color=color, lw=1, label="linear scaling")
     axes.set(xscale="log", yscale="log", xlabel=sweep.unit, ylabel=quantity.label)
     axes.set_xticks(sweep.sizes, list(map(str, sweep.sizes)))
     axes.xaxis.set_minor_locator(NullLocator())
@@ -155,9 +154,11 @@ def caption(sweeps: Sequence[SizeSweep]) -> str:
     """Return the caption, which counts the conditions that are not drawn."""
     omitted = len(sweeps) - MAX_ROWS
     return (
-        "scaling with the size of the job, on logarithmic axes. The ideal line scales"
-        " the best result at the smallest size linearly. Bars are confidence intervals,"
-        " or ranges below 6 runs; open markers above a panel missed the target."
+        "scaling with the size of the job, on logarithmic axes. The dashed line scales"
+        " the best result at the smallest size linearly. A single slow rank matters"
+        " less in a larger job, so an algorithm can beat that line. Bars are confidence"
+        " intervals, or ranges below 6 runs; open markers above a panel missed the"
+        " target."
     ) + f" The CSV file has {omitted} more conditions." * (omitted > 0)
 
 

@@ -18,7 +18,7 @@ def lines_of(axes):
     return {line.get_label(): list(line.get_ydata()) for line in axes.lines}
 
 
-def test_each_condition_has_time_and_throughput_beside_the_ideal():
+def test_each_condition_has_time_and_throughput_beside_linear_scaling():
     sweeps = sweeps_of(
         synthetic.make_trial(kind, ranks=ranks, factor=factor, seconds=8.0)
         for kind in ("allreduce", "adpsgd")
@@ -28,12 +28,12 @@ def test_each_condition_has_time_and_throughput_beside_the_ideal():
     assert [sweep.condition for sweep in sweeps] == ["no slowdown", "2x on rank 0"]
     times, throughputs, _, slowed = map(lines_of, FIGURE.draw(sweeps).axes)
     linear = [ranks * synthetic.BATCH / 0.022 for ranks in (2, 4, 8)]
-    assert throughputs["ideal"] == pytest.approx(linear)
+    assert throughputs["linear scaling"] == pytest.approx(linear)
     assert throughputs["allreduce"] == pytest.approx(linear)
-    assert times["ideal"] == pytest.approx(
+    assert times["linear scaling"] == pytest.approx(
         [times["allreduce"][0] / k for k in (1, 2, 4)]
     )
-    assert slowed["ideal"][0] == slowed["adpsgd"][0] > slowed["allreduce"][0]
+    assert slowed["linear scaling"][0] == slowed["adpsgd"][0] > slowed["allreduce"][0]
     assert len(FIGURE.records(sweeps)) == 12
 
 
