@@ -87,7 +87,8 @@ def env_label(env: Mapping[str, str]) -> str:
 def ranks_label(trial: Trial) -> str:
     """Return the number of MPI ranks in words, with the size of their groups."""
     size = trial.ranks_per_worker
-    return f"{trial.mpi_ranks} ranks" + f" in groups of {size}" * (size > 1)
+    ranks = f"{trial.mpi_ranks} rank{'s' * (trial.mpi_ranks > 1)}"
+    return ranks + f" in groups of {size}" * (size > 1)
 
 
 def slowdown_label(trial: Trial) -> str:

@@ -497,7 +497,8 @@ def check(study: Study, machine: Machine) -> None:
         If the study has such a trial.
     """
     estimate_costs(study, machine)
-    if available := memory.available_for_ranks(machine):
+    has_other_hosts = any(trial.planned_nodes > 1 for trial in study.trials)
+    if not has_other_hosts and (available := memory.available_for_ranks(machine)):
         check_benchmark_fits(study, available, "on this host", one_host=True)
     check_watchdog(study, machine)
 

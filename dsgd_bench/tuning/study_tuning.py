@@ -139,6 +139,11 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
     started = time.monotonic()
     if not study.tables:
         raise ConfigError(f"{study.path} is a trace: give a study file to tune")
+    if any(trial.benchmark for trial in study.trials):
+        raise ConfigError(
+            f"{study.path}: a benchmark measures only throughput, so it has nothing to "
+            "tune: run it as it is, or tune another study"
+        )
     study = networks.with_nodes_of(study, setup.profile)
     try:
         options = tuned.tune_options(study.tables)

@@ -112,15 +112,23 @@ def _merge_numeric_columns(columns: list[tuple[str, str]]) -> Iterator[tuple[str
         yield from run
 
 
+def _describe_exclusions(study: Study) -> Iterator[str]:
+    """Yield one line per reason, with its first trial and the number of the others."""
+    by_reason: dict[str, list[Trial]] = {}
+    for trial, reason in study.excluded:
+        by_reason.setdefault(reason, []).append(trial)
+    for reason, (first, *others) in by_reason.items():
+        more = f", and {len(others)} more" if others else ""
+        yield f"excluded: {naming.describe_trial(first)}{more}: {reason}"
+
+
 def print_plan(study: Study, machine: Machine | None = None) -> None:
     """Print the estimated cost of a study's trials, and the total."""
     costs = plan.estimate_costs(study, machine)
     console = create_console()
     print_unwrapped(console, _plan_table(study, costs))
-    for trial, reason in study.excluded:
-        console.print(
-            f"excluded: {naming.describe_trial(trial)}: {reason}", soft_wrap=True
-        )
+    for line in _describe_exclusions(study):
+        console.print(line, soft_wrap=True)
     warnings = [message for cost in costs for message in _recording_warnings(cost)]
     warnings += filter(None, map(_describe_snapshots, costs))
     warnings += short_budget_warnings(costs)

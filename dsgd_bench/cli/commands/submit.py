@@ -130,7 +130,7 @@ def submit_jobs(
             array = f", an array of {record.jobs}" if record.jobs > 1 else ""
             message = (
                 f"job {record.job}{array}: {len(record.trials)} trials on "
-                f"{record.ranks} ranks, nodes: {record.nodes}"
+                f"{record.ranks} rank{'s' * (record.ranks > 1)}, nodes: {record.nodes}"
             )
             printing.print_lines([message])
 

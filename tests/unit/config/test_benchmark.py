@@ -120,3 +120,24 @@ def test_a_size_that_fits_no_algorithm_is_rejected():
     plan.check_benchmark_fits(study, 24 * 2**30, "per node")
     with pytest.raises(ConfigError, match=r"fits no algorithm.*smaller --size"):
         plan.check_benchmark_fits(study, 16 * 2**30, "per node")
+
+
+def test_this_host_is_not_blamed_for_the_memory_of_other_nodes(monkeypatch, capsys):
+    monkeypatch.setattr(plan.memory, "available_for_ranks", lambda _: 2**20)
+    words = ["plan", "standard", "--set", "compute.device=cpu", "--nodes"]
+    assert dispatch.main([*words, "1"]) == 2
+    assert "fits no algorithm" in capsys.readouterr().err
+    assert dispatch.main([*words, "1,64"]) == 2
+    assert "needs 64 nodes" in capsys.readouterr().err
+
+
+def test_the_plan_names_each_exclusion_once(capsys):
+    assert dispatch.main(["plan", "standard", "--set", "compute.device=cpu"]) == 0
+    (line,) = (x for x in capsys.readouterr().out.split("\n") if "excluded" in x)
+    assert "and 5 more: balancing helps only" in line
+
+
+def test_a_benchmark_is_not_tuned(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert dispatch.main(["tune", "standard"]) == 2
+    assert "nothing to tune" in capsys.readouterr().err
