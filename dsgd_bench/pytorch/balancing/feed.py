@@ -214,15 +214,30 @@ class Feed:
         for _ in range(min(skipped, len(self.pending) - 1)):
             self.pending.popleft()
         if len(self.pending) <= bool(self._batches):
-            raise LoopError(
-                f"step() follows fewer than {self._passes} new batches of the "
-                "BalancedSampler: pass it to the DataLoader as batch_sampler, and take "
-                "one step for every accumulation_steps batches"
-            )
+            raise self._missing_batches_error()
         self._has_stepped = self._is_counting = True
         self._stepping_thread, self._requests = threading.current_thread(), 0
         self._has_just_ended = False
         return self.pending[0]
+
+    def _missing_batches_error(self) -> LoopError:
+        if self._pass is None:
+            remedy = (
+                "pass it to the DataLoader as batch_sampler, and fetch the first batch "
+                "inside the block, after any load_state_dict()"
+            )
+        elif self._is_exhausted and not self.pending:
+            remedy = (
+                "its epoch has ended, so take no further step, or iterate over the "
+                "loader anew; itertools.cycle only repeats the old batches"
+            )
+        else:
+            remedy = "take one step for every accumulation_steps batches"
+        new = f"fewer than {self._passes} new batches"
+        return LoopError(
+            f"step() follows {new if self._passes > 1 else 'no new batch'} of the "
+            f"BalancedSampler: {remedy}"
+        )
 
     def _check_accumulation(self, batches: int) -> None:
         """Raise `LoopError` if the first steps all have the same surplus of batches."""

@@ -2,9 +2,10 @@
 
 import sys
 from collections.abc import Iterator, Sequence, Sized
+from types import FrameType
 
 from torch.optim.lr_scheduler import LRScheduler
-from torch.utils.data import Sampler
+from torch.utils.data import BatchSampler, Sampler
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.pytorch.balancing.balancing import Balancing
@@ -154,7 +155,20 @@ class _Batches(Iterator[list[int]]):
 
     def __next__(self) -> list[int]:
         caller = sys._getframe().f_back
-        self._draw = self._draw or self._balancing.begin_pass(caller)
+        if self._draw is None:
+            self._check_not_batched(caller)
+            self._draw = self._balancing.begin_pass(caller)
         if (batch := self._draw(caller)) is None:
             raise StopIteration
         return batch
+
+    def _check_not_batched(self, caller: FrameType | None) -> None:
+        """Reject a loader that takes each batch for the index of one sample."""
+        if caller is None or caller.f_code is not BatchSampler.__iter__.__code__:
+            return
+        size = caller.f_locals["self"].batch_size
+        if size != self._balancing.options.accumulation_steps:
+            raise ConfigError(
+                "the DataLoader got a BalancedSampler as sampler, but it yields whole "
+                "batches: pass it as batch_sampler, and remove the loader's batch_size"
+            )

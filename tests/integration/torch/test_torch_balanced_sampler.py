@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from itertools import chain, count, islice, repeat
+from itertools import chain, count, cycle, islice, repeat
 from operator import attrgetter
 from types import SimpleNamespace
 
@@ -314,6 +314,30 @@ def test_a_scheduler_that_was_saved_before_the_optimizer_resumes_at_its_own_rate
         scheduler.load_state_dict(early)
         sampler.step_scheduler(scheduler)
     assert optimizer.param_groups[0]["lr"] == 0.1 * 0.5**13
+
+
+@pytest.mark.parametrize("drop_last", [False, True])
+def test_a_loader_that_batches_the_batches_is_rejected(drop_last):
+    with block() as (sampler, _):
+        loader = DataLoader(DATA, 4, sampler=sampler, drop_last=drop_last)
+        with pytest.raises(ConfigError, match="pass it as batch_sampler"):
+            next(iter(loader))
+        assert len(next(iter(DataLoader(DATA, None, sampler=sampler)))) == 4
+
+
+def test_a_step_on_an_old_batch_is_explained():
+    sampler = BalancedSampler(DATA, 4)
+    optimizer = wrap(sampler)
+    next(iter(sampler))
+    with optimizer:
+        with pytest.raises(LoopError, match="fetch the first batch inside the block"):
+            optimizer.step()
+        batches = cycle(sampler)
+        for _ in islice(batches, len(sampler)):
+            optimizer.step()
+        next(batches)
+        with pytest.raises(LoopError, match="cycle only repeats the old batches"):
+            optimizer.step()
 
 
 def test_iterations_do_not_cross_each_other_or_the_start_of_the_block():
