@@ -30,6 +30,7 @@ from dsgd_bench.pytorch.balancing.idle_time import IdleTimer
 from dsgd_bench.pytorch.balancing.options import read_number
 from dsgd_bench.pytorch.balancing.sampler import BalancedSampler, balancing_of
 from dsgd_bench.pytorch.balancing.schedules import ScheduleCheck, with_current_rates
+from dsgd_bench.pytorch.behavior import Behavior
 from dsgd_bench.pytorch.checkpoints import (
     ownership,
     saved_settings,
@@ -46,6 +47,7 @@ from dsgd_bench.pytorch.checkpoints.state import RankState, reject_wrapper_state
 from dsgd_bench.pytorch.checks.first_steps import FirstStepChecks
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.job.calls import BlockWatch, Call
+from dsgd_bench.pytorch.job.deadlock import DeadlockDetector, has_process_group
 from dsgd_bench.pytorch.job.failure import PeerInterrupt
 from dsgd_bench.pytorch.job.stop_signals import StopSignals
 from dsgd_bench.pytorch.job.world import Contribution
@@ -204,6 +206,8 @@ class DistributedOptimizer(Optimizer):
         )
         self._run: Run | None = None
         self._checks: FirstStepChecks | None = None
+        self._detector: DeadlockDetector | None = None
+        self._in_lockstep = Behavior.of(self._settings).in_lockstep
         self._saved, self._global_steps, self._offset = RankState(), 0, 0
         self._may_enter, self._lacks_arrays = True, False
         # Unlike the base constructor, this leaves the groups with the inner optimizers.
@@ -319,6 +323,8 @@ class DistributedOptimizer(Optimizer):
             raise
         self._run, self._saved, self._idle = run, RankState(), IdleTimer()
         self._guards.install()
+        if self.size > 1 and has_process_group(self.size):
+            self._detector = DeadlockDetector(self.rank, self.size)
         world.open_blocks().append(self._block)
         return self
 
@@ -381,6 +387,8 @@ class DistributedOptimizer(Optimizer):
     def finish(self) -> None:
         """End the block: wait for all ranks, and leave the averaged model on each."""
         run = self._running("finish()")
+        if self._detector is not None:
+            self._detector.count(pauses=math.inf)
         try:
             self._guards.check_finish()
             saved = run.finish()
@@ -431,6 +439,9 @@ class DistributedOptimizer(Optimizer):
 
     def _close(self, saved: RankState) -> None:
         world.open_blocks().remove(self._block)
+        if self._detector is not None:
+            self._detector.close()
+            self._detector = None
         self._run, self._saved = None, saved
         self._idle.close()
         self._guards.remove()
@@ -475,6 +486,11 @@ class DistributedOptimizer(Optimizer):
     def _calling(self, call: str) -> Iterator[Run]:
         """Provide the run, and end the block if an exception leaves it unusable."""
         run = self._running(call)
+        if self._detector is not None:
+            is_step = call == "step()"
+            self._detector.count(
+                pauses=not is_step, steps=is_step and self._in_lockstep
+            )
         try:
             world.check_peers()
             yield run

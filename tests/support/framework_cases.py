@@ -28,11 +28,10 @@ from torch.utils.data import DataLoader
 
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.pytorch import DistributedOptimizer, get_rank
-from dsgd_bench.pytorch.frameworks import deadlock
 from dsgd_bench.pytorch.frameworks.accelerator import DistributedAccelerator
 from dsgd_bench.pytorch.frameworks.strategy import DistributedStrategy
 from dsgd_bench.pytorch.frameworks.trainer import DistributedTrainer
-from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.job import deadlock, world
 from tests.integration.compat import adapter_states, interface
 from tests.integration.compat.released_data import read_interface, unpack
 from tests.support import framework_runs as runs

@@ -1,6 +1,9 @@
 """Checks that mistakes in a script are reported, and that right scripts are not."""
 
+import os
+import sys
 import tempfile
+import time
 from collections import namedtuple
 from contextlib import chdir, contextmanager
 from functools import partial
@@ -11,6 +14,7 @@ from unittest import mock
 
 import pytest
 import torch
+import torch.distributed as dist
 from torch.nn.functional import cross_entropy, mse_loss
 from torch.nn.utils import clip_grad_norm_, clip_grad_value_, get_total_norm
 
@@ -20,12 +24,13 @@ from dsgd_bench.pytorch import (
     DistributedOptimizer,
     average_metric,
     broadcast_value,
+    init_process_group,
     load_checkpoint,
     save_checkpoint,
 )
 from dsgd_bench.pytorch.checkpoints import files
 from dsgd_bench.pytorch.checks.summed_loss import is_summed
-from dsgd_bench.pytorch.job import values
+from dsgd_bench.pytorch.job import deadlock, values
 from dsgd_bench.pytorch.job.calls import Call
 from dsgd_bench.pytorch.runs import meeting
 from tests.support import rank_checks
@@ -156,6 +161,63 @@ def branches_of_one_exchange_are_accepted():
                 assert average_metric(torch.ones(())) == 1.0
     (warning,) = printed
     assert "averages the values of loop_mistakes.py:" in warning
+
+
+def metrics_that_meet_in_a_helper_are_reported():
+    def reduce(value):
+        return average_metric(value)
+
+    with warnings_of_any_rank() as printed:
+        reduce(1.0)
+    assert not printed
+    with warnings_of_any_rank() as printed:
+        if RANK == 0:
+            reduce(100.0)
+        else:
+            reduce(1.0)
+    (warning,) = printed
+    assert "averages the values of loop_mistakes.py:" in warning
+
+
+@contextmanager
+def gloo_group():
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo" if sys.platform == "linux" else "lo0"
+    init_process_group("gloo")
+    with mock.patch.object(deadlock, "INTERVAL_SECONDS", 0.01):
+        yield
+    dist.destroy_process_group()
+
+
+def slow_ranks_with_more_messages_are_not_a_deadlock():
+    """Gloo counts the messages of ranks 1 and 2 like collectives."""
+    model, optimizer = create("adpsgd")
+    with gloo_group(), optimizer:
+        train(model, optimizer, range(2))
+        time.sleep(0.2 * (RANK == 2))
+        if RANK in (1, 2):
+            (dist.recv if RANK == 1 else dist.send)(torch.ones(1), 3 - RANK)
+        enter_averaged(optimizer)
+        time.sleep(0.2 * (RANK == 0))
+        dist.barrier()
+        time.sleep(0.2 * (RANK == 1))
+        enter_averaged(optimizer)
+
+
+def save_on_one_rank_before_a_barrier():
+    model, optimizer = create("allreduce")
+    with gloo_group(), optimizer:
+        train(model, optimizer, range(2))
+        if RANK == 0:
+            optimizer.state_dict()
+        dist.barrier()
+
+
+def reduce_in_each_of_unequally_many_steps():
+    model, optimizer = create("adpsgd")
+    with gloo_group(), optimizer:
+        for step in range(3 if RANK else 2):
+            train(model, optimizer, [step])
+            dist.all_reduce(torch.ones(1))
 
 
 def a_call_on_one_rank_is_reported():
@@ -407,6 +469,8 @@ def a_part_never_replaces_the_state_of_other_ranks():
 if __name__ == "__main__":
     failures = {
         "lone-evaluation": evaluate_on_one_rank,
+        "lone-save": save_on_one_rank_before_a_barrier,
+        "uneven-collectives": reduce_in_each_of_unequally_many_steps,
         "early-load": load_before_wrapping,
     }
     rank_checks.main(globals(), failures)

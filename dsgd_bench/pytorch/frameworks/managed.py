@@ -1,6 +1,5 @@
 """The `DistributedOptimizer` of an adapter, whose block a framework's hooks drive."""
 
-import math
 import signal
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
@@ -20,13 +19,11 @@ from dsgd_bench.pytorch.balancing.balancing import (
 )
 from dsgd_bench.pytorch.balancing.sampler import BalancedSampler
 from dsgd_bench.pytorch.balancing.schedules import ScheduleCheck
-from dsgd_bench.pytorch.behavior import Behavior
 from dsgd_bench.pytorch.checkpoints import transfer
 from dsgd_bench.pytorch.checkpoints.gathered_state import GatheredState
 from dsgd_bench.pytorch.checkpoints.state import RankState
 from dsgd_bench.pytorch.frameworks import precision, unsupported
 from dsgd_bench.pytorch.frameworks.balanced.loaders import Balance
-from dsgd_bench.pytorch.frameworks.deadlock import DeadlockDetector
 from dsgd_bench.pytorch.frameworks.hooks import ForwardHook, StateDictHook
 from dsgd_bench.pytorch.frameworks.overrides import do_nothing, overridden
 from dsgd_bench.pytorch.job import world
@@ -106,8 +103,6 @@ class ManagedOptimizer(DistributedOptimizer):
         self._remedy, self._is_loading = remedy, False
         self._average: ExitStack | None = None
         self._hooks = ExitStack()
-        self._detector: DeadlockDetector | None = None
-        self._in_lockstep = Behavior.of(self._settings).in_lockstep
         self._frozen: list[torch.Tensor] = []
         self._final_checksums: list[int] = []
         self.loss: torch.Tensor | float | None = None
@@ -245,29 +240,13 @@ class ManagedOptimizer(DistributedOptimizer):
         super().start()
         if self.size > 1:
             self._frozen = [p for p in self._module.parameters() if not p.requires_grad]
-            if torch.distributed.is_initialized():
-                self._detector = DeadlockDetector(self.rank, self.size)
 
     def _end(self) -> None:
-        if self._detector is not None:
-            self._detector.count(pauses=math.inf)
         super().finish()
 
     def _close(self, saved: RankState) -> None:
-        if self._detector is not None:
-            self._detector.close()
-        self._detector, self._frozen = None, []
+        self._frozen = []
         super()._close(saved)
-
-    @contextmanager
-    def _calling(self, call: str) -> Iterator[Run]:
-        if self._detector is not None:
-            is_step = call == "step()"
-            self._detector.count(
-                pauses=not is_step, steps=is_step and self._in_lockstep
-            )
-        with super()._calling(call) as run:
-            yield run
 
     def watch(
         self, module: torch.nn.Module, callback: Callable[[torch.nn.Module], None]

@@ -4,23 +4,30 @@ Two lines may be the branches of one exchange, such as ``if rank == 0`` and ``el
 They are not if a rank executes both: its values at the two lines are different things.
 """
 
-import inspect
+import sys
+import traceback
 from collections import defaultdict
-from collections.abc import Mapping
-from itertools import combinations
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import combinations, islice
 from pathlib import Path
 
 from dsgd_bench.pytorch.job.calls import mismatch_error
 
+MAX_CALLERS = 3
+"""Lines that identify a call: its own, and those that call two helper functions."""
 
-def caller_line() -> str:
-    """Return the file and line from which the calling function was called."""
-    frame = inspect.currentframe()
-    for _ in range(2):
-        frame = frame and (frame.f_back or frame)
-    if frame is None:
-        return "an unknown line"
-    return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
+
+def caller_lines() -> tuple[str, ...]:
+    """Return the lines that have led to the calling function, innermost first."""
+    frames = islice(traceback.walk_stack(sys._getframe(1)), 1, MAX_CALLERS + 1)
+    lines = (f"{Path(f.f_code.co_filename).name}:{number}" for f, number in frames)
+    return tuple(lines) or ("an unknown line",)
+
+
+def find_different_lines(calls: Iterable[Sequence[str]]) -> list[str]:
+    """Return the innermost lines in which results of `caller_lines` differ, if any."""
+    levels = (sorted(set(lines)) for lines in zip(*calls, strict=False))
+    return next((lines for lines in levels if len(lines) > 1), [])
 
 
 class CallSites:

@@ -1,13 +1,17 @@
 """Averaging of metrics and broadcast of decisions, inside and outside a block."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any, SupportsFloat, TypeVar
 
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.pytorch.job import world
-from dsgd_bench.pytorch.job.call_sites import CallSites, caller_line
+from dsgd_bench.pytorch.job.call_sites import (
+    CallSites,
+    caller_lines,
+    find_different_lines,
+)
 from dsgd_bench.pytorch.job.calls import check_same_call
 
 T = TypeVar("T")
@@ -28,11 +32,14 @@ def _call_sites(call: str) -> CallSites:
     return CallSites(f"called {call}")
 
 
-def _check_metric_lines(lines: Mapping[int, str]) -> None:
-    """Reject the lines of the ranks that contribute, or warn if they merely differ."""
-    _call_sites("average_metric()").check(lines)
-    distinct = sorted(set(lines.values()))
-    if len(distinct) > 1 and world.get_rank() == min(lines):
+def _check_metric_lines(lines: Mapping[int, Sequence[str]]) -> None:
+    """Reject the lines of the ranks that contribute, or warn if they merely differ.
+
+    A helper function with two callers may pass one metric or two, so it only warns.
+    """
+    _call_sites("average_metric()").check({r: each[0] for r, each in lines.items()})
+    distinct = find_different_lines(lines.values())
+    if distinct and world.get_rank() == min(lines):
         world.warn_once(
             f"average_metric() averages the values of {distinct[0]} and {distinct[1]} "
             "from different ranks: if they are one metric, pass it in one place"
@@ -58,7 +65,7 @@ def average_metric(
     own = (
         _as_float(weight, "weight"),
         {k: _as_float(v, "value") for k, v in named.items()},
-        caller_line(),
+        caller_lines(),
     )
     if not 0.0 <= own[0] < math.inf:
         raise ConfigError(f"weight is {own[0]}: pass a finite number of at least 0")
@@ -92,7 +99,7 @@ def broadcast_value(value: T, root: int = 0) -> T:
     fabric = world.connect()
     if root not in range(fabric.size):
         raise ConfigError(f"root is {root!r:.40}: pass a rank below {fabric.size}")
-    own = root, value if fabric.rank == root else None, caller_line()
+    own = root, value if fabric.rank == root else None, caller_lines()[0]
     values = _gather("broadcast_value", own)
     if root not in values or any(other != root for other, _, _ in values.values()):
         raise LoopError(

@@ -11,6 +11,8 @@ CHECKS = (
     "a_server_waits_for_its_own_call",
     "metrics_of_different_lines_are_rejected",
     "branches_of_one_exchange_are_accepted",
+    "metrics_that_meet_in_a_helper_are_reported",
+    "slow_ranks_with_more_messages_are_not_a_deadlock",
     "a_call_on_one_rank_is_reported",
     "only_the_gathering_rank_replaces_a_checkpoint",
     "a_checkpoint_that_appears_during_a_write_is_kept",
@@ -25,8 +27,12 @@ CHECKS = (
 )
 FAILURES = {
     "lone-evaluation": "rank 0 entered averaged(), but rank 1 called average_metric()",
+    "lone-save": "but rank 1 waits for it in a collective of torch.distributed",
+    "uneven-collectives": "rank 0 has ended training, but rank 1 waits for it",
     "early-load": "wrap the optimizer first, and load the state into the wrapper",
 }
+BLOCKED_IN_GLOO = ("lone-save", "uneven-collectives")
+"""Failures after which Gloo raises an exception of its own on the other ranks."""
 
 
 @pytest.mark.parametrize(("ranks", "check"), check_cases(3, [*CHECKS, *FAILURES]))
@@ -37,5 +43,6 @@ def test_mistakes(job, ranks, check):
     result = job(ranks, "loop_mistakes").run(check)
     assert result.returncode
     assert FAILURES[check] in result.stderr
-    assert ("Traceback" in result.stderr) == (check == "early-load")
+    if check not in BLOCKED_IN_GLOO:
+        assert ("Traceback" in result.stderr) == (check == "early-load")
     assert "not all ranks ended" not in result.stderr
