@@ -118,11 +118,12 @@ def diff_machines(previous: Machine, current: Machine) -> list[str]:
 
 
 def _format_run_time(origin: Mapping[str, Any], folder: TrialFolder) -> str:
-    """Return when a trial ran, from its trace or else the mtime of its READY file."""
+    """Return when a trial ran, from its trace or else the mtime of its marker file."""
     recorded = find_value(origin, "time_utc")
     if isinstance(recorded, str):
         return printable(recorded)
-    ended = folder.ready.stat().st_mtime
+    marker = folder.omitted if folder.omitted.exists() else folder.ready
+    ended = marker.stat().st_mtime
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(ended))
 
 
