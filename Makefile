@@ -234,8 +234,8 @@ $(VENV)/installed: setup.cfg
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit(\
 	    "Python >= 3.11 is needed, this is " + sys.version.split()[0] \
 	    + "; select another with make PYTHON=...")'
-	@test "$(MPI)" != system || command -v mpiexec || { \
-	    echo "MPI=system, but there is no mpiexec on the PATH; load the site's MPI" \
+	@test "$(MPI)" != system || command -v mpiexec || command -v srun || { \
+	    echo "MPI=system, but there is no mpiexec or srun; load the site's MPI" \
 	    "module, or use MPI=mpich" >&2; exit 1; }
 	$(PYTHON) -m venv --clear $(VENV)
 	@$(REMOVE_OUTDATED_EXTENSION)

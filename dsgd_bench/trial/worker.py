@@ -346,7 +346,8 @@ class TrialWorker:
         elif end > computed:
             fabric.pause(max(0.0, end - fabric.now()))
         total = fabric.now() - started - callback_seconds
-        injected = 0.0 if factor == 1.0 else total - (unslowed - started)
+        # Callbacks that run during the padding can hide the whole delay.
+        injected = 0.0 if factor == 1.0 else max(0.0, total - (unslowed - started))
         ledger.training.compute += total - injected
         ledger.training.injected += injected
         nominal = seconds or computed - started
