@@ -11,8 +11,12 @@ def test_record_survives_an_interrupted_submission(
     monkeypatch,
     capsys,
 ):
-    def interrupted(*_, **__):
-        raise KeyboardInterrupt
+    run_command = commands.run_command
+
+    def interrupted(command, *arguments, **options):
+        if command[0] == "sbatch":
+            raise KeyboardInterrupt
+        return run_command(command, *arguments, **options)
 
     with monkeypatch.context() as patch:
         patch.setattr(commands, "run_command", interrupted)

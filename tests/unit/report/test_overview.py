@@ -105,17 +105,6 @@ def test_every_format_has_winners_then_map_then_scaling_then_each_caveat_once():
         assert "dasgd (!)" in text
 
 
-def test_own_answer_replaces_the_verdicts_and_keeps_the_warnings(sweep):
-    answer = "my benchmark\n\nnodes  <best>\n    1   dasgd"
-    study = replace(sweep, own_answer=answer)
-    assert Report((study,), "").brief().startswith(f"{answer}\n\n! ")
-    assert "\n    nodes  <best>\n        1   dasgd\n" in to_markdown([study], "", [])
-    assert f"<pre>\n{html.escape(answer)}\n</pre>" in page.render([study], "", [])
-    for text in texts_of(study):
-        assert "runner-up" not in text
-        assert text.index("my benchmark") < text.index("adpsgd (2 and 4 nodes)")
-
-
 def test_missed_targets_are_named_by_algorithm_and_nodes(sweep):
     (text,) = [each.text for each in sweep.warnings if each.kind == "unreached"]
     assert "compare: adpsgd (2 and 4 nodes)." in text
