@@ -31,6 +31,8 @@ ESSENTIAL_COLUMNS = 2
 
 INDENT = "  "
 
+_SENTENCE_BREAK = re.compile(r"(?<=\.) (?=[A-Z])")
+
 _INTERVAL = re.compile(r" [(\[]\d[^)\]]*[)\]]")
 
 
@@ -175,7 +177,10 @@ def _waiting_cell(config: ConfigSummary) -> str:
 
 
 def _format_warnings(study: StudyReport, width: int) -> Iterator[str]:
-    """Yield the warnings that affect the table; failed trials are always listed."""
+    """Yield the warnings that affect the table; failed trials are always listed.
+
+    A benchmark's answer must fit one screen, so it gives only their first sentences.
+    """
     printed: Counter[str] = Counter()
     hidden = 0
     for warning in study.warnings:
@@ -186,7 +191,10 @@ def _format_warnings(study: StudyReport, width: int) -> Iterator[str]:
             warning.kind in FAILURE_KINDS
             or printed[warning.kind] <= MAX_WARNINGS_PER_KIND
         ):
-            yield wrap_paragraph(warning.text, width, "! ")
+            text = warning.text
+            if isinstance(study, BenchmarkReport) and warning.kind not in FAILURE_KINDS:
+                text = _SENTENCE_BREAK.split(text)[0]
+            yield wrap_paragraph(text, width, "! ")
         else:
             hidden += 1
     if hidden:

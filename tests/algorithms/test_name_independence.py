@@ -75,10 +75,12 @@ algorithms.
 """
 
 NAME_TABLES = {
+    "report/standard/grid.py",
+    "report/tables/losers.py",
     "recommender/prediction/candidates.py",
     "sample_factors/published_gossip.py",
 }
-"""Files that list built-in algorithms, with the settings that `recommend` times."""
+"""Files that list built-in algorithms: the core ones, or those with known settings."""
 
 
 @pytest.fixture

@@ -11,6 +11,7 @@ from dsgd_bench.report.report import render_text_files
 from dsgd_bench.report.standard import grid, outliers
 from dsgd_bench.report.standard.factors import UsefulThroughput
 from dsgd_bench.report.standard.table import name_first_to_target
+from dsgd_bench.report.warnings import ReportWarning
 from dsgd_bench.spec.benchmark import RATES_KEY
 from tests.support.standard_runs import simulate_standard
 
@@ -39,6 +40,13 @@ def test_the_answer_fits_one_screen(report):
     text = " ".join(" ".join(lines).split())
     assert "gradients emulated at 87.2 ms (NVIDIA's figure" in text
     assert "Not comparable" not in text
+
+
+def test_the_short_answer_leaves_a_warnings_advice_to_the_full_report(report):
+    warning = ReportWarning("progress", "RMA took 1.5 s. Give each rank two cores.")
+    warned = replace(report, studies=(replace(report.studies[0], warnings=(warning,)),))
+    assert "! RMA took 1.5 s.\n" in warned.brief()
+    assert warning.text in warned.terminal()
 
 
 def test_every_trial_of_the_definition_has_a_named_row(report):
