@@ -11,7 +11,8 @@ contribute several:
 No stale gradient is applied, and the server waits for no particular worker. After each
 update all workers restart at the new model, as in public simulation code for this
 method. Only emulated compute time and injected slowdowns can be interrupted; real
-computation runs to completion first.
+computation runs to completion first. The mini-batch of an abandoned gradient is used
+again, and counts toward no budget.
 
 Traffic      one model to the servers per gradient, and one from them per update
              (per gradient without `restart`)

@@ -8,6 +8,11 @@ terms. The CuPy adapter, `dsgd_bench.arrays.cuda`, is imported only if a GPU is 
 GPU kernels run asynchronously. MPI, other threads and other processes must not read
 their output before a call to `finish` or to another function that is documented as
 blocking.
+
+Elementwise host kernels give the same bits as NumPy on every instruction set, apart
+from NaNs, because they keep its order of operations and use no fused multiply-add.
+Reductions are equal on all instruction sets, but a norm can differ from NumPy's. The
+transformer's kernels use fused multiply-add, as BLAS does, and so differ by rounding.
 """
 
 from dsgd_bench.arrays.dispatch import (

@@ -1,4 +1,9 @@
-"""Batch system support: job scripts, submission, job states and job environment."""
+"""Batch system support: job scripts, submission, job states and job environment.
+
+A batch system has a record of its machine keys in `spec.batch`, a `BatchSystem` in
+`registry` that writes, submits and queries jobs, and `JobVariables` in `job_env` that
+name its environment variables. Ranks read the latter, so this package is a low layer.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -10,6 +10,9 @@ averages. A worker gives way only briefly when it is not its turn, and then init
 
 Rounds count averagings, not gradients. A straggler's replica therefore keeps up with
 the schedule, and no worker waits for another's gradient.
+
+Drawing partners until one is idle would also avoid waiting for locks, but the same
+pairs would keep meeting, and the models would mix slowly.
 """
 
 import math

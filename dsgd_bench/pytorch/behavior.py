@@ -1,4 +1,11 @@
-"""How a training loop drives an algorithm, as derived from the algorithm's facts."""
+"""How a training loop drives an algorithm, as derived from the algorithm's facts.
+
+An algorithm that overlaps its exchange is run on to its next gradient request at the
+end of ``step()``. A pause abandons that step, so these built-in algorithms must change
+no saved state between their ``yield`` and the request. Plug-ins and EASGD may be closed
+only at the ``yield``. A forward pre-hook therefore begins their step, and a pause
+completes it without a gradient.
+"""
 
 from dataclasses import dataclass
 from typing import Self

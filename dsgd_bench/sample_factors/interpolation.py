@@ -7,6 +7,11 @@
    interval on the line between the two; off that line it covers both of theirs.
 4. With only a harsher entry, its factor is taken, and the interval reaches down to 1.
 5. Without a harsher entry, the factor is unknown.
+
+The factor of entries with the same regime is their geometric mean, and its interval
+covers them all. The bound of a row with the status ``below`` is taken as its factor.
+Ratios of staleness are taken of 1 + staleness. PowerSGD is looked up by its compression
+ratio, because the same rank compresses a wider model more.
 """
 
 import math

@@ -2,6 +2,10 @@
 
 There are too few papers for a fit. The runs with each number of workers form one entry,
 which `interpolation` applies like a row of an efficiency file.
+
+An entry's factor is the geometric mean of its runs, and its interval is their range,
+widened by `CONVERSION_ERROR`. If the runs have only one model size, the range is
+widened by the 90 % error of DiLoCo's fit instead.
 """
 
 import statistics

@@ -5,6 +5,8 @@ computes. The model that it yielded before its gradient is then no longer its re
 and would pull the average model back to that time. The replica itself cannot be copied
 without disturbing the run. It follows the other replicas, so the average of their
 copies takes its place.
+
+``make test-all`` checks that the resulting loss is within 3 % of the true average's.
 """
 
 import numpy as np

@@ -4,6 +4,9 @@ No process dies. At an event the workers end the steps that they have begun and 
 their generators, which drains all exchanges. The state of the failed workers is then
 discarded, and the members of the next segment stall. They keep only their portable
 state (`CheckpointState.keep`), which newcomers copy from survivors.
+
+Roll-back needs no run of its own: the analysis computes it from a trace without
+failures.
 """
 
 import math

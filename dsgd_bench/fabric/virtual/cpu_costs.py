@@ -2,6 +2,10 @@
 
 The ranks of a node share the CPU time that its traffic takes. With r bit/s per rank, a
 gradient takes 1 / (1 - r / ``cpu_rate``) times as long, up to a factor of 2.
+
+Arithmetic is counted in passes over the model. A copy is half a pass, and each server
+is charged for the whole model. PowerSGD's matrix products and Moniqua's modulo
+operations cost only their passes over memory.
 """
 
 from dsgd_bench.fabric.columns import CategoryTimers

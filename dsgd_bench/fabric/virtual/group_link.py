@@ -1,4 +1,8 @@
-"""The simulated intra-node link between the ranks of one worker."""
+"""The simulated intra-node link between the ranks of one worker.
+
+Among k ranks, a broadcast or a reduction takes its serialization time plus
+ceil(log2 k) latencies. The broadcast is simulated even where shared memory avoids it.
+"""
 
 from collections import deque
 

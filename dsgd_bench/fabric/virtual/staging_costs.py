@@ -3,6 +3,11 @@
 Each rank has one port per direction of its bus, and one for the passes of its CPU over
 host memory. Staging is pipelined with the network, so a transfer ends when the slowest
 of its stages has ended.
+
+The CPU accumulates sums, copies within a node and averages models. Vectors are not
+split into chunks as in a real run, so DASGD's sums arrive later than they would.
+Staging adds no cost to NCCL's collectives, to IPC windows on a single node, to kernels
+that access host memory, or to 16-bit conversions.
 """
 
 from dsgd_bench.fabric.virtual.flows import Completion, PendingCompletion

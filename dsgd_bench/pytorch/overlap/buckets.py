@@ -4,6 +4,9 @@ The overlap is speculative. Buckets start from the copies of `staging`, and in
 ``step()`` the workers agree on whether all copies are still current. If not, they
 discard the average and repeat it. The buckets are the same either way, so the result
 never depends on a prediction.
+
+A hook never waits for another rank, which may not be in a backward pass. A pause
+retracts an average that has been started.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,9 @@
 """The module's parameters as a copy of the algorithm's model, and the user's writes.
 
 A write through ``.data`` changes no version counter, so writes are found by comparing
-the parameters with the vector from which they were copied.
+the parameters with the vector from which they were copied. The algorithm's next
+``worker.update`` adds them to its local model, because only there is that model known,
+locked and not in flight.
 """
 
 import ctypes

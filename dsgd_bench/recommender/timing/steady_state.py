@@ -1,6 +1,9 @@
 """Steady-state time per step of an algorithm, from a short timing-only simulation.
 
 It times the plans of a prediction, and the trials of short runs. Nothing is stored.
+
+An overlapped exchange can fall behind for thousands of steps before it slows a run
+down. A step is therefore never taken to be shorter than the time of its traffic.
 """
 
 import math

@@ -3,6 +3,8 @@
 Its first line to the rank is empty once all ranks have joined, or else an error
 message. The rank then hands the socket to its MPI library. If the job fails, the reason
 goes to a pipe, so that the rank can save its state before it is stopped.
+
+The servers exchange heartbeats, because torchrun does not watch other nodes' ranks.
 """
 
 import json
