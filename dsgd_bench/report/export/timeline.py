@@ -2,6 +2,7 @@
 
 The file can be opened at https://ui.perfetto.dev. It contains one track of slices per
 rank, flow events (arrows) between ranks, and counters. Times are in microseconds.
+Each time category is drawn as one block per step.
 """
 
 import json
