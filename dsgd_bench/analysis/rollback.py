@@ -3,6 +3,9 @@
 With spare nodes, a job that resumes exactly from its checkpoint takes the same steps as
 one that never failed, only later. Roll-back is therefore a change of the time axis. It
 is exact for a synchronous algorithm at constant speeds, and an estimate otherwise.
+
+Trials that differ only in their roll-back share one training. For given events, Daly's
+interval assumes their mean rate over the run, or over the whole list if it is longer.
 """
 
 import math

@@ -2,6 +2,10 @@
 
 Each combination of values is stored in `Trial.env`, so it is part of the trial's id and
 is a condition in reports. Variables with a single value belong to the machine only.
+
+``tune``, ``doctor``, ``check`` and ``bench`` use the first value of each list.
+``--until-significant`` adds repeats to compare algorithms, but not to compare these
+settings.
 """
 
 import itertools

@@ -16,6 +16,8 @@ an all-reduce implies more. Without ``osu_latency``, the latency is that of the
 all-reduce divided by its hops: 2 (w - 1) within a node of w ranks, and 2 log2 N in a
 tree of N nodes. An intra-node link that was not measured copies the inter-node link,
 with at least the bandwidth that the all-reduces need.
+
+An OSU log that was cut short cannot be told from a shorter run, and gets no warning.
 """
 
 import statistics

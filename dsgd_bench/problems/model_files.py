@@ -1,4 +1,9 @@
-"""Files of trained models: NumPy's .npz, or the format that a problem writes itself."""
+"""Files of trained models: NumPy's .npz, or the format that a problem writes itself.
+
+The format's version, ``dsgd_format``, is in the ZIP comment of an .npz file, and in the
+metadata of a safetensors file. The names in the latter omit the prefixes that
+``torch.compile`` and ``DataParallel`` add.
+"""
 
 import math
 from collections.abc import Mapping

@@ -156,6 +156,26 @@ class DistributedOptimizer(Optimizer):
         If a setting is invalid, or the algorithm cannot use the optimizer.
     LaunchError
         If the processes were not started as one MPI job.
+
+    Notes
+    -----
+    - Frozen, tied and unused parameters need no setting. A parameter without a gradient
+      is skipped, except where gradients are compressed or summed: it is zero there.
+    - A write to a parameter, such as weight clipping, is a local update of this rank's
+      model. It is an error if the workers have no model of their own, as under
+      ``dasgd``. Under ``localsgd``, writes through ``.data`` on only some ranks get no
+      warning.
+    - Weights that all ranks load before the first step become the initial model of a
+      synchronous algorithm. Weights that they load after the last step become the
+      result of any algorithm.
+    - The step hooks of `optimizer` run where the algorithm applies a gradient, which
+      may be on the server. In a worker of several unsharded ranks, only the first rank
+      steps its optimizer. `workers` and `global_steps` still count ranks.
+    - On a GPU, `max_grad_norm` may clip ``.grad`` in place.
+    - ``torch.compile`` works before and inside the block. For ``eamsgd``, which
+      computes its gradient away from the model, compile inside the block and without
+      ``fullgraph``.
+    - For several models, nest one block per model. None may have a parameter server.
     """
 
     _step_supports_amp_scaling = True  # so that GradScaler never skips step() silently

@@ -51,11 +51,25 @@ class Recommendation:
     confirmation : tuple of Path
         Study files that confirm the three fastest algorithms on the real machine. A
         long run has one for each plan in `results`, the recommended one first.
+        Neither these studies nor the timing runs shard the model.
     summary : str
         The short answer for a long run; empty for a ranking from short runs.
     rows : tuple of dict
         For a long run, every plan that was compared, as plain numbers and strings; the
-        recommended one is first. ``docs/how-to/recommend.md`` lists the keys.
+        recommended one is first. An unknown value is None. The keys are:
+
+        - ``name``, ``algorithm``, ``settings``, ``is_recommended``, ``is_baseline``;
+        - ``precision``: the number format before any codec;
+        - ``nodes``, ``ranks``, ``workers``, ``ranks_per_worker``, ``is_sharded``;
+        - ``left_out``: the slow nodes that the plan omits;
+        - ``global_batch``, ``accumulation``, ``steps``;
+        - ``batch_factor``: the factor by which the batch raises the tokens needed;
+        - ``step_seconds``, and ``sent_bytes`` per worker;
+        - ``memory_bytes``: the peak per GPU, without activations;
+        - ``seconds``, ``speedup`` and ``k``, each also with ``_low`` and ``_high``;
+        - ``cautious_seconds`` and ``gpu_hours`` of the whole run;
+        - ``break_even_k``: the k at which the plan equals the baseline;
+        - ``source``, ``evidence``: the origin of k.
     script, baseline_script : str
         For a long run, the training scripts of the recommended plan and of the baseline
         in plain PyTorch. If `Conditions.settings` name algorithms, `script` runs the

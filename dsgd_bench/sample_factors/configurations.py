@@ -1,4 +1,9 @@
-"""The configurations whose sample factors a study asks for, and their baselines."""
+"""The configurations whose sample factors a study asks for, and their baselines.
+
+The baseline is added if the study lacks it. Worker counts with the same global batch
+share one baseline, unless the shards are non-IID or the gradient depends on how the
+batch is split, as with batch normalization.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Sequence

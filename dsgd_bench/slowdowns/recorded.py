@@ -1,4 +1,7 @@
-"""Trace-driven slowdowns: recorded per-rank factors that change over time."""
+"""Trace-driven slowdowns: recorded per-rank factors that change over time.
+
+Lines for servers, and for ranks that the study lacks, are ignored.
+"""
 
 from bisect import bisect_right
 from contextlib import suppress

@@ -2,6 +2,10 @@
 
 This module does not import MPI and starts no ranks. It only runs ``mpiexec --version``
 once, because MPICH, Open MPI and Intel MPI need different oversubscription settings.
+
+If there are more ranks than cores and the launcher has only its default arguments,
+waiting ranks yield their core. Open MPI is allowed to run as root. The shell's
+variables override these settings, but not ``threads_per_rank``.
 """
 
 import os

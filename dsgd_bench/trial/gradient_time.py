@@ -2,6 +2,9 @@
 
 Every time is a pure function of (seed, rank, step), so all algorithms in a repeat get
 the same times. Injected slowdowns are applied on top of them.
+
+With ``allreduce-bucketed``, an emulated straggler delivers all of its buckets
+proportionally late.
 """
 
 import math

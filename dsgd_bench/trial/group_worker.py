@@ -3,6 +3,9 @@
 The leader draws the worker's mini-batch, and every rank computes the gradient of an
 equal slice. Members do only the arithmetic: the leader's emulated time and slowdown
 are those of the group's slowest rank.
+
+In shared memory, the members read the leader's vector ``x`` directly. An algorithm that
+computes its gradient elsewhere, as SGP does at its de-biased model, needs a copy.
 """
 
 from collections.abc import Callable

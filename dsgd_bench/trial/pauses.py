@@ -4,6 +4,10 @@ A pause is a stop and a resume, which the contract ``resumes`` makes exact: the 
 end their steps, the messages in flight arrive, and the algorithm starts again from its
 state. The clock runs until the last message has arrived, so that no communication is
 free. It stands still while the checkpoint is written and the model is evaluated.
+
+A checkpoint is written before any evaluation, and replaces the previous one only when
+all ranks have written it. A synchronous algorithm may pause up to one period after
+``checkpoint_interval``. Of the local models, only those of the control are evaluated.
 """
 
 import gc

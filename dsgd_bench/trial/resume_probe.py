@@ -2,6 +2,8 @@
 
 A generator cannot be saved. Its local variables are reinitialized after a stop, unless
 they come from ``worker.state``. Comparing both runs shows whether that changes results.
+
+The probe cannot cover a communication thread or unseeded random numbers.
 """
 
 from collections.abc import Callable, Mapping, Sequence

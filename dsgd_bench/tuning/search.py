@@ -15,6 +15,8 @@ A run stops once its candidate has fallen behind the best one by a margin (adapt
 capping). Until some candidate reaches the target, candidates are ranked by how close
 they come. The search draws no random numbers, so the same runs always lead to the same
 choice.
+
+A change of the momentum keeps lr / (1 - momentum) constant.
 """
 
 import math

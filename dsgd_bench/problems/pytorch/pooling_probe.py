@@ -2,6 +2,11 @@
 
 It evaluates a few batches whole and in two parts, and chooses the pooling under which
 the parts give the value of the whole. If there is none, the user is warned.
+
+A mean over samples, tokens or class weights is weighted by its denominator. Any
+function that is neither a mean nor a sum, such as F1 or AUC, gets all outputs in one
+call, if they fit in 256 MiB. The few batches can miss a rare dependence on the batch
+size.
 """
 
 import math

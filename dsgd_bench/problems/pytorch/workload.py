@@ -15,7 +15,12 @@ class Workload:
     - tuple or list: ``model(*batch[:-1])``; the target is the last element. Without
       `loss`, the model receives that element too.
     - dict: ``model(**batch)``, with the keys that ``forward`` accepts; the target is
-      ``batch["labels"]``, or the batch if it has no such key.
+      ``batch["labels"]``, or the batch if it has no such key. If ``forward`` accepts
+      none of the keys, the call is ``model(batch)``.
+
+    Tensors are moved to the trial's device, and floating-point tensors are converted to
+    its ``dtype``. The module must not write to its parameters; a write through
+    ``.data`` is detected only during evaluation.
 
     Attributes
     ----------

@@ -1,4 +1,10 @@
-"""The choice of buckets, with which a loop's all-reduce overlaps the backward pass."""
+"""The choice of buckets, with which a loop's all-reduce overlaps the backward pass.
+
+By default, gradients of at least 256 KiB, after compression, overlap between the CPUs
+of several nodes. Workers of four or more ranks also overlap their internal average,
+under any algorithm. ``overlap_backward=True`` extends this to one node, to GPUs and to
+smaller workers, but unsharded workers of several GPUs never overlap.
+"""
 
 from dataclasses import replace
 

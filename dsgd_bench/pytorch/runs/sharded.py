@@ -7,6 +7,11 @@ The ranks of a worker enter and leave every call together. So they agree on each
 and a rank never blocks in one of FSDP's collectives, where MPI makes no progress, while
 the rank that it waits for is in an exchange. Between these two meetings, the shards of
 an asynchronous algorithm never wait for each other while they hold a lock.
+
+Each shard is exchanged separately, so the shards of a worker may differ in staleness. A
+rank that waits inside FSDP for a failed rank gets no exception, and is aborted after
+the grace period. Fragments are parts of the whole model, so streaming DiLoCo equals its
+unsharded run, except that ``int4`` forms its blocks within each shard.
 """
 
 import math

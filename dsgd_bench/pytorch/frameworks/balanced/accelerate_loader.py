@@ -1,4 +1,9 @@
-"""The prepared training loader of Accelerate under load balancing."""
+"""The prepared training loader of Accelerate under load balancing.
+
+The script counts its own steps, as it does with Lightning's manual optimization. Even
+under an asynchronous algorithm, a slow rank therefore gets smaller batches instead of
+fewer, and a rank can lead by at most eight steps.
+"""
 
 from collections.abc import Iterator
 from typing import Any

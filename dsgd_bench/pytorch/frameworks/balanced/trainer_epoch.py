@@ -1,4 +1,10 @@
-"""An epoch of Hugging Face's Trainer in global steps."""
+"""An epoch of Hugging Face's Trainer in global steps.
+
+Under ``allreduce``, the updates equal those without balancing. The exception is a model
+that accepts ``num_items_in_batch`` but ignores it, such as
+``BertForTokenClassification``: Trainer multiplies its loss by the number of ranks, and
+balancing does not.
+"""
 
 from typing import Any
 
