@@ -17,6 +17,9 @@ from dsgd_bench.io import files
 READY, OMITTED, ERROR, STOPPED = "READY", "OMITTED", "ERROR", "STOPPED"
 """Marker files that record how a trial ended."""
 
+INTERRUPTED = "interrupted"
+"""First word of the reason in `ERROR` if a signal has ended the command."""
+
 JOB, LOG, TRACE = "job.json", "log.txt", "trace.h5"
 """The ranks' input, their printed output, and their merged trace."""
 

@@ -12,10 +12,15 @@ from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.errors import AccessError, TraceError
-from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome, list_shards
+from dsgd_bench.io.trial_folder import (
+    INTERRUPTED,
+    TrialFolder,
+    TrialOutcome,
+    list_shards,
+)
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, submit, unhashed_results
-from dsgd_bench.trace import pending, trials, user_loop
+from dsgd_bench.trace import checkpoint, pending, trials, user_loop
 from dsgd_bench.trace.progress import LatestEpoch
 from dsgd_bench.trace.reader import open_trace, read_fabric
 
@@ -24,6 +29,7 @@ STATE_EXPLANATIONS = {
     "omitted": "too large for the memory or the links; the report has the reasons",
     "failed": "submit --failed resubmits only these",
     "stopped": "stopped before the job ended; run or submit continues them",
+    INTERRUPTED: "run or submit resumes them from their checkpoints",
     "running": "",
     "queued": "assigned to a pending or running job",
     "unreadable": (
@@ -180,6 +186,8 @@ def _add_trial(
         status.access_errors[name] = error
     if state == "failed":
         status.reasons[name] = (folder.reason or user_loop.NOT_ENDED).splitlines()[0]
+        if checkpoint.find(folder.path):
+            status.reasons[name] += "; its next run resumes from its checkpoint"
 
 
 def _access_error(folder: TrialFolder) -> str:
@@ -248,14 +256,16 @@ def _trial_state(folder: TrialFolder, jobs: set[str]) -> str:
     state = folder.outcome
     if state == TrialOutcome.FINISHED:
         return state if read_fabric(folder.trace) else TrialOutcome.UNREADABLE
-    if state in (TrialOutcome.FAILED, TrialOutcome.OMITTED):
+    is_killed = state == TrialOutcome.MISSING or folder.reason.startswith(INTERRUPTED)
+    will_resume = is_killed and checkpoint.find(folder.path) is not None
+    if state in (TrialOutcome.FAILED, TrialOutcome.OMITTED) and not will_resume:
         return state
     alive = any(map(states.is_active, jobs))
     if lock.is_leased(folder.path) and (alive or not jobs):
         return "running"
     if alive:
         return "queued"
-    return state
+    return INTERRUPTED if will_resume else state
 
 
 def _has_fresh_shard(folder: TrialFolder) -> bool:

@@ -8,7 +8,12 @@ from dsgd_bench.config import naming
 from dsgd_bench.errors import DsgdError, HangError, TraceError
 from dsgd_bench.host import cma, processes
 from dsgd_bench.io import files, printing
-from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome, list_shards
+from dsgd_bench.io.trial_folder import (
+    INTERRUPTED,
+    TrialFolder,
+    TrialOutcome,
+    list_shards,
+)
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import allocation, capacity, launch, plan, rank_process
@@ -54,7 +59,8 @@ def launch_trial(job: Job, folder: TrialFolder, display: StudyDisplay) -> TrialR
         exit_problem = str(error)
     except KeyboardInterrupt:
         if not folder.is_settled:  # otherwise the trial had already finished
-            _record_failure(folder, "interrupted: it will be run again")
+            action = "resume" if trace.checkpoint.find(folder.path) else "be run again"
+            _record_failure(folder, f"{INTERRUPTED}: it will {action}")
         raise
     for result, marker in (
         (FINISHED, folder.ready),

@@ -55,6 +55,7 @@ def test_a_killed_trial_shows_its_epoch_and_resumes(dsgd_bench):
     running.communicate(timeout=TIMEOUT_SECONDS)
     latest, status = LatestEpoch.read(folder), dsgd_bench("status", folder.parent)
     assert f"epoch {latest.epoch:g} of 4 after" in status.stdout
+    assert "resumes" in status.stdout
     assert f"accuracy {latest.values['accuracy']:.4g}, training loss" in status.stdout
     for results in ("results", "whole"):
         process = dsgd_bench("run", study, *options, "--results", results)

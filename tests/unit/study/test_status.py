@@ -70,6 +70,32 @@ def test_all_trials_are_missing_before_the_first_run(
     assert re.search(r"^ +6 +missing", capsys.readouterr().out, re.MULTILINE)
 
 
+@pytest.mark.parametrize(
+    "checkpoint", ["checkpoint", "checkpoint.old", "checkpoint.part"]
+)
+@pytest.mark.parametrize(
+    ("error", "without", "state"),
+    [
+        ("", "missing", "interrupted"),
+        ("interrupted: it will resume", "failed", "interrupted"),
+        ("the launcher exited with status 9", "failed", "failed"),
+    ],
+)
+def test_a_trial_with_a_complete_checkpoint_is_said_to_resume(
+    error, without, state, checkpoint, tmp_path, capsys
+):
+    folder = trial_folder.TrialFolder(tmp_path / "0123456789ab")
+    (folder.path / checkpoint).mkdir(parents=True)
+    folder.job.touch()
+    if error:
+        folder.fail(error)
+    assert dispatch.main(["status", str(tmp_path)]) == 0
+    out, is_complete = capsys.readouterr().out, checkpoint != "checkpoint.part"
+    states = re.findall(r"^ +1 +(\w+)", out, re.MULTILINE)
+    assert states == [state if is_complete else without]
+    assert ("resumes" in out) == is_complete
+
+
 def write_loop(results):
     """Write the folder of a training loop whose shard is an hour old."""
     setup = LoopSetup(
