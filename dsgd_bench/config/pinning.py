@@ -45,13 +45,15 @@ def pin_references(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -
             name: pin_references(item, folder, (*key, name))
             for name, item in value.items()
         }
-    if isinstance(value, list):
-        return [pin_references(item, folder, key) for item in value]
-    if not isinstance(value, str):
+    if not isinstance(value, list | str):
         return value
     last = tuple(".".join(key).split("."))[-2:]  # exclude.when has dots in its keys
     from dsgd_bench.config import table_files  # slow to import, and not for ranks
 
+    if isinstance(value, list):
+        if last in table_files.LAYOUTS:
+            table_files.check_rows(value, ".".join(key))
+        return [pin_references(item, folder, key) for item in value]
     if last in table_files.LAYOUTS:
         return table_files.resolve(value, folder, ".".join(key))
     registry = REGISTRIES.get(last, GRAPHS if key[0] == "algorithm" else None)

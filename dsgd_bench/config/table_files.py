@@ -54,6 +54,18 @@ def resolve(value: str, folder: Path | None, key: str) -> str | list[str]:
     return rows
 
 
+def check_rows(rows: list[Any], key: str) -> None:
+    """Raise `ConfigError` if a table's row is written as a list or table of cells."""
+    table, name = key.split(".")[-2:]
+    for row in rows:
+        if not isinstance(row, list | str):
+            raise ConfigError(
+                f"{key} has {row!r:.40} in place of a row: write each row as one "
+                f'string, such as ["{LAYOUTS[table, name].example}"], or give the '
+                "name of a file"
+            )
+
+
 def with_file_names(value: Any) -> Any:
     """Return a table or value with the rows of unchanged files replaced by paths."""
     if isinstance(value, dict):

@@ -3,7 +3,7 @@
 import pytest
 
 from dsgd_bench.cli.commands.plan import print_plan
-from dsgd_bench.config import read_study
+from dsgd_bench.config import read_study, table_files
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.study import job_snapshot
@@ -92,6 +92,17 @@ ALL_DOWN = [f"{rank + 1},{rank},down" for rank in range(4)]
 def test_bad_failures_are_rejected(failures, message):
     with pytest.raises(ConfigError, match=message):
         trials(**failures)
+
+
+@pytest.mark.parametrize("rows", [[[5, 1, "down"]], [5, 1, "down"], [{"rank": 1}]])
+@pytest.mark.parametrize("key", table_files.LAYOUTS)
+def test_rows_of_separate_cells_are_shown_the_expected_form(key, rows):
+    name = ".".join(("network", *key) if key[0] == "topology" else key)
+    example = table_files.LAYOUTS[key].example
+    with pytest.raises(
+        ConfigError, match=f'{name} .* one string, such as ."{example}"'
+    ):
+        read_study(TABLES, {name: rows})
 
 
 def test_stall_is_required():
