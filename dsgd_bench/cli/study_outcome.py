@@ -80,15 +80,7 @@ def report_outcome(
 
 def _print_unfinished(outcome: "StudyOutcome") -> None:
     """Print the trials that failed, were stopped, or are being run elsewhere."""
-    from dsgd_bench.config import naming
-    from dsgd_bench.study import trial_launch
-
-    for trial, reason in outcome.failed:
-        printing.print_stderr(
-            f"dsgd-bench: {naming.label(trial.algorithm)} failed: {reason}"
-        )
-        for line in trial_launch.log_tail(outcome.places.of(trial)).splitlines():
-            printing.print_stderr(line)
+    _print_failures(outcome)
     if outcome.locked:
         printing.print_line(
             f"{outcome.locked} trials are being run by another dsgd-bench process"
@@ -98,6 +90,20 @@ def _print_unfinished(outcome: "StudyOutcome") -> None:
             f"{len(outcome.stopped)} trials were stopped, or not started, because the "
             "enclosing batch job is ending: run the same command again to resume"
         )
+
+
+def _print_failures(outcome: "StudyOutcome") -> None:
+    """Print each cause of failures once, with the rest of one trial's last output."""
+    from dsgd_bench.config import naming
+    from dsgd_bench.study import trial_launch
+
+    for reason in dict.fromkeys(reason for _, reason in outcome.failed):
+        trials = [trial for trial, each in outcome.failed if each == reason]
+        labels = dict.fromkeys(naming.label(trial.algorithm) for trial in trials)
+        printing.print_stderr(f"dsgd-bench: {', '.join(labels)} failed: {reason}")
+        for line in trial_launch.log_tail(outcome.places.of(trials[0])).splitlines():
+            if reason not in line:
+                printing.print_stderr(line)
 
 
 def print_machine_readable(

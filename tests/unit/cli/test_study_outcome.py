@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from dsgd_bench.cli import dispatch, exit_codes
+from dsgd_bench.cli import dispatch, exit_codes, study_outcome
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.machine import Machine
@@ -49,6 +49,24 @@ def test_warns_if_skipped_trials_used_other_machine_settings(tmp_path, capsys):
     assert "hidden" not in out
     assert "gone" not in out
     assert "warning: the machine settings of 1 skipped trial are unknown" in out
+
+
+def test_a_cause_of_failures_is_printed_once_with_the_rest_of_a_log(tmp_path, capsys):
+    image, killed = "the image a.jpg cannot be decoded", "rank 1 was killed"
+    outcome = make_outcome(tmp_path, Machine(), ())
+    outcome.failed = list(
+        zip(map(make_trial, range(3)), (image, killed, image), strict=True)
+    )
+    for trial, reason in outcome.failed:
+        (folder := outcome.places.of(trial)).path.mkdir()
+        folder.log.write_text(f"dsgd-bench: {reason}\nabort\n")
+    study_outcome._print_failures(outcome)
+    assert capsys.readouterr().err.splitlines() == [
+        f"dsgd-bench: allreduce failed: {image}",
+        "abort",
+        f"dsgd-bench: allreduce failed: {killed}",
+        "abort",
+    ]
 
 
 def test_counts_cover_only_the_requested_trials(tmp_path, capsys):
