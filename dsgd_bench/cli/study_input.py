@@ -15,11 +15,12 @@ if TYPE_CHECKING:
 
 
 def read_study_and_machine(
-    arguments: argparse.Namespace, node_sizes: Sequence[int] = ()
+    arguments: argparse.Namespace, node_sizes: Sequence[int] = (), *, warn: bool = False
 ) -> tuple["Study", Machine]:
     """Read and validate the study and the machine file.
 
-    Inside an MPI job, `node_sizes` is the number of ranks on each of its nodes.
+    Inside an MPI job, `node_sizes` is the number of ranks on each of its nodes. With
+    `warn`, the `short_budget_warnings` are printed.
 
     Raises
     ------
@@ -36,7 +37,9 @@ def read_study_and_machine(
         study = config.select_listed(study, arguments.trials)
     if getattr(arguments, "ranks", None):
         study = config.select_ranks(study, arguments.ranks)
-    plan.check(study, machine)
+    costs = plan.check(study, machine)
+    if warn:
+        warn_about_short_budgets(costs)
     return study, machine
 
 
@@ -78,12 +81,12 @@ def read_named_study(
 
 
 def read_study_for_mpi(
-    arguments: argparse.Namespace, node_sizes: Sequence[int] = ()
+    arguments: argparse.Namespace, node_sizes: Sequence[int] = (), *, warn: bool = False
 ) -> tuple["Study", Machine]:
     """Read the study and machine file, and check that the study can run on MPI."""
     from dsgd_bench import config
 
-    study, machine = read_study_and_machine(arguments, node_sizes)
+    study, machine = read_study_and_machine(arguments, node_sizes, warn=warn)
     config.check_measured(study)
     return study, machine
 

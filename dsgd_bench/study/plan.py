@@ -499,19 +499,20 @@ def capacity_warnings(study: Study, machine: Machine) -> list[str]:
     return [warning for warning in warnings if warning]
 
 
-def check(study: Study, machine: Machine) -> None:
-    """Reject trials that cannot be built or run on `machine`, before any rank starts.
+def check(study: Study, machine: Machine) -> list[TrialCost]:
+    """Reject trials that cannot be built or run on `machine`, and return their costs.
 
     Raises
     ------
     ConfigError
         If the study has such a trial.
     """
-    estimate_costs(study, machine)
+    costs = estimate_costs(study, machine)
     has_other_hosts = any(trial.planned_nodes > 1 for trial in study.trials)
     if not has_other_hosts and (available := memory.available_for_ranks(machine)):
         check_benchmark_fits(study, available, "on this host", one_host=True)
     check_watchdog(study, machine)
+    return costs
 
 
 def check_benchmark_fits(

@@ -151,7 +151,7 @@ def _record_pending(
 
 
 def _read_inputs(
-    arguments: argparse.Namespace, node_sizes: Sequence[int] = ()
+    arguments: argparse.Namespace, node_sizes: Sequence[int] = (), rank: int = 0
 ) -> tuple["Study", Machine]:
     """Read study and machine; a submitted job takes its trials from its snapshot."""
     from dsgd_bench import config
@@ -159,7 +159,7 @@ def _read_inputs(
 
     study = job_snapshot.read(arguments.study, arguments.trials)
     if study is None:
-        return read_study_for_mpi(arguments, node_sizes)
+        return read_study_for_mpi(arguments, node_sizes, warn=rank == 0)
     study = config.select_listed(study, arguments.trials)
     if arguments.ranks:
         study = config.select_ranks(study, arguments.ranks)
@@ -177,7 +177,7 @@ def _read_inputs_in_job(
 
     node_sizes = [*Counter(fabric.nodes()).values()]
     with first_rank.shared_with(fabric.rank, fabric.gather):
-        study, machine = _read_inputs(arguments, node_sizes)
+        study, machine = _read_inputs(arguments, node_sizes, fabric.rank)
     allocation.check_mpi_job(study, fabric.nodes())
     if fabric.rank == 0:
         _note_mismatch(study, arguments, node_sizes)

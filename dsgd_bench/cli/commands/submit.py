@@ -77,9 +77,9 @@ def execute(arguments: argparse.Namespace) -> int:
     from dsgd_bench.study import unhashed_results
     from dsgd_bench.trace import pending
 
-    submission = _read_submission(arguments)  # before any time is spent on tuning
+    submission = _read_submission(arguments, warn=True)  # before the tuning
     if replace_with_tuned(arguments):
-        submission = _read_submission(arguments)
+        submission = _read_submission(arguments, warn=False)
     machine, results = submission.machine, submission.results
     study = unhashed_results.adopt(
         submission.study, results, record=not arguments.dry_run
@@ -94,12 +94,12 @@ def execute(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _read_submission(arguments: argparse.Namespace) -> Submission:
+def _read_submission(arguments: argparse.Namespace, *, warn: bool) -> Submission:
     """Read the study and the machine file, and check the sizes of the jobs."""
     from dsgd_bench.config import shipped
     from dsgd_bench.study import submit
 
-    study, machine = read_study_for_mpi(arguments)
+    study, machine = read_study_for_mpi(arguments, warn=warn)
     machine_file, results = shipped.machine_file(arguments.machine), arguments.results
     submission = Submission(
         study, tuple(arguments.set), machine, machine_file, results.resolve()
