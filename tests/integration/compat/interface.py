@@ -24,7 +24,14 @@ SPECIAL_METHODS = {
 DOCUMENTED = re.compile(r"^(\w+(?:, \w+)*) : (.*)", re.MULTILINE)
 """An attribute and its type in a docstring."""
 
-INTERNAL_CLASSES = {"Bus", "InitialPhase", "SixteenBitSumReplicas"}
+INTERNAL_CLASSES = {
+    "Balancer",
+    "Bus",
+    "InitialPhase",
+    "RowLog",
+    "SegmentRow",
+    "SixteenBitSumReplicas",
+}
 """Helper types that public annotations name, but whose members are not promised."""
 
 
