@@ -1,4 +1,4 @@
-"""Checks that the loop states of 7fa615a9 and the sampler states of 32a2772e resume."""
+"""Checks that the stored loop states of 7fa615a9 and the sampler states resume."""
 
 import itertools
 import tempfile
@@ -11,6 +11,8 @@ from dsgd_bench.pytorch.job import world
 from tests.integration.compat import loop_states, sampler_states
 from tests.integration.compat.released_data import unpack
 from tests.support import rank_checks
+
+SAMPLER_RELEASES = "32a2772e", "0.4.0"
 
 
 def load_ranks(name):
@@ -31,9 +33,9 @@ def later_states_resume():
             torch.testing.assert_close(result, expected, rtol=0, atol=1e-12, msg=case)
 
 
-def resume_sampler_states(form):
+def resume_sampler_states(form, release):
     """Resume every case: each epoch has every sample once, and the schedule goes on."""
-    stored = load_ranks("sampler-states-32a2772e")
+    stored = load_ranks(f"sampler-states-{release}")
     every_sample = itertools.product(
         range(sampler_states.EPOCHS), range(sampler_states.SAMPLES)
     )
@@ -51,11 +53,13 @@ def resume_sampler_states(form):
 
 
 def sampler_states_resume():
-    resume_sampler_states("state")
+    for release in SAMPLER_RELEASES:
+        resume_sampler_states("state", release)
 
 
 def gathered_sampler_states_resume():
-    resume_sampler_states("gathered")
+    for release in SAMPLER_RELEASES:
+        resume_sampler_states("gathered", release)
 
 
 if __name__ == "__main__":
