@@ -32,11 +32,14 @@ INSTALL_EXTRA = DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(BIN)/pip install --q
 # SAMPLE=1 runs only the sample of a suite that .ci/run runs.
 SUITE_SUFFIX := $(if $(SAMPLE),-sample)
 
+# What the samples of further MPI libraries need. A complete environment is never replaced.
+MINIMAL := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,minimal)
+
 .PHONY: help install smoke test test-all test-slow test-ranks test-torch test-kernels
 .PHONY: test-gpu show-gpu test-slurm test-hosts test-simgrid test-page test-wheel test-numpy
 .PHONY: fuzz chaos check docs reference leaderboard accuracy release coverage format clean
 .PHONY: test-oldest-torch test-hiprtc test-nccl install-tools sample-factors results
-.PHONY: install-libraries test-libraries
+.PHONY: install-libraries test-libraries install-minimal install-nccl bytecode
 .DEFAULT_GOAL := help
 
 help: ## print this list
@@ -46,8 +49,15 @@ help: ## print this list
 install: $(VENV)/compiled ## create the virtual environment for the selected MPI library
 
 # Everything that .ci/run needs in addition, so that no test runs during an installation.
-# The first three need no lock, so other environments can be installed meanwhile.
-install-tools: $(addprefix $(VENV)/,torch-tests cupy-only nccl-only tools)
+# PyTorch needs no lock, so other environments can be installed meanwhile.
+install-tools: $(VENV)/torch-tests $(VENV)/tools
+install-nccl: $(VENV)/cupy-only $(VENV)/nccl-only
+install-minimal: $(MINIMAL)
+
+# Compile the tests and what they import once, or every parallel worker would do so.
+# Errors are left for the suites to report.
+bytecode: install
+	-$(BIN)/python -m pytest --collect-only --ignore=tests/integration/torch >/dev/null
 
 smoke: install ## run a small study on 4 ranks and print its table
 	$(BIN)/dsgd-bench run configs/smoke.toml
@@ -66,10 +76,10 @@ SLOW_SUITES := slow cli-slow mpi-slow mpi-sizes mpi-transports
 test-slow: install ## run the other unit, algorithm, MPI and command-line tests
 	$(BIN)/python tests/run.py $(if $(SAMPLE),slow-sample mpi-sample,$(SLOW_SUITES))
 
-test-ranks: install ## run the tests whose outcome depends on the MPI library
+test-ranks: $(if $(SAMPLE),install-minimal,install) ## run the tests whose outcome depends on the MPI library
 	$(BIN)/python tests/run.py $(if $(SAMPLE),library-sample,mpi-library cli-library)
 
-test-torch: $(VENV)/torch-tests ## install PyTorch and run the tests that need it, also on emulated GPUs
+test-torch: $(VENV)/torch-bytecode ## install PyTorch and run the tests that need it, also on emulated GPUs
 	$(BIN)/python tests/run.py $(if $(SAMPLE),torch-sample,torch)
 
 test-oldest-torch: $(VENV)/oldest-torch-only ## test the oldest supported PyTorch; needs micromamba, or CONDA=conda
@@ -77,7 +87,7 @@ test-oldest-torch: $(VENV)/oldest-torch-only ## test the oldest supported PyTorc
 	    $(BIN)/python tests/run.py oldest-torch
 
 test-kernels: $(VENV)/kernels ## test the C kernels under sanitizers, and the CUDA kernels on the CPU
-	$(BIN)/python tests/run.py kernels
+	$(BIN)/python tests/run.py kernels$(SUITE_SUFFIX)
 
 test-hiprtc: $(VENV)/hiprtc-only ## compile the kernels for AMD GPUs; needs micromamba, or CONDA=conda
 	DSGD_BENCH_TEST_ROCM="$(CURDIR)/$(VENV)/rocm" $(BIN)/python tests/run.py hiprtc
@@ -87,7 +97,7 @@ test-numpy: install ## run the tests of kernels and algorithms without the C ext
 
 # CuPy and NCCL are kept out of the environment, where they would change other tests.
 # mpi4py replaces the first entry of the path by the folder of the script that it runs.
-test-nccl: $(VENV)/cupy-only $(VENV)/nccl-only ## test CuPy's NCCL binding over a mock library, without a GPU
+test-nccl: install-nccl ## test CuPy's NCCL binding over a mock library, without a GPU
 	PYTHONPATH="$(CURDIR)/tests:$(CURDIR)/$(VENV)/cupy" \
 	    DSGD_BENCH_TEST_NCCL="$(CURDIR)/$(VENV)/nccl" \
 	    $(BIN)/python tests/run.py nccl$(SUITE_SUFFIX)
@@ -161,7 +171,7 @@ test-simgrid: install ## compare simulated messages with those of SimGrid
 	@/usr/bin/python3 -c "import simgrid" 2>/dev/null || test "$$(id -u)" -ne 0 || { \
 	    apt-get update -qq && apt-get install -y -qq python3-simgrid >/dev/null; } || \
 	    echo "test-simgrid: python3-simgrid cannot be installed; its tests are skipped"
-	$(BIN)/python tests/run.py simgrid
+	$(BIN)/python tests/run.py simgrid$(SUITE_SUFFIX)
 
 test-page: install ## test the HTML report in a browser
 	@command -v chromium >/dev/null || test "$$(id -u)" -ne 0 || { \
@@ -181,9 +191,8 @@ fuzz: install ## check the error handling on 7,500 corrupted files; SEED=1 SCALE
 SIGNALS ?= 100
 TIME ?= 600
 chaos: ## send 100 random signals to runs with MPICH and Open MPI; SIGNALS= TIME= SEED=
-	@for mpi in mpich openmpi; do \
-	    $(MAKE) --no-print-directory install MPI=$$mpi || exit 1; \
-	done
+	@$(MAKE) --no-print-directory install MPI=mpich
+	@$(MAKE) --no-print-directory install-minimal MPI=openmpi
 	.venv/bin/python tests/chaos.py --seed $(SEED) --seconds $(TIME) \
 	    --signals $(SIGNALS) .venv/bin/python .venv-openmpi/bin/python
 
@@ -229,8 +238,7 @@ clean: ## remove environments, builds and caches, but not results
 	rm -rf .mypy_cache .pytest_cache .ruff_cache
 	find configs dsgd_bench tests -name __pycache__ -prune -exec rm -rf {} +
 
-# The environment is recreated only when the package metadata changes.
-$(VENV)/installed: setup.cfg
+define CREATE_ENVIRONMENT
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit(\
 	    "Python >= 3.11 is needed, this is " + sys.version.split()[0] \
 	    + "; select another with make PYTHON=...")'
@@ -239,10 +247,22 @@ $(VENV)/installed: setup.cfg
 	    "module, or use MPI=mpich" >&2; exit 1; }
 	$(PYTHON) -m venv --clear $(VENV)
 	@$(REMOVE_OUTDATED_EXTENSION)
+endef
+
+# The environment is recreated only when the package metadata changes.
+$(VENV)/installed: setup.cfg
+	$(CREATE_ENVIRONMENT)
 	$(INSTALL_LOCK) $(BIN)/pip install --quiet --editable ".[$(EXTRAS)]"
 	@# With PYTHONDONTWRITEBYTECODE set, every rank would otherwise compile all modules.
 	$(BIN)/python -m compileall -q dsgd_bench
 	@touch $@ $(VENV)/compiled
+
+# Only the required dependencies and pytest, which is a fraction of the extra `test`.
+$(VENV)/minimal: setup.cfg $(EXTENSION_SOURCES)
+	$(CREATE_ENVIRONMENT)
+	$(INSTALL_LOCK) $(BIN)/pip install --quiet $$(sed -n '/^ *pytest/p' setup.cfg) \
+	    --editable ".$(if $(filter system,$(MPI)),,[$(MPI)])"
+	@touch $@
 
 # Rebuild the extension when its sources change, unless the rule above has just built it.
 $(VENV)/compiled: $(EXTENSION_SOURCES) | $(VENV)/installed
@@ -269,6 +289,12 @@ $(VENV)/torch-tests: $(VENV)/installed | $(VENV)/compiled
 	$(BIN)/python -c "import torch" 2>/dev/null || $(BIN)/pip install --quiet "$(TORCH)"
 	$(BIN)/python -c "import accelerate, lightning, safetensors, transformers" 2>/dev/null || \
 	    $(BIN)/pip install --quiet $(TORCH_TESTS)
+	@touch $@
+
+# As with `bytecode`, or each of the first ranks and workers would compile these modules.
+$(VENV)/torch-bytecode: $(VENV)/torch-tests
+	-$(BIN)/python -c "import lightning, torch._dynamo, torch.distributed.fsdp; \
+	    from transformers import Trainer"
 	@touch $@
 
 # The lower bound of setup.cfg. conda-forge has a CPU build; PyPI's takes gigabytes.

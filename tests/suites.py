@@ -173,6 +173,8 @@ OLDEST_TORCH = Launch(
 )
 """Studies and loops without FSDP, Muon and the adapters, which need a later PyTorch."""
 
+KERNELS = Launch(("integration/kernels",), "not (gpu or hiprtc)")
+SIMGRID = Launch(("integration/simgrid",))
 SLURM = Launch(("integration/slurm",), parallel=False)
 HOSTS = Launch(("integration/hosts",), parallel=False)
 LIBRARIES = Launch(("integration/libraries",), parallel=False)
@@ -190,14 +192,14 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     "mpi-transports": MPI_TRANSPORTS,
     "torch": (TORCH,),
     "oldest-torch": (OLDEST_TORCH,),
-    "kernels": (Launch(("integration/kernels",), "not (gpu or hiprtc)"),),
+    "kernels": (KERNELS,),
     "hiprtc": (Launch(("integration/kernels/test_compiling.py",), "hiprtc"),),
     "numpy": ON_NUMPY,
     "nccl": (ON_NCCL, NCCL_LIBRARY),
     "slurm": (SLURM,),
     "hosts": (HOSTS,),
     "libraries": (LIBRARIES,),
-    "simgrid": (Launch(("integration/simgrid",)),),
+    "simgrid": (SIMGRID,),
     "page": (PAGE,),
     "wheel": (WHEEL,),
     # the tests whose outcome depends on the MPI library
@@ -219,13 +221,15 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     ),
     "library-sample": (
         MPI_CORE,
-        Launch((f"{CLI}/test_run.py",), "library and not slow"),
+        Launch((f"{CLI}/test_run.py",), "library and not slow", parallel=False),
     ),
     "torch-sample": sampled(TORCH),
+    "kernels-sample": (replace(KERNELS, sample="slow"),),
+    "simgrid-sample": sampled(replace(SIMGRID, parallel=False)),
     "numpy-sample": ON_NUMPY[-1:],
     "nccl-sample": sampled(ON_NCCL, NCCL_LIBRARY),
     "slurm-sample": (replace(SLURM, markers="ci or not slurm"),),
-    "hosts-sample": (replace(HOSTS, markers="ci or not hosts"),),
+    "hosts-sample": (replace(HOSTS, markers="ci or not hosts", sample="slow"),),
     "libraries-sample": (replace(LIBRARIES, markers="ci"),),
     "page-sample": sampled(PAGE),
     "wheel-sample": sampled(WHEEL),

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 
 from tests.support.paths import ROOT
@@ -52,9 +53,11 @@ def _command(
     words: list[str], folder: Path, env: dict[str, str], printed: list[Path]
 ) -> None:
     from dsgd_bench.__main__ import main
-    from dsgd_bench.report.figures import registry
 
-    registry.CASE_FIGURES = ()  # they take longer than everything else
+    if find_spec("matplotlib"):
+        from dsgd_bench.report.figures import registry
+
+        registry.CASE_FIGURES = ()  # they take longer than everything else
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(env)

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-import xarray
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
@@ -41,6 +40,8 @@ def test_writes_a_trace_per_trial_and_skips_finished_trials(dsgd_bench):
 
 @pytest.mark.slow
 def test_trace_opens_in_xarray_with_units_and_consistent_times(dsgd_bench):
+    import xarray  # a minimal environment runs another test of this file
+
     assert dsgd_bench("run", dsgd_bench.study()).returncode == 0
     (folder,) = trial_folders(dsgd_bench.folder / "results" / "tiny")
     with xarray.open_dataset(folder / "trace.h5", engine="h5netcdf") as data:

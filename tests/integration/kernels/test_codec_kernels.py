@@ -10,8 +10,6 @@ from dsgd_bench.exchanges.codecs import CODECS, FLOAT32_BYTES, allocate_encoded
 SIZES = (0, 1, 7, 8, 9, 1000, 100_003)
 DENSITY, TURN, WEIGHT = 0.1, 3, 0.3
 
-TYPES = pytest.mark.parametrize("dtype", ["float32", "float64"])
-
 
 def wide_range_values(size, dtype):
     """Return numbers whose magnitudes range from fp16 underflow to fp16 overflow."""
@@ -62,7 +60,9 @@ def add_decoded(name, encoded, out):
     CODECS[name](out, DENSITY).add_decoded(encoded, WEIGHT, out, TURN)
 
 
-@TYPES
+@pytest.mark.parametrize(
+    "dtype", ["float32", pytest.param("float64", marks=pytest.mark.slow)]
+)
 @pytest.mark.parametrize(
     "values",
     [

@@ -26,8 +26,11 @@ def compiler(platform):
     return compilers.load_nvrtc() or pytest.skip("no NVRTC: pip install '.[kernels]'")
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("arch", ["sm_70", "sm_90", GFX90A, GFX1100])
+@pytest.mark.parametrize(
+    "arch", ["sm_70", pytest.param("sm_90", marks=pytest.mark.ci), GFX90A, GFX1100]
+)
 @pytest.mark.parametrize("module", [kernels, convnet], ids=["kernels", "layers"])
 def test_the_kernels_compile_without_a_gpu(compiler, platform, arch, module):
     files, options = kernels.SOURCE_FILES, kernels.compiler_options(platform)

@@ -104,7 +104,7 @@ def make_problem(kind, dtype, device, **overrides):
 
 
 CASES = [
-    (kind, dtype)
+    pytest.param(kind, dtype, marks=[pytest.mark.slow] * (kind == "resnet20"))
     for kind in NETWORKS
     for dtype in TOLERANCES
     if (kind, dtype) != ("resnet20", "float32")  # as slow as all the others
@@ -155,7 +155,9 @@ def test_evaluation_estimates_batch_norm_statistics(emulated):
     assert actual.loss == pytest.approx(on_host.evaluate([x])[0].loss, rel=1e-10)
 
 
-@pytest.mark.parametrize("kind", ["lenet", "resnet20"])
+@pytest.mark.parametrize(
+    "kind", ["lenet", pytest.param("resnet20", marks=pytest.mark.slow)]
+)
 def test_reduced_precision_uses_im2col(emulated, kind):
     """TF32 and bfloat16 use im2col and cuBLAS; the emulation does not round."""
     on_host = make_problem(kind, "float64", HOST)

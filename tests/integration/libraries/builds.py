@@ -147,7 +147,8 @@ def main(packages: list[str]) -> int:
         return 0
     path = Build(available[0], {}).environment()["PATH"]
     variables = os.environ | {"PATH": path, "DSGD_BENCH_EXTENSION": "skip"}
-    return subprocess.call(["make", "install", "MPI=system"], cwd=ROOT, env=variables)
+    command = ["make", "install-minimal", "MPI=system"]
+    return subprocess.call(command, cwd=ROOT, env=variables)
 
 
 if __name__ == "__main__":
