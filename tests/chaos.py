@@ -22,6 +22,7 @@ ended.
 
 import argparse
 import json
+import math
 import os
 import random
 import shutil
@@ -67,7 +68,7 @@ EXIT_SECONDS = 10.0
 PAUSE_SECONDS = 1.0
 """Seconds between STOP and CONT, or between STOP and killing the stopped run."""
 LANES = 3
-"""Number of lanes per MPI library."""
+"""Maximum number of lanes per MPI library."""
 MARKER_VARIABLE = "DSGD_BENCH_CHAOS"
 SHM = Path("/dev/shm")
 
@@ -402,7 +403,8 @@ def start_lanes(
     os.set_blocking(reading, False)
     os.write(writing, bytes(share))
     os.close(writing)
-    for number in range(LANES):
+    # Every lane adds runs without a signal, at its start and at its end.
+    for number in range(min(LANES, math.ceil(share / MAX_SIGNALS_PER_STUDY))):
         folder = options.folder / f"{index}-{number}"
         folder.mkdir()
         command = [*shm_prefix, str(python), __file__, "--seed", str(options.seed)]
