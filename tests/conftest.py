@@ -7,6 +7,7 @@ MPI are then deselected, so that they are not repeated on every rank.
 """
 
 import gc
+import os
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,7 @@ from tests.selection import (
     may_run_on_ranks,
 )
 from tests.support.kernel_paths import using_path
+from tests.support.sweeps import SAMPLE_VARIABLE
 from tests.support.worlds import SIZES, MpiRanks, VirtualRanks
 
 TESTS = Path(__file__).resolve().parent
@@ -60,6 +62,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         dest="sample",
         help="like --sample, but keep all cases that are not marked slow",
     )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if among := config.getoption("sample"):
+        os.environ[SAMPLE_VARIABLE] = among
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

@@ -18,6 +18,7 @@ from tests.selection import CollectedCase, choose_sample
 from tests.suites import CLI, SUITES, TORCH, TORCH_FILES, WITH_MPI, WITHOUT_MPI, Launch
 from tests.support.collected_cases import collect, select
 from tests.support.paths import ROOT
+from tests.support.sweeps import SAMPLE_VARIABLE, STRIDE, sweep
 
 needs_make = pytest.mark.skipif(not shutil.which("make"), reason="there is no make")
 
@@ -172,6 +173,14 @@ def test_sample_of_the_slow_cases_keeps_all_others():
     names = sorted(nodeid.partition("::")[2] for nodeid in sample)
     assert names[:3] == ["a[0]", "a[1]", "a[3]"]
     assert names[3:] in (["b[0]"], ["b[1]"])
+
+
+def test_only_a_sample_shortens_a_sweep(monkeypatch):
+    monkeypatch.delenv(SAMPLE_VARIABLE, raising=False)
+    assert sweep("abcdefg", 1) == [*"abcdefg"]
+    monkeypatch.setenv(SAMPLE_VARIABLE, "all")
+    parts = [sweep("abcdefg", first) for first in range(STRIDE)]
+    assert parts == [[*"adg"], [*"be"], [*"cf"]]
 
 
 @pytest.mark.slow

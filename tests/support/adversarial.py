@@ -8,7 +8,7 @@ SCHEDULE_COUNT = 1000
 adversarial_seeds = pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param(range(SCHEDULE_COUNT // 4), id="first"),
+        pytest.param(range(SCHEDULE_COUNT // 4), id="first", marks=pytest.mark.ci),
         pytest.param(
             range(SCHEDULE_COUNT // 4, SCHEDULE_COUNT),
             id="others",

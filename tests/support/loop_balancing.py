@@ -39,6 +39,7 @@ from dsgd_bench.pytorch import (
 from dsgd_bench.pytorch.balancing import claims, feed, idle_time
 from dsgd_bench.pytorch.job import world
 from tests.support import manual, rank_checks
+from tests.support.sweeps import sweep
 
 RANK, SIZE = get_rank(), get_world_size()
 
@@ -444,9 +445,8 @@ def a_loader_may_prefetch_across_epochs():
 
 def batch_norm_gets_two_samples():
     """Also in an epoch's last batch, and in one that is too short for all ranks."""
-    for algorithm, batch_size, rest in itertools.product(
-        ("allreduce", "adpsgd"), (3, 4), (1, SIZE + 1)
-    ):
+    cases = itertools.product(("allreduce", "adpsgd"), (3, 4), (1, SIZE + 1))
+    for algorithm, batch_size, rest in sweep(cases):
         model = nn.Sequential(make_model(), nn.BatchNorm1d(1).double())
         with mock.patch.dict(globals(), make_model=lambda model=model: model):
             loop = Loop(8 * batch_size * SIZE + rest, algorithm, batch_size)
@@ -509,8 +509,8 @@ def run_recipe(algorithm, path, batch_size, fails_after=None):
 
 def the_manuals_loop_evaluates_together_and_resumes():
     """Under `allreduce` an epoch has six steps, so intervals and epochs coincide."""
-    algorithms = "allreduce", "diloco", "adpsgd", "dasgd", "osgp", "asgd", "odsgd"
-    for algorithm in algorithms:
+    algorithms = "allreduce", "diloco", "dasgd", "adpsgd", "osgp", "asgd", "odsgd"
+    for algorithm in sweep(algorithms):
         with tempfile.TemporaryDirectory() as folder:
             path = Path(gather(folder)[0], "state.pt")
             steps = run_recipe(algorithm, path, 8, fails_after=1)

@@ -30,6 +30,7 @@ from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ProblemSpec, Trial
 from dsgd_bench.trial.budget import Budget, ServerBudget
 from dsgd_bench.trial.worker import TrialWorker, run_steps
 from tests.support.loop_plugin import averaged_models
+from tests.support.sweeps import sweep
 
 RANK, SIZE = get_rank(), get_world_size()
 SUPPORTED = [name for name in ALGORITHMS if is_supported(ALGORITHMS[name])]
@@ -234,7 +235,7 @@ def through_a_file(state):
 
 def resumes_exactly():
     """Saving, averaging, resuming and an unfinished last step change no bit."""
-    for name, settings in SYNCHRONOUS:
+    for name, settings in sweep(SYNCHRONOUS):
 
         def create(name=name, settings=settings):
             model = Net(RANK, norm=True)
@@ -274,7 +275,7 @@ def resumes_exactly():
 
 def uneven_steps_are_averaged():
     """Ranks take different numbers of steps, and some leave before others average."""
-    for name in ASYNCHRONOUS:
+    for name in sweep(ASYNCHRONOUS):
         model = Net(RANK, norm=True)
         inner = sgd_for(name, model, 0.01)
         settings = {"every": 2} if "every" in ALGORITHMS[name].settings else {}

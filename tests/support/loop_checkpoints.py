@@ -27,6 +27,7 @@ from dsgd_bench.pytorch import (
 from dsgd_bench.pytorch.checkpoints import files, storage, transfer
 from dsgd_bench.pytorch.job import world
 from tests.support import rank_checks
+from tests.support.sweeps import sweep
 
 RANK = get_rank()
 M_MMAP_THRESHOLD = -3
@@ -207,10 +208,9 @@ def a_checkpoint_takes_little_memory():
         with storage.on_disk(folder):
             save_checkpoint(optimizer.gather_state_dict(), folder / "state.pt")
 
-    for algorithm, settings in [
-        *((name, {}) for name in ("allreduce", "adpsgd", "dasgd", "sgp", "diloco")),
-        ("diloco", {"every": 2, "tau": 1, "codec": "int4"}),
-    ]:
+    cases = [(name, {}) for name in ("allreduce", "adpsgd", "dasgd", "sgp", "diloco")]
+    cases += [("diloco", {"every": 2, "tau": 1, "codec": "int4"})]
+    for algorithm, settings in sweep(cases, 1):
         model, optimizer = create(algorithm, 512, 16, **settings)
         # Reading a late message maps shared pages that its sender has already filled.
         messages = optimizer.size - 1 if algorithm == "dasgd" else 0

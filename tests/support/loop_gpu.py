@@ -8,6 +8,7 @@ from tests.support import gpus, loop_gpu_bench, loop_gpu_mutations, loop_gpu_ove
 from tests.support.loop_cases import ASYNCHRONOUS, RANK, SYNCHRONOUS, flat, sgd_for
 from tests.support.loop_habits import warnings_of_any_rank
 from tests.support.loop_sixteen_bit import CASES, sixteen_bits_lose_no_update
+from tests.support.sweeps import sweep
 
 
 def train_on(device, name, settings):
@@ -26,19 +27,19 @@ def train_on(device, name, settings):
         return flat(model.cpu())
 
 
-def synchronous_algorithms_equal_the_cpu():
-    for name, settings in SYNCHRONOUS:
+def synchronous_algorithms_equal_the_cpu(first=0):
+    for name, settings in sweep(SYNCHRONOUS, first):
         on_gpu, on_cpu = (train_on(each, name, settings) for each in ("cuda", "cpu"))
         np.testing.assert_allclose(on_gpu, on_cpu, rtol=0, atol=1e-9, err_msg=name)
 
 
 def asynchronous_algorithms_run():
-    for name in ASYNCHRONOUS:
+    for name in sweep(ASYNCHRONOUS):
         assert np.isfinite(train_on("cuda", name, {})).all(), name
 
 
 def sixteen_bits_travel_with_and_without_nccl():
-    sixteen_bits_lose_no_update("cuda", collectives="nccl")
+    sixteen_bits_lose_no_update("cuda", sweep(CASES), collectives="nccl")
     sixteen_bits_lose_no_update("cuda", CASES[:3], collectives="mpi")
 
 

@@ -45,6 +45,7 @@ from tests.support.loop_cases import (
     train,
 )
 from tests.support.loop_habits import warnings_of_any_rank
+from tests.support.sweeps import sweep
 
 FAMILIES = ("allreduce", "diloco", "sgp", "adpsgd", "dasgd", "osgp", "swift")
 FAMILIES += ("ssgd", "asgd", "ssp")
@@ -87,7 +88,7 @@ def different_calls_are_rejected():
             errors.append(str(error))
             return votes
 
-    for name in FAMILIES:
+    for name in sweep(FAMILIES):
         model, optimizer = create(name)
         with mock.patch.object(meeting.Meeting, "match", record), optimizer:
             train(model, optimizer, range(2))
@@ -263,7 +264,7 @@ def identical_data_is_reported():
     def same(model, step):
         return batch_loss(model, step, rank=0)
 
-    for name in SUPPORTED:
+    for name in sweep(SUPPORTED, 2):
         printed = warnings_of(name, same, steps=2, steps_per_epoch=2)
         assert "ranks 0 and 1 have the same" in printed, name
     for name in ("allreduce", "adpsgd"):

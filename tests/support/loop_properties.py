@@ -23,6 +23,7 @@ from tests.support.loop_cases import (
     through_a_file,
     train,
 )
+from tests.support.sweeps import sweep
 
 SEED = int(os.environ.get("DSGD_BENCH_TEST_SEED", "0"))
 
@@ -159,7 +160,7 @@ def random_actions(generator):
 
 
 def read_only_actions_change_nothing():
-    for name in SUPPORTED:
+    for name in sweep(SUPPORTED, 1):
         facts = ALGORITHMS[name]
         actions, essential = random_actions(random.Random(f"{SEED} {SIZE} {name}"))
         try:
@@ -212,7 +213,7 @@ def writes_take_effect_or_are_rejected():
 
 def weights_loaded_last_are_the_result():
     best = Net(99)
-    for name in SUPPORTED:
+    for name in sweep(SUPPORTED):
         model = Net(RANK)
         options = {"steps_per_epoch": 6}
         with DistributedOptimizer(model, sgd_for(name, model), name, **options) as each:

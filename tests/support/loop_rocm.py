@@ -2,25 +2,27 @@
 # ruff: noqa: E402 - the other checks import the CuPy adapter, which reads the platform
 
 from tests.support.emulated_cuda import rocm
+from tests.support.sweeps import sweep
 
 rocm.install()
 
 import numpy as np
 import torch
 
-from tests.support import gpus
+from tests.support import gpus, loop_gpu
 from tests.support.loop_cases import ASYNCHRONOUS
-from tests.support.loop_gpu import (
-    synchronous_algorithms_equal_the_cpu,  # noqa: F401 - a check
-    train_on,
-)
+from tests.support.loop_gpu import train_on
 from tests.support.loop_habits import warnings_of_any_rank
 from tests.support.loop_sixteen_bit import CASES, sixteen_bits_lose_no_update
 
 
+def synchronous_algorithms_equal_the_cpu():
+    loop_gpu.synchronous_algorithms_equal_the_cpu(first=1)
+
+
 def asynchronous_algorithms_run_with_both_kinds_of_windows():
-    for transport in ("ipc", "staged"):
-        for name in ASYNCHRONOUS:
+    for first, transport in enumerate(("ipc", "staged"), 1):
+        for name in sweep(ASYNCHRONOUS, first):
             model = train_on("cuda", name, {"transport": transport})
             assert np.isfinite(model).all(), (name, transport)
 

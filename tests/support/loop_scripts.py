@@ -16,6 +16,7 @@ from dsgd_bench.recommender.prediction.options import Options
 from dsgd_bench.recommender.prediction.plan import Plan, PlanMethod
 from dsgd_bench.recommender.prediction.run_length import RankBatch
 from dsgd_bench.sample_factors.evidence import Evidence
+from tests.support.sweeps import sweep
 
 BATCH = RankBatch(8, 2, 2)
 
@@ -76,7 +77,7 @@ def baseline_scripts_take_the_same_steps():
 def recommended_scripts_train():
     frozen = {"trainable_parameters": "100K"}
     streaming = {"every": 2, "fragments": 2, "tau": 1, "codec": "int4"}
-    for kind, layout, options in [
+    plans = [
         ("allreduce-balanced", FLAT, {"overlaps": True}),
         ("allreduce-balanced", SHARDED, {"overlaps": True}),
         ("adpsgd", SHARDED, {}),
@@ -84,7 +85,8 @@ def recommended_scripts_train():
         ("sgp", GROUPED, {}),
         ("odsgd", FLAT, {"warmup": 0}),
         ("diloco", SHARDED, {"model": frozen, **streaming}),
-    ]:
+    ]
+    for kind, layout, options in sweep(plans):
         assert final_loss(kind, layout, **options) < 3.2, kind
 
 

@@ -64,6 +64,7 @@ from tests.support.loop_cases import (
 )
 from tests.support.loop_plugin import averaged_models
 from tests.support.paths import ROOT
+from tests.support.sweeps import sweep
 
 WORKER, INDEX = divmod(RANK, 2)
 
@@ -196,7 +197,7 @@ def train_unsharded(name, make, settings, steps):
 
 def every_listed_algorithm_is_elementwise():
     names = [name for name in sorted(ELEMENTWISE) if ALGORITHMS[name].end_together]
-    compare_with_unsharded([(name, None) for name in names])
+    compare_with_unsharded([(name, None) for name in sweep(names, 2)])
 
 
 def shards_equal_unsharded_workers():
@@ -291,9 +292,8 @@ def a_straggling_shard_loses_no_gradient(cases=(("adpsgd", 3), ("dasgd", 3))):
 
 def asynchronous_shards_agree_on_every_pause():
     """Workers take different numbers of steps, and the first leaves early."""
-    for name in sorted(ELEMENTWISE):
-        if ALGORITHMS[name].end_together:
-            continue
+    names = [name for name in sorted(ELEMENTWISE) if not ALGORITHMS[name].end_together]
+    for name in sweep(names):
         settings = {"every": 2} if "every" in ALGORITHMS[name].settings else {}
         model, optimizer = create(name, **settings)
         before = loss_of(Net(), 99, (0, 1)).item()

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
+from tests.support import warm_ranks
 
 TIMEOUT_SECONDS = 550
 """Only a hang reaches this: no launch needs more than 30 CPU-seconds per rank."""
@@ -18,14 +19,25 @@ def shared_core_environment(ranks: int) -> dict[str, str]:
 
 
 def run_script(
-    ranks: int, script: Path, *arguments: object, cwd: Path, **variables: str
+    ranks: int,
+    script: Path,
+    *arguments: object,
+    cwd: Path,
+    warm: bool = False,
+    **variables: str,
 ) -> subprocess.CompletedProcess[str]:
-    """Run a Python script on MPI ranks, and return its status and output."""
+    """Run a Python script on MPI ranks, and return its status and output.
+
+    With `warm`, the ranks are `warm_ranks`, which ignore ``PYTHONPATH``.
+    """
     python, machine = sys.executable, Machine()
     command = ["timeout", str(TIMEOUT_SECONDS)]  # unlike Python's, it keeps the output
-    command += [*launch.launcher_command(ranks, machine, python), python, "-P"]
+    command += launch.launcher_command(ranks, machine, python)
+    command += (
+        warm_ranks.module_command("mpi4py") if warm else [python, "-P", "-m", "mpi4py"]
+    )
     return subprocess.run(
-        [*command, "-m", "mpi4py", str(script), *map(str, arguments)],
+        [*command, str(script), *map(str, arguments)],
         cwd=cwd,
         env=shared_core_environment(ranks) | variables,
         stdin=subprocess.DEVNULL,

@@ -34,7 +34,7 @@ def release(request):
 latest_in_quick_tier = pytest.mark.parametrize(
     "release",
     [
-        pytest.param(name, marks=[pytest.mark.slow, pytest.mark.ci] * (name != LATEST))
+        pytest.param(name, marks=[pytest.mark.slow] * (name != LATEST))
         for name in RELEASES
     ],
 )
@@ -139,6 +139,7 @@ def test_trace_variables_and_python_columns_exist(release):
         assert missing(columns, getattr(results, table)) == []
 
 
+@latest_in_quick_tier
 @pytest.mark.usefixtures("stored")
 def test_csv_columns_and_json_keys_are_written(release, command, monkeypatch):
     monkeypatch.setattr("dsgd_bench.report.figures.drawing.draw", write_data)

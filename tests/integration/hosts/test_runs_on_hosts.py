@@ -12,6 +12,7 @@ from dsgd_bench.analysis.metrics.step_time import nic_traffic_ratio
 from dsgd_bench.trace import reader
 from tests.integration.hosts.virtual_hosts import ROOT, eventually
 from tests.support import process_table
+from tests.support.sweeps import sweep
 
 STUDY = """
 [study]
@@ -61,7 +62,7 @@ def start(hosts, folder, *arguments):
 @pytest.mark.timeout(300)
 @pytest.mark.ci
 def test_traced_bytes_match_the_nic_counters(hosts, tmp_path):
-    kinds = ("allreduce", "sgp", "dpsgd", "adpsgd", "adpsgd-waitfree", "ssgd")
+    kinds = sweep(("allreduce", "sgp", "dpsgd", "adpsgd", "adpsgd-waitfree", "ssgd"))
     run = start(hosts, tmp_path, "steps = 10", *kinds)
     output, _ = run.communicate(timeout=250)
     assert run.returncode == 0, output

@@ -6,6 +6,8 @@ import numpy as np
 import pytest
 import xarray
 
+from tests.support.sweeps import sweep
+
 STUDY = """
 [study]
 ranks = 2
@@ -36,17 +38,18 @@ def Net(shape, classes):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)  # three launches, in which every rank imports PyTorch
+@pytest.mark.timeout(600)  # in each launch, every rank imports PyTorch
 def test_trains_module_from_file_on_two_ranks(dsgd_bench):
     pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
     (dsgd_bench.folder / "net.py").write_text(NET)
     study = dsgd_bench.study(text=STUDY)
     planned = dsgd_bench("plan", study)
     assert planned.returncode == 0, planned.stderr
-    process = dsgd_bench("run", study)
+    kinds = sweep(("allreduce", "allreduce-bucketed", "adpsgd"), 1)
+    process = dsgd_bench("run", study, "--set", f"algorithm.kind={','.join(kinds)}")
     assert process.returncode == 0, process.stderr
     traces = sorted((dsgd_bench.folder / "results" / "tiny").glob("*/trace.h5"))
-    assert len(traces) == 3
+    assert len(traces) == len(kinds)
     for path in traces:
         with xarray.open_dataset(path, engine="h5netcdf") as data:
             trial = json.loads(data.attrs["dsgd_trial"])

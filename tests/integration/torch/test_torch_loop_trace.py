@@ -20,7 +20,8 @@ MACHINE_WARNINGS = {"oversubscribed", "known-bugs", "numpy-kernels", "progress"}
 def command(tmp_path_factory):
     """Return a runner in the folder where ``traced_loops.py`` has run on two ranks."""
     folder = tmp_path_factory.mktemp("loops")
-    process = run_script(2, Path(__file__).with_name("traced_loops.py"), cwd=folder)
+    script = Path(__file__).with_name("traced_loops.py")
+    process = run_script(2, script, cwd=folder, warm=True)
     assert (folder / "killed").exists(), process.stderr
     return CommandRunner(folder)
 

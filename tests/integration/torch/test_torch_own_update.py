@@ -1,14 +1,11 @@
 """DASGD, wait-free AD-PSGD and OD-SGD in a training loop, with AdamW and clipping."""
 
-import subprocess
-import sys
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from tests.support.user_scripts import run_script
 
 torch = pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
 
@@ -38,17 +35,9 @@ def adamw(parameters, lr):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(330)
-def test_loop_on_two_ranks_takes_the_optimizers_steps():
-    machine, python = Machine(), sys.executable
-    result = subprocess.run(
-        [*launch.launcher_command(2, machine, python), python, str(Path(__file__))],
-        env=launch.launcher_environment(2, machine, python),
-        capture_output=True,
-        text=True,
-        timeout=300,
-        check=False,
-    )
+@pytest.mark.timeout(600)
+def test_loop_on_two_ranks_takes_the_optimizers_steps(tmp_path):
+    result = run_script(2, Path(__file__), cwd=tmp_path, warm=True)
     assert result.returncode == 0, result.stdout + result.stderr
 
 

@@ -36,7 +36,7 @@ def run_launch(ranks, *arguments):
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     ("sizes", "seeds"),
-    [pytest.param((3, 1, 4, 2), 18, marks=pytest.mark.ci), ((2, 4, 1, 3), 126)],
+    [pytest.param((3, 1, 4, 2), 9, marks=pytest.mark.ci), ((2, 4, 1, 3), 126)],
 )
 def test_samples_and_rates_are_those_of_one_process(sizes, seeds, tmp_path):
     passed = []

@@ -256,7 +256,13 @@ def test_all_reduce_has_the_losses_of_plain_ddp(dsgd_bench, folder):
     (path,) = dsgd_bench.folder.glob("results/*/*/trace.h5")
     script = Path(image_folders.__file__).with_name("plain_ddp.py")
     ddp = run_script(
-        2, script, path, folder / "store", cwd=folder, GLOO_SOCKET_IFNAME="lo"
+        2,
+        script,
+        path,
+        folder / "store",
+        cwd=folder,
+        warm=True,
+        GLOO_SOCKET_IFNAME="lo",
     )
     assert ddp.returncode == 0, ddp.stderr
     losses = open_trace(path)["loss"]

@@ -26,6 +26,7 @@ from tests.support.manual import (
     shell_blocks,
 )
 from tests.support.paths import ROOT
+from tests.support.sweeps import is_sample
 
 pytestmark = [
     pytest.mark.skipif(
@@ -241,7 +242,9 @@ def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
 @pytest.mark.parametrize(
     "selection",
     [
-        pytest.param(READERS, marks=pytest.mark.ci, id="readers"),
+        pytest.param(
+            ["--sample"] * is_sample() + READERS, marks=pytest.mark.ci, id="readers"
+        ),
         pytest.param(["--sample", *OTHERS], id="others"),
     ],
 )

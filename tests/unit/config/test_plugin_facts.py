@@ -27,6 +27,7 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.simulation import simulate_study
 from dsgd_bench.trace import merging
+from tests.support.sweeps import sweep
 
 MARK = """import os
 if os.environ.get("MARKER"):
@@ -170,7 +171,7 @@ def failed_checks(trace):
 @pytest.mark.parametrize("stored", [True, False], ids=["stored", "not stored"])
 @pytest.mark.parametrize("code", ["unchanged", "gone"])
 def test_no_reading_command_runs_any_plugin(simulate, tmp_path, code, stored):
-    plugins = [*PLUGINS.values(), *[TORCH] * bool(find_spec("torch"))]
+    plugins = sweep([*PLUGINS.values(), *[TORCH] * bool(find_spec("torch"))])
     traces = [simulate(tables) for tables in plugins]
     for path in () if stored else traces:
         remove_stored_facts(path)

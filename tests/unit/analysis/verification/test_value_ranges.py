@@ -16,6 +16,7 @@ from dsgd_bench.spec.failures import FailuresSpec
 from dsgd_bench.trace import legacy, reader
 from dsgd_bench.trace.variables import PER_STEP, VARIABLES
 from tests.support.simulated import simulated
+from tests.support.sweeps import sweep
 from tests.support.verified_trials import PROVENANCE, finished_trial, straggler_trial
 
 for_each_variable = pytest.mark.parametrize("name", VARIABLES)
@@ -174,7 +175,7 @@ def test_report_is_printed_for_any_value(tmp_path, monkeypatch, value):
     )  # no figures
     place = finished_trial(tmp_path, "adpsgd")
     undamaged = place.read_bytes()
-    for name in VARIABLES:
+    for name in sweep(VARIABLES):
         place.write_bytes(undamaged)
         with h5py.File(place, "r+") as file:
             file[name][...] = value
