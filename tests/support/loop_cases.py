@@ -202,7 +202,7 @@ def equals_study():
     settings = {"data": "generated", "samples": 48 * SIZE, "features": 5, "hidden": [4]}
     spec = ProblemSpec("mlp", batch=4, dtype="float64", settings=settings)
     problem, worst = problems.make(spec, 0), 0.0
-    for name, settings in SYNCHRONOUS:
+    for name, settings in sweep(SYNCHRONOUS, 1):
         model = ProblemModule(problem)
         inner = sgd_for(name, model)
         trial = Trial(
@@ -223,7 +223,7 @@ def equals_study():
         error = np.abs(flat(model) - expected).max()
         worst = max(worst, error)
         assert error < 1e-12, (name, error)
-    report(f"{len(SYNCHRONOUS)} algorithms differ from a study by {worst:.1e} at most")
+    report(f"the algorithms differ from a study by {worst:.1e} at most")
 
 
 def through_a_file(state):

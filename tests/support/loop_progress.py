@@ -24,6 +24,7 @@ from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer
 from tests.support import loop_scripts
 from tests.support.loop_balancing import RANK, SIZE, Prefetching, gather
+from tests.support.sweeps import sweep
 
 LAUNCHES, EPOCHS, GLOBAL_BATCH, RANK_BATCH = 4, 3, 12, 4
 
@@ -219,7 +220,7 @@ def main(folder, launch, seeds):
         if RANK == 0 and None in stops:
             print(f"passed: {case.seed}", flush=True)
     is_last = launch == LAUNCHES - 1
-    for kind in SCRIPTS:
+    for kind in sweep(SCRIPTS):
         run_jobs(folder / f"{kind}.pt", [partial(run_script_job, kind, is_last)])
         if RANK == 0 and is_last:
             print(f"passed: {kind}", flush=True)

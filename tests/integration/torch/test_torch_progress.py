@@ -10,6 +10,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
 from tests.support import warm_ranks
 from tests.support.paths import ROOT
+from tests.support.sweeps import sweep
 from tests.support.user_scripts import TIMEOUT_SECONDS, shared_core_environment
 
 pytest.importorskip("torch", "2.6", reason="fully_shard is public from PyTorch 2.6 on")
@@ -42,5 +43,5 @@ def test_samples_and_rates_are_those_of_one_process(sizes, seeds, tmp_path):
     passed = []
     for number, ranks in enumerate(sizes):
         passed += run_launch(ranks, tmp_path, number, seeds)
-    scripts = "allreduce", "allreduce-balanced", "diloco", "adpsgd"
+    scripts = sweep(("allreduce", "allreduce-balanced", "diloco", "adpsgd"))
     assert sorted(passed) == sorted([*map(str, range(seeds)), *scripts])
