@@ -389,7 +389,7 @@ class Balancing:
     def journal(self, *, with_open_step: bool) -> Journal:
         """Return the record without waiting, optionally with the current step."""
         feed = self.feed
-        used, pending = (list(feed.used), list(feed.unused)) if feed else ([], [])
+        used, pending = (list(feed.used), list(feed.pending)) if feed else ([], [])
         used += map(UsedDraw.of, pending[:with_open_step])
         start = pending[0].plan.start if pending else self._start
         return Journal(self._batching(), start, used, len(pending))

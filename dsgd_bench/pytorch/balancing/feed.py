@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from dsgd_bench.errors import LoopError
 from dsgd_bench.pytorch.balancing.epochs import Draw, Position
-from dsgd_bench.pytorch.balancing.for_loops import ForLoops
 from dsgd_bench.pytorch.balancing.journal import UsedDraw
 
 if TYPE_CHECKING:
@@ -65,9 +64,7 @@ class Feed:
     """Matches the batches that a loader draws with the steps of the loop.
 
     A loader that has filled its queue requests one batch for each that it delivers, so
-    the requests between two steps reveal the batches that the loop has skipped. The
-    batches that it skips before a pass's first step are left out of the position only,
-    because its body may be holding them back instead, and then takes all their steps.
+    the requests between two steps reveal the batches that the loop has skipped.
 
     Parameters
     ----------
@@ -93,15 +90,14 @@ class Feed:
         self._stepping_thread = threading.current_thread()
         self._first_counts: list[int] = []
         self._depth = sys.maxsize
-        self._holds_back = False
         self._returned_at = time.perf_counter()
         self._reset()
 
     def _reset(self) -> None:
         self.pending.clear()
         self._batches.clear()
-        self._requests = self._surplus = self._skipped_first = 0
-        self._is_counting, self._loops = False, ForLoops()
+        self._requests = self._surplus = 0
+        self._is_counting = False
         self._end_pass()
 
     def _end_pass(self) -> None:
@@ -116,11 +112,10 @@ class Feed:
 
     @property
     def unused(self) -> Sequence[Draw]:
-        """The `pending` draws, less those skipped at the pass's start or end."""
-        draws = list(self.pending)[self._skipped_first :]
-        is_past = self._requests > len(draws) * self._passes
+        """The `pending` draws, unless the loop has skipped them at the pass's end."""
+        is_past = self._requests > len(self.pending) * self._passes
         is_over = self._is_counting and self._is_exhausted and is_past
-        return () if is_over else draws
+        return () if is_over else self.pending
 
     def continues(self, caller: FrameType | None) -> bool:
         """Return whether `caller` belongs to the loader that has ended the last pass.
@@ -165,7 +160,6 @@ class Feed:
             self._depth = min(self._depth, max(0, queued))
             while len(self.pending) > self._depth:
                 self.pending.popleft()
-                self._skipped_first = max(0, self._skipped_first - 1)
             self._is_counting = False
         self._end_pass()
 
@@ -186,8 +180,6 @@ class Feed:
                 )
             self._requests += threading.current_thread() is self._stepping_thread
             self._has_just_ended = False
-            if not self._is_counting:
-                self._loops.record(caller)
             if not (self._batches or self._is_exhausted):
                 draw = self.division.draw(self.pending)
                 self._is_exhausted = self._has_just_ended = draw is None
@@ -215,8 +207,7 @@ class Feed:
             draw = self._take_draw()
         yield draw
         with self._lock:
-            self.used.append(UsedDraw.of(self.pending[self._skipped_first]))
-            self.pending.popleft()
+            self.used.append(UsedDraw.of(self.pending.popleft()))
             self.division.complete(draw, seconds, len(self.pending))
         self._returned_at = time.perf_counter()
 
@@ -224,16 +215,11 @@ class Feed:
         if self._is_counting:
             self._check_accumulation(self._requests)
             self._surplus += max(0, self._requests - self._passes)
-        elif (extra := self._loops.take_count() - self._passes) > 0:
-            skipped, self._surplus = divmod(extra, self._passes)
-            self._skipped_first += 0 if self._holds_back else skipped
         skipped, self._surplus = divmod(self._surplus, self._passes)
         for _ in range(min(skipped, len(self.pending) - 1)):
             self.pending.popleft()
         if len(self.pending) <= bool(self._batches):
             raise self._missing_batches_error()
-        if len(self.pending) <= self._skipped_first:
-            self._holds_back, self._skipped_first = True, 0
         self._has_stepped = self._is_counting = True
         self._stepping_thread, self._requests = threading.current_thread(), 0
         self._has_just_ended = False

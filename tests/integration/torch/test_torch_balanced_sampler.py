@@ -247,42 +247,6 @@ def test_the_position_follows_a_stream_of_loader_processes(depth, skipped):
                 assert saved_place(optimizer) == index + 1
 
 
-@pytest.mark.parametrize("skipped", [{0}, {0, 1, 4}, {0, 11}])
-@pytest.mark.parametrize("workers", [None, 0, pytest.param(1, marks=pytest.mark.slow)])
-def test_the_position_follows_a_loop_that_skips_first_batches(workers, skipped):
-    with block() as (sampler, optimizer):
-        loader = sampler
-        if workers is not None:
-            loader = DataLoader(DATA, batch_sampler=sampler, num_workers=workers)
-        for epoch in range(2):
-            for index, _ in enumerate(loader):
-                if index not in skipped:
-                    optimizer.step()
-                    assert saved_place(optimizer) == 13 * epoch + index + 1
-            assert saved_place(optimizer) == 13 * (epoch + 1)
-
-
-def test_batches_that_the_script_reads_ahead_are_not_skipped():
-    with block() as (sampler, optimizer):
-        queue = []
-        for batch in DataLoader(DATA, batch_sampler=sampler):
-            queue.append(batch)
-        for step, _ in enumerate(queue, 1):
-            optimizer.step()
-            assert saved_place(optimizer) == step
-
-
-def test_a_loop_that_holds_a_batch_back_is_recognized_after_an_epoch():
-    with block() as (sampler, optimizer):
-        for epoch in range(2):
-            for index, _ in enumerate(DataLoader(DATA, batch_sampler=sampler)):
-                if index:
-                    optimizer.step()
-                    assert not epoch or saved_place(optimizer) == 13 + index
-            optimizer.step()
-            assert saved_place(optimizer) == 13 * (epoch + 1)
-
-
 def test_an_epoch_whose_last_batch_is_skipped_is_complete():
     with block() as (sampler, optimizer):
         for batch in sampler:
