@@ -11,7 +11,7 @@ from dsgd_bench.batch import records, registry, states
 from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import trial_id, unhashed_id
-from dsgd_bench.errors import AccessError, TraceError
+from dsgd_bench.errors import AccessError, LaunchError, TraceError
 from dsgd_bench.io.trial_folder import (
     INTERRUPTED,
     TrialFolder,
@@ -47,6 +47,9 @@ LOOP_EXPLANATIONS = {
     "unreadable": "the trace is damaged: remove the run's folder",
 }
 """Explanations for runs of a user's own training loop, which no command can restart."""
+
+UNAVAILABLE = "not available"
+"""State of a job whose trials have ended, if its batch system does not answer."""
 
 LOOP_IDLE_SECONDS = 5.0
 """Age of its shards from which a loop counts as killed. It writes twice a second."""
@@ -135,10 +138,15 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     TraceError
         If the folder has no trials and no jobs.
     LaunchError
-        If there are jobs and their states cannot be obtained from the batch system.
+        If a trial has not ended, and the batch system does not give its jobs' states.
     """
     job_records = records.read_records(folder / JOBS_FOLDER)
-    job_states = registry.query_states(job_records)
+    try:
+        job_states = registry.query_states(job_records)
+    except LaunchError:
+        if not _have_all_ended(folder, job_records):
+            raise
+        job_states = dict.fromkeys(job_records, UNAVAILABLE)
     index = (
         _index_study_trials(folder, study)
         if study is not None
@@ -165,6 +173,14 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
         )
         _add_trial(status, name, description, trial_folder, jobs)
     return status
+
+
+def _have_all_ended(folder: Path, job_records: dict[Path, records.JobRecord]) -> bool:
+    """Return whether the jobs have no trial left to run."""
+    ended = TrialOutcome.FINISHED, TrialOutcome.OMITTED
+    places = _index_stored_trials(folder, job_records)
+    submitted = {name for record in job_records.values() for name in record.trials}
+    return all(x in places and places[x][1].outcome in ended for x in submitted)
 
 
 def _add_trial(

@@ -15,7 +15,7 @@ from dsgd_bench.batch.slurm.system import Slurm
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import naming, read_study
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import mpi_bugs
 from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.job import Job
@@ -278,6 +278,19 @@ def test_submits_nothing_if_squeue_fails(submit_folder, slurm_control, capsys):
     run_submit(expected=cli.USAGE_ERROR)
     assert "squeue failed" in capsys.readouterr().err
     assert len(submitted_folders(slurm_control)) == 2
+
+
+def test_status_needs_slurm_only_for_unfinished_trials(submit_folder, slurm_control):
+    run_submit()
+    (slurm_control / "queue").unlink()  # then squeue fails
+    submission = build_submission(submit_folder)
+    for trial in submission.study.trials:
+        with pytest.raises(LaunchError, match="squeue failed"):
+            status.read_status(submission.folder)
+        write_marker(submission, trial, "READY")
+    summary = status.read_status(submission.folder)
+    assert summary.counts == {"finished": len(submission.study.trials)}
+    assert {state for _, state in summary.jobs} == {status.UNAVAILABLE}
 
 
 def test_selects_trials_by_rank_count(submit_folder):
