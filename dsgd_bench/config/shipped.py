@@ -98,7 +98,7 @@ def _resolve_file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
         return path
     if str(path) in shipped:
         return shipped[str(path)]
-    if path.stem == str(path) or path.stem in shipped:
+    if path.stem == str(path) or (path.suffix and path.stem in shipped):
         raise ConfigError(
             f"{path} is not a file{did_you_mean(path.stem, shipped)}: give a path, "
             f"or one of the {kinds} that come with dsgd-bench: {', '.join(shipped)}"

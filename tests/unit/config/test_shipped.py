@@ -64,6 +64,11 @@ def test_missing_repository_path_suggests_the_bundled_name():
         read_machine("jobs/laptop.toml")
 
 
+def test_a_missing_results_folder_is_not_taken_for_a_shipped_study(capsys):
+    assert dispatch.main(["status", "elsewhere/standard"]) == 2
+    assert "No such file or directory" in capsys.readouterr().err
+
+
 def test_submit_accepts_bundled_names(tmp_path, capsys):
     assert (
         dispatch.main(["submit", "smoke", "--machine", "slurm-cpu", "--dry-run"]) == 0
