@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import FAILS
@@ -42,6 +43,8 @@ def render(studies: Sequence[StudyReport], columns: int) -> list[str]:
     parts: list[str] = []
     for study in studies:
         overview = build_overview(study)
+        if isinstance(study, BenchmarkReport):  # its answer must fit one screen
+            overview = replace(overview, sections=())
         parts += format_opening(study, overview, width)
         if study.is_user_loop:
             parts.append(renderers.render_text(study.results, width))

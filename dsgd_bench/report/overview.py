@@ -28,7 +28,8 @@ class Overview:
     sentences : tuple of str
         The verdict of a study with a single condition, and other findings.
     sections : tuple of TableSection
-        The map of winners, the scaling and the goodput, where the study has them.
+        The map of winners, the scaling and the goodput, where the study has them; for
+        a benchmark, the causes, which its short report omits.
     lists_configs : bool
         Whether the short report continues with one row per configuration.
     caveats : tuple of str
@@ -48,6 +49,7 @@ def build_overview(study: StudyReport) -> Overview:
         return Overview(
             tables=study.answer_tables,
             sentences=study.outlier_findings,
+            sections=study.cause_tables,
             lists_configs=False,
             caveats=study.caveats,
         )

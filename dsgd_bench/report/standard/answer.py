@@ -7,8 +7,9 @@ from functools import cached_property
 from typing import cast
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report.collect import CollectedTrials
-from dsgd_bench.report.standard import outliers
+from dsgd_bench.report.standard import causes, outliers
 from dsgd_bench.report.standard.factors import divide_by_factors
 from dsgd_bench.report.standard.grid import ThroughputGrid
 from dsgd_bench.report.standard.heading import describe_benchmark
@@ -30,6 +31,9 @@ FACTOR_NOTE = (
 BREAK_EVEN_NOTE = (
     "Without evidence, an algorithm beats allreduce if its factor is below break-even"
 )
+
+MIN_BALANCING_STEPS = 6
+"""Balancing acts after two steps, and the throughput omits a third of the steps."""
 
 SETTLED_WARNINGS = ("no-balanced-baseline", "few-repeats")
 """Kinds of warning whose advice the definition has settled. Its short runs without
@@ -63,7 +67,10 @@ class BenchmarkReport(StudyReport):
     @cached_property
     def grid(self) -> ThroughputGrid:
         """The results by condition, algorithm and size."""
-        return ThroughputGrid.of(self.groups, self.omitted)
+        unfinished = {TrialOutcome.MISSING, TrialOutcome.STOPPED}
+        is_complete = not self.missing and unfinished.isdisjoint(self.states.values())
+        grid = ThroughputGrid.of(self.groups, self.omitted)
+        return replace(grid, is_complete=is_complete)
 
     @property
     def heading(self) -> str:
@@ -81,6 +88,11 @@ class BenchmarkReport(StudyReport):
         table = answer.fitted()
         return (TableSection("", table, [*_explain(answer, table)]),)
 
+    @property
+    def cause_tables(self) -> tuple[TableSection, ...]:
+        """The table of why algorithms lost, unless none lost clearly."""
+        return tuple(filter(None, [causes.build_section(self.grid, self.configs)]))
+
     @cached_property
     def outlier_findings(self) -> tuple[str, ...]:
         """A sentence each on the slow links and ranks of the largest size with any."""
@@ -94,8 +106,12 @@ class BenchmarkReport(StudyReport):
 
     @property
     def caveats(self) -> tuple[str, ...]:
-        """The reasons for omitted trials, and any departure from the run rules."""
-        return (*self._describe_omissions(), *self._describe_changes())
+        """Omitted and very short trials, and any departure from the run rules."""
+        return (
+            *self._describe_omissions(),
+            *self._describe_short_balancing(),
+            *self._describe_changes(),
+        )
 
     @property
     def _finished_runs(self) -> list[RunMetrics]:
@@ -104,17 +120,29 @@ class BenchmarkReport(StudyReport):
     def _describe_omissions(self) -> Iterator[str]:
         """Yield one sentence per cause, with each algorithm's smallest such size."""
         grid = self.grid
-        causes: dict[str, dict[str, str]] = defaultdict(dict)
+        by_cause: dict[str, dict[str, str]] = defaultdict(dict)
         for position in sorted(grid.absent, key=lambda each: (each.size, each)):
             cause, _, detail = grid.absent[position].partition(": ")
             where = name_size(position.size, grid.sizes)
             if cause:
-                causes[cause].setdefault(position.algorithm, f"on {where} {detail}")
-        for cause, details in causes.items():
+                by_cause[cause].setdefault(position.algorithm, f"on {where} {detail}")
+        for cause, details in by_cause.items():
             parts = [f"{name} {text}".split("; ") for name, text in details.items()]
             remarks = dict.fromkeys(remark for each in parts for remark in each[1:])
             listed = "; ".join([*(each[0] for each in parts), *remarks])
             yield f"Omitted for {cause}: {listed}."
+
+    def _describe_short_balancing(self) -> Iterator[str]:
+        steps = [
+            run.times.gradients // run.trial.workers
+            for run in self._finished_runs
+            if run.trial.algorithm == "allreduce-balanced" and run.trial.workers > 1
+        ]
+        if steps and min(steps) < MIN_BALANCING_STEPS:
+            yield (
+                f"With the slow rank, allreduce had fewer than {MIN_BALANCING_STEPS}"
+                " steps to balance its work, so it may be underrated."
+            )
 
     def _describe_changes(self) -> Iterator[str]:
         settings = self.rows[0].trial.factors if self.rows else {}

@@ -67,10 +67,13 @@ class ThroughputGrid:
         The runs of each cell that has a throughput.
     absent : dict
         For each other cell, why its trials were omitted; empty if they failed.
+    is_complete : bool
+        Whether every requested trial has ended.
     """
 
     measured: dict[CellPosition, RunGroup]
     absent: dict[CellPosition, str]
+    is_complete: bool = True
 
     @classmethod
     def of(
@@ -118,6 +121,13 @@ class ThroughputGrid:
             for position, group in cells
             if (position.condition, position.size) == (condition, size)
         }
+
+    def leader(self, condition: str, size: JobSize) -> str:
+        """Return the fastest algorithm, or ``""`` while a rival may be outstanding."""
+        cells = {CellPosition(condition, x, size) for x in ALGORITHM_ROWS.values()}
+        if not self.is_complete and cells - {*self.measured, *self.absent}:
+            return ""
+        return next(iter(self.rivals(condition, size)), "")
 
     @property
     def rank_throughput(self) -> float:

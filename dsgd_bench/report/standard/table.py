@@ -69,7 +69,8 @@ class AnswerTable:
             rivals = grid.rivals(condition, size)
             groups = list(rivals.values())
             tied = len(groups) > 1 and is_tie(*groups[:2])
-            yield next(iter(rivals), MISSING) + TIE * tied
+            leader = grid.leader(condition, size)
+            yield leader + TIE * tied if leader else MISSING
             for name in grid.algorithms:
                 if name in rivals:
                     rate = throughput(rivals[name])
@@ -86,7 +87,8 @@ class AnswerTable:
         for condition in self.grid.conditions:
             rates = self.grid.rivals(condition, size)
             useful = {x: self.useful[CellPosition(condition, x, size)] for x in rates}
-            yield name_first_to_target(useful)
+            is_decided = self.grid.leader(condition, size)
+            yield name_first_to_target(useful) if is_decided else MISSING
             for name in self.grid.algorithms:
                 if name in useful and useful[name].value is not None:
                     yield _format_interval(useful[name])

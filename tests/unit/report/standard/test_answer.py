@@ -11,6 +11,7 @@ from dsgd_bench.report.report import render_text_files
 from dsgd_bench.report.standard import grid, outliers
 from dsgd_bench.report.standard.factors import UsefulThroughput
 from dsgd_bench.report.standard.table import name_first_to_target
+from dsgd_bench.report.tables.numbers import MISSING
 from dsgd_bench.report.warnings import ReportWarning
 from dsgd_bench.spec.benchmark import RATES_KEY
 from tests.support.standard_runs import simulate_standard
@@ -150,3 +151,33 @@ def test_a_rank_with_long_gradients_is_named(report, monkeypatch):
     monkeypatch.setattr(outliers, "open_trace", with_slow_rank)
     runs = outliers.runs_of(study.rows, grid.JobSize(4, 4))
     assert "rank 2 takes 2.00 times" in outliers.describe_slow_ranks(runs, study.traces)
+
+
+def test_the_full_report_says_why_each_algorithm_lost(report, tmp_path):
+    (section,) = report.studies[0].cause_tables
+    causes = {row[:3]: row[-1] for row in section.table.cells}
+    assert "waited" in causes["4 nodes", "slow rank", "sgp"]
+    assert ("4 nodes", "slow rank", "dasgd") not in causes  # the leader
+    texts = (
+        report.terminal(),
+        *map(render_text_files(report, [], tmp_path).get, ("report.md", "report.html")),
+    )
+    assert all(section.title in text for text in texts)
+
+
+def test_no_leader_is_named_while_a_rival_is_outstanding(report):
+    study = report.studies[0]
+    waiting = [c for c in study.configs if (c.algorithm, c.group.nodes) != ("dasgd", 4)]
+    early = replace(study, configs=tuple(waiting), missing=("0" * 12,))
+    table = early.answer_tables[0].table
+    leaders = list(zip(table.columns, table.cells[0], strict=True))
+    assert {cell for column, cell in leaders if column.name == "4 nodes"} == {MISSING}
+    assert early.grid.leader("undisturbed", grid.JobSize(32, 32))
+    assert replace(early, missing=()).grid.leader("undisturbed", grid.JobSize(4, 4))
+
+
+def test_balancing_that_had_no_time_to_act_is_pointed_out(tmp_path):
+    for seconds, is_short in ((0.5, True), (4, False)):
+        changes = "algorithm.kind=allreduce-balanced", f"study.budget.seconds={seconds}"
+        folder = simulate_standard(tmp_path / str(seconds), *changes)
+        assert ("underrated" in read_report(folder).brief()) == is_short
