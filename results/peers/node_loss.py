@@ -34,7 +34,7 @@ DETECTION_SECONDS = 2
 SETTLING_SECONDS, LIMIT_SECONDS = 2.0, 60.0
 
 RANK_SCRIPT = Path(__file__).with_name("node_loss_rank.py")
-RENDEZVOUS = "last_call_timeout=1,keep_alive_interval=1,keep_alive_max_attempt=4"
+RENDEZVOUS = "last_call_timeout=1,keep_alive_interval=1,keep_alive_max_attempt=3"
 LIGHTHOUSE = f"""
 import signal, sys
 from torchft.coordination import LighthouseServer

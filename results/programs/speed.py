@@ -29,6 +29,8 @@ KERNELS = {
     "update": "SGD with Nesterov momentum",
     "AdamW": "AdamW",
 }
+RATIO_COLUMN = 6
+"""Position of the ratio in the output of ``bench loop --case balanced``."""
 
 
 def gloo_speedups() -> Iterator[tuple[Row, float]]:
@@ -154,24 +156,31 @@ def loop_table() -> str:
 
 
 def balanced_table() -> str:
-    """Return each loop's epoch time with a straggler, relative to the ideal."""
-    rows: dict[tuple[str, str, str], dict[str, str]] = {}
-    loop = links = batch = ""
+    """Return each loop's epoch time relative to the ideal, as a median and a range."""
+    runs: dict[tuple[str, str], dict[str, list[float]]] = {}
+    loop = links = ""
     for line in read_lines("reference/balanced.txt"):
         words = line.split()
         if line.startswith("# Links: "):
             links = line.removeprefix("# Links: ")
-        elif line.startswith("# Compute: "):
-            batch = f"{words[words.index('ms') - 1]} ms"
         elif line.startswith("# Loop "):
             loop = words[2].rstrip(":")
         elif line == "# No straggler":
-            loop = "no straggler: sampler's cost (%)"
-        elif words[1:2] in (["balanced"], ["equal"]):
-            rows.setdefault((loop, links, batch), {})[words[0]] = words[-1]
-    names = list(next(iter(rows.values())))
-    lines = ((*key, *(row.get(x, "") for x in names)) for key, row in rows.items())
-    return markdown(("loop", "links", "mean batch", *(f"`{x}`" for x in names)), lines)
+            loop = "plain, no straggler"
+        elif words[1:2] == ["balanced"] or words[:1] == ["ddp"]:
+            row = runs.setdefault((loop, links), {})
+            row.setdefault(words[0], []).append(float(words[RATIO_COLUMN]))
+    names = list(next(iter(runs.values())))
+    lines = (
+        (*key, *(median_and_range(row[x]) if x in row else "" for x in names))
+        for key, row in runs.items()
+    )
+    return markdown(("loop", "links", *(f"`{x}`" for x in names)), lines)
+
+
+def median_and_range(values: list[float]) -> str:
+    """Format the median of several runs, followed by their range."""
+    return f"**{median(values):.2f}** ({min(values):.2f} to {max(values):.2f})"
 
 
 def loaders_table() -> str:
