@@ -11,6 +11,7 @@ import statistics
 import tomllib
 from typing import Any
 
+import sample_factors
 from result_files import DATA, ROOT, markdown, read_rows
 
 from dsgd_bench import problems
@@ -41,15 +42,18 @@ CONDITIONS: dict[str, dict[str, Any]] = {
     "16 ranks, one 3 times slower": {"ranks": 16, "bandwidth": 1e10, "slow": 3},
 }
 
-ALGORITHMS: dict[str, tuple[float, dict[str, Any]]] = {
-    "allreduce-bucketed": (0.0106, {"buckets": 8}),
-    "adpsgd": (0.03, {}),
-    "dasgd": (0.0212, {}),
-    "sgp": (0.0212, {}),
-    "odsgd": (0.00892, {"warmup": 0}),
-    "diloco": (0.00892, {"every": 30, "outer_lr": 1.0, "outer_momentum": 0.5}),
+ALGORITHMS: dict[str, tuple[str, dict[str, Any]]] = {
+    "allreduce-bucketed": ("allreduce", {"buckets": 8}),
+    "adpsgd": ("adpsgd", {}),
+    "dasgd": ("dasgd", {}),
+    "sgp": ("sgp", {}),
+    "odsgd": ("odsgd, warmup 0", {"warmup": 0}),
+    "diloco": (
+        "diloco, every 30",
+        {"every": 30, "outer_lr": 1.0, "outer_momentum": 0.5},
+    ),
 }
-"""The learning rate and settings that the reference table chose for 8 workers.
+"""The label of each algorithm in the reference table, and its settings there.
 
 The baseline has the same global batch as there, so its rate needs no search.
 """
@@ -118,13 +122,23 @@ def cached_run(*run: Any) -> tuple[float, float]:
     return loss, seconds
 
 
+def table_rate(label: str) -> float:
+    """Return the learning rate that the reference table chose for 8 equal workers."""
+    wanted = label, str(sample_factors.MAIN_WORKERS), "none"
+    return next(
+        float(row["lr"])
+        for row in sample_factors.read_rows()
+        if (row["label"], row["workers"], row["slowdown"]) == wanted
+    )
+
+
 def tuned_rate(condition: str, kind: str) -> float:
     """Halve the table's learning rate while that lowers the loss on another seed."""
 
     def loss(lr: float) -> float:
         return cached_run(condition, kind, lr, STEPS, SEARCH_SEED)[0]
 
-    lr = ALGORITHMS[kind][0]
+    lr = table_rate(ALGORITHMS[kind][0])
     while kind != BASELINE and loss(lr / 2) < loss(lr):
         lr /= 2
     return lr
