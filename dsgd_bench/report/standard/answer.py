@@ -11,7 +11,7 @@ from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.standard import causes, outliers
 from dsgd_bench.report.standard.factors import divide_by_factors
-from dsgd_bench.report.standard.grid import ThroughputGrid
+from dsgd_bench.report.standard.grid import BALANCED, ThroughputGrid
 from dsgd_bench.report.standard.heading import describe_benchmark
 from dsgd_bench.report.standard.table import OPEN, PER_FACTOR, AnswerTable, name_size
 from dsgd_bench.report.study import StudyReport
@@ -136,7 +136,7 @@ class BenchmarkReport(StudyReport):
         steps = [
             run.times.gradients // run.trial.workers
             for run in self._finished_runs
-            if run.trial.algorithm == "allreduce-balanced" and run.trial.workers > 1
+            if run.trial.algorithm == BALANCED and run.trial.workers > 1
         ]
         if steps and min(steps) < MIN_BALANCING_STEPS:
             yield (

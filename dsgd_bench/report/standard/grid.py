@@ -10,9 +10,12 @@ from dsgd_bench.spec.trial import Trial
 
 BASELINE = "allreduce"
 
+BALANCED = "allreduce-balanced"
+"""The form of the baseline that gives a slow rank less work."""
+
 ALGORITHM_ROWS = {
     "allreduce-bucketed, buckets 8": BASELINE,
-    "allreduce-balanced": BASELINE,
+    BALANCED: BASELINE,
     "adpsgd": "adpsgd",
     "dasgd": "dasgd",
     "sgp": "sgp",
