@@ -54,6 +54,13 @@ def test_tables_and_quoted_output_match_their_data_files():
         assert path.read_text() == text, f"{path}: run make results PARTS=pages"
 
 
+def test_a_part_stays_in_the_folder_from_which_it_removes_its_hosts():
+    parts = {name: part["commands"] for name, part in script.PARTS.items()}
+    with_hosts = {name: text for name, text in parts.items() if "trap 'jobs/" in text}
+    assert with_hosts
+    assert not [x for x, text in with_hosts.items() if re.search("^cd ", text, re.M)]
+
+
 def test_reduced_sizes_change_every_file_and_keep_it_valid():
     for path, text in import_script("quick_results").reduced_files().items():
         assert text != (ROOT / path).read_text()
