@@ -32,6 +32,10 @@ if TYPE_CHECKING:
 MEMORY, TRAFFIC = "memory", "traffic"
 """The causes of an omission, with one of which its reason begins."""
 
+MAX_REMEASUREMENTS, MAX_DISTURBANCE = 8, 2.0
+"""A brief disturbance must not cost a repeat, so the links are measured again while a
+round exceeds its limit by at most this factor."""
+
 
 class OmittedError(DsgdError):
     """Raised on all ranks of a trial that is not run; the message is the reason."""
@@ -49,8 +53,6 @@ def admit(
     """
     if trial.benchmark is None or fabric.kind != "mpi":
         return {}
-    from dsgd_bench.fabric.mpi.link_rates import measure_link_rates
-
     model_bytes = problem.dimension * problem.dtype.itemsize
     free_unused_models(problem)  # of an earlier trial in the same MPI job
     if tightest := tightest_node(fabric):
@@ -61,11 +63,28 @@ def admit(
         _check_gpu_memory(fabric, trial, problem, cast("Gpu", device))
     if fabric.size == 1:
         return {}
-    rates = measure_link_rates(cast("MpiFabric", fabric), model_bytes)
-    slowest, nodes = min(rate for _, rate in rates), fabric.nodes()
-    remark = describe_slowest_link(rates, nodes)
-    _check_traffic(trial, 8 * model_bytes / slowest, len(set(nodes)), remark)
+    nodes = fabric.nodes()
+    bits = _bits_per_round(trial, model_bytes, len(set(nodes)))
+    needed_rate = bits / trial.benchmark.round_seconds
+    rates = _measure_best_rates(cast("MpiFabric", fabric), model_bytes, needed_rate)
+    slowest = min(rate for _, rate in rates)
+    _check_traffic(trial, bits / slowest, describe_slowest_link(rates, nodes))
     return {RATES_KEY: rates}
+
+
+def _measure_best_rates(
+    fabric: "MpiFabric", model_bytes: int, needed_rate: float
+) -> list[tuple[int, float]]:
+    """Return each rank's sender and best bandwidth in bit/s; collective."""
+    from dsgd_bench.fabric.mpi.link_rates import measure_link_rates
+
+    rates = measure_link_rates(fabric, model_bytes)
+    for _ in range(MAX_REMEASUREMENTS):
+        slowest = min(rate for _, rate in rates)
+        if not slowest < needed_rate <= MAX_DISTURBANCE * slowest:
+            break
+        rates = list(map(max, rates, measure_link_rates(fabric, model_bytes)))
+    return rates
 
 
 def describe_slowest_link(rates: list[tuple[int, float]], nodes: Sequence[str]) -> str:
@@ -90,7 +109,7 @@ def admit_simulated(trial: Trial, problem: Problem) -> None:
         bandwidth = share * network.inter_node.bandwidth
     model_bytes = network.wire_bytes or problem.dimension * problem.dtype.itemsize
     if bandwidth:
-        _check_traffic(trial, 8 * model_bytes / bandwidth, nodes)
+        _check_traffic(trial, _bits_per_round(trial, model_bytes, nodes) / bandwidth)
 
 
 def memory_needed(trial: Trial, model_bytes: int, ranks: int) -> int:
@@ -131,16 +150,17 @@ def _check_gpu_memory(
     _check_memory(needed, fabric.agree(available, min), "per GPU")
 
 
-def _check_traffic(
-    trial: Trial, model_seconds: float, nodes: int, remark: str = ""
-) -> None:
-    """Check a round, given the time in which every rank can send one model."""
-    seconds = model_seconds * _models_per_round(trial, nodes)
+def _check_traffic(trial: Trial, seconds: float, remark: str = "") -> None:
+    """Check the time of one round's traffic against the benchmark's limit."""
     if trial.benchmark and seconds > trial.benchmark.round_seconds:
         raise OmittedError(
             f"{TRAFFIC}: needs {seconds:.3g} s per round (limit "
             f"{trial.benchmark.round_seconds:g} s){remark}"
         )
+
+
+def _bits_per_round(trial: Trial, model_bytes: int, nodes: int) -> float:
+    return 8 * model_bytes * _models_per_round(trial, nodes)
 
 
 def _models_per_round(trial: Trial, nodes: int) -> float:

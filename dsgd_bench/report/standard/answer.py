@@ -109,6 +109,7 @@ class BenchmarkReport(StudyReport):
         """Omitted and very short trials, and any departure from the run rules."""
         return (
             *self._describe_omissions(),
+            *self._describe_lost_repeats(),
             *self._describe_short_balancing(),
             *self._describe_changes(),
         )
@@ -131,6 +132,15 @@ class BenchmarkReport(StudyReport):
             remarks = dict.fromkeys(remark for each in parts for remark in each[1:])
             listed = "; ".join([*(each[0] for each in parts), *remarks])
             yield f"Omitted for {cause}: {listed}."
+
+    def _describe_lost_repeats(self) -> Iterator[str]:
+        grid = self.grid
+        cells = sorted({(each.size, each.algorithm) for each in grid.partly_omitted})
+        if names := [f"{x} on {name_size(size, grid.sizes)}" for size, x in cells]:
+            yield (
+                f"Some figures of {', '.join(names)} rest on fewer repeats, because the"
+                " links or the memory sufficed for only some trials."
+            )
 
     def _describe_short_balancing(self) -> Iterator[str]:
         steps = [

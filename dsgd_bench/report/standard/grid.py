@@ -72,11 +72,14 @@ class ThroughputGrid:
         For each other cell, why its trials were omitted; empty if they failed.
     is_complete : bool
         Whether every requested trial has ended.
+    partly_omitted : frozenset
+        The measured cells of which some trials were omitted.
     """
 
     measured: dict[CellPosition, RunGroup]
     absent: dict[CellPosition, str]
     is_complete: bool = True
+    partly_omitted: frozenset[CellPosition] = frozenset()
 
     @classmethod
     def of(
@@ -97,7 +100,11 @@ class ThroughputGrid:
         for each, reason in sorted(omitted, key=lambda pair: pair[1]):
             count = each.planned_nodes or nodes.get(each.mpi_ranks, 0)
             absent[CellPosition.of(trial_info(each, ""), count)] = reason
-        return cls(measured, {p: why for p, why in absent.items() if p not in measured})
+        return cls(
+            measured,
+            {p: why for p, why in absent.items() if p not in measured},
+            partly_omitted=frozenset(p for p in measured if absent.get(p)),
+        )
 
     @property
     def sizes(self) -> list[JobSize]:

@@ -1,5 +1,6 @@
 """The reasons for which a benchmark omits a trial."""
 
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from dsgd_bench import problems
 from dsgd_bench.arrays import HOST
 from dsgd_bench.config import read_study
+from dsgd_bench.spec.benchmark import RATES_KEY
 from dsgd_bench.trial import omission
 
 
@@ -23,6 +25,43 @@ def test_a_trial_needs_the_memory_of_all_ranks_of_its_node(gib, fits, monkeypatc
     else:
         with pytest.raises(omission.OmittedError, match=r"memory: needs 1\.\d+ GiB"):
             omission.admit(*arguments)
+
+
+@pytest.fixture
+def admit_with_rates(monkeypatch):
+    """Admit OD-SGD, which needs 818 Mbit/s; each measurement takes a pair of rates."""
+    changes = "algorithm.kind=odsgd", "study.ranks=2", "compute.device=cpu"
+    trial = read_study("standard", changes).trials[0]
+    fabric = SimpleNamespace(kind="mpi", size=2, nodes=lambda: ["a", "b"])
+    monkeypatch.setattr(omission, "tightest_node", lambda _: None)
+
+    def admit(pairs):
+        def measure(*_):
+            return [(1 - rank, 1e6 * rate) for rank, rate in enumerate(pairs.pop(0))]
+
+        module = SimpleNamespace(measure_link_rates=measure)
+        monkeypatch.setitem(sys.modules, "dsgd_bench.fabric.mpi.link_rates", module)
+        found = omission.admit(fabric, trial, problems.make(trial.problem, 0), HOST)
+        return [rate / 1e6 for _, rate in found[RATES_KEY]]
+
+    return admit
+
+
+@pytest.mark.parametrize("pairs", [[(975, 970)], [(700, 700), (975, 600), (650, 970)]])
+def test_a_brief_disturbance_of_the_links_omits_no_trial(pairs, admit_with_rates):
+    assert admit_with_rates(list(pairs)) == [975, 970]
+
+
+@pytest.mark.parametrize(
+    ("rate", "measurements"), [(700, 1 + omission.MAX_REMEASUREMENTS), (100, 1)]
+)
+def test_only_links_near_the_limit_are_measured_again(
+    rate, measurements, admit_with_rates
+):
+    pairs = [(rate, rate)] * measurements
+    with pytest.raises(omission.OmittedError, match="traffic"):
+        admit_with_rates(pairs)
+    assert not pairs
 
 
 @pytest.mark.parametrize(

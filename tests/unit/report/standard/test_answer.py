@@ -87,6 +87,14 @@ def test_an_algorithm_with_too_much_traffic_gets_its_reason(report, folder, caps
     assert "omitted" in capsys.readouterr().out
 
 
+def test_a_figure_that_lost_repeats_to_an_omission_says_so(report):
+    (study,) = report.studies
+    trials = db.read_study("standard", ["study.ranks=4", "algorithm.kind=sgp"]).trials
+    thinned = replace(study, omitted=(*study.omitted, (trials[0], "traffic: 2.1 s")))
+    (added,) = set(thinned.caveats) ^ set(study.caveats)
+    assert added.startswith("Some figures of sgp on 4 nodes rest on fewer repeats")
+
+
 def test_the_page_and_the_markdown_open_with_the_answer(report, tmp_path):
 
     texts = render_text_files(report, [], tmp_path)
