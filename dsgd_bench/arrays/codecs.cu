@@ -1,8 +1,8 @@
 // GPU compression kernels, for the wire formats that `codecs.py` defines.
 //
-// This file is appended to `kernels.cu` and compiled with it. Encoded buffers are 4-byte
-// aligned. Vectors may be slices that start at any element, so these kernels do not use
-// vectorized loads or stores.
+// This file is appended to `kernels.cu` and compiled with it. Encoded buffers are aligned
+// to 4 bytes, or to 2 in the 16-bit formats. Vectors may be slices that start at any
+// element, so these kernels do not use vectorized loads or stores.
 
 using Bits = unsigned long long;
 

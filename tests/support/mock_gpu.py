@@ -193,8 +193,9 @@ def _check_kernel_operands(name: str, operands: list[Any]) -> None:
     """Check the preconditions that the real kernels assume without checking."""
     arrays = [operand for operand in operands if isinstance(operand, np.ndarray)]
     _check_contiguous(*arrays)
-    for array in arrays:  # encoded bytes are read as 32-bit words
-        _check_aligned(array, max(array.itemsize, 4))
+    word_bytes = 2 if name.endswith(("_half", "_bfloat16")) else 4
+    for array in arrays:  # encoded bytes are read as words
+        _check_aligned(array, max(array.itemsize, word_bytes))
     vectors = [array for array in arrays if array.dtype != np.uint8]
     if any(vector.dtype.char not in "fd" for vector in vectors):
         raise TypeError("kernels exist for float32 and float64 only")
