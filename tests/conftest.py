@@ -67,6 +67,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if among := config.getoption("sample"):
         os.environ[SAMPLE_VARIABLE] = among
+    # Hide this site's Slurm, or a virtual cluster that other tests have started. Inside
+    # a job, mpiexec may need it.
+    if "SLURM_JOB_ID" not in os.environ:
+        os.environ["SLURM_CONF"] = os.devnull
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

@@ -44,7 +44,8 @@ def test_the_sweep_of_the_readme_ends_in_a_report(slurm: Slurm):
     new, submit, status, report = readme_block("dsgd-bench submit")
     changes = "algorithm.kind=sgp", "study.repeats=1"
     run(new)
-    run(submit, "--size=small", "--nodes=2", *(f"--set={x}" for x in changes))
+    on_two_nodes = re.sub(r"--nodes \S+", "--nodes 2", submit)
+    run(on_two_nodes, "--size=small", *(f"--set={x}" for x in changes))
     wait_until(lambda: not slurm.jobs(), 3 * JOB_SECONDS, slurm.printed)
     assert re.search(r"3 +finished", run(status)), slurm.printed()
     run(report)

@@ -126,8 +126,7 @@ def test_a_study_that_does_not_fit_the_job_names_the_option():
     assert allocation.describe_mismatch(study, []) == ""
 
 
-def test_each_node_count_is_one_job(capsys, monkeypatch):
-    monkeypatch.setenv("SLURM_CONF", os.devnull)  # hides the partitions of this site
+def test_each_node_count_is_one_job(capsys):
     options = "--machine", "slurm-cpu", "--dry-run", "--nodes", "1,2", "--nodes", "8"
     code = dispatch.main(["submit", "smoke", *options])
     output = capsys.readouterr().out
