@@ -31,7 +31,13 @@ NO_RANKS: frozenset[int] = frozenset()
 
 def allocate_window(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
     """Create a window with ``MPI_Win_allocate``, which can use shared memory."""
-    return allocation.allocate(fabric.comm, nbytes, unit)
+    win = allocation.allocate(fabric.comm, nbytes, unit)
+    spans_nodes = len(fabric.near) < fabric.size
+    if spans_nodes and win.name.startswith(allocation.OSC_RDMA_NAME_PREFIX):
+        from dsgd_bench.fabric.mpi.osc_rdma import SerializedWin
+
+        return SerializedWin(win)
+    return win
 
 
 def allocate_shared_window(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:

@@ -9,10 +9,12 @@ import signal
 import sys
 import time
 
+import numpy as np
 from mpi4py import MPI
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
+from dsgd_bench.fabric.mpi.helper_thread import HelperThread
 from dsgd_bench.host import environment
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
@@ -42,6 +44,29 @@ def check_waiting_for_own_word() -> None:
     fabric.close()
 
 
+def check_overlapping_accumulates(rounds: int = 100) -> None:
+    """Two threads accumulate into every rank, and flush only afterwards."""
+    fabric, ones, whole = MpiFabric(WORLD), np.ones(4), slice(0, 4)
+    vectors, helper = fabric.vectors(ones.size, ones), HelperThread()
+
+    def accumulate() -> None:
+        for _ in range(rounds):
+            for rank in range(fabric.size):
+                vectors.accumulate(ones, rank, whole)
+            for rank in range(fabric.size):
+                vectors.flush(rank)
+
+    helper.start(accumulate)
+    accumulate()
+    helper.join()
+    helper.close()
+    fabric.barrier()
+    vectors.sync()
+    np.testing.assert_array_equal(vectors.local, 2 * rounds * fabric.size)
+    vectors.free()
+    fabric.close()
+
+
 def check_contracts(kind: str) -> None:
     for name, contract in CONTRACTS.items():
         applies = contract.means_something(WORLD.size, "mpi")
@@ -55,5 +80,6 @@ if __name__ == "__main__":
     faulthandler.register(signal.SIGTERM, chain=True)  # shows where a rank hangs
     os.environ[DEVICE_VARIABLE] = "mpi"
     check_waiting_for_own_word()
+    check_overlapping_accumulates()
     for algorithm in sys.argv[1:]:
         check_contracts(algorithm)

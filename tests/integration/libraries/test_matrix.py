@@ -127,7 +127,9 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Site:
 
 
 @for_each_working_cell
-def test_contracts_hold(site: Site) -> None:
+def test_contracts_hold(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    # osc/rdma can deadlock whenever this buffer is full.
+    monkeypatch.setenv("OMPI_MCA_osc_rdma_buffer_size", "256")
     status, output = site.run("tests.integration.libraries.contracts", *ALGORITHMS)
     assert status == 0, output
     assert f"library: {(PREFIXES / site.build.package).resolve()}/" in output

@@ -15,7 +15,9 @@ from mpi4py import MPI
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.exchanges import staged_sum_replicas
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.fabric.mpi import allocation
 from dsgd_bench.fabric.mpi.communicator import Communicator
+from dsgd_bench.fabric.mpi.osc_rdma import SerializedWin
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.harness import final_global_model, run_rank, worker_records
@@ -28,7 +30,9 @@ pytestmark = [pytest.mark.mpi(min_size=2), pytest.mark.timeout(180)]
 SIZE = MPI.COMM_WORLD.size
 DIMENSION = 12
 
-HOST_PLACES = {"one node": "", "several nodes": "mpi", "small on several nodes": "mpi"}
+SERIALIZED = "small on several nodes, with the windows for osc/rdma"
+HOST_PLACES = {"one node": "", "several nodes": "mpi"}
+HOST_PLACES |= dict.fromkeys(["small on several nodes", SERIALIZED], "mpi")
 PLACES = HOST_PLACES | {"staged": "stand-in:staged", "ipc": "stand-in:ipc"}
 """Locations of the models, with their values of `DEVICE_VARIABLE`."""
 
@@ -61,6 +65,10 @@ def placed(place):
         enter(mock.patch("dsgd_bench.fabric.mpi.window.MIN_REQUEST_BYTES", 0))
         if not place.startswith("small"):
             enter(mock.patch.object(staged_sum_replicas, "MIN_RECEIVER_BYTES", 0))
+        if place == SERIALIZED:
+            allocate = allocation.allocate
+            serialized = lambda *arguments: SerializedWin(allocate(*arguments))  # noqa: E731
+            enter(mock.patch.object(allocation, "allocate", serialized))
         if place not in HOST_PLACES:
             enter(mock_gpu.installed())
         # Intel MPI gets no request-based RMA, even between nodes.
@@ -151,7 +159,7 @@ def test_every_exchange_with_a_helper_thread_is_listed():
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("place", ["one node", "several nodes"])
+@pytest.mark.parametrize("place", ["one node", "several nodes", SERIALIZED])
 def test_threads_get_their_own_results_of_atomic_operations(place):
     threads, rounds = 3, 40
 
