@@ -17,7 +17,8 @@ from dsgd_bench.problems.base import Problem, check_at_least, parse_dtype
 if TYPE_CHECKING:
     from dsgd_bench.problems.recipes.image_sets import ImageData
 
-ModelExtent = Annotated[int, Meta(ge=0, le=1024)]
+ImageSide = Annotated[int, Meta(ge=0, le=1024)]
+NetworkWidth = Annotated[int, Meta(ge=0, le=256)]  # planning builds the whole network
 ClassLimit = Annotated[int, Meta(ge=0, le=100_000)]
 
 
@@ -26,8 +27,8 @@ def make_image_problem(  # noqa: PLR0913 (every setting is an argument)
     model: Literal["resnet50", "resnet20"] = "resnet50",
     path: str = "",
     classes: ClassLimit = 0,
-    side: ModelExtent = 0,
-    width: ModelExtent = 0,
+    side: ImageSide = 0,
+    width: NetworkWidth = 0,
     seed: int = 0,
     dtype: str = "float32",
     device: Device = HOST,

@@ -143,7 +143,7 @@ def study_key_types() -> dict[str, tuple[str, Any, str, str]]:
         where: asks
         for where, asks in found.items()
         if list(numeric_types(asks[1], ""))
-        and asks[2] != "torch"  # may not be installed
+        and asks[2] not in ("torch", "images")  # PyTorch may not be installed
     }
 
 
