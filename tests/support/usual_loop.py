@@ -12,6 +12,7 @@ import multiprocessing
 import os
 import shlex
 import sys
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
 from unittest import mock
@@ -24,6 +25,9 @@ from tests.support.elastic_job import free_port, log, set_rank_variables
 
 SAMPLES, GLOBAL_BATCH, EPOCHS = 24, 6, 4
 LR, GAMMA = 0.5, 0.5
+TRAINING_PHASES = ("fetch", "train", "lead")
+"""Before an epoch's first step, after it, and after it while the other ranks wait."""
+LEAD_SECONDS = 2
 
 
 @dataclass
@@ -49,11 +53,11 @@ class Plan:
 
 def interrupt(node, event):
     victim, _, _, phase, name = event
-    if phase != "train":
+    if phase not in TRAINING_PHASES:
         db.broadcast_value(None)  # so that all ranks are in this phase
     if victim in (node, None):
         os.system(f"kill -s {name[3:]} 0")  # loaders obey a signal from their rank
-    if phase != "train":
+    if phase not in TRAINING_PHASES:
         db.broadcast_value(None)
 
 
@@ -90,6 +94,10 @@ def train(plan, run, node, attempt, event):
             if plan.steps_first and epoch:
                 scheduler.step()
             for number, batch in enumerate(loader):
+                if number == 0:
+                    reach("fetch")
+                if event and event[1:4] == [run, epoch, "lead"] and event[0] != node:
+                    time.sleep(LEAD_SECONDS)
                 optimizer.zero_grad()
                 model["x"][batch].mean().backward()
                 optimizer.step()
@@ -97,6 +105,7 @@ def train(plan, run, node, attempt, event):
                 log(plan, **who, epoch=epoch, rate=rate, batch=batch.tolist())
                 if number == 0:
                     reach("train")
+                    reach("lead")
             with optimizer.averaged():
                 reach("validate")
             if plan.saves:

@@ -352,13 +352,13 @@ class Balancing:
             return
         self.schedules.count_step()
         with self.feed.step() as draw:
-            self.kept_schedulers.observe(draw.plan.start.epoch)
             weight = draw.weight
             if terms is not None and self._averages_gradients:
                 meet()
                 weight = self._weight_of(terms if weight else 0.0)
             self._weights.apply(0.0 if terms == 0 else weight)
             yield
+            self.kept_schedulers.observe(draw.plan.start.epoch)
 
     def _weight_of(self, terms: float) -> float:
         """Return this rank's `terms` relative to the mean of all ranks; collective."""

@@ -68,7 +68,11 @@ class EpochSchedulers:
         self._loaded_counts: list[int] = []
 
     def observe(self, epoch: int) -> None:
-        """Note the counts before a step of an `epoch`."""
+        """Note the counts after a step of an `epoch`, which the journal records too.
+
+        A step that a failure interrupts must leave no mark, because the restart can
+        return to the epoch of the last recorded step.
+        """
         marks = []
         for index, scheduler in enumerate(self._schedulers):
             mark = Mark(epoch, last_step(scheduler))

@@ -1,4 +1,4 @@
-"""The messages in which a restart says what it has restored, and what it has lost."""
+"""Warnings about the progress that a restart has lost, repeated or restored."""
 
 from collections.abc import Iterator
 
@@ -65,10 +65,14 @@ def describe_resumption(
             f"the failure came after the last step of epoch {epoch}, so the script's "
             "validation or checkpoint for that epoch may be missing"
         )
-    if samples := merger.repeated_samples():
+    samples = merger.repeated_samples()
+    repeated = [f"up to {samples} samples"] * bool(samples)
+    if merger.may_repeat_later_samples:
+        repeated.append("any batches that a lost rank took after the survivors' last")
+    if repeated:
         yield (
-            f"up to {samples} samples are trained on again, because their steps have "
-            "not reached a surviving rank"
+            f"{' and '.join(repeated)} are trained on again, because their steps may "
+            "not have reached a surviving rank"
         )
     if run.size == 1 and (names := state.arrays.keys() - {RESET, NEIGHBOR_DRAWS}):
         yield (

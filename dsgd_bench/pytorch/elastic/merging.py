@@ -125,11 +125,21 @@ class Merger:
         return epoch if self._position(own).epoch > epoch else None
 
     def repeated_samples(self) -> int:
-        """Return a bound on the samples whose steps are lost with other ranks."""
+        """Return a bound on the lost samples that precede the survivors' last step."""
         own = self.leader.journal
-        if own is None or self._is_identical or len(self.survivors) == self.leader.size:
+        if own is None or self._is_identical or not self._has_lost_ranks:
             return 0
         return len(self._position(own).carried)
+
+    @property
+    def may_repeat_later_samples(self) -> bool:
+        """Whether lost ranks can have trained on batches after the survivors' last."""
+        has_claims = self.leader.journal is not None and not self._in_lockstep
+        return has_claims and self._has_lost_ranks
+
+    @property
+    def _has_lost_ranks(self) -> bool:
+        return len(self.survivors) < self.leader.size
 
     def _missing(self) -> list[int]:
         """Return how many of the leader's last steps each old rank has no part in."""

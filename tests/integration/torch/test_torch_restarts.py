@@ -1,4 +1,4 @@
-"""Restarts of the usual loop, which continue exactly or say what they have lost."""
+"""Restarts of the usual loop, which continue exactly or report the lost progress."""
 
 import itertools
 import json
@@ -29,6 +29,7 @@ pytestmark = [
 
 STEPS = SAMPLES // GLOBAL_BATCH
 PHASES = ["validate", "train", "save", "schedule"]
+KILL_PHASES = ["fetch", *PHASES]
 BOTH = [0, 1]
 
 
@@ -97,8 +98,14 @@ def test_the_usual_loop_continues_exactly(tmp_path, start_method, phase):
 
 
 @pytest.mark.parametrize("epoch", [0, 1])
-@pytest.mark.parametrize("phase", PHASES)
-@pytest.mark.parametrize("algorithm", ["sgp", "allreduce", "localsgd", "adpsgd"])
+@pytest.mark.parametrize(
+    ("algorithm", "phase"),
+    [
+        *itertools.product(["sgp", "allreduce", "localsgd", "adpsgd"], KILL_PHASES),
+        ("localsgd", "lead"),
+        ("adpsgd", "lead"),
+    ],
+)
 def test_a_kill_leaves_the_rates_of_each_epoch(tmp_path, algorithm, phase, epoch):
     """Lost steps can repeat the end of an epoch, and with it the scheduler's step."""
     attempts = (BOTH, (1, 0, epoch, phase, "SIGKILL")), (BOTH, None)
