@@ -44,15 +44,19 @@ class FailedForms:
         self._planned, self._places, self._since = planned, places, since
 
     def find_failure(self, trial: Trial) -> TrialFolder | None:
-        """Return the folder in which the form of a trial has failed, if any."""
+        """Return the folder in which the form of a trial has failed, if any.
+
+        A trial that had finished before its ranks failed is the last choice.
+        """
         if not _is_guarded(trial):
             return None
-        for folder in self._folders.get(_identify_form(trial), ()):
-            if folder.has_failed_since(self._since) and not folder.reason.startswith(
-                NOT_RUN
-            ):
-                return folder
-        return None
+        failures = (
+            folder
+            for folder in self._folders.get(_identify_form(trial), ())
+            if folder.has_failed_since(self._since)
+            and not folder.reason.startswith(NOT_RUN)
+        )
+        return min(failures, key=lambda folder: folder.is_settled, default=None)
 
     @cached_property
     def _folders(self) -> dict[str, list[TrialFolder]]:
@@ -60,6 +64,16 @@ class FailedForms:
         for trial in filter(_is_guarded, self._planned):
             folders[_identify_form(trial)].append(self._places.of(trial))
         return folders
+
+
+def describe_left_out(failure: TrialFolder | None) -> str:
+    """Return the failure reason of a trial that is not run because of `failure`.
+
+    Reports show no reason for a finished trial, so the next trial takes over its cause.
+    """
+    if failure and failure.is_settled:
+        return f"after the end of trial {failure.name}, {failure.reason}"
+    return f"{NOT_RUN}, because another trial of this form has failed"
 
 
 def count_kills(folder: TrialFolder) -> int:

@@ -438,6 +438,10 @@ def run_or_abort(
     except DsgdError as error:
         report_failure(folder, str(error))
         fabric.abort(EXIT_FAILED)
+    except SystemExit as error:
+        ending = f"exited with status {error.code or 0!r} during the trial"
+        report_failure(folder, f"rank {fabric.rank} {ending}")
+        fabric.abort(EXIT_FAILED)
     except Exception as error:  # noqa: BLE001 - the others would wait forever
         disk_full = files.disk_full_message(error)
         cause = (

@@ -38,6 +38,7 @@ from dsgd_bench.study import (
     stopping,
     trial_order,
 )
+from dsgd_bench.study.failed_forms import describe_left_out
 from dsgd_bench.study.outcomes import (
     FINISHED,
     REUSED,
@@ -288,8 +289,7 @@ def leave_out(job: Job, folder: TrialFolder, outcome: StudyOutcome) -> TrialResu
     job.write(folder.job)
     pilot = None if failure else outcome.pilot
     if not (reason := pilot.explain_defeat(job.trial) if pilot else ""):
-        reason = f"{NOT_RUN}, because another trial of this form has failed"
-        return failed(folder.first_failure_reason(reason))
+        return failed(folder.first_failure_reason(describe_left_out(failure)))
     folder.omit(reason)
     return omitted(reason)
 
