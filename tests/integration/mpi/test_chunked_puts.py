@@ -1,0 +1,43 @@
+"""Large puts between nodes, which are split into chunks only on a slow link."""
+
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+pytestmark = [pytest.mark.mpi, pytest.mark.one_rank]
+
+MIB = 2**20
+
+
+def list_chunks(bytes_per_second, puts):
+    """Return the chunks' sizes in each put of 64 MiB, over a link with this rate."""
+    from dsgd_bench.fabric.mpi import window
+
+    sizes, completed = [], []
+
+    def start_put(origin, rank, target):
+        sizes[-1].append(origin[0].nbytes)
+        return origin[0].nbytes
+
+    sender = window.MpiWindow.__new__(window.MpiWindow)
+    sender._win, sender._type, sender._pending = SimpleNamespace(Rput=start_put), 0, {}
+    sender._chunk_length = window.INITIAL_CHUNK_BYTES
+    sender._fabric = SimpleNamespace(
+        near=(), wait=completed.append, now=lambda: sum(completed) / bytes_per_second
+    )
+    for _ in range(puts):
+        sizes.append([])
+        sender.put(np.empty(64 * MIB, np.uint8), 1, slice(0, 64 * MIB))
+    assert list(map(sum, sizes)) == [64 * MIB] * puts
+    return sizes
+
+
+def test_a_slow_link_keeps_small_chunks():
+    assert {size for put in list_chunks(25e6, 2) for size in put} == {MIB // 4}
+
+
+def test_a_fast_link_stops_splitting_within_the_first_put():
+    first, second = list_chunks(12.5e9, 2)
+    assert max(first[:-1]) <= 4 * MIB
+    assert second == [64 * MIB]
