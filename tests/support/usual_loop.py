@@ -51,8 +51,12 @@ class Plan:
     keeps_scheduler: bool = True
 
 
-def interrupt(node, event):
+def interrupt(node, event, reached):
     victim, _, _, phase, name = event
+    if phase == "lead" and "fetch" in reached and victim != node:
+        time.sleep(LEAD_SECONDS)
+    if phase not in reached:
+        return
     if phase not in TRAINING_PHASES:
         db.broadcast_value(None)  # so that all ranks are in this phase
     if victim in (node, None):
@@ -62,9 +66,9 @@ def interrupt(node, event):
 
 
 def train(plan, run, node, attempt, event):
-    def reach(phase):
-        if event and event[1:4] == [run, epoch, phase]:
-            interrupt(node, event)
+    def reach(*phases, step=0):
+        if event and event[1:3] == [run, epoch] and not step:
+            interrupt(node, event, phases)
 
     model = torch.nn.ParameterDict({"x": torch.zeros(SAMPLES, dtype=torch.float64)})
     sgd = torch.optim.SGD(model.parameters(), lr=plan.rates[run])
@@ -94,18 +98,13 @@ def train(plan, run, node, attempt, event):
             if plan.steps_first and epoch:
                 scheduler.step()
             for number, batch in enumerate(loader):
-                if number == 0:
-                    reach("fetch")
-                if event and event[1:4] == [run, epoch, "lead"] and event[0] != node:
-                    time.sleep(LEAD_SECONDS)
+                reach("fetch", step=number)
                 optimizer.zero_grad()
                 model["x"][batch].mean().backward()
                 optimizer.step()
                 rate = sgd.param_groups[0]["lr"]
                 log(plan, **who, epoch=epoch, rate=rate, batch=batch.tolist())
-                if number == 0:
-                    reach("train")
-                    reach("lead")
+                reach("train", "lead", step=number)
             with optimizer.averaged():
                 reach("validate")
             if plan.saves:
