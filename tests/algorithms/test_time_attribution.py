@@ -8,6 +8,8 @@ import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import evaluate_amount
+from dsgd_bench.exchanges import fused_update
+from dsgd_bench.exchanges.fused_update import FusedUpdate
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
@@ -56,6 +58,27 @@ def slow_workers(calls: Counter[int]) -> type[TrialWorker]:
     return SlowWorker
 
 
+def slow_fused_updates(monkeypatch: pytest.MonkeyPatch, calls: Counter[int]) -> None:
+    """Slow down the fused updates, which bypass the optimizer's methods."""
+    take_arrivals, create = SumReplicas._take_arrivals, FusedUpdate.__init__
+    gossip_step, fabrics = fused_update.gossip_step, {}
+
+    def take_slowly(replicas: SumReplicas, **options: int) -> Any:
+        with_delay(lambda: None, replicas._fabric, calls)()
+        return take_arrivals(replicas, **options)
+
+    def create_and_register(update: FusedUpdate, fabric: Fabric, *others: Any) -> None:
+        create(update, fabric, *others)
+        fabrics[id(update._scratch)] = fabric
+
+    def step_slowly(*arguments: Any) -> None:
+        with_delay(gossip_step, fabrics[id(arguments[-1])], calls)(*arguments)
+
+    monkeypatch.setattr(SumReplicas, "_take_arrivals", take_slowly)
+    monkeypatch.setattr(FusedUpdate, "__init__", create_and_register)
+    monkeypatch.setattr(fused_update, "gossip_step", step_slowly)
+
+
 def run_and_attribute(
     fabric: Fabric, kind: str, calls: Counter[int]
 ) -> tuple[int, float, float, float]:
@@ -80,14 +103,7 @@ def test_update_time_is_attributed_once(
 ) -> None:
     calls = Counter[int]()
     monkeypatch.setattr(harness, "TrialWorker", slow_workers(calls))
-    take_arrivals = SumReplicas._take_arrivals
-
-    def delayed(replicas: SumReplicas, **options: int) -> Any:
-        """Slow down DASGD's fused update, which bypasses the optimizer's methods."""
-        with_delay(lambda: None, replicas._fabric, calls)()
-        return take_arrivals(replicas, **options)
-
-    monkeypatch.setattr(SumReplicas, "_take_arrivals", delayed)
+    slow_fused_updates(monkeypatch, calls)
     result = world.together(size, lambda fabric: run_and_attribute(fabric, kind, calls))
     assert any(count for count, *_ in result)
     for count, seconds, overcounted, other in result:

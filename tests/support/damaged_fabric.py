@@ -18,14 +18,15 @@ TRANSFERS = [
     ({"kind": "adpsgd"}, "get", 1),
     ({"kind": "dasgd"}, "get", 1),
     ({"kind": "sgp"}, "message", 1),
-    ({"kind": "adpsgd-shared"}, "put", 1),
+    ({"kind": "adpsgd-shared"}, "put", None),
     ({"kind": "osgp"}, "put", 1),
     ({"kind": "odsgd-colocated", "warmup": 0}, "collective result", 1),
     ({"kind": "odsgd", "warmup": 0, "chunks": 4}, "message", -1),
     ({"kind": "odsgd", "warmup": 0}, "message", 1),
     ({"kind": "odsgd", "warmup": 0}, "message", -1),
 ]
-"""An algorithm, an operation that it uses, and the rank on which that fails."""
+"""An algorithm, an operation that it uses, and the rank on which that fails. None means
+every rank, since one that others keep averaging with may never begin a transfer."""
 
 
 def damage_one_transfer(monkeypatch, operation, kind, rank):
@@ -33,7 +34,7 @@ def damage_one_transfer(monkeypatch, operation, kind, rank):
     steps = []
 
     def wrap(_, fabric):
-        is_faulty = fabric.rank == rank % fabric.size
+        is_faulty = rank is None or fabric.rank == rank % fabric.size
         return DamagedFabric(fabric, operation if is_faulty else "", kind, steps)
 
     monkeypatch.setattr(TimedPhase, "with_slow_links", wrap)

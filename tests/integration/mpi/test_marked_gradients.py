@@ -74,4 +74,4 @@ def test_one_damaged_block_invalidates_a_trial(
     monkeypatch.setattr("tests.support.damaged_fabric.FIRST_STEP", 2)
     steps = damage_one_transfer(monkeypatch, operation, kind, rank)
     status = marker_metrics(run(algorithm, "mpi", 40)).status
-    assert (MPI.COMM_WORLD.allreduce(len(steps)), status) == (1, "damaged")
+    assert (MPI.COMM_WORLD.allreduce(len(steps), MPI.MAX), status) == (1, "damaged")
