@@ -47,7 +47,7 @@ def test_the_sweep_of_the_readme_ends_in_a_report(slurm: Slurm):
     on_two_nodes = re.sub(r"--nodes \S+", "--nodes 2", submit)
     run(on_two_nodes, "--size=small", *(f"--set={x}" for x in changes))
     wait_until(lambda: not slurm.jobs(), 3 * JOB_SECONDS, slurm.printed)
-    assert re.search(r"3 +finished", run(status)), slurm.printed()
+    assert re.search(r"4 +finished", run(status)), slurm.printed()  # two are pilots
     run(report)
     assert (slurm.folder / report.partition("# writes ")[2]).is_file()
 
