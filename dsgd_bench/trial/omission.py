@@ -125,8 +125,7 @@ def admit_simulated(trial: Trial, problem: Problem) -> None:
         _check_traffic(trial, _simulated_round_seconds(trial, problem))
     elif trial.ranks > MAX_SIMULATED_PEERS:
         raise OmittedError(
-            f"{SIZE}: is not simulated with more than {MAX_SIMULATED_PEERS} workers, "
-            "because each sends to all others"
+            f"{SIZE}: takes too long to simulate above {MAX_SIMULATED_PEERS} workers"
         )
 
 

@@ -1,4 +1,4 @@
-"""Regenerate the example of `recommend` for its page and the README."""
+"""Regenerate the example of `recommend` on its page."""
 
 import os
 import re
@@ -9,7 +9,7 @@ import tempfile
 import textwrap
 from pathlib import Path
 
-from result_files import DATA, ROOT
+from result_files import ROOT
 
 DOCS = ROOT / "docs"
 PAGE = DOCS / "how-to" / "recommend.md"
@@ -30,7 +30,6 @@ def main() -> None:
             encoding="utf-8",
         )
         shutil.copyfile(next(Path(folder).rglob("speedup-*.png")), FIGURE)
-    (DATA / "reference" / "recommend.txt").write_text(output, encoding="utf-8")
     block = textwrap.indent(f"$ dsgd-bench {COMMAND}\n{output}", "    ")
     text = PAGE.read_text(encoding="utf-8")
     text = EXAMPLE.sub(lambda match: f"{match[1]}\n{block}\n{match[2]}", text)

@@ -2,7 +2,6 @@
 
 import csv
 from collections.abc import Iterable, Sequence
-from itertools import takewhile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -35,10 +34,3 @@ def output(name: str, *paragraphs: str) -> str:
     parts = "\n".join(lines).strip("\n").split("\n\n")
     chosen = [parts[int(number) - 1] for number in paragraphs] or parts
     return "\n".join(("```text", "\n\n".join(chosen), "```"))
-
-
-def opening(name: str) -> str:
-    """Quote the first line of a command's output, with its indented continuation."""
-    first, *rest = read_lines(name)
-    continuation = takewhile(lambda line: line.startswith(" "), rest)
-    return "\n".join(("```text", first, *continuation, "```"))

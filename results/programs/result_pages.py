@@ -34,7 +34,7 @@ import sample_factors
 import slow_links
 import speed
 import standard_results
-from result_files import DATA, ROOT, opening, output
+from result_files import DATA, ROOT, output
 
 from dsgd_bench.algorithms import ALGORITHMS
 
@@ -57,7 +57,7 @@ TABLES = [
     )
     for table in each.TABLES
 ]
-BLOCKS = {block.__name__: block for block in (opening, output, *TABLES)}
+BLOCKS = {block.__name__: block for block in (output, *TABLES)}
 BLOCK = re.compile(rf"<!-- ({'|'.join(BLOCKS)})\b(.*?) -->\n(?s:.*?)<!-- end -->")
 
 SHELL_FUNCTIONS = r"""

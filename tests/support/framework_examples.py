@@ -15,10 +15,9 @@ from unittest import mock
 
 import torch
 from mpi4py import MPI
-from transformers import ByT5Tokenizer, GPT2Config, GPT2LMHeadModel, TrainingArguments
+from transformers import ByT5Tokenizer, GPT2Config, GPT2LMHeadModel
 
 from dsgd_bench.pytorch import DistributedOptimizer, get_rank, init_process_group
-from tests.support.manual import README, code_blocks
 from tests.support.paths import ROOT
 
 EXAMPLES = ROOT / "examples"
@@ -111,20 +110,6 @@ def the_accelerate_example_learns_and_resumes(folder):
     check_example("finetune_accelerate.py", "epoch-0", folder)
 
 
-def the_changes_in_the_readme_train(folder):
-    inputs = create_inputs(folder)
-    setup = runpy.run_path(str(EXAMPLES / "causal_lm_setup.py"))
-    model, data, _ = setup["load_model_and_data"](inputs)
-    (diff,) = code_blocks(README, "diff")
-    code = "\n".join(line[1:] for line in diff.splitlines() if line[0] != "-")
-    imported = {"torch": torch, "TrainingArguments": TrainingArguments}
-    with contextlib.chdir(folder):
-        exec(code, imported | {"model": model, "data": data})
-    MPI.COMM_WORLD.barrier()
-    (saved,) = folder.glob("out/checkpoint-*")
-    assert load_result(inputs, saved)[0] < load_result(inputs)[0]
-
-
 def the_memory_example_measures_every_framework(folder):
     sys.path.append(str(EXAMPLES))
     argv = ["checkpoint_memory.py", f"--model={create_inputs(folder).model}"]
@@ -140,6 +125,5 @@ CHECKS = [
     the_trainer_example_learns_and_resumes,
     the_lightning_example_learns_and_resumes,
     the_accelerate_example_learns_and_resumes,
-    the_changes_in_the_readme_train,
     the_memory_example_measures_every_framework,
 ]

@@ -224,7 +224,8 @@ def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
         assert "reproduced" in place.shell(*start, papers)
     said = place.shell(*start, f"dsgd-bench run smoke {shlex.join(SHORT)}")
     assert "DSGD_BENCH_RESULT OK" in said
-    answer = re.search(r"^Use [^:]+:", README.read_text(), re.MULTILINE)[0]
+    example = (ROOT / "docs/how-to/recommend.md").read_text()
+    answer = re.search(r"^ +(Use [^:]+:)", example, re.MULTILINE)[1]
     assert answer in place.shell(*start, f"{predict} --script plan.py")
     _, script = code_blocks(README, "python")
     (tmp_path / "train.py").write_text(script)
