@@ -891,7 +891,7 @@ class DistributedOptimizer(Optimizer):
                 self._warn_of_reset()
 
     def _warn_of_reset(self) -> None:
-        """Say what a loaded state has lost, once no state in memory can replace it."""
+        """Warn of the losses in a loaded state, once no kept state can replace it."""
         if self._reset_warning:
             world.warn_once(self._reset_warning)
         self._reset_warning = ""

@@ -2,8 +2,8 @@
 
 torchrun may start a wrapper that trains several times, and a script may do so itself.
 Each run keeps its state under its own name. The register also counts the steps of the
-current run, so that a restart can say what a kill has lost. Like a state, it is a file
-in memory that outlives the rank.
+current run, so that a restart can report the steps lost in a kill. Like a state, it is
+a file in memory that outlives the rank.
 """
 
 import json
