@@ -134,7 +134,8 @@ class RunComparison:
                     parts += _format_section(name, section, limit)
         for method in self._by_method:
             for section in method.overviews(self.before, self.after):
-                table = renderers.render_wrapped(section.table, limit)
+                width = min(limit, renderers.MAX_TEXT_COLUMNS)
+                table = renderers.render_wrapped(section.table, width)
                 parts += [printable(f"{section.title}:"), table, ""]
         old = [row for change in self.changes for row in change.before.rows]
         new = [row for change in self.changes for row in change.after.rows]
@@ -222,8 +223,9 @@ class RunComparison:
         return "; ".join([*names, *([f"and {omitted} more"] if omitted > 0 else [])])
 
     def _name(self, group: RunGroup) -> str:
-        """Return a configuration's name, as used in both FOM lines and messages."""
-        return self._names[config_key(group.first)][0]
+        """Return a configuration's name in messages; by default its FOM lines' name."""
+        own = method_of(group.first).name_config(group)
+        return own or self._names[config_key(group.first)][0]
 
     @cached_property
     def _names(self) -> dict[ConfigKey, list[str]]:

@@ -44,6 +44,10 @@ class TimeMethod:
             return TO_TARGET_UNIT, [group.time_to_target for group in groups]
         return "s per epoch", [group.time_per_epoch for group in groups]
 
+    def name_config(self, group: RunGroup) -> str:  # noqa: ARG002
+        """Return the name of a configuration in the words of the tables, or ``""``."""
+        return ""
+
     def sections(self, rows: Sequence[ChangeRow]) -> Iterator[TableSection]:
         """Yield the tables of one study, with their notes."""
         table = regression_table.comparison_table(rows)

@@ -121,6 +121,7 @@ def _rekeyed(run: RunMetrics, *, by_nodes: bool) -> RunMetrics:
     trial, settings = run.trial, run.trial.factors
     env = _swept_variables(run)
     size = (trial.nodes,) if by_nodes else (trial.nodes, *_shape(run))
-    key = repr((definition, trial.label, trial.slowdown, size, env))
+    form = trial.label, trial.ranks_per_worker > 1
+    key = repr((definition, form, trial.slowdown, size, env))
     factors = {name: value for name, value in settings.items() if name != "links"}
     return replace(run, trial=replace(trial, config_id=key, factors=factors))

@@ -37,6 +37,12 @@ class ThroughputMethod(TimeMethod):
     def align(self, before: RunSet, after: RunSet) -> tuple[RunSet, RunSet]:
         return pairing.align(before, after, self.applies_to)
 
+    def name_config(self, group: RunGroup) -> str:
+        trial, nodes = group.first.trial, group.nodes
+        place = pluralize(nodes, "node") if nodes else pluralize(trial.ranks, "rank")
+        condition = find_situation(trial, nodes).condition
+        return f"{find_form(trial).title} on {place}, {condition}"
+
     def time(self, group: RunGroup) -> Metric:  # noqa: ARG002
         """Return the accessor for the compared time of each run of a group."""
         return per_epoch

@@ -1,5 +1,6 @@
 """A benchmark's results, arranged by condition, size of the job and row."""
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -9,11 +10,12 @@ from typing import NamedTuple
 from dsgd_bench.analysis.aggregation import RunGroup, trial_info
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.hours.law import PredictedFactor
-from dsgd_bench.analysis.hours.prediction import DAMAGED, FAILED, VALID
+from dsgd_bench.analysis.hours.prediction import DAMAGED, FAILED, VALID, has_hours
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.config.benchmark_forms import FORMS, AlgorithmForm
+from dsgd_bench.config.benchmark_forms import BALANCED, FORMS, AlgorithmForm
 from dsgd_bench.report.standard.rows import (
     CONDITIONS,
+    UNDISTURBED,
     JobSize,
     Situation,
     find_form,
@@ -187,11 +189,34 @@ def arrange_results(
         )
     omissions.sort(key=lambda each: (each.situation.size, each.form.row, each.reason))
     defeats = [each for each in omissions if each.reason.startswith(PILOT_CAUSE)]
+    defeated = {(each.situation.size, each.form.title) for each in defeats}
     return ResultGrid(
         arranged,
         tuple(each for each in omissions if not each.reason.startswith(PILOT_CAUSE)),
-        defeated=frozenset((each.situation.size, each.form.title) for each in defeats),
+        defeated=frozenset(defeated | _find_discontinued_forms(arranged)),
     )
+
+
+def _find_discontinued_forms(
+    arranged: dict[Situation, list[GridEntry]],
+) -> set[tuple[JobSize, str]]:
+    """Return the forms that ran only their pilot, while another of their row went on.
+
+    Archives and unfinished jobs have no record of the trials that a pilot has omitted.
+    """
+    has_continued: dict[tuple[JobSize, str, str], bool] = defaultdict(bool)
+    for (condition, size), entries in arranged.items():
+        for entry in entries:
+            for run in entry.config.group.rows if entry.config else ():
+                if has_hours(run.trial) and entry.form.kind != BALANCED:
+                    is_pilot = condition == UNDISTURBED and not run.trial.repeat
+                    has_continued[size, entry.row, entry.form.title] |= not is_pilot
+    decided = {key[:2] for key, value in has_continued.items() if value}
+    return {
+        (size, title)
+        for (size, row, title), value in has_continued.items()
+        if (size, row) in decided and not value
+    }
 
 
 def _unrank_failed_forms(arranged: dict[Situation, list[GridEntry]]) -> None:

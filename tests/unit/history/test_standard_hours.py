@@ -19,6 +19,7 @@ from dsgd_bench.history.run_set import read_runs
 from dsgd_bench.report import read_report
 from dsgd_bench.report.standard.hours import rank_groups
 from tests.integration.compat.released_names import figures_of_merit
+from tests.support.marked_runs import marked_runs
 from tests.support.standard_runs import simulate_standard
 
 pytestmark = pytest.mark.slow
@@ -210,3 +211,34 @@ def test_an_archive_gives_the_leaders_of_the_report(tmp_path):
     ]
     words = words_of(RunComparison.of(stored, read_runs(folder)))
     assert words.partition("leaders:")[2].count(f" {standing.winner}") == 2
+
+
+def test_every_form_is_paired_and_ranked_as_in_the_report(tmp_path):
+    """It has forms with a worker per node, defeated pilots and a derived form."""
+    changes = "algorithm.kind=allreduce,sgp", "slowdown.kind=none,constant"
+    changes += "network.preset=ethernet-10", "network.ranks_per_node=2", "study.nodes=3"
+    folder = simulate_standard(tmp_path, *changes, profile=None, name="standard")
+    (study,) = read_report(folder).studies
+    comparison = RunComparison.of(*[read_runs(folder)] * 2)
+    assert len(comparison.changes) == len(study.configs)
+    assert "a worker per node" in words_of(comparison)
+    assert "run again" not in words_of(comparison)
+    groups = list(group_by_config(comparison.after.rows).values())
+    ranked = {x.situation: x.ranked for x in rank_groups(groups, is_complete=True)}
+    for situation, standing in study.standings.items():
+        expected = [(x.form, x.cost) for x in standing.ranked]
+        assert [(x.form, x.cost) for x in ranked[situation]] == expected
+
+
+def test_the_lucky_pilot_of_a_discontinued_form_is_not_ranked():
+    chosen, pilot = marked_runs("osgp", [100, 90, 91]), marked_runs("sgp", [99])
+    (standing,) = rank_groups(
+        [RunGroup((*chosen,)), RunGroup((*pilot,))], is_complete=True
+    )
+    assert [x.rate for x in standing.ranked if x.row == "sgp"] == [91]
+
+
+def test_unpaired_configurations_have_the_names_of_the_answer(machine):
+    more = replace(one := machine(), rows=(*one.rows, *marked_runs("dasgd", [9] * 3)))
+    words = words_of(RunComparison.of(more, one))
+    assert "Only in machine: dasgd (every step) on 4 nodes, undisturbed." in words
