@@ -25,8 +25,7 @@ if TYPE_CHECKING:
 PIPED_OUTPUT = OutputMode()
 
 END_OF_FOM_LINES = (
-    "The FOM lines above are for other programs; the manual's page on command output"
-    " defines them."
+    "The FOM lines above are for other programs; docs/reference/output.md defines them."
 )
 
 EARLY_REPORT_NOTE = (

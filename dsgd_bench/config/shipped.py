@@ -102,8 +102,9 @@ def _resolve_file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
     if str(path) in shipped:
         return shipped[str(path)]
     if path.stem == str(path) or (path.suffix and path.stem in shipped):
+        names = "see dsgd-bench list" if kinds == "studies" else ", ".join(shipped)
         raise ConfigError(
             f"{path} is not a file{did_you_mean(path.stem, shipped)}: give a path, "
-            f"or one of the {kinds} that come with dsgd-bench: {', '.join(shipped)}"
+            f"or one of the {kinds} that come with dsgd-bench: {names}"
         )
     return path  # the caller reports the error when it reads the file

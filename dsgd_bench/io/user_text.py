@@ -210,7 +210,7 @@ def parse_toml(text: str) -> dict[str, Any]:
 
 
 def _toml_hint(text: str, error: Exception) -> str:
-    """Return the fix for a syntax error that an editor or a locale has caused."""
+    """Return the fix for a syntax error that is a common mistake, or ``""``."""
     if "\r" in text.replace("\r\n", ""):
         return "; lines end in a bare carriage return: save it with LF or CRLF"
     number = str(error).rpartition("(at line ")[2].partition(",")[0]
@@ -232,7 +232,11 @@ def _toml_hint(text: str, error: Exception) -> str:
             f"; the line has U+{ord(foreign):04X} ({name}) outside quotes: use plain "
             "spaces, quotes and hyphens"
         )
-    return ""
+    is_word = value[:1].isalpha() and str(error).startswith("Invalid value")
+    is_boolean = value.lower() in ("true", "false")
+    return (
+        f"; write {value.lower()}" if is_boolean else "; put text in quotes"
+    ) * is_word
 
 
 def check_nesting(table: dict[str, Any]) -> dict[str, Any]:

@@ -158,6 +158,8 @@ def _parse_counts(text: str, unit: str) -> list[int]:
             "seems to have a thousands separator, but "
             f"commas separate numbers of {unit}: write 1024 for 1,024",
         )
+    if any(item.strip().partition("-")[0].isdecimal() for item in items if "-" in item):
+        raise _argument_error(text, f"has a range: list the {unit}, as in 1,2,4")
     return [parse_rank_count(item) for item in items]
 
 

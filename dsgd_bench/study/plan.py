@@ -385,9 +385,14 @@ def model_bytes(trial: Trial) -> int:
     ConfigError
         If the problem cannot be built.
     """
-    problem = _build_problem(
-        msgspec.json.encode(trial.problem), trial.seed, trial.inputs
-    )
+    spec = msgspec.json.encode(trial.problem)
+    return _count_model_bytes(spec, trial.seed - trial.repeat, trial.inputs)
+
+
+@lru_cache(maxsize=8)
+def _count_model_bytes(spec: bytes, seed: int, inputs: Hashable) -> int:
+    """Return a problem's model size, cached because trials alternate among problems."""
+    problem = _build_problem(spec, seed, inputs)
     return problem.dimension * problem.dtype.itemsize
 
 
@@ -594,7 +599,7 @@ def estimate_costs(study: Study, machine: Machine | None = None) -> list[TrialCo
     keys = [structs.replace(t, seed=0, repeat=0).to_json() for t in study.trials]
     by_problem = sorted(
         zip(keys, study.trials, strict=True),
-        key=lambda pair: msgspec.json.encode(pair[1].problem),
+        key=lambda pair: (msgspec.json.encode(pair[1].problem), pair[1].seed),
     )
     distinct = dict(by_problem)
     demands = memory.shared_demands(list(distinct.values()))

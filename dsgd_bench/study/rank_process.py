@@ -72,8 +72,9 @@ MESSAGE_PREFIX, BUG_PREFIX, EVALUATION_PREFIX = (
 )
 """The prefix of dsgd-bench messages, and the two sub-prefixes of non-fatal ones."""
 
-REPORT_GRACE_SECONDS = 2.0
-"""Seconds that other ranks wait so that rank 0 can report a shared error once."""
+REPORT_GRACE_SECONDS = 10.0
+"""Seconds that other ranks wait so that rank 0 can report a shared error once. Open MPI
+needs more than two to end a job on a busy machine."""
 
 TIMEOUT_SECONDS = Machine().watchdog
 """Timeout outside trials for MPI initialization, communication and finalization."""

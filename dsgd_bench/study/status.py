@@ -1,8 +1,9 @@
 """Status of the trials and batch jobs of a study."""
 
+import re
 import time
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 from dsgd_bench.batch import records, registry, states
 from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
+from dsgd_bench.config.benchmark_forms import BALANCED, FORMS
 from dsgd_bench.config.identity import has_earlier_rule, trial_id, unhashed_id
 from dsgd_bench.errors import AccessError, LaunchError, TraceError
 from dsgd_bench.io.trial_folder import (
@@ -57,6 +59,9 @@ UNAVAILABLE = "not available"
 LOOP_IDLE_SECONDS = 5.0
 """Age of its shards from which a loop counts as killed. It writes twice a second."""
 
+_FORM = re.compile(r"(?P<kind>[\w-]+).*? on \d+ ranks?[^,]*")
+"""The start of a trial's description, which all its conditions and repeats share."""
+
 
 @dataclass
 class StatusSummary:
@@ -73,7 +78,7 @@ class StatusSummary:
     jobs : list of (Record, str)
         Every job that was submitted, and its state.
     notes : tuple of str
-        For each job in an unknown state, a message that explains how to check it.
+        Remarks on the jobs, such as how to check one in an unknown state.
     loops : set of str
         Ids of the runs of a user's own training loop that are not `finished`.
     access_errors : dict of str to str
@@ -171,9 +176,10 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     if not index:
         below = trials.find(folder)
         example = below[0].path.parent if below else "results/smoke"
+        fault = "is above the studies" if below else "contains no trials and no jobs"
         raise TraceError(
-            f"{folder} contains no trials and no jobs: give a study's results folder, "
-            f"such as {example}, or a study file with --results"
+            f"{folder} {fault}: give one study's results folder, such as {example}, "
+            "or a study file with --results"
         )
     status = StatusSummary(
         folder, jobs=[(job_records[path], job_states[path]) for path in job_records]
@@ -188,7 +194,39 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
             trial_folder.name, set()
         )
         _add_trial(status, name, description, trial_folder, jobs)
+    status.notes += tuple(_describe_pilot_progress(status, index))
     return status
+
+
+def _describe_pilot_progress(
+    status: StatusSummary, index: "TrialIndex"
+) -> Iterator[str]:
+    """Yield the true length of each active job of a benchmark that has pilots.
+
+    A weaker form's trials stay queued to the end, in case the stronger form fails.
+    """
+    for record, state in status.jobs:
+        own = [index[name] for name in record.trials if name in index]
+        started = filter(None, (trials.read_trial(folder) for _, folder in own))
+        if states.is_active(state) and (first := next(started, None)):
+            count = _count_weaker_trials(text for text, _ in own)
+            if first.marks_gradients and count:
+                yield (
+                    f"job {record.job or record.name} is complete with about "
+                    f"{len(own) - count} finished trials, and omits {count} of weaker "
+                    "forms at its end"
+                )
+
+
+def _count_weaker_trials(descriptions: Iterable[str]) -> int:
+    """Return how many of the described trials a benchmark's pilots will omit."""
+    rows = {form.kind: form.row for form in FORMS if form.kind != BALANCED}
+    by_row: dict[str, Counter[str]] = defaultdict(Counter)
+    for match in filter(None, map(_FORM.match, descriptions)):
+        if match["kind"] in rows:
+            by_row[rows[match["kind"]]][match[0]] += 1
+    weaker = (sorted(counts.values())[:-1] for counts in by_row.values())
+    return sum(count - 1 for counts in weaker for count in counts)
 
 
 def _have_all_ended(folder: Path, job_records: dict[Path, records.JobRecord]) -> bool:

@@ -131,8 +131,27 @@ def plan_submission(
     return SubmissionPlan(
         _group_by_size(submission, to_submit),
         **counts,
-        notes=unknown_state_notes(job_records, job_states),
+        notes=(
+            *unknown_state_notes(job_records, job_states),
+            *_describe_benchmark(to_submit, submission.folder),
+        ),
     )
+
+
+def _describe_benchmark(to_submit: Sequence[Trial], folder: Path) -> Iterator[str]:
+    """Yield notes on the trials that a pilot will omit, and on other sizes' results."""
+    if not (sizes := {x.benchmark.size for x in to_submit if x.benchmark}):
+        return
+    running = sum(map(len, split_alternatives(to_submit)))
+    if running < len(to_submit):
+        yield f"about {running} of these trials will run; the others have weaker forms"
+    stored = map(trials.read_trial, trials.find(folder))
+    others = {x.benchmark.size for x in stored if x and x.benchmark}
+    if others and others.isdisjoint(sizes):
+        yield (
+            f"{folder} has results of --size {' and '.join(sorted(others))}, so the "
+            f"size {min(sizes)} of these trials gets a table of its own"
+        )
 
 
 def check_sizes(submission: Submission) -> list[str]:
@@ -188,7 +207,8 @@ def _group_by_size(
     """Group trials by their numbers of ranks and nodes, in ascending order."""
     batch = submission.batch
     by_size: dict[tuple[int, int], list[plan.TrialCost]] = {}
-    for cost in map(plan.estimate_cost, to_group):
+    study = structs.replace(submission.study, trials=tuple(to_group))
+    for cost in plan.estimate_costs(study):
         by_size.setdefault((cost.trial.mpi_ranks, cost.trial.nodes), []).append(cost)
     groups = []
     for _, members in sorted(by_size.items()):

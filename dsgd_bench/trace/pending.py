@@ -88,7 +88,8 @@ def describe(missing: Mapping[str, str]) -> str:
     count, phrases = len(missing), summarize(missing.values())
     names = "; ".join(phrases)
     if len(names) > MAX_LIST_CHARACTERS:  # `status` has a line for each phrase
-        names = ", ".join(phrase.partition(":")[0] for phrase in phrases)
+        *others, last = (phrase.partition(":")[0] for phrase in phrases)
+        names = " and ".join(filter(None, (", ".join(others), last)))
     return f"{count} trial{'s are' if count > 1 else ' is'} missing, {printable(names)}"
 
 

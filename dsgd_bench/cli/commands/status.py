@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import os
+from difflib import get_close_matches
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd_bench.cli.arguments import (
@@ -45,6 +48,7 @@ def execute(arguments: argparse.Namespace) -> int:
     if arguments.study.is_dir():
         print_status(read_status(arguments.study))
         return 0
+    _reject_missing_folder(arguments.study)
     machine = read_machine(arguments)
     study = env_sweep.expand(read_named_study(arguments), machine)
     folder = arguments.results / study.name
@@ -54,6 +58,19 @@ def execute(arguments: argparse.Namespace) -> int:
     )
     print_status(read_status(folder, None if is_open and folder.is_dir() else study))
     return 0
+
+
+def _reject_missing_folder(path: Path) -> None:
+    """Raise `TraceError` if a path is evidently a misspelled results folder."""
+    from dsgd_bench.errors import TraceError
+
+    if len(path.parts) > 1 and not (path.suffix or os.path.lexists(path)):
+        siblings = [each.name for each in path.parent.glob("*/")]
+        names = get_close_matches(path.name, siblings, 1)
+        hint = (
+            f"did you mean {path.with_name(names[0])}?" if names else "check the path"
+        )
+        raise TraceError(f"the results folder {path} does not exist: {hint}")
 
 
 def print_status(status: StatusSummary) -> None:

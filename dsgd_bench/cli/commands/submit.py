@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -135,7 +136,10 @@ def submit_jobs(
                 f"{record.ranks} rank{'s' * (record.ranks > 1)}, nodes: {record.nodes}"
             )
             printing.print_lines([message])
-    if not plan.groups:
+    if plan.groups:
+        folder = shlex.quote(os.path.relpath(submission.folder))
+        printing.print_line(f"follow the progress with: dsgd-bench status {folder}")
+    else:
         _report_with_settings(submission)
 
 

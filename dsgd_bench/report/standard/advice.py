@@ -21,7 +21,8 @@ MIN_COMMUNICATION_SHARE = 0.1
 REMEDIES = {
     ranking.ONE_RANK: "Run the benchmark on several ranks.",
     ranking.ONE_REPEAT: "Run it with study.repeats = 3.",
-    ranking.INCOMPLETE: "Run the same command again to resume.",
+    ranking.INCOMPLETE: "Wait for the jobs that are still running, or else resume the"
+    " study with the command that started it.",
     DISTURBED: "Run the benchmark again in another results folder, on nodes that the"
     " job has to itself; until then, keep allreduce.",
 }

@@ -9,7 +9,7 @@ from dsgd_bench.config.benchmark_forms import BASELINE, AlgorithmForm
 from dsgd_bench.report.standard.grid import CostRange, GridEntry, ResultGrid
 from dsgd_bench.report.standard.rows import UNDISTURBED, JobSize, Situation
 
-MEASURED, DERIVED = "from its own trials", "derived from the gradient time"
+MEASURED, DERIVED = "from allreduce's trials", "derived from the gradient time"
 
 
 def assess_alone(

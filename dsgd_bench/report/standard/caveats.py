@@ -10,7 +10,8 @@ from dsgd_bench.config.benchmark_forms import BALANCED
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.ranking import ONE_RANK, Standing
-from dsgd_bench.report.standard.rows import Situation
+from dsgd_bench.report.standard.rows import UNDISTURBED, Situation
+from dsgd_bench.report.verdict import DISTURBED
 
 MIN_BALANCING_STEPS = 6
 """Balancing acts after two steps, and the throughput omits a third of the steps."""
@@ -20,6 +21,8 @@ MIN_STEPS = 3
 
 UNRANKED = {DRIFTING: "Invalid", SHORT: "No hours", UNCOVERED: "No hours"}
 """The words that introduce the reason for a status."""
+
+SHORT_REMEDY = "raise benchmark.config_seconds"
 
 
 def describe_changes(runs: Sequence[RunMetrics]) -> Iterator[str]:
@@ -37,7 +40,10 @@ def describe_undecided(
         if each.obstacle and (each.obstacle != ONE_RANK or len(grid.sizes) == 1):
             undecided[each.obstacle].append(each.situation)
     for obstacle, situations in undecided.items():
-        yield obstacle, f"No leader{_locate(situations, grid)}, because {obstacle}."
+        where = _locate(situations, grid)
+        if obstacle == DISTURBED:  # the condition's name would seem to contradict it
+            where = where.replace(f"when {UNDISTURBED}", "without a straggler")
+        yield obstacle, f"No leader{where}, because {obstacle}."
 
 
 def describe_unranked(grid: ResultGrid) -> Iterator[str]:
@@ -53,6 +59,7 @@ def describe_unranked(grid: ResultGrid) -> Iterator[str]:
             _locate([situation for situation, _ in found], grid),
             found[0][1],
         )
+        reason += f"; {SHORT_REMEDY}" * (status == SHORT)
         key = UNRANKED[status], where, re.sub(r"[\d.]+", "", reason)
         alike.setdefault(key, ([], reason))[0].append(row)
     for (words, where, _), (rows, reason) in alike.items():

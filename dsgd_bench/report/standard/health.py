@@ -84,10 +84,15 @@ def _describe_bandwidth(runs: Sequence[RunMetrics], size: JobSize) -> str:
     if runs[0].fabric == "virtual":
         return f"simulated; {start} on {rate} links {share}"
     if size.nodes <= 1:
-        return f"no network was tested; {start}, and ranks exchange {rate} {share}"
+        return f"no network was tested; {start} within the node"
+    links = f"{rate} links {share}"
+    if size.ranks_per_node > 1:
+        links = f"links of {rate} per node {share}"
     if bus >= MIN_BUS_FRACTION * link:
-        return f"good; {start} on {rate} links {share}"
-    return f"poor; {start} on {rate} links {share}, so check the links and MPI's tuning"
+        return f"good; {start} on {links}"
+    if 2 * sum(run.times.disturbance is not None for run in runs) >= len(runs):
+        return f"unknown, because the machine was disturbed; {start} on {links}"
+    return f"poor; {start} on {links}, so check the links and MPI's tuning"
 
 
 def _find_link_rate(runs: Sequence[RunMetrics], size: JobSize) -> float:

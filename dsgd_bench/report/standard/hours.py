@@ -186,15 +186,15 @@ class HoursReport(BenchmarkReport):
             self._test_critical_batch(),
         ]
         single = [size for size in grid.sizes if size.nodes == 1 < len(grid.sizes)]
+        has_leaders = any(each.leaders for each in self.standings.values())
+        facts = {"is_simulated": self.simulated, "has_leaders": has_leaders}
         for style in self._list_styles():
             is_in_footer = style.is_tight and footers and single == [grid.sizes[0]]
             sizes = grid.sizes[1:] if is_in_footer else grid.sizes
             table = AnswerTable(grid, self.standings, style, sizes).build()
-            legend = hours_notes.explain_columns(
-                style.columns, is_simulated=self.simulated
-            )
+            legend = hours_notes.explain_columns(style.columns, **facts)
             shown = filter(None, (legend, *table.notes, *notes))
-            brief = hours_notes.summarize_columns(is_simulated=self.simulated)
+            brief = hours_notes.summarize_columns(**facts)
             short = filter(None, (brief, *table.short_notes, *notes))
             yield replace(
                 table, footers=footers, notes=tuple(shown), short_notes=tuple(short)
@@ -245,7 +245,8 @@ def rank_groups(groups: Sequence[RunGroup], *, is_complete: bool) -> list[Standi
     """Return the standings of one answer's configurations, which need no traces."""
     grid = arrange_results(compare_configs(groups), (), _assess)
     target = prediction.find_target(groups[0].first.trial)
-    return [*_decide_all(replace(grid, is_complete=is_complete), target).values()]
+    grid = add_reduced_baseline(replace(grid, is_complete=is_complete), target)
+    return [*_decide_all(grid, target).values()]
 
 
 def _assess(config: ConfigSummary, target: Target | None = None) -> GridEntry:

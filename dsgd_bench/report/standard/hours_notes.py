@@ -12,32 +12,32 @@ from dsgd_bench.report.tables.grouped import MARK
 
 CONDITIONS_NOTE = (
     "The slow rank takes 3 times as long, and the heavy tail is rare long delays."
-    " No row sends 16 bits."
+    " All rows send 32-bit values."
 )
 
 MAX_CLAUSES = 2
 """Number of reasons for extrapolation, or of changed leaders, that a note gives."""
 
 
-def explain_columns(columns: Collection[str], *, is_simulated: bool) -> str:
+def explain_columns(
+    columns: Collection[str], *, is_simulated: bool, has_leaders: bool
+) -> str:
     """Return the legend: predicted and measured columns, and the table's marks."""
     origin = "simulated" if is_simulated else "measured"
     factor = " (sample factor)" * ("sample factor" in columns)
+    mark = f"; {MARK} marks the leader or the tied ones" * has_leaders
     return (
         f"Hours are predicted from the {origin} samples per second and the extra"
         f" samples{factor} that large batches, late gradients and differing models"
-        f" cost. A range is their uncertainty; {MARK} marks the leader or the tied"
-        f" ones. {CONDITIONS_NOTE}"
+        f" cost. A range is their uncertainty{mark}. {CONDITIONS_NOTE}"
     )
 
 
-def summarize_columns(*, is_simulated: bool) -> str:
+def summarize_columns(*, is_simulated: bool, has_leaders: bool) -> str:
     """Return a short form of `explain_columns`."""
     origin = "simulated" if is_simulated else "measured"
-    return (
-        f"Hours are predicted, within the ranges; samples/s are {origin}. {MARK} leads"
-        " or ties."
-    )
+    mark = f" {MARK} leads or ties." * has_leaders
+    return f"Hours are predicted, within the ranges; samples/s are {origin}.{mark}"
 
 
 def describe_alone(

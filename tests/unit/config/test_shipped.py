@@ -48,12 +48,12 @@ def test_local_file_takes_precedence_but_a_folder_does_not(tmp_path):
 
 
 @pytest.mark.parametrize("verb", ["plan", "run", "simulate", "status"])
-def test_unknown_name_lists_the_bundled_names(verb, capsys):
+def test_unknown_name_leads_to_the_shipped_names(verb, capsys):
     assert dispatch.main([verb, "smokes"]) == 2
     expected_text = capsys.readouterr().err
     meant = "dsgd-bench: smokes is not a file (did you mean 'smoke'?): give a path, or"
     assert expected_text.startswith(meant)
-    assert all(name in expected_text for name in shipped.studies())
+    assert "see dsgd-bench list" in expected_text
     assert expected_text.count("\n") == 1
 
 
@@ -66,7 +66,7 @@ def test_missing_repository_path_suggests_the_bundled_name():
 
 def test_a_missing_results_folder_is_not_taken_for_a_shipped_study(capsys):
     assert dispatch.main(["status", "elsewhere/standard"]) == 2
-    assert "No such file or directory" in capsys.readouterr().err
+    assert "elsewhere/standard does not exist" in capsys.readouterr().err
 
 
 def test_submit_accepts_bundled_names(tmp_path, capsys):

@@ -239,6 +239,8 @@ def test_rejects_huge_numbers_on_the_command_line(arguments, command, tmp_path):
         ("[study]\r\nranks =\xa04\r\n", r"line 2.*U\+00A0 \(no-break space\)"),
         ("kind = \u201csoftmax\u201d", "left double quotation mark"),
         ("lr = 1e\u20133\n", "en dash"),
+        ("partition = debug\n", "put text in quotes"),
+        ("exclusive = True\n", "write true"),
         ("lr = 0,1 # tuned\n", "decimal point"),
         ('file = "C:\\data\\book.txt"\n', "single quotes"),
         ('name = "caf\xe9" 4\n', r"column \d+\)$"),

@@ -125,4 +125,4 @@ def test_results_of_an_obsolete_rule_do_not_compete_with_their_reruns(tmp_path):
 def test_a_long_list_of_missing_trials_names_only_the_ranks():
     trials = [f"kind-{k} on {n} ranks, repeat 0" for n in (2, 4, 8) for k in range(7)]
     clause = pending.describe(dict(enumerate(trials)))
-    assert clause == "21 trials are missing, on 2 ranks, on 4 ranks, on 8 ranks"
+    assert clause == "21 trials are missing, on 2 ranks, on 4 ranks and on 8 ranks"

@@ -27,6 +27,11 @@ def test_size_range_accepts_a_few_bytes():
     assert options.parse_size_range("8B:16B") == (8, 16)
 
 
+def test_node_counts_reject_a_range():
+    with pytest.raises(argparse.ArgumentTypeError, match="list the nodes"):
+        argument_types.parse_node_counts("1,2-4")
+
+
 def test_rank_counts_reject_a_thousands_separator():
     assert argument_types.parse_rank_counts("128,1024") == [128, 1024]
     with pytest.raises(argparse.ArgumentTypeError, match="thousands separator"):

@@ -7,6 +7,7 @@ import time
 import pytest
 
 from dsgd_bench import cli
+from dsgd_bench.batch import records
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import trial_folder
@@ -15,6 +16,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec
 from dsgd_bench.study import status
 from dsgd_bench.study.loop_trace import LoopSetup
+from tests.support.marked_runs import make_trials
 from tests.support.slurm_jobs import (
     build_submission,
     run_submit,
@@ -61,6 +63,30 @@ def test_rejects_a_folder_without_trials(submit_folder, slurm_control, capsys):
     (trial / "job.json").touch()
     assert dispatch.main(["status", "empty"]) == cli.USAGE_ERROR
     assert "such as empty/study," in capsys.readouterr().err
+    assert dispatch.main(["status", "empty/stdy"]) == cli.USAGE_ERROR
+    assert "did you mean empty/study?" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_a_benchmarks_length_excludes_its_weaker_forms(
+    submit_folder, slurm_control, capsys
+):
+    """On two nodes of several ranks, 48 trials and 10 further pilots run."""
+    words = "submit", "standard", "--machine", "machine.toml", "--nodes", "2"
+    assert dispatch.main([*words]) == 0
+    out = capsys.readouterr().out
+    assert "about 58 of these trials will run" in out
+    assert "dsgd-bench status results/standard" in out
+    (trial,) = make_trials("dasgd", "undisturbed", 6, 1, "standard")
+    (job,) = submit_folder.glob("results/standard/jobs/*-ranks")
+    first = submit_folder / "results/standard" / min(records.read_job_trials(job))
+    first.mkdir()
+    Job("standard", trial, Machine()).write(first / "job.json")
+    assert dispatch.main(["status", "results/standard"]) == 0
+    assert "complete with about 58 finished trials" in capsys.readouterr().out
+    other = "--size=large", "--set=algorithm.kind=dasgd", "--dry-run"
+    assert dispatch.main([*words, *other]) == 0
+    assert "has results of --size medium" in capsys.readouterr().out
 
 
 def test_all_trials_are_missing_before_the_first_run(

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.report.standard import outliers
 from dsgd_bench.spec.benchmark import ALL_REDUCE_KEY, RATES_KEY
 from tests.support.marked_runs import MODEL_BYTES, marked_runs, report_of
@@ -31,7 +32,7 @@ def ring_runs(gigabits, repeats=3, per_node=1, **provenance):
         (
             2,
             0.9,
-            "good; all-reduce's bus bandwidth is 9 Gbit/s on 10 Gbit/s links (90 %)",
+            "good; all-reduce's bus bandwidth is 9 Gbit/s on links of 10 Gbit/s per",
         ),
         (
             1,
@@ -45,6 +46,15 @@ def test_the_bus_bandwidth_is_that_of_a_ring_of_the_nodes(per_node, fraction, ex
     rates = [10 / per_node] * 4 * per_node
     runs = ring_runs(rates, per_node=per_node, **{ALL_REDUCE_KEY: seconds})
     assert report_of(runs).studies[0].findings[0].startswith(f"Health: {expected}")
+
+
+def test_a_disturbed_machine_is_not_blamed_on_its_links():
+    lost = Disturbance(0.5, 0.5, "other processes")
+    runs = [
+        replace(run, times=replace(run.times, disturbance=lost))
+        for run in ring_runs([10] * 4, **{ALL_REDUCE_KEY: 10.0})
+    ]
+    assert report_of(runs).studies[0].findings[0].startswith("Health: unknown, because")
 
 
 @pytest.mark.parametrize(

@@ -47,6 +47,14 @@ def files(report, tmp_path_factory):
 
 
 @pytest.mark.slow
+def test_a_crowded_answer_still_says_that_it_is_incomplete():
+    missing = {"0123456789ab": "dasgd on 64 ranks, repeat 2"}
+    (study,) = (report := report_of(typical_runs([4, 16]), missing=missing)).studies
+    warnings = *[ReportWarning("progress", "A long warning " * 9)] * 9, *study.warnings
+    report = replace(report, studies=(replace(study, warnings=warnings),))
+    assert "! The study is incomplete" in report.brief(columns=100)
+
+
 @pytest.mark.parametrize(
     "sizes", [[4], [4, 16, 64, 256, 1024], [2**power for power in range(11)]]
 )
