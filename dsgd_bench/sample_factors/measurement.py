@@ -25,6 +25,9 @@ from dsgd_bench.tuning.tuner import Tuner
 STRIDE = 1.0
 """The search moves by factors of 2, so that even a few trials end near the optimum."""
 
+BLOW_UP_FACTOR = 2.0
+"""Rise of the training loss at which a search counts a run as diverged."""
+
 
 @dataclass(frozen=True)
 class TunedResult:
@@ -162,7 +165,8 @@ class _Trainer:
                 self.error = self.error or _describe(error)
                 return RunResult(None, None)
             finished.append(run)
-            if _mean_loss(finished) >= _mean_loss(self.best[: index + 1]):
+            is_behind = _mean_loss(finished) >= _mean_loss(self.best[: index + 1])
+            if is_behind or _has_blown_up(run.history):
                 return RunResult(None, None)
         self.best = finished
         return RunResult(None, _mean_loss(finished))
@@ -199,6 +203,16 @@ class _Trainer:
 def most_runs(tuner: Tuner) -> int:
     """Return the largest number of runs that one measurement can need."""
     return tuner.options.trials * tuner.options.seeds + len(tuner.study_seeds)
+
+
+def _has_blown_up(history: Sequence[float]) -> bool:
+    """Return whether the training loss has ended far above its start, although finite.
+
+    As a rival, such a run would stop every smaller learning rate with its early lead.
+    """
+    if len(history) < 2:
+        return False
+    return history[-1] > BLOW_UP_FACTOR * max(history[0], min(history[1:])) > 0
 
 
 def _mean_loss(finished: Sequence[FinalRun]) -> float:
