@@ -23,10 +23,6 @@ INITIAL_CHUNK_BYTES, MIN_CHUNK_SECONDS = 256 * 1024, 5e-3
 """Initial chunk size of a large put in bytes, and the minimum time per chunk to which
 the size adapts. Shorter chunks cost more in calls than they save in queueing delay."""
 
-MAX_CHUNK_BYTES = 4 * 2**20
-"""Chunk size above which a put is no longer split. If two ranks put to each other, a
-chunk's acknowledgment waits behind the other rank's chunks, and the link falls idle."""
-
 WindowFactory: TypeAlias = Callable[[Communicator, int, int], MPI.Win]
 """Collective window factory, given the bytes per rank and the displacement unit."""
 
@@ -146,6 +142,14 @@ class MpiWindow:
         else:
             self._win.Put((values, self._type), rank, self._target(part))
 
+    def stop_splitting(self) -> None:
+        """Put vectors whole from now on, for ranks that put to each other at once.
+
+        A chunk's acknowledgment would wait behind the other rank's data, and leave the
+        link idle until the chunks have grown to the size of the vector.
+        """
+        self._chunk_length = MAX_INT_COUNT
+
     def _put_chunks(self, values: NDArray[Any], rank: int, offset: int) -> None:
         """Put a large vector in chunks, with two in flight; leave the last two pending.
 
@@ -166,8 +170,6 @@ class MpiWindow:
                 )
                 if elapsed < MIN_CHUNK_SECONDS:  # a fast network allows larger chunks
                     self._chunk_length *= 2
-                if self._chunk_length * values.itemsize > MAX_CHUNK_BYTES:
-                    self._chunk_length = MAX_INT_COUNT
             in_flight.append(self._win.Rput((chunk, self._type), rank, target))
             start += chunk.size
         for request in in_flight:

@@ -1,4 +1,4 @@
-"""Large puts between nodes, which are split into chunks only on a slow link."""
+"""Large puts between nodes, whose chunks adapt to the link."""
 
 from types import SimpleNamespace
 
@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.mpi, pytest.mark.one_rank]
 MIB = 2**20
 
 
-def list_chunks(bytes_per_second, puts):
+def list_chunks(bytes_per_second, puts, *, splits=True):
     """Return the chunks' sizes in each put of 64 MiB, over a link with this rate."""
     from dsgd_bench.fabric.mpi import window
 
@@ -26,6 +26,8 @@ def list_chunks(bytes_per_second, puts):
     sender._fabric = SimpleNamespace(
         near=(), wait=completed.append, now=lambda: sum(completed) / bytes_per_second
     )
+    if not splits:
+        sender.stop_splitting()
     for _ in range(puts):
         sizes.append([])
         sender.put(np.empty(64 * MIB, np.uint8), 1, slice(0, 64 * MIB))
@@ -37,7 +39,11 @@ def test_a_slow_link_keeps_small_chunks():
     assert {size for put in list_chunks(25e6, 2) for size in put} == {MIB // 4}
 
 
-def test_a_fast_link_stops_splitting_within_the_first_put():
+def test_a_fast_link_gets_larger_chunks():
     first, second = list_chunks(12.5e9, 2)
-    assert max(first[:-1]) <= 4 * MIB
-    assert second == [64 * MIB]
+    assert first[0] < second[0]
+    assert len(second) <= 2
+
+
+def test_splitting_can_be_stopped():
+    assert list_chunks(25e6, 1, splits=False) == [[64 * MIB]]
