@@ -9,6 +9,7 @@ import json
 import os
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import groupby
 
 from dsgd_bench.errors import LaunchError
@@ -140,14 +141,28 @@ class Attempt:
         return f"(vector,{','.join(blocks)})"
 
     def barrier(self, pause: Callable[[float], None]) -> None:
-        """Wait until all ranks have called this as often."""
+        """Wait until all ranks have called this as often.
+
+        The rank that has the store leaves last, because it may exit without `finalize`
+        after the barrier of ``MPI_Finalize``.
+        """
         self._barriers += 1
-        key, started = f"{self._prefix}/barrier/{self._barriers}", time.monotonic()
-        arrived = self._store.add(key, 1)
-        while arrived < self._place.size:
+        place, key = self._place, f"{self._prefix}/barrier/{self._barriers}"
+        self._store.add(key, 1)
+        self._await_count(key, place.size, pause)
+        if place.serves_store:
+            self._await_count(f"{key}/left", place.size - 1, pause)
+            return
+        with suppress(OSError):  # the store may end before it answers
+            self._store.add(f"{key}/left", 1)
+
+    def _await_count(
+        self, key: str, count: int, pause: Callable[[float], None]
+    ) -> None:
+        started = time.monotonic()
+        while self._store.add(key, 0) < count:
             pause(time.monotonic() - started)
             self.beat()
-            arrived = self._store.add(key, 0)
 
     def beat(self) -> None:
         """If it is due, send a heartbeat and check that the job is intact."""
@@ -182,9 +197,7 @@ class Attempt:
     def finalize(self, pause: Callable[[float], None]) -> None:
         """Say that no heartbeat will follow; the rank that has the store ends last."""
         place, key = self._place, f"{self._prefix}/finalized"
-        started = time.monotonic()
-        while place.serves_store and self._store.add(key, 0) < place.size - 1:
-            pause(time.monotonic() - started)
-            self.beat()
+        if place.serves_store:
+            self._await_count(key, place.size - 1, pause)
         self.set(f"beat/{place.rank}", FINALIZED)
         self._store.add(key, 1)

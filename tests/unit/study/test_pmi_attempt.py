@@ -126,3 +126,17 @@ def test_children_that_have_ended_are_not_counted():
         child.stdin.close()
         os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         assert placement.count_children(os.getpid()) == (before or None)
+
+
+def test_the_rank_with_the_store_leaves_a_barrier_last():
+    """Its exit would otherwise keep a slower rank in the barrier of MPI_Finalize."""
+    store = Store()
+    first, second = form([create(store, 0), create(store, 1)])
+    first._place = first._place._replace(serves_store=True)
+    key = f"{first._prefix}/barrier/1"
+    store[key] = 1  # the second rank has arrived, and sleeps
+    with pytest.raises(Stop):
+        first.barrier(stop)
+    store[key], first._barriers = 0, 0
+    first.barrier(lambda _: second.barrier(stop))
+    assert store[key] == 2
