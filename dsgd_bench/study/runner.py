@@ -331,7 +331,8 @@ def record_not_run(
 ) -> None:
     """Record and display a trial that this process does not run."""
     if decision is Decision.ALREADY_FINISHED and _finished_by_helper(folder, outcome):
-        outcome.record(trial, FINISHED, display)
+        result = FINISHED if folder.ready.exists() else omitted(folder.omission)
+        outcome.record(trial, result, display)
     elif decision is Decision.ALREADY_FINISHED:
         outcome.skipped.append(trial)
         display.ended(trial, "skipped")

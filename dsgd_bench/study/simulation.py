@@ -45,6 +45,7 @@ from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.model_saver import ModelSaver
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
+from dsgd_bench.trial.trial_length import count_rounds
 
 
 class SimulationProgress:
@@ -59,7 +60,11 @@ class SimulationProgress:
     def __init__(self, trial: Trial, world: World, shared: SharedState) -> None:
         self.trial = trial
         self._world, self._shared = world, shared
-        self._steps = _total_step_budget(trial, shared.problem.samples)
+        algorithm = ALGORITHMS[trial.algorithm.kind]
+        servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
+        self._workers = trial.ranks - servers
+        self._step_limits = step_limits(trial, self._workers, shared.problem.samples)
+        self._rounds = count_rounds(trial) if trial.is_lengthened else 0
         self._began = time.monotonic()
 
     @property
@@ -70,14 +75,18 @@ class SimulationProgress:
     @property
     def steps(self) -> int:
         """Total number of steps taken by all ranks."""
-        return sum(map(len, self._shared.rows))
+        return sum(len(rows) for _, rows in self._shared.rows)
 
     @property
     def fraction_done(self) -> float:
         """Fraction of the budget used, for the limit that is closest to its end."""
         seconds = self.trial.budget.seconds
         used = [self.time / seconds] if seconds else []
-        used += [self.steps / self._steps] if self._steps else []
+        steps = sum(len(rows) for i, rows in self._shared.rows if i < self._workers)
+        rounds = steps / self._workers
+        if self._rounds:  # it needs both its seconds and its rounds
+            used = [min([*used, rounds / self._rounds])]
+        used += [rounds / limit for limit in self._step_limits]
         return min(1.0, max(used, default=0.0))
 
     @property
@@ -268,11 +277,3 @@ def _without_group_transfers(spec: NetworkSpec) -> NetworkSpec:
     bandwidth = min(filter(None, limits), default=0.0)
     allreduce = structs.replace(allreduce, bandwidth=bandwidth)
     return structs.replace(spec, intra_node=LinkSpec(), allreduce=allreduce)
-
-
-def _total_step_budget(trial: Trial, epoch_samples: int) -> float:
-    """Return the budget as total steps of all workers; 0 if steps are not limited."""
-    algorithm = ALGORITHMS[trial.algorithm.kind]
-    servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
-    workers = trial.ranks - servers
-    return workers * min(step_limits(trial, workers, epoch_samples), default=0.0)

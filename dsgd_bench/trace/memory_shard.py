@@ -69,8 +69,8 @@ class MemoryShardWriter:
     ----------
     shards : dict of int to Shard
         Receives the finished shard, keyed by rank.
-    rows : list of PackedRows
-        Receives this rank's row buffer, so that it can be read during the run.
+    rows : list of (int, PackedRows)
+        Receives this rank and its row buffer, so that it can be read during the run.
     fabric : Fabric
         This rank's fabric, whose ledger is recorded.
     facts : TrialMetadata
@@ -89,14 +89,14 @@ class MemoryShardWriter:
     def __init__(
         self,
         shards: dict[int, Shard],
-        rows: list[PackedRows],
+        rows: list[tuple[int, PackedRows]],
         fabric: Fabric,
         facts: TrialMetadata,
     ) -> None:
         self._shards, self._facts = shards, facts
         self._ledger, self._rank = fabric.ledger, fabric.rank
         self._rows, self._all_rows = PackedRows(), rows
-        rows.append(self._rows)
+        rows.append((self._rank, self._rows))
         self.drained: dict[str, float] = {}
         self.segment_rows: list[SegmentRow] = []
         self.markers: NDArray[np.float64] | None = None
@@ -118,7 +118,7 @@ class MemoryShardWriter:
         """Keep the records of a run segment, so that `recording` can begin another."""
         self._keep_segment(origin)
         self._rows, self.drained = PackedRows(), {}
-        self._all_rows.append(self._rows)
+        self._all_rows.append((self._rank, self._rows))
         self._ledger.counts.clear()
         self._ledger.exchanges.clear()
 

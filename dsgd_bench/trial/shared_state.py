@@ -27,8 +27,8 @@ class SharedState(Struct, frozen=True):
         in the middle of a computation.
     shards : dict of int to Shard
         Trace shards of the finished ranks, by rank; the caller writes them.
-    rows : list of Packed
-        Step records so far, one entry per rank.
+    rows : list of (int, PackedRows)
+        Step records so far, each with its rank.
     replayed : sequence of GradientTimes
         Gradient times of each worker, if a recorded run is being replayed.
     batcher : GradientBatcher, optional
@@ -41,7 +41,7 @@ class SharedState(Struct, frozen=True):
 
     problem: Problem
     shards: dict[int, trace.Shard] = {}
-    rows: list[trace.PackedRows] = []
+    rows: list[tuple[int, trace.PackedRows]] = []
     replayed: Sequence[GradientTimes] = ()
     batcher: GradientBatcher | None = None
     live: "LiveEvaluation | None" = None

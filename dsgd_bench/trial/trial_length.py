@@ -77,7 +77,7 @@ def choose_length(
     least = seconds = most = trial.budget.seconds or math.inf
     rounds = 0
     if spec.lengthens:
-        rounds = _count_rounds(trial)
+        rounds = count_rounds(trial)
         most = _limit_seconds(trial, spec, traffic_seconds)
         seconds = min(most, max(least, TRAFFIC_ROUNDS * traffic_seconds))
     steps = max(rounds, seconds / gradient_seconds if gradient_seconds else math.inf)
@@ -106,7 +106,8 @@ def _config_seconds(trial: Trial, spec: BenchmarkSpec) -> float:
     return share * spec.config_seconds
 
 
-def _count_rounds(trial: Trial) -> int:
+def count_rounds(trial: Trial) -> int:
+    """Return the steps per worker at which a lengthened trial aims."""
     algorithm = ALGORITHMS[trial.algorithm.kind]
     setup = algorithm.setup(trial.algorithm.settings, trial.ranks)
     is_constant = trial.network and not slowdown_facts(trial).random

@@ -15,7 +15,7 @@ import pytest
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.io.trial_folder import READY
+from dsgd_bench.io.trial_folder import OMITTED, READY
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import runner, simulation
 from dsgd_bench.study.process_pool import SilentDisplay
@@ -137,18 +137,19 @@ def test_parallel_results_equal_serial_results(tmp_path: Path) -> None:
             np.testing.assert_array_equal(values, one[variable], err_msg=variable)
 
 
-def test_trial_just_finished_by_a_helper_counts_as_finished(
-    tmp_path: Path,
-) -> None:
+@pytest.mark.parametrize(
+    ("marker", "shown"), [(READY, "finished"), (OMITTED, "omitted (too large)")]
+)
+def test_trial_just_ended_by_a_helper_counts_with_its_outcome(tmp_path, marker, shown):
     study = read_study("smoke")
 
     class Late(RecordingDisplay):
         def starting(self, *words: Any) -> None:
             folder = tmp_path / study.name / trial_id(words[0])
             folder.mkdir()
-            (folder / READY).touch()
+            (folder / marker).write_text("too large")
             later = time.time() + 1  # after this run's start on any file system clock
-            os.utime(folder / READY, (later, later))
+            os.utime(folder / marker, (later, later))
 
     def start(*_: Any) -> Any:
         pytest.fail("a finished trial is run again")
@@ -157,7 +158,7 @@ def test_trial_just_finished_by_a_helper_counts_as_finished(
     outcome = runner.run_study(
         study, Machine(), tmp_path, display, start, helpers_alive=lambda: False
     )
-    assert set(display.ends) == {"finished"}
+    assert set(display.ends) == {shown}
     assert (outcome.finished, outcome.skipped) == (len(study.trials), [])
 
 

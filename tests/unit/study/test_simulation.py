@@ -13,6 +13,7 @@ from msgspec import structs
 
 from dsgd_bench import problems
 from dsgd_bench.analysis.verification.invariants import verify_trace
+from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
@@ -32,8 +33,10 @@ from dsgd_bench.study import plan, simulation
 from dsgd_bench.study.progress import SilentDisplay
 from dsgd_bench.trace import write_trace
 from dsgd_bench.trace.reader import Trace, open_trace
+from dsgd_bench.trial.budget import Budget
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
+from tests.support.marked_trials import DIMENSION
 
 LOGNORMAL = ComputeSpec("emulated", 0.01, "lognormal", 0.3)
 
@@ -63,6 +66,46 @@ def simulate(folder: Path, *trials: Trial) -> list[Trace]:
     return [
         open_trace(folder / "virtual" / trial_id(each) / "trace.h5") for each in trials
     ]
+
+
+def benchmark_trial(kind, seconds):
+    """Return an undisturbed trial of the standard benchmark with a gradient time."""
+    settings = {
+        "algorithm": [{"kind": kind}],
+        "slowdown": [{"kind": "none"}],
+        "exclude": [],
+        "study.ranks": 3,
+        "compute.device": "cpu",
+        "compute.seconds": seconds,
+        "problem.dimension": DIMENSION,
+        "network.preset": "infiniband-100",
+    }
+    return read_study("standard", settings).trials[0]
+
+
+ENDINGS = {
+    "seconds": trial,
+    "steps": lambda: trial(budget=BudgetSpec(steps=20)),
+    "steps with a server": lambda: trial("asgd", budget=BudgetSpec(steps=20)),
+    "a benchmark's seconds": lambda: benchmark_trial("sgp", 0.05),
+    "a benchmark's rounds": lambda: benchmark_trial("sgp", 0.5),
+    "a benchmark's rounds with a server": lambda: benchmark_trial("odsgd", 0.5),
+}
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_progress_is_proportional_to_the_time(ending, tmp_path, monkeypatch):
+    running, samples, allows_step = [], [], Budget.allows_step
+
+    def sample(*arguments):
+        samples.append((running[0].time, running[0].fraction_done))
+        return allows_step(*arguments)
+
+    monkeypatch.setattr(SilentDisplay, "running", staticmethod(running.append))
+    monkeypatch.setattr(Budget, "allows_step", sample)
+    simulate(tmp_path, ENDINGS[ending]())
+    times, fractions = np.transpose(samples)
+    assert fractions == pytest.approx(times / times[-1], abs=0.15)
 
 
 def test_traffic_is_counted_at_the_configured_wire_size(
