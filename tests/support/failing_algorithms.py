@@ -2,6 +2,7 @@
 
 import csv
 import os
+from collections import Counter
 from pathlib import Path
 
 from tests.support.standard_runs import QUICK, as_options
@@ -24,9 +25,14 @@ def inject(*faults: str) -> dict[str, str]:
 
 
 def list_faults(folder: Path) -> list[str]:
-    """Return the algorithm of each fault in a working folder, in alphabetical order."""
-    path = folder / "faults.txt"
-    return sorted(path.read_text().split()) if path.exists() else []
+    """Return the algorithm of each fault in a working folder, in alphabetical order.
+
+    A fault on all ranks counts once. Any of them may be killed before it gets there.
+    """
+    faults = Counter()
+    for path in folder.glob("faults-*.txt"):
+        faults |= Counter(path.read_text().split())
+    return sorted(faults.elements())
 
 
 def measured_forms(folder: Path) -> set[tuple[str, str, str]]:

@@ -9,6 +9,7 @@ import pytest
 
 import dsgd_bench as db
 from tests.support.manual import HOW_TO, README, code_blocks, commands
+from tests.support.standard_runs import simulate_standard
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -19,6 +20,8 @@ SHORT = (
     "--set=measure.target.validation_loss=5.0",
     "--set=tune={trials=4, seeds=1}",
 )
+
+ONE_CELL = ("study.ranks=2", "algorithm.kind=sgp", "slowdown.kind=none")
 
 
 @pytest.fixture
@@ -49,6 +52,8 @@ def sweep_of_the_readme(follow):
 
 
 def regression_tracking(follow):
+    for cluster in ("cluster-a", "cluster-b"):
+        simulate_standard(Path(cluster), *ONE_CELL, name="standard")
     for words in commands(HOW_TO / "regression-tracking.md"):
         follow(*words)
     return "adpsgd.png"

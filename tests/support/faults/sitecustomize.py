@@ -4,7 +4,7 @@ Python imports this module at start-up if its folder is on PYTHONPATH. DSGD_TEST
 has words ``KINDS:HOW:WHEN:RANK``, where KINDS is a regular expression and RANK may be
 ``all``. WHEN is ``setup``, ``step`` or ``cleanup`` of the generator, ``slowed`` for a
 step of a trial with a slowdown, or ``after`` for the end of a finished trial.
-Each fault first appends its algorithm's name to ``faults.txt`` in the working folder.
+A fault first appends its algorithm's name to ``faults-RANK.txt`` in the working folder.
 """
 
 import ctypes
@@ -46,9 +46,8 @@ def patch(rank_process):
             kinds, how, when, ranks = word.split(":")
             if re.fullmatch(kinds, kind) and when in moments and ranks in ("all", rank):
                 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-                if rank == "0" or ranks != "all":
-                    with Path("faults.txt").open("a") as file:
-                        file.write(f"{kind}\n")
+                with Path(f"faults-{rank}.txt").open("a") as file:
+                    file.write(f"{kind}\n")
                 FAULTS[how]()
 
     def run_faulty_trial(fabric, job, *arguments):
