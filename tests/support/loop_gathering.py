@@ -163,15 +163,15 @@ def resumes_on_fewer_ranks(name, settings, state):
     larger |= {"ranks": ranks, "dsgd_format": 1}
     model, optimizer = create(name, settings)
     world.warn_once.cache_clear()
+    before = 5 * (optimizer.workers + group)
     with contextlib.redirect_stderr(io.StringIO()) as printed:
         optimizer.load_state_dict(larger)
+        assert optimizer.global_steps == before
+        with optimizer:  # under torchrun, the warning waits for the block
+            assert_holds(model, state["model"], name, 1e-14)
+            assert optimizer.steps == 5 * (not optimizer.serves)
+            train(model, optimizer, range(5, 9))
     assert (f"saved on {SIZE + group} ranks" in printed.getvalue()) == (RANK == 0)
-    before = 5 * (optimizer.workers + group)
-    assert optimizer.global_steps == before
-    with optimizer:
-        assert_holds(model, state["model"], name, 1e-14)
-        assert optimizer.steps == 5 * (not optimizer.serves)
-        train(model, optimizer, range(5, 9))
     again = shared_file(optimizer.gather_state_dict())
     _, optimizer = create(name, settings)
     optimizer.load_state_dict(again)
