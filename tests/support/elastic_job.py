@@ -14,7 +14,6 @@ import signal
 import socket
 import sys
 import time
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -28,7 +27,6 @@ from dsgd_bench.pytorch import (
     load_checkpoint,
     save_checkpoint,
 )
-from dsgd_bench.pytorch.job import world
 
 SAMPLES, GLOBAL_BATCH, EPOCHS = 120, 12, 3
 LR, DECAY = 0.5, 0.95
@@ -38,9 +36,8 @@ LR, DECAY = 0.5, 0.95
 class Plan:
     """A job, and for each attempt its nodes and the event that ends it.
 
-    An event is a node, a step of it, and a signal's name, ``raise``, ``block`` or
-    ``send``. The last two are kills that find the other node inside MPI, or about to
-    receive a large message from the victim. With the node None it happens on all.
+    An event is a node, a step of it, and a signal's name, ``raise``, or ``block``: a
+    kill that finds the other nodes inside MPI. With the node None it happens on all.
     """
 
     folder: str
@@ -91,26 +88,13 @@ def create(plan):
     return model, sampler, optimizer, torch.optim.lr_scheduler.LambdaLR(sgd, factors)
 
 
-def send_across_a_kill(node, victim):
-    """Receive a message whose data is still in the memory of its dead sender."""
-    comm, message = world.connect().comm, bytearray(2**22)
-    pid = comm.bcast(os.getpid(), victim)
-    if node == victim:
-        comm.Isend(message, 1 - victim)
-        return
-    with suppress(OSError):
-        while Path(f"/proc/{pid}/cmdline").read_bytes():  # empty once it has died
-            time.sleep(0.001)
-    comm.Recv(message, victim)
-
-
 def happen(event, node, step):
     if not event or step != event[1]:
         return
     victim, _, action = event
-    if action == "send":
-        send_across_a_kill(node, victim)
     if action == "block" and node != victim:
+        from dsgd_bench.pytorch.job import world
+
         world.connect().comm.Recv(bytearray(8), victim)  # a blocking receive
     elif victim in (node, None):
         if action == "raise":

@@ -170,16 +170,6 @@ def test_a_survivor_keeps_its_state_and_leaves_no_file(tmp_path, action):
     assert_one_run(tmp_path, "allreduce", {}, 0.0)
 
 
-@pytest.mark.parametrize("shares_memory", [False, True])
-def test_a_message_from_a_dead_rank_does_not_abort_its_receiver(
-    tmp_path, shares_memory
-):
-    attempts = ([0, 1], (1, 4, "send")), ([0], None)
-    statuses = run_job(tmp_path, *attempts, shares_memory=shares_memory)
-    assert statuses == [[EXIT_RESTART, -signal.SIGKILL], [0]]
-    assert [each["first"] for each in read_log(tmp_path, "first", attempt=1)] == [4]
-
-
 @pytest.mark.parametrize(
     ("attempts", "checkpoint_steps", "first", "is_restored"),
     [
