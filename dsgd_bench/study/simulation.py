@@ -84,7 +84,7 @@ class SimulationProgress:
         used = [self.time / seconds] if seconds else []
         steps = sum(len(rows) for i, rows in self._shared.rows if i < self._workers)
         rounds = steps / self._workers
-        if self._rounds:  # it needs both its seconds and its rounds
+        if self._rounds:  # a lengthened trial needs both its seconds and its rounds
             used = [min([*used, rounds / self._rounds])]
         used += [rounds / limit for limit in self._step_limits]
         return min(1.0, max(used, default=0.0))
