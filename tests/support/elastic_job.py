@@ -7,15 +7,20 @@ The model has a weight for every sample, which falls when that sample is trained
 a weight `drift` whose gradient is always 1, so that it depends on no rank.
 """
 
+import ctypes
 import json
 import os
 import re
 import signal
 import socket
 import sys
+import threading
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import torch
 
@@ -27,6 +32,7 @@ from dsgd_bench.pytorch import (
     load_checkpoint,
     save_checkpoint,
 )
+from dsgd_bench.pytorch.job import world
 
 SAMPLES, GLOBAL_BATCH, EPOCHS = 120, 12, 3
 LR, DECAY = 0.5, 0.95
@@ -36,8 +42,9 @@ LR, DECAY = 0.5, 0.95
 class Plan:
     """A job, and for each attempt its nodes and the event that ends it.
 
-    An event is a node, a step of it, and a signal's name, ``raise``, or ``block``: a
-    kill that finds the other nodes inside MPI. With the node None it happens on all.
+    An event is a node, a step of it, and a signal's name, one of `CRASHES`, ``raise``,
+    ``block`` or ``send``. The last two are kills that find the other node inside MPI,
+    or about to receive a large message. With the node None it happens on all.
     """
 
     folder: str
@@ -88,17 +95,51 @@ def create(plan):
     return model, sampler, optimizer, torch.optim.lr_scheduler.LambdaLR(sgd, factors)
 
 
+def send_across_a_kill(node, victim):
+    """Receive a message whose data is still in the memory of its dead sender."""
+    comm, message = world.connect().comm, bytearray(2**22)
+    pid = comm.bcast(os.getpid(), victim)
+    if node == victim:
+        comm.Isend(message, 1 - victim)
+        return
+    with suppress(OSError):
+        while Path(f"/proc/{pid}/cmdline").read_bytes():  # empty once it has died
+            time.sleep(0.001)
+    comm.Recv(message, victim)
+
+
+def crash_in_mpi():
+    fabric = world.connect()
+    fabric.comm = SimpleNamespace(Ibarrier=CRASHES["crash in the script"])
+    fabric.barrier()
+
+
+def crash_in_a_helper_thread():
+    helper = threading.Thread(target=crash_in_mpi)
+    helper.start()
+    helper.join()
+
+
+CRASHES = {
+    "crash in the script": partial(ctypes.CDLL(None).strlen, None),
+    "crash in MPI": crash_in_mpi,
+    "crash in a helper thread": crash_in_a_helper_thread,
+}
+
+
 def happen(event, node, step):
     if not event or step != event[1]:
         return
     victim, _, action = event
+    if action == "send":
+        send_across_a_kill(node, victim)
     if action == "block" and node != victim:
-        from dsgd_bench.pytorch.job import world
-
         world.connect().comm.Recv(bytearray(8), victim)  # a blocking receive
     elif victim in (node, None):
         if action == "raise":
             raise ValueError
+        if action in CRASHES:
+            CRASHES[action]()
         os.kill(os.getpid(), getattr(signal, action, signal.SIGKILL))
     if (step, action) == (1, "SIGTERM"):
         broadcast_value(None)  # or asynchronous ranks could finish before they hear

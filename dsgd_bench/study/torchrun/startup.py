@@ -8,13 +8,17 @@ import sys
 
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.fabric.mpi import initialization
-from dsgd_bench.study.torchrun.placement import Placement
+from dsgd_bench.study.torchrun.placement import Placement, restarts_failed_ranks
 
 FAMILIES = ("mpich", "intel")
 """The MPI libraries that speak PMI-1 on an inherited socket."""
 
 OUTER_VARIABLES = ("PMI_", "PMIX_", "OMPI_COMM_WORLD_", "MPI_LOCAL", "I_MPI_PMI")
 """Prefixes of the variables of an ``srun`` or ``mpiexec`` that has started torchrun."""
+
+SURVIVOR_VARIABLES = {"UCX_MODULES": "^cma"}
+"""Settings for jobs that torchrun restarts. UCX aborts a rank whose cross-memory attach
+finds the peer dead, so that rank could not keep its state."""
 
 SERVER_MODULE = "dsgd_bench.study.torchrun.pmi_server"
 
@@ -33,6 +37,9 @@ def initialize_mpi() -> None:
     from dsgd_bench.host import mpi_bugs
 
     place = Placement.read()
+    if restarts_failed_ranks():
+        for name, value in SURVIVOR_VARIABLES.items():
+            os.environ.setdefault(name, value)  # UCX reads it as the library is loaded
     library = initialization.load_library()
     if mpi_bugs.identify_library(library)[0] not in FAMILIES:
         raise _library_error(library, place)

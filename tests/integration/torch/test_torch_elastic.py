@@ -171,6 +171,34 @@ def test_a_survivor_keeps_its_state_and_leaves_no_file(tmp_path, action):
 
 
 @pytest.mark.parametrize(
+    ("action", "status", "first"),
+    [
+        ("crash in MPI", EXIT_RESTART, 4),
+        ("crash in a helper thread", EXIT_RESTART, 4),
+        ("crash in the script", -signal.SIGSEGV, 0),
+    ],
+)
+def test_only_a_crash_inside_mpi_keeps_the_state(
+    tmp_path, monkeypatch, capfd, action, status, first
+):
+    monkeypatch.setenv("PYTHONFAULTHANDLER", "1")
+    assert run_job(tmp_path, ([0], (0, 4, action)), ([0], None)) == [[status], [0]]
+    assert read_log(tmp_path, "first", attempt=1)[0]["first"] == first
+    has_traceback = "Fatal Python error" in capfd.readouterr().err
+    assert has_traceback == (status != EXIT_RESTART)
+
+
+@pytest.mark.parametrize("shares_memory", [False, True])
+def test_a_message_from_a_dead_rank_does_not_abort_its_receiver(
+    tmp_path, shares_memory
+):
+    attempts = ([0, 1], (1, 4, "send")), ([0], None)
+    statuses = run_job(tmp_path, *attempts, shares_memory=shares_memory)
+    assert statuses == [[EXIT_RESTART, -signal.SIGKILL], [0]]
+    assert [each["first"] for each in read_log(tmp_path, "first", attempt=1)] == [4]
+
+
+@pytest.mark.parametrize(
     ("attempts", "checkpoint_steps", "first", "is_restored"),
     [
         pytest.param(
