@@ -32,7 +32,7 @@ def list_faults(folder: Path) -> list[str]:
     faults = Counter()
     for path in folder.glob("faults-*.txt"):
         faults |= Counter(path.read_text().split())
-    return sorted(faults.elements())
+    return sorted(fault.partition(":")[0] for fault in faults.elements())
 
 
 def measured_forms(folder: Path) -> set[tuple[str, str, str]]:

@@ -4,7 +4,7 @@ Python imports this module at start-up if its folder is on PYTHONPATH. DSGD_TEST
 has words ``KINDS:HOW:WHEN:RANK``, where KINDS is a regular expression and RANK may be
 ``all``. WHEN is ``setup``, ``step`` or ``cleanup`` of the generator, ``slowed`` for a
 step of a trial with a slowdown, or ``after`` for the end of a finished trial.
-A fault first appends its algorithm's name to ``faults-RANK.txt`` in the working folder.
+A fault first appends its algorithm and word to ``faults-RANK.txt`` in the work folder.
 """
 
 import ctypes
@@ -47,7 +47,7 @@ def patch(rank_process):
             if re.fullmatch(kinds, kind) and when in moments and ranks in ("all", rank):
                 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
                 with Path(f"faults-{rank}.txt").open("a") as file:
-                    file.write(f"{kind}\n")
+                    file.write(f"{kind}:{word}\n")
                 FAULTS[how]()
 
     def run_faulty_trial(fabric, job, *arguments):
