@@ -21,9 +21,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import torch
 
+from dsgd_bench.exchanges.measured_shares import ShareExchange
 from dsgd_bench.pytorch import (
     BalancedSampler,
     DistributedOptimizer,
@@ -63,6 +65,21 @@ class Plan:
 def log(plan, **record):
     with Path(plan.folder, "log").open("a") as file:
         file.write(json.dumps(record) + "\n")
+
+
+def step_and_log(plan, optimizer, **record):
+    """Take a step and log it, even if a crash in MPI keeps it from returning."""
+    step, end_process = optimizer.steps + 1, os._exit
+
+    def log_and_end(status):
+        is_watcher = threading.current_thread() is not threading.main_thread()
+        if is_watcher and optimizer.steps == step:
+            log(plan, **record, step=step)
+        end_process(status)
+
+    with mock.patch("os._exit", log_and_end):
+        optimizer.step()
+    log(plan, **record, step=step)
 
 
 def create(plan):
@@ -120,10 +137,15 @@ def crash_in_a_helper_thread():
     helper.join()
 
 
+def crash_after_the_next_update():
+    ShareExchange.record = lambda *_: crash_in_mpi()
+
+
 CRASHES = {
     "crash in the script": partial(ctypes.CDLL(None).strlen, None),
     "crash in MPI": crash_in_mpi,
     "crash in a helper thread": crash_in_a_helper_thread,
+    "crash after the next update": crash_after_the_next_update,
 }
 
 
@@ -140,7 +162,8 @@ def happen(event, node, step):
             raise ValueError
         if action in CRASHES:
             CRASHES[action]()
-        os.kill(os.getpid(), getattr(signal, action, signal.SIGKILL))
+        else:
+            os.kill(os.getpid(), getattr(signal, action, signal.SIGKILL))
     if (step, action) == (1, "SIGTERM"):
         broadcast_value(None)  # or asynchronous ranks could finish before they hear
 
@@ -168,9 +191,8 @@ def train(plan, node, attempt=0, event=None):
             optimizer.zero_grad()
             (model["samples"][batch].mean() + model["drift"]).backward()
             time.sleep(0.002)
-            optimizer.step()
+            step_and_log(plan, optimizer, **who, batch=batch)
             scheduler.step()
-            log(plan, **who, step=optimizer.steps, batch=batch)
             is_stopping = plan.watches and optimizer.should_stop
             if is_stopping or optimizer.steps in plan.checkpoint_steps:
                 state = optimizer.gather_state_dict()

@@ -21,7 +21,7 @@ import torch
 
 from dsgd_bench import pytorch as db
 from dsgd_bench.pytorch.job import child_signals
-from tests.support.elastic_job import free_port, log, set_rank_variables
+from tests.support.elastic_job import free_port, log, set_rank_variables, step_and_log
 
 SAMPLES, GLOBAL_BATCH, EPOCHS = 24, 6, 4
 LR, GAMMA = 0.5, 0.5
@@ -101,9 +101,8 @@ def train(plan, run, node, attempt, event):
                 reach("fetch", step=number)
                 optimizer.zero_grad()
                 model["x"][batch].mean().backward()
-                optimizer.step()
-                rate = sgd.param_groups[0]["lr"]
-                log(plan, **who, epoch=epoch, rate=rate, batch=batch.tolist())
+                when = {"epoch": epoch, "rate": sgd.param_groups[0]["lr"]}
+                step_and_log(plan, optimizer, **who, **when, batch=batch.tolist())
                 reach("train", "lead", step=number)
             with optimizer.averaged():
                 reach("validate")

@@ -188,6 +188,14 @@ def test_only_a_crash_inside_mpi_keeps_the_state(
     assert has_traceback == (status != EXIT_RESTART)
 
 
+def test_a_step_that_crashes_after_its_update_counts_once(tmp_path):
+    attempts = ([0, 1], (1, 4, "crash after the next update")), ([1], None)
+    assert run_job(tmp_path, *attempts) == [[EXIT_RESTART] * 2, [0]]
+    assert read_log(tmp_path, "first", attempt=1)[0]["first"] == 5
+    assert_one_run(tmp_path, "allreduce", {}, 0.0)
+    assert sample_counts(tmp_path) == dict.fromkeys(range(SAMPLES), EPOCHS)
+
+
 @pytest.mark.parametrize("shares_memory", [False, True])
 def test_a_message_from_a_dead_rank_does_not_abort_its_receiver(
     tmp_path, shares_memory
