@@ -11,15 +11,14 @@ from typing import Any
 
 from msgspec import structs
 
-from dsgd_bench.config import budgets, shipped, sweep, tuned
-from dsgd_bench.config.report_settings import NO_HOURS
+from dsgd_bench.config import budgets, report_settings, shipped, sweep, tuned
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.problems.synthetic import torch_supports_gpus
 from dsgd_bench.spec import schema
-from dsgd_bench.spec.benchmark import BenchmarkSpec
+from dsgd_bench.spec.benchmark import REPORT_FIELDS, BenchmarkSpec
 from dsgd_bench.spec.trial import Trial
 
 BENCHMARK, SIZE = "benchmark", "size"
@@ -32,7 +31,7 @@ DEFINITIONS = {1: "standard-1", 2: "standard"}
 
 FREE_KEYS = (
     *(("study", key) for key in ("ranks", "nodes", "repeats", "seed")),
-    (BENCHMARK, "critical_batch"),
+    *((BENCHMARK, name) for name in REPORT_FIELDS),
     *((table,) for table in ("algorithm", "slowdown", "exclude", "network")),
 )
 """The keys that the run rules leave open. Algorithms and slowdowns with other settings
@@ -116,6 +115,7 @@ def mark_trial(trial: Trial, spec: BenchmarkSpec) -> Trial:
         raise ConfigError(
             "a benchmark forms its workers itself: remove study.ranks_per_worker"
         )
+    report_settings.check_max_batch(spec.max_batch, trial.mpi_ranks, trial.rank_batch)
     return structs.replace(trial, benchmark=spec)
 
 
@@ -136,8 +136,8 @@ def table_keys() -> schema.Keys:
 
 def _read_spec(table: Any) -> BenchmarkSpec:
     spec = BenchmarkSpec(**schema.read_table(table, table_keys(), BENCHMARK))
-    if spec.critical_batch and not spec.marks_gradients:
-        raise ConfigError(NO_HOURS)
+    if not spec.marks_gradients:
+        report_settings.reject_without_hours(report_settings.of_benchmark(spec))
     return spec
 
 

@@ -6,18 +6,33 @@ from typing import Any
 from dsgd_bench.config import sweep
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import schema
-from dsgd_bench.spec.ranges import PositiveFloat
+from dsgd_bench.spec.benchmark import REPORT_FIELDS, BenchmarkSpec
 from dsgd_bench.spec.trial import Study
 
 ReportSettings = Mapping[str, float | None]
 """Values by dotted key; None selects the default instead of the stored value."""
 
-CRITICAL_BATCH = "benchmark.critical_batch"
+KEYS = {f"benchmark.{name}": name for name in REPORT_FIELDS}
+"""The field of `BenchmarkSpec` for each key."""
 
-NO_HOURS = (
-    f"{CRITICAL_BATCH} applies only to the standard benchmark from version 2 on, which "
-    "predicts hours: remove it, or run the study standard"
-)
+
+def reject_without_hours(settings: ReportSettings) -> None:
+    """Raise a `ConfigError` if any key is given; for results that have no hours."""
+    if given := [key for key, value in settings.items() if value]:
+        raise ConfigError(
+            f"{given[0]} applies only to the standard benchmark from version 2 on, "
+            "which predicts hours: remove it, or run the study standard"
+        )
+
+
+def check_max_batch(max_batch: float | None, ranks: int, batch: int) -> None:
+    """Raise a `ConfigError` unless the limit allows one micro-batch on every rank."""
+    if max_batch and max_batch < ranks * batch:
+        raise ConfigError(
+            f"benchmark.max_batch = {max_batch} is below one micro-batch of {batch} on "
+            f"each of {ranks} ranks: set it to at least {ranks * batch}, or use fewer "
+            "ranks"
+        )
 
 
 def read_changes(changes: Sequence[str] | Mapping[str, Any]) -> ReportSettings:
@@ -30,16 +45,21 @@ def read_changes(changes: Sequence[str] | Mapping[str, Any]) -> ReportSettings:
     """
     settings = {}
     for path, value in sweep.leaves(sweep.override({}, changes)):
-        if (key := ".".join(path)) != CRITICAL_BATCH:
+        if (key := ".".join(path)) not in KEYS:
             raise ConfigError(
                 f"{key!r:.80} cannot be changed for stored results: set only "
-                f"{CRITICAL_BATCH}"
+                f"{' or '.join(KEYS)}"
             )
-        settings[key] = schema.read_value(value, PositiveFloat, key)
+        settings[key] = schema.read_value(value, REPORT_FIELDS[KEYS[key]], key)
     return settings
 
 
 def of_study(study: Study) -> ReportSettings:
     """Return the settings of a study, for the report of a command that runs it."""
     spec = study.trials[0].benchmark if study.trials else None
-    return {CRITICAL_BATCH: spec.critical_batch} if spec else {}
+    return of_benchmark(spec) if spec else {}
+
+
+def of_benchmark(spec: BenchmarkSpec) -> ReportSettings:
+    """Return the settings of a ``[benchmark]`` table."""
+    return {key: getattr(spec, name) for key, name in KEYS.items()}

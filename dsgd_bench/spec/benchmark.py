@@ -5,10 +5,19 @@ from typing import Literal
 
 from msgspec import Struct, structs
 
-from dsgd_bench.spec.ranges import PositiveFloat, PositiveInt, PositiveSeconds, Seconds
+from dsgd_bench.spec.ranges import (
+    LargePositiveInt,
+    PositiveFloat,
+    PositiveInt,
+    PositiveSeconds,
+    Seconds,
+)
 
 FIRST_MARKED_VERSION = 2
 """First version that ranks by predicted hours; version 1 ranks by throughput."""
+
+REPORT_FIELDS = {"critical_batch": PositiveFloat, "max_batch": LargePositiveInt}
+"""The fields of `BenchmarkSpec` that no measurement depends on, with their types."""
 
 SLOW_LINK_FRACTION = 0.6
 """Bandwidth, relative to the median link's, below which a link is named."""
@@ -62,6 +71,10 @@ class BenchmarkSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
         Global batch, in samples, at which all-reduce needs twice the least samples to
         reach the target; by default that of the size's model. It affects only the
         predicted hours.
+    max_batch : int, optional
+        Largest global batch, in samples, that the advice may reach by accumulating
+        gradients. The default is 67,840 for ResNet-50, where its published runs end,
+        and otherwise four critical batches.
     modified : tuple of str
         The settings that depart from the run rules; filled in when the study is read.
     """
@@ -75,11 +88,12 @@ class BenchmarkSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     modified: tuple[str, ...] = ()
     critical_batch: PositiveFloat | None = None
     config_seconds: Seconds = 0.0
+    max_batch: LargePositiveInt | None = None
 
     @property
     def definition(self) -> "BenchmarkSpec":
-        """The record without `critical_batch`, which no measurement depends on."""
-        return structs.replace(self, critical_batch=None)
+        """The record without the `REPORT_FIELDS`."""
+        return structs.replace(self, **dict.fromkeys(REPORT_FIELDS))
 
     @property
     def marks_gradients(self) -> bool:

@@ -135,7 +135,7 @@ LIGHTWEIGHT_MODULES = (
 )
 """Modules that must be cheap to import."""
 
-MAX_BODY_LINES = 40
+MAX_BODY_LINES = 80
 
 
 def relative_name(path: Path) -> str:

@@ -1,7 +1,7 @@
-"""Choice of the critical batch with which the hours of stored runs are predicted.
+"""Choice of the critical batch, and of the other report settings, for stored runs.
 
-It affects no measurement, so it is not part of a trial's id, and can be replaced in
-loaded runs. A trial stores the value of the command that ran it.
+They affect no measurement, so they are not part of a trial's id, and can be replaced in
+loaded runs. A trial stores the values of the command that ran it.
 """
 
 from collections.abc import Sequence
@@ -10,34 +10,37 @@ from dataclasses import replace
 from dsgd_bench.analysis.hours.prediction import has_hours
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import start_time
-from dsgd_bench.config.report_settings import CRITICAL_BATCH, NO_HOURS, ReportSettings
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.config import report_settings
+from dsgd_bench.config.report_settings import ReportSettings
 
 SIZE = "benchmark.size"
 
 
 def check_applicable(settings: ReportSettings, runs: Sequence[RunMetrics]) -> None:
-    """Raise a `ConfigError` if a critical batch is given, but no run has hours."""
-    if settings.get(CRITICAL_BATCH) and not any(has_hours(run.trial) for run in runs):
-        raise ConfigError(NO_HOURS)
+    """Raise a `ConfigError` if the given settings do not apply to the runs."""
+    if not (predicted := [run.trial for run in runs if has_hours(run.trial)]):
+        report_settings.reject_without_hours(settings)
+    limit = settings.get("benchmark.max_batch")
+    for trial in sorted(predicted, key=lambda trial: -trial.ranks):
+        report_settings.check_max_batch(
+            limit, trial.ranks, trial.factors["problem.batch"]
+        )
 
 
 def with_critical_batch(
     runs: Sequence[RunMetrics], settings: ReportSettings | None = None
 ) -> list[RunMetrics]:
-    """Return the runs with one critical batch for each size of the benchmark.
+    """Return the runs with one value of each setting for each size of the benchmark.
 
     It is that of `settings` if they have the key, and otherwise the latest run's.
     """
     predicted = sorted((run for run in runs if has_hours(run.trial)), key=start_time)
-    latest = {
-        run.trial.factors[SIZE]: run.trial.factors.get(CRITICAL_BATCH)
-        for run in predicted
-    }
+    latest = {run.trial.factors[SIZE]: run.trial.factors for run in predicted}
 
     def adapt(run: RunMetrics) -> RunMetrics:
-        value = (settings or {}).get(CRITICAL_BATCH, latest[run.trial.factors[SIZE]])
-        factors = {**run.trial.factors, CRITICAL_BATCH: value}
+        stored = latest[run.trial.factors[SIZE]]
+        values = {key: stored.get(key) for key in report_settings.KEYS}
+        factors = {**run.trial.factors, **values, **(settings or {})}
         return replace(run, trial=replace(run.trial, factors=factors))
 
     return [adapt(run) if has_hours(run.trial) else run for run in runs]

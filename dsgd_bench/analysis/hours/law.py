@@ -41,6 +41,10 @@ CALIBRATION = Calibration(
     delay=Weight(1.89, 0.438, 12.2), spread=Weight(0.27, 0.13, 0.682), scatter=1.22
 )
 
+CAUTIOUS_CALIBRATION = CALIBRATION._replace(delay=CALIBRATION.delay._replace(value=4.4))
+"""The weight of delay of the workload that depends most on momentum. Published runs
+imply at least as much, so advice must also hold with it."""
+
 MAX_WORKERS, MAX_SPREAD = 32, 1.8
 """The most workers and the largest spread in the calibration."""
 

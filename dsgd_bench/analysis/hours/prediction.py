@@ -14,7 +14,7 @@ from dsgd_bench.analysis.hours import law
 from dsgd_bench.analysis.hours.law import PredictedFactor
 from dsgd_bench.analysis.hours.targets import TARGETS, Target
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
-from dsgd_bench.spec.benchmark import FIRST_MARKED_VERSION
+from dsgd_bench.spec.benchmark import FIRST_MARKED_VERSION, REPORT_FIELDS
 
 SECONDS_PER_HOUR = 3600.0
 
@@ -74,11 +74,10 @@ def has_hours(trial: TrialInfo) -> bool:
 
 
 def find_target(trial: TrialInfo) -> Target | None:
-    """Return the target of a trial's size, with the critical batch that applies."""
+    """Return the target of a trial's size, with the settings that replace its own."""
     target = TARGETS.get(trial.factors.get("benchmark.size", ""))
-    if target and (critical_batch := trial.factors.get("benchmark.critical_batch")):
-        return target._replace(critical_batch=critical_batch)
-    return target
+    given = {name: trial.factors.get(f"benchmark.{name}") for name in REPORT_FIELDS}
+    return target and target._replace(**{name: x for name, x in given.items() if x})
 
 
 def compute_hours(target: Target, factor: PredictedFactor, rate: float) -> Hours:
@@ -128,7 +127,13 @@ def predict_hours(group: RunGroup, target: Target | None = None) -> HoursPredict
 
 def worker_batch(trial: TrialInfo) -> int:
     """Return the samples of one gradient of a worker, which may be a group of ranks."""
-    return int(trial.factors["problem.batch"]) * trial.ranks_per_worker
+    micro_batch = int(trial.factors["problem.batch"]) * trial.ranks_per_worker
+    return micro_batch * accumulation_of(trial)
+
+
+def accumulation_of(trial: TrialInfo) -> int:
+    """Return the micro-batches in one step of a trial."""
+    return int(trial.factors.get("compute.accumulation", 1))
 
 
 def _find_status(

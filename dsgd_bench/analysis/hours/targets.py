@@ -12,20 +12,47 @@ large    20 tokens per parameter, as in `dsgd-bench recommend`, with the critica
 
 from typing import NamedTuple
 
+MAX_CRITICAL_BATCHES = 4
+"""Default limit of the global batch, in critical batches, if no source gives a range."""
+
 
 class Target(NamedTuple):
     """A model's target quality, and the samples that all-reduce needs to reach it.
 
     The global batch B needs ``least_samples * (1 + B / critical_batch)`` samples.
+    `recipe` names the training that these figures assume.
     """
 
     description: str
     least_samples: float
     critical_batch: float
+    max_batch: float | None = None
+    recipe: str = ""
+
+    @property
+    def batch_limit(self) -> float:
+        """The largest global batch that accumulation may reach."""
+        return self.max_batch or MAX_CRITICAL_BATCHES * self.critical_batch
 
 
 TARGETS: dict[str, Target] = {
-    "small": Target("91.25 % top-1 on CIFAR-10", 64_000 * 128 / (1 + 128 / 900), 900),
-    "medium": Target("75.9 % top-1 on ImageNet", 34.6 * 1_281_167, 47_000),
-    "large": Target("the loss of 26 billion tokens", 20 * 1_312_804_864 / 512, 12_300),
+    "small": Target(
+        "91.25 % top-1 on CIFAR-10",
+        least_samples=64_000 * 128 / (1 + 128 / 900),
+        critical_batch=900,
+        recipe="143 epochs or more",
+    ),
+    "medium": Target(
+        "75.9 % top-1 on ImageNet",
+        least_samples=34.6 * 1_281_167,
+        critical_batch=47_000,
+        max_batch=67_840,
+        recipe="35 epochs or more, as in MLPerf",
+    ),
+    "large": Target(
+        "the loss of 26 billion tokens",
+        least_samples=20 * 1_312_804_864 / 512,
+        critical_batch=12_300,
+        recipe="one epoch with Adam; the prediction was fitted to SGD",
+    ),
 }

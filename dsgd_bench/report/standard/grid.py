@@ -51,6 +51,10 @@ class GridEntry:
         The runs whose throughput counts.
     remark : str
         What is extrapolated, or in version 1 the source of the factor.
+    accumulation, global_batch : int
+        Micro-batches per rank, and samples of all ranks, in one step.
+    is_derived : bool
+        Whether the throughput follows from other trials, and was not measured.
     """
 
     form: AlgorithmForm
@@ -63,6 +67,10 @@ class GridEntry:
     is_estimate: bool = True
     runs: tuple[RunMetrics, ...] = ()
     remark: str = ""
+    accumulation: int = 1
+    global_batch: int = 0
+    ranks_per_worker: int = 1
+    is_derived: bool = False
 
     @property
     def row(self) -> str:
@@ -97,12 +105,15 @@ class ResultGrid:
         Whether every requested trial has ended.
     defeated : frozenset
         The sizes and names of the forms that lost their pilot.
+    strongest : dict
+        For each situation, each ranked row in its best form and accumulation.
     """
 
     entries: dict[Situation, list[GridEntry]] = field(default_factory=dict)
     omitted: tuple[Omission, ...] = ()
     is_complete: bool = True
     defeated: frozenset[tuple[JobSize, str]] = frozenset()
+    strongest: dict[Situation, dict[str, GridEntry]] = field(default_factory=dict)
 
     @cached_property
     def situations(self) -> list[Situation]:
@@ -129,7 +140,11 @@ class ResultGrid:
         return _in_order(found, (form.row for form in FORMS))
 
     def cells(self, situation: Situation) -> dict[str, GridEntry]:
-        """Return the fastest form of each row, unless a form of it was damaged.
+        """Return each row in its best form and accumulation, or else unranked."""
+        return self.fixed_batch_cells(situation) | self.strongest.get(situation, {})
+
+    def fixed_batch_cells(self, situation: Situation) -> dict[str, GridEntry]:
+        """Return each row's fastest form without accumulation, or a damaged one.
 
         The single run of a form that lost its pilot comes after the other forms, and a
         form that has failed comes last.
@@ -137,9 +152,9 @@ class ResultGrid:
         cells: dict[str, GridEntry] = {}
         entries = self.entries.get(situation, ())
 
-        def precedence(entry: GridEntry) -> tuple[bool, bool]:
+        def precedence(entry: GridEntry) -> tuple[int, bool, bool]:
             is_defeated = (situation.size, entry.form.title) in self.defeated
-            return entry.status == FAILED, is_defeated
+            return entry.accumulation, entry.status == FAILED, is_defeated
 
         for entry in sorted(entries, key=precedence):
             if entry.row not in cells or entry.status == DAMAGED:

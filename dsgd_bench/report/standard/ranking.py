@@ -38,12 +38,15 @@ class Standing(NamedTuple):
         The single leader, or the tied ones, of which the first is recommended.
     obstacle : str
         The reason why there is no leader, as a clause.
+    withheld : GridEntry or None
+        The row with the fewest hours, if its lead depends on a low weight of delay.
     """
 
     situation: Situation
     ranked: tuple[GridEntry, ...]
     leaders: tuple[GridEntry, ...] = ()
     obstacle: str = ""
+    withheld: GridEntry | None = None
 
     @property
     def winner(self) -> str:

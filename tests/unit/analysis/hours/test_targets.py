@@ -40,6 +40,6 @@ def test_medium_follows_the_reference_convergence_points():
 
 
 def test_large_follows_the_critical_batch_law():
-    _, samples, critical_batch = TARGETS["large"]
+    _, samples, critical_batch, *_ = TARGETS["large"]
     expected = batch_law.critical_batch(512 * samples) / 512
     assert critical_batch == pytest.approx(expected, rel=0.005)
