@@ -38,6 +38,10 @@ GROUP_KEY = "ranks_per_worker"
 """The group size. It is part of an algorithm's label, not of the conditions, because
 grouped and flat trials use the same ranks and the same samples."""
 
+ACCUMULATION_KEY = "compute.accumulation"
+"""The micro-batches per step. A trial with one lacks this setting, so that it keeps its
+names beside trials that accumulate."""
+
 FAILURES_PREFIX = "failures."
 
 RECOVERY_KEY = "failures.recovery"
@@ -121,6 +125,7 @@ def config_settings(trial: "Trial") -> dict[str, Any]:
             name: _hashable(value)
             for name, value in complete.flat().items()
             if name not in ("seed", "repeat")
+            and (name, value) != (ACCUMULATION_KEY, 1)
             and (not trial.is_user_loop or name.startswith(kept))
         }
         | short_hashes(complete.inputs)

@@ -87,6 +87,7 @@ def unfinished_phase(row: RunMetrics) -> InitialPhase | None:
         steps *= row.target.steps / fmean(counts)
     samples = (row.times.per_epoch or 0.0) * (row.times.samples_per_second or 0.0)
     batch = trial.factors.get("problem.batch", 1) * trial.ranks_per_worker
+    batch *= trial.accumulation
     phase = initial_phase(
         trial.facts, trial.settings, trial.participants, samples / batch
     )
@@ -95,7 +96,7 @@ def unfinished_phase(row: RunMetrics) -> InitialPhase | None:
 
 def phase_after(trial: Trial, steps: float, epoch_samples: int) -> InitialPhase | None:
     """Return a trial's initial phase, if a worker is still in it after `steps`."""
-    facts, batches = algorithm_facts(trial), epoch_samples / trial.problem.batch
+    facts, batches = algorithm_facts(trial), epoch_samples / trial.step_batch
     phase = initial_phase(facts, trial.algorithm.settings, trial.ranks, batches)
     return phase if phase and steps <= phase.steps else None
 

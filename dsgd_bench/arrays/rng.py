@@ -69,8 +69,21 @@ class StepDraws:
     def __getitem__(self, step: int) -> float:
         block, offset = divmod(step, BLOCK_STEPS)
         if block != self._block:
-            seed, purpose, rank = self._stream_key
-            stream = generator(seed, purpose, rank, block)
-            self._numbers = array("d", self._sample(stream, BLOCK_STEPS).tobytes())
-            self._block = block
+            self._draw(block)
         return self._numbers[offset]
+
+    def take(self, first: int, count: int) -> NDArray[np.float64]:
+        """Return the numbers of `count` consecutive steps, shape (count,)."""
+        parts = []
+        while count:
+            block, offset = divmod(first, BLOCK_STEPS)
+            if block != self._block:
+                self._draw(block)
+            parts.append(part := np.frombuffer(self._numbers)[offset : offset + count])
+            first, count = first + part.size, count - part.size
+        return np.concatenate(parts)
+
+    def _draw(self, block: int) -> None:
+        stream = generator(*self._stream_key, block)
+        self._numbers = array("d", self._sample(stream, BLOCK_STEPS).tobytes())
+        self._block = block

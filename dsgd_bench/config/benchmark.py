@@ -30,6 +30,7 @@ DEFINITIONS = {1: "standard-1", 2: "standard"}
 """The shipped study that defines each version."""
 
 FREE_KEYS = (
+    ("compute", "accumulation"),
     *(("study", key) for key in ("ranks", "nodes", "repeats", "seed")),
     *((BENCHMARK, name) for name in REPORT_FIELDS),
     *((table,) for table in ("algorithm", "slowdown", "exclude", "network")),

@@ -11,7 +11,7 @@ from dsgd_bench.problems.registry import reads_datasets
 from dsgd_bench.spec.schema import keys_of
 from dsgd_bench.spec.trial import DECAYING_SCHEDULES, BudgetSpec, Trial
 
-DEVICE_KEYS = ("device", "precision", "loaders")
+DEVICE_KEYS = ("device", "precision", "loaders", "accumulation")
 """Keys of [compute] that apply in every mode."""
 
 PADDED_KEYS = ("fixed_fraction", "update", *DEVICE_KEYS)

@@ -87,6 +87,8 @@ def describe_trial(trial: Trial) -> str:
     slowdown_note += f", {failures_label(trial.failures)}" * trial.failures.is_active
     network_note = f", {trial.network.name or 'a network'}" if trial.network else ""
     ranks = f"{ranks_label(trial)}{network_note}{slowdown_note}"
+    if trial.compute.accumulation > 1:
+        ranks += f", accumulation {trial.compute.accumulation}"
     env_note = ENV_SEPARATOR + env_label(trial.env) if trial.env else ""
     return f"{algorithm_label(trial)} on {ranks}, repeat {trial.repeat}{env_note}"
 

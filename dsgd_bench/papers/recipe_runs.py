@@ -62,7 +62,7 @@ def observe(folders: list[Path], warn: Callable[[str], None]) -> list[Observatio
             continue
         trial = trace.trial
         labels = labels_of(recipe, trial)
-        labels["batch"] = trial.problem.batch  # of a worker, which may be a group
+        labels["batch"] = trial.step_batch  # of a worker, which may be a group
         observations.append(observe_training(labels, RunGroup(tuple(finished))))
     if not observations:
         raise ConfigError(

@@ -50,6 +50,9 @@ class Batches:
         Dirichlet concentration. Smaller values give more heterogeneous shards.
     seed : int
         Seed of the trial.
+    accumulation : int
+        Micro-batches in a step. They are the slices of the batch that a rank would get
+        with that many times the batch size, or span several passes if one is too short.
 
     Attributes
     ----------
@@ -72,6 +75,7 @@ class Batches:
         shards_by: str = "even",
         alpha: float = 1.0,
         seed: int = 0,
+        accumulation: int = 1,
     ) -> None:
         _check_settings(problem, ranks, batch, shards_by, alpha)
         self.rounds = max(1, problem.samples // (ranks * batch))
@@ -91,6 +95,9 @@ class Batches:
             self._position_in_round = 0
         self._samples, self._rank = samples, rank
         self._rounds_per_pass = max(1, samples // (self._batches_per_round * batch))
+        if self._rounds_per_pass > accumulation:
+            self._rounds_per_pass -= self._rounds_per_pass % accumulation
+        self._accumulation = accumulation
         self._stride, self._offset = self._batches_per_round, 0
 
     def renumber(self, rank: int, ranks: int, offset: int) -> None:
@@ -103,12 +110,17 @@ class Batches:
             self._position_in_round, self._stride, self._offset = rank, ranks, offset
 
     def indices(self, step: int) -> Indices:
-        """Return the sample indices of a step as a read-only view, shape (batch,)."""
-        return self._at(self._offset + step * self._stride + self._position_in_round)
+        """Return the sample indices of a step as a read-only view, shape (batch,).
+
+        With accumulation, `step` counts micro-batches, also in `global_indices`.
+        """
+        step, part = divmod(step, self._accumulation)
+        position = self._offset + step * self._stride + self._position_in_round
+        return self._at(position * self._accumulation + part)
 
     def global_indices(self, step: int) -> Indices:
         """Return the indices of all ranks in a step, in rank order; ``"even"`` only."""
-        first = self._offset + step * self._stride
+        first = self._offset * self._accumulation + step * self._stride
         head = self._at(first, self._stride)
         if missing := self._stride - len(head) // self._batch:
             return np.concatenate(

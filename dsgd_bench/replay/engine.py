@@ -97,7 +97,7 @@ def _build_trial(
         problem=ProblemSpec(
             "message", trial.problem.batch, trial.problem.dtype, settings=settings
         ),
-        compute=ComputeSpec("emulated"),
+        compute=ComputeSpec("emulated", accumulation=trial.compute.accumulation),
         slowdown=SlowdownSpec(links=links) if scenario.links else SlowdownSpec(),
         budget=BudgetSpec(samples=int(measured["samples_done"].sum())),
         measure=MeasureSpec(snapshots=3),

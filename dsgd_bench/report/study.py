@@ -272,6 +272,7 @@ _HEADING_FORMATS: dict[str, Callable[[str], str]] = {
     "ranks": format_ranks,
     labels.GROUP_KEY: "groups of {}".format,
     "problem.batch": "batch {} per rank".format,
+    labels.ACCUMULATION_KEY: "{} micro-batches per step".format,
     "compute.seconds": "{} s emulated compute".format,
     "budget.seconds": "budget {} s".format,
     "budget.steps": "budget {} steps".format,

@@ -36,11 +36,12 @@ def describe_cost(
             timed[key] = backends.gradient_seconds(trial)
         evaluation = workload.evaluated / trial.rank_batch / PASSES_PER_GRADIENT
         seconds += timed[key] * evaluation
+        gradient = timed[key] * trial.compute.accumulation
         if simulated:
-            step = timed[key] * trial.ranks_per_worker + SIMULATED_STEP_SECONDS
+            step = gradient * trial.ranks_per_worker + SIMULATED_STEP_SECONDS
             seconds += step * workers_of(trial) * (trial.budget.steps or 0)
         else:
-            step = max(timed[key], gradient_time.mean_seconds(trial.compute))
+            step = max(gradient, gradient_time.mean_seconds(trial.compute))
             seconds += step * (trial.budget.steps or 0) + TRIAL_OVERHEAD_SECONDS
     kind = "of CPU time" if simulated else "without communication and slowdowns"
     return f"{text}, about {timedelta(seconds=round(runs * seconds))} {kind}"

@@ -50,7 +50,7 @@ def workers_of(trial: Trial) -> int:
 
 def global_batch(trial: Trial) -> int:
     """Return the samples in one step of all workers together."""
-    return workers_of(trial) * trial.problem.batch
+    return workers_of(trial) * trial.step_batch
 
 
 def inspect_workload(trial: Trial) -> WorkloadSizes:

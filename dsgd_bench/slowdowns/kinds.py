@@ -12,6 +12,9 @@ import sys
 from abc import ABC, abstractmethod
 from typing import Any, ClassVar
 
+import numpy as np
+from numpy.typing import NDArray
+
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
 from dsgd_bench.plugins.registry import Registry
@@ -169,6 +172,10 @@ class Transient(SlowdownKind):
         """Return the factor with `probability`, else 1."""
         return self.spec.factor if u < self.spec.probability else 1.0
 
+    def factors(self, u: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Return the `factor` of each element."""
+        return np.where(u < self.spec.probability, self.spec.factor, 1.0)
+
 
 class HeavyTailed(SlowdownKind):
     """A gradient's factor is random, with a Pareto tail of index `alpha`.
@@ -201,6 +208,12 @@ class HeavyTailed(SlowdownKind):
         except OverflowError:
             tail = sys.float_info.max
         return min(1.0 + (self.spec.factor - 1.0) * float(tail), MAX_TAIL_FACTOR)
+
+    def factors(self, u: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Return the `factor` of each element."""
+        with np.errstate(over="ignore"):
+            tail = np.fmin((1.0 - u) ** (-1.0 / self.spec.alpha), sys.float_info.max)
+            return np.fmin(1.0 + (self.spec.factor - 1.0) * (tail - 1), MAX_TAIL_FACTOR)
 
 
 def _adapt_plugin(name: str, plugin: Any) -> type[SlowdownKind]:

@@ -79,6 +79,8 @@ USER_LOOP = "user-loop"
 """Problem kind of a trial that records a user's own training loop. Only the number of
 ranks, the algorithm and the problem's settings describe such a trial."""
 
+MAX_ACCUMULATION = 100_000
+
 BUILT_IN_OPTIMIZERS = ("sgd", "adam", "adamw")
 DECAYING_SCHEDULES = ("cosine", "linear", "wsd")
 """Schedules that reach 0 at their `length`."""
@@ -372,6 +374,10 @@ class ComputeSpec(
         vectors that it reads and writes. ``partly-included`` includes it after a
         collective or a blocking exchange, which favors synchronous algorithms. A study
         that sets ``network.update.rate`` has ``added`` by default.
+    accumulation : int
+        Micro-batches whose gradients a rank averages in each step. ``problem.batch``
+        and `seconds` describe one micro-batch. Each draws its own time and slowdown,
+        and only the last overlaps with a bucketed all-reduce.
     """
 
     mode: Literal["measured", "emulated", "resampled"] = "measured"
@@ -384,6 +390,7 @@ class ComputeSpec(
     fixed_fraction: Fraction = 0.0
     loaders: Annotated[int, Meta(ge=0, le=128)] = 0
     update: Literal["partly-included", "added"] = "partly-included"
+    accumulation: Annotated[int, Meta(ge=1, le=MAX_ACCUMULATION)] = 1
 
 
 class SlowLinksSpec(
@@ -699,6 +706,11 @@ class Trial(
     def rank_batch(self) -> int:
         """The mini-batch size of one MPI rank."""
         return math.ceil(self.problem.batch / self.ranks_per_worker)
+
+    @property
+    def step_batch(self) -> int:
+        """The samples in one step of a worker, over all its micro-batches."""
+        return self.problem.batch * self.compute.accumulation
 
     @property
     def pauses(self) -> bool:

@@ -573,7 +573,10 @@ def _step_exceeding_watchdog(trial: Trial, watchdog: float) -> float:
     spec, slowdown = trial.compute, trial.slowdown
     max_factor = slowdowns.kind_of(slowdown).longest
     bound = (
-        spec.seconds * (1 + MAX_STANDARD_DEVIATIONS * spec.variation) * max_factor
+        spec.seconds
+        * spec.accumulation
+        * (1 + MAX_STANDARD_DEVIATIONS * spec.variation)
+        * max_factor
         + slowdown.links.seconds
     )
     if bound < watchdog and spec.mode != "resampled":
@@ -582,7 +585,7 @@ def _step_exceeding_watchdog(trial: Trial, watchdog: float) -> float:
     longest = 0.0
     for rank in range(min(trial.mpi_ranks, MAX_SAMPLED)):
         times = gradient_time.for_rank(spec, seed=trial.seed, rank=rank)
-        factors = slowdowns.Slowdown(slowdown, seed=trial.seed, rank=rank)
+        factors = gradient_time.create_slowdown(trial, times, rank)
         unslowed = [times.seconds(step) for step in range(steps)]
         longest = max(longest, factors.longest_seconds(unslowed))
     longest += slowdown.links.seconds

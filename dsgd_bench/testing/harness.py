@@ -269,7 +269,7 @@ def run_rank(  # noqa: PLR0913 (each contract passes only the options it tests)
             entry.start(x, worker, settings or {}), models, like=x
         )
         bytes_before = ledger.traffic.bytes_out
-        run_steps(generator, worker, step_budget, None, trial.problem.batch)
+        run_steps(generator, worker, step_budget, None, trial.step_batch)
         generator.close()
     return RankRecord(
         models,

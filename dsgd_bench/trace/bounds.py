@@ -74,7 +74,7 @@ def step_time_bound(trial: Trial, model_bytes: int, links: HostLinks) -> Bound |
 
 def _gradient_seconds(trial: Trial, workers: int) -> Floats:
     """Return each worker's minimum gradient time; random slowdowns are ignored."""
-    seconds = np.full(workers, trial.compute.seconds)
+    seconds = np.full(workers, trial.compute.seconds * trial.compute.accumulation)
     slow = list(slowed_workers(trial, workers))
     seconds[slow] *= slowdown_facts(trial).constant or 1.0
     return seconds

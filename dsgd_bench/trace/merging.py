@@ -265,7 +265,9 @@ def assemble(shards: dict[int, Shard]) -> Arrays:
     )
     arrays["serves"] = np.zeros(ranks)
     arrays["serves"][ranks - metadata["servers"] :] = 1.0
-    _add_evaluations(arrays, shards, ranks, metadata["trial"]["problem"]["batch"])
+    trial = metadata["trial"]
+    batch = trial["problem"]["batch"] * trial["compute"].get("accumulation", 1)
+    _add_evaluations(arrays, shards, ranks, batch)
     _add_pairs(arrays, shards)
     _add_markers(arrays, shards)
     return arrays

@@ -75,7 +75,9 @@ def time_all_reduce(fabric: Fabric, trial: Trial, problem: Problem) -> dict[str,
 def _time_gradient(fabric: Fabric, trial: Trial, problem: Problem) -> float:
     """Return the seconds of the fastest rank's gradient; collective."""
     times = gradient_time.for_rank(trial.compute, seed=trial.seed, rank=0)
-    if seconds := trial.compute.seconds or times.seconds(0):
+    if seconds := trial.compute.seconds * trial.compute.accumulation or times.seconds(
+        0
+    ):
         return seconds
     x, indices = problem.initial(), np.arange(trial.rank_batch) % problem.samples
     g = np.zeros_like(x)
@@ -83,4 +85,4 @@ def _time_gradient(fabric: Fabric, trial: Trial, problem: Problem) -> float:
         started = fabric.now()
         problem.gradient(x, indices, g)
         finish(g)
-    return fabric.agree(fabric.now() - started, min)
+    return fabric.agree(fabric.now() - started, min) * trial.compute.accumulation

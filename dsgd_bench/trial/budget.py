@@ -111,6 +111,11 @@ class Budget:
         self._stop, self._expired = stop, expired
         self.stopped = False
 
+    @property
+    def seconds(self) -> float:
+        """The time limit."""
+        return self._seconds
+
     def allows_step(self, steps: int, elapsed: float) -> bool:
         """Return whether this rank should take another step.
 
@@ -212,9 +217,14 @@ class LengthenedBudget:
         The time limit.
     seconds, steps : float, int
         The run ends when it has both.
+    min_steps : int
+        Steps that the deciding worker takes even beyond the time limit.
     """
 
-    def __init__(self, limit: Budget, seconds: float, steps: int) -> None:
+    def __init__(
+        self, limit: Budget, seconds: float, steps: int, min_steps: int = 0
+    ) -> None:
+        self._min_steps = min_steps
         self._limit, self._seconds, self._steps = limit, seconds, steps
 
     @property
@@ -225,6 +235,10 @@ class LengthenedBudget:
     def allows_step(self, steps: int, elapsed: float) -> bool:
         """Return whether this rank should take another step."""
         is_enough = steps >= self._steps and elapsed >= self._seconds
+        if self._min_steps:  # one worker ends the run, so that none is left alone
+            is_late = elapsed >= self._limit.seconds
+            is_enough = is_enough or (is_late and steps >= self._min_steps)
+            elapsed = 0.0
         return self._limit.allows_step_until(steps, elapsed, is_enough=is_enough)
 
 
@@ -272,7 +286,7 @@ def step_limits(trial: Trial, workers: int, epoch: int) -> list[float]:
     `epoch` is the number of samples per epoch.
     """
     budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
-    samples = workers * trial.problem.batch
+    samples = workers * trial.step_batch
     limits = [float(budget.steps)] if budget.steps else []
     limits += [budget.samples / samples] if budget.samples else []
     return limits + ([budget.epochs * epoch / samples] if budget.epochs else [])
@@ -281,7 +295,7 @@ def step_limits(trial: Trial, workers: int, epoch: int) -> list[float]:
 def budget_epochs(trial: Trial, workers: int, epoch: int) -> float:
     """Return the epochs after which the budget ends, unless its time ends earlier."""
     steps = min(step_limits(trial, workers, epoch), default=math.inf)
-    return steps * workers * trial.problem.batch / epoch
+    return steps * workers * trial.step_batch / epoch
 
 
 def total_samples(trial: Trial, workers: int, epoch: int) -> float | None:
@@ -292,4 +306,4 @@ def total_samples(trial: Trial, workers: int, epoch: int) -> float | None:
     if trial.budget.seconds:
         return None
     steps = min(step_limits(trial, workers, epoch), default=0.0)
-    return steps * workers * trial.problem.batch
+    return steps * workers * trial.step_batch

@@ -1,7 +1,8 @@
 """Emulated gradient times: constant, random, or taken from a measured trace.
 
 Every time is a pure function of (seed, rank, step), so all algorithms in a repeat get
-the same times. Injected slowdowns are applied on top of them.
+the same times. Injected slowdowns are applied on top of them. With accumulation, the
+time of a gradient is the sum over its micro-batches.
 
 With ``allreduce-bucketed``, an emulated straggler delivers all of its buckets
 proportionally late.
@@ -18,7 +19,8 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import rng
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import input_files, user_text
-from dsgd_bench.spec.trial import ComputeSpec
+from dsgd_bench.slowdowns.schedule import AccumulatedSlowdown, Slowdown
+from dsgd_bench.spec.trial import ComputeSpec, Trial
 from dsgd_bench.trace.reader import open_trace
 
 Times = NDArray[np.float64]
@@ -67,6 +69,10 @@ class RandomTimes:
         """Return the gradient time of `step` in seconds."""
         return self._draws[step]
 
+    def take(self, first: int, count: int) -> Times:
+        """Return `count` consecutive times."""
+        return self._draws.take(first, count)
+
 
 class ResampledTimes:
     """Gradient times sampled with replacement from measured times."""
@@ -78,6 +84,27 @@ class ResampledTimes:
     def seconds(self, step: int) -> float:
         """Return the gradient time of `step` in seconds."""
         return self._times.item(int(self._draws[step] * len(self._times)))
+
+    def take(self, first: int, count: int) -> Times:
+        """Return `count` consecutive times."""
+        positions = self._draws.take(first, count) * len(self._times)
+        return self._times[positions.astype(np.intp)]
+
+
+class AccumulatedTimes:
+    """The sums of the random times of `count` micro-batches."""
+
+    def __init__(self, times: RandomTimes | ResampledTimes, count: int) -> None:
+        self._times, self._count = times, count
+
+    def seconds(self, step: int) -> float:
+        """Return the gradient time of `step` in seconds."""
+        return float(self._times.take(self._count * step, self._count).sum())
+
+    def shares(self, step: int) -> Times:
+        """Return each micro-batch's fraction of the gradient time of `step`."""
+        times = self._times.take(self._count * step, self._count)
+        return times / (float(times.sum()) or 1.0)
 
 
 class ReplayedTimes:
@@ -112,12 +139,26 @@ def for_rank(spec: ComputeSpec, *, seed: int, rank: int) -> GradientTimes:
     TraceError
         If times are resampled from a trace that is unreadable or has no gradient times.
     """
+    times: RandomTimes | ResampledTimes
     if spec.mode == "resampled":
         measured = _measured_times(spec.trace)
-        return ResampledTimes(measured[rank % len(measured)], seed=seed, rank=rank)
-    if spec.distribution == "constant":
-        return ConstantTimes(spec.seconds)
-    return RandomTimes(spec, seed=seed, rank=rank)
+        times = ResampledTimes(measured[rank % len(measured)], seed=seed, rank=rank)
+    elif spec.distribution == "constant":
+        return ConstantTimes(spec.seconds * spec.accumulation)
+    else:
+        times = RandomTimes(spec, seed=seed, rank=rank)
+    return (
+        AccumulatedTimes(times, spec.accumulation) if spec.accumulation > 1 else times
+    )
+
+
+def create_slowdown(trial: Trial, times: GradientTimes, rank: int) -> Slowdown:
+    """Return the slowdown schedule of an MPI rank that has these gradient times."""
+    if (count := trial.compute.accumulation) == 1:
+        return Slowdown(trial.slowdown, seed=trial.seed, rank=rank)
+    equal = np.broadcast_to(1 / count, count)
+    shares = times.shares if isinstance(times, AccumulatedTimes) else lambda _: equal
+    return AccumulatedSlowdown(trial.slowdown, shares, seed=trial.seed, rank=rank)
 
 
 def mean_seconds(spec: ComputeSpec) -> float:
@@ -129,12 +170,13 @@ def mean_seconds(spec: ComputeSpec) -> float:
         See `for_rank`.
     """
     if spec.mode == "resampled":
-        return float(np.mean([times.mean() for times in _measured_times(spec.trace)]))
-    return spec.seconds
+        means = [times.mean() for times in _measured_times(spec.trace)]
+        return float(np.mean(means)) * spec.accumulation
+    return spec.seconds * spec.accumulation
 
 
 def _measured_times(path: str) -> tuple[Times, ...]:
-    """Return each worker's gradient times in a trace, excluding injected slowdowns."""
+    """Return each worker's times per micro-batch in a trace, without slowdowns."""
     path = input_files.apply_redirects(path)
     return _cached_times(path, input_files.change_key(Path(path)))
 
@@ -154,4 +196,4 @@ def _cached_times(path: str, _version: tuple[int, ...]) -> tuple[Times, ...]:
             f"{path} has no gradient times for one of its workers: give the trace "
             "of a run in which every worker took steps"
         )
-    return tuple(workers)
+    return tuple(times / trace.trial.compute.accumulation for times in workers)

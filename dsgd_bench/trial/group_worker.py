@@ -11,7 +11,6 @@ computes its gradient elsewhere, as SGP does at its de-biased model, needs a cop
 from collections.abc import Callable
 from contextlib import suppress
 from enum import IntEnum
-from functools import partial
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -27,6 +26,7 @@ from dsgd_bench.problems import Batches, Evaluation, Problem, sharing
 from dsgd_bench.problems.base import BatchSequence, ReadyCallback, step_setter
 from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trial.accumulation import Accumulator, needs_accumulator
 from dsgd_bench.trial.evaluation_team import RankTeam
 from dsgd_bench.trial.group_buckets import (
     GroupBuckets,
@@ -55,6 +55,9 @@ UNTIMED_COMMANDS = (Command.START_METER, Command.STOP_METER, Command.EVALUATE)
 
 IN_PLACE = 8
 """Flag of a gradient's command: the members read `GroupGradient.leader_model`."""
+
+ACCUMULATE = 16
+"""Flag of a gradient's command: it has several micro-batches, unlike a warm-up."""
 
 
 class GroupCpuMeter:
@@ -115,9 +118,7 @@ class GroupGradient:
         group = self.group
         return lambda step: batches.indices(step).reshape(group.size, -1)[group.index]
 
-    def start(
-        self, command: Command, step: int, x: Array, batch: NDArray[np.intp]
-    ) -> None:
+    def start(self, command: int, step: int, x: Array, batch: NDArray[np.intp]) -> None:
         """On the leader, have the members begin their slices of a gradient."""
         with self.group.timed():
             self._batch[:] = batch
@@ -154,8 +155,8 @@ class GroupGradient:
         """On a member, compute gradients on request; return the leader's `finished`."""
         group, next_step = self.group, -1
         g = group.vectors.gradient
-        set_step, length = step_setter(problem), bucket_length(trial.problem, g)
-        load = self._member_loader(trial, problem, rank)
+        length = bucket_length(trial.problem, g)
+        member = _MemberGradient(self, trial, problem, rank)
         while True:
             command, step = map(int, group.exchange(0)[0])
             if command == Command.LEAVE:
@@ -167,28 +168,19 @@ class GroupGradient:
                 # Leaders use the streams up to `trial.ranks`.
                 seed_global_generators(trial.seed, 1 + trial.ranks + rank, step)
             next_step = step + 1
-            if set_step is not None:
-                set_step(rank, step)
             x = self.leader_model if command & IN_PLACE else None
             if x is None:
                 group.share(x := group.vectors.model)
-            loading = load(step)
-            in_parts = command & ~IN_PLACE == Command.GRADIENT_IN_PARTS
+            member.loading = 0.0
+            in_parts = command & ~(IN_PLACE | ACCUMULATE) == Command.GRADIENT_IN_PARTS
             buckets = GroupBuckets(group, g, part_length(g) if in_parts else length)
             report = buckets if in_parts or length < g.size else None
             with np.errstate(all="ignore"), buckets:
-                loss = problem.gradient(x, self.indices, g, report)
-            self.mean_loss(loss, loading)
-
-    def _member_loader(
-        self, trial: Trial, problem: Problem, rank: int
-    ) -> Callable[[int], float]:
-        """Return a function that loads a member's slice of a step, and its seconds."""
-        loader = BatchLoader.of(trial, problem, self.group.fabric, rank)
-        if loader is None:
-            return lambda _: 0.0
-        batches = worker_batches(trial, problem, rank // self.group.size, trial.ranks)
-        return partial(loader.load, batch_of=self.own_slices(batches))
+                if member.accumulator and command & ACCUMULATE:
+                    loss = member.accumulator.gradient(member, step, x, g, report)
+                else:
+                    loss = member(step, x, g, report)
+            self.mean_loss(loss, member.loading)
 
     def _follow_untimed(self, command: int, trial: Trial, problem: Problem) -> None:
         if command == Command.START_METER:
@@ -198,6 +190,35 @@ class GroupGradient:
         else:
             with suppress(sharing.EvaluationStoppedError), np.errstate(all="ignore"):
                 self.evaluate(trial, problem, self.group.vectors.model, None)
+
+
+class _MemberGradient:
+    """A member's `MicroBatchGradient`, which adds up its seconds of `loading`."""
+
+    def __init__(
+        self, shared: GroupGradient, trial: Trial, problem: Problem, rank: int
+    ) -> None:
+        self._problem, self._rank = problem, rank
+        self._set_step = step_setter(problem)
+        self._loader = BatchLoader.of(trial, problem, shared.group.fabric, rank)
+        self.loading = 0.0
+        self.accumulator: Accumulator | None = None
+        if needs_accumulator(trial):
+            self.accumulator = Accumulator(problem, trial.compute.accumulation)
+        self._indices: BatchSequence = lambda _: shared.indices
+        if self._loader or self.accumulator:  # the leader shares only one micro-batch
+            worker = rank // shared.group.size
+            batches = worker_batches(trial, problem, worker, trial.ranks)
+            self._indices = shared.own_slices(batches)
+
+    def __call__(
+        self, index: int, x: Array, out: Array, ready: ReadyCallback | None
+    ) -> float:
+        if self._set_step is not None:
+            self._set_step(self._rank, index)
+        if self._loader is not None:
+            self.loading += self._loader.load(index, self._indices)
+        return self._problem.gradient(x, self._indices(index), out, ready)
 
 
 class GroupWorker(GroupLeader):
@@ -230,7 +251,11 @@ class GroupWorker(GroupLeader):
         step, shared = self._gradients[0], self._group_gradient
         self._group_seconds = self.fabric.ledger.training.group
         command = Command.GRADIENT_IN_PARTS if ready else Command.GRADIENT
-        shared.start(command, step, x, self._batches.indices(step))
+        if self._accumulator is None:
+            shared.start(command, step, x, self._batches.indices(step))
+        else:
+            first = self._batches.indices(self._accumulation * step)
+            shared.start(command | ACCUMULATE, step, x, first)
         self._parts.clear()
         length = part_length(x) if ready else bucket_length(self._problem_spec, x)
         return shared.group, length
@@ -259,7 +284,8 @@ class GroupWorker(GroupLeader):
             if not self._parts:  # only the arithmetic reveals the members' buckets
                 with self.fabric.ledger.in_group():
                     indices = self._group_gradient.indices
-                    self._compute(self._gradients[0], x, indices, out, lambda _: None)
+                    first = self._accumulation * self._gradients[0]
+                    self._compute(first, x, indices, out, lambda _: None)
             for part in self._parts:
                 if part.stop == self._buckets.ready_from:
                     report(part)

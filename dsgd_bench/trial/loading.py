@@ -32,6 +32,7 @@ def worker_batches(trial: Trial, problem: Problem, rank: int, size: int) -> Batc
         shards_by=shards.by,
         alpha=shards.alpha,
         seed=trial.seed,
+        accumulation=trial.compute.accumulation,
     )
 
 
@@ -71,15 +72,20 @@ class BatchLoader:
 
     def load(self, step: int, batch_of: BatchSequence) -> float:
         """Load the batch of a step; return the seconds, which count as ``loading``."""
+        self.waited = self.worked = 0.0
+        return self.load_more(step, batch_of)
+
+    def load_more(self, step: int, batch_of: BatchSequence) -> float:
+        """Like `load`, for a further micro-batch of the same gradient."""
         fabric, started = self._fabric, self._fabric.now()
         self._problem.load_batch(self._rank, step, batch_of)
         seconds = fabric.now() - started
         fabric.ledger.training.loading += seconds
         fabric.ledger.free_since += seconds  # emulated computation must not hide it
         if self._problem.has_loaders:
-            self.waited = seconds
+            self.waited += seconds
         else:
-            self.worked = seconds
+            self.worked += seconds
         return seconds
 
     def count_members(self, longest: float, group_before: float) -> None:

@@ -58,11 +58,11 @@ class PauseTimes(Struct, frozen=True):
 
     def epochs(self, gradients: int) -> float:
         """Convert the gradients of all workers to epochs."""
-        return gradients * self.trial.problem.batch / self.epoch
+        return gradients * self.trial.step_batch / self.epoch
 
     def next_evaluation(self, evaluated: int) -> int:
         """Return the count at which the evaluation after that at `evaluated` is due."""
-        every, batch = self.trial.measure.evaluate_every, self.trial.problem.batch
+        every, batch = self.trial.measure.evaluate_every, self.trial.step_batch
         passed = math.floor(round(self.epochs(evaluated) / every, ROUNDING_DIGITS))
         epochs = round((passed + 1) * every, ROUNDING_DIGITS)
         return max(evaluated + 1, math.ceil(epochs * self.epoch / batch))
@@ -71,7 +71,7 @@ class PauseTimes(Struct, frozen=True):
         """Return the budget up to the next pause, given the next evaluation if any."""
         budget, interval = self._budget, self.trial.measure.checkpoint_interval
         if due is not None:
-            samples = due * self.trial.problem.batch
+            samples = due * self.trial.step_batch
             budget = structs.replace(
                 budget, samples=min(samples, budget.samples or samples)
             )
@@ -82,7 +82,7 @@ class PauseTimes(Struct, frozen=True):
 
     def is_exhausted(self, gradients: int, elapsed: float) -> bool:
         """Return whether the trial's own budget is used up."""
-        budget, batch = self._budget, self.trial.problem.batch
+        budget, batch = self._budget, self.trial.step_batch
         limit = gradient_limit(budget, self.workers, batch, self.epoch)
         return gradients >= limit or elapsed >= (budget.seconds or math.inf)
 

@@ -207,7 +207,7 @@ class Reforming:
         self._servers = tuple(range(workers, world.size))
         budget, batch = (
             trial.budget.in_samples(trial.problem, trial.mpi_ranks),
-            trial.problem.batch,
+            trial.step_batch,
         )
         self._budget_gradients = gradient_limit(budget, workers, batch, problem.samples)
         self.budget_seconds = trial.budget.seconds or math.inf

@@ -574,7 +574,7 @@ class TrialRun(Struct, frozen=True):
             steps = fabric.agree(
                 result.final.steps, lambda counts: sum(counts[:workers])
             )
-            samples = float(steps * trial.problem.batch)
+            samples = float(steps * trial.step_batch)
         may_stop = run.checkpoints is not None and not trial.failures.reforms
         stop = None if fabric.rank else self.stop
         settings = msgspec.structs.replace(

@@ -111,7 +111,7 @@ class TimedPhase(Struct, frozen=True):
             steps = algorithm.start(worker.initial_model(), worker, self._settings())
             budget = self._budget(WARM_UP_BUDGET, counters, worker, algorithm)
             with np.errstate(all="ignore"):
-                run_steps(steps, worker, budget, None, trial.problem.batch)
+                run_steps(steps, worker, budget, None, trial.step_batch)
             steps.close()
         fabric.reclaim()
 
@@ -196,7 +196,7 @@ class TimedPhase(Struct, frozen=True):
             budget = self._budget(self._limits, counters, worker, algorithm, stop=stop)
             limits = segment.restrict(budget, worker) if segment else self._fit(budget)
             start = segment.start_clock if segment else None
-            batch = trial.problem.batch
+            batch = trial.step_batch
             elapsed = run_steps(steps, worker, limits, record, batch, start_clock=start)
             if final_model is not None:
                 x = final_model.close(steps, worker.last_yielded)
@@ -216,8 +216,10 @@ class TimedPhase(Struct, frozen=True):
 
     def _fit(self, budget: Budget | ServerBudget) -> StepBudget:
         """Return a budget that ends at the trial's `length`, if it is lengthened."""
-        if self.length and self.length.rounds and isinstance(budget, Budget):
-            return LengthenedBudget(budget, self.length.seconds, self.length.rounds)
+        if (length := self.length) and length.rounds and isinstance(budget, Budget):
+            return LengthenedBudget(
+                budget, length.seconds, length.rounds, length.min_rounds
+            )
         return budget
 
     def _start_marking(self, worker: TrialWorker, x: arrays.Array) -> "Marking | None":
@@ -304,7 +306,7 @@ class TimedPhase(Struct, frozen=True):
         *,
         stop: Callable[[], bool] | None = None,
     ) -> Budget | ServerBudget:
-        batch, epoch = self.trial.problem.batch, worker.problem.samples
+        batch, epoch = self.trial.step_batch, worker.problem.samples
         if worker.serves:
             return ServerBudget(batch / epoch)
         live = self.shared.live if self.shared else None

@@ -43,7 +43,7 @@ class SimulatedGroupWorker(GroupLeader):
     ) -> None:
         super().__init__(trial, problem, fabric, state, shared)
         self._link = SimulatedGroupLink(
-            cast(VirtualFabric, fabric), 1 - FORWARD_FRACTION
+            cast(VirtualFabric, fabric), (1 - FORWARD_FRACTION) / self._accumulation
         )
         self._problem_spec = trial.problem
         self._is_pipelined = bool(trial.network and trial.network.overlap_in_groups)
@@ -81,7 +81,7 @@ class SimulatedGroupWorker(GroupLeader):
         self, x: Array, ready: ReadyCallback | None
     ) -> tuple[SimulatedGroupLink, int]:
         forward = FORWARD_FRACTION * self._seconds(self._gradients[0])
-        self._link.broadcast(x, forward)
+        self._link.broadcast(x, forward / self._accumulation)
         if ready is not None:
             return self._link, EVERY_PART
         if self._is_pipelined:

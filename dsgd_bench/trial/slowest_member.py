@@ -32,9 +32,10 @@ class SlowestMember:
         self._times = list(times.values())
         if isinstance(self._times[0], gradient_time.ConstantTimes):
             del self._times[1:]
+        self._unslowed_before_last = 1 - 1 / trial.compute.accumulation
         facts = slowdown_facts(trial)
         self._stragglers = [
-            (times[rank], Slowdown(trial.slowdown, seed=seed, rank=rank))
+            (times[rank], gradient_time.create_slowdown(trial, times[rank], rank))
             for rank in ranks
             if facts.slows and (rank in facts.named or not facts.named)
         ]
@@ -61,6 +62,14 @@ class SlowestMember:
             for slowdown, part in self._parts(step)
         )
         return max([1.0, *factors])
+
+    def factor_before_last(self, step: int, start: float, work: float) -> float:
+        """Return the group's `Slowdown.factor_before_last`."""
+        factors = (
+            slowdown.factor_before_last(step, start, work * part) * part
+            for slowdown, part in self._parts(step)
+        )
+        return max([self._unslowed_before_last, *factors])
 
     def _parts(self, step: int) -> Iterator[tuple[Slowdown, float]]:
         """Yield each straggler with its unslowed time, as a fraction of the longest."""

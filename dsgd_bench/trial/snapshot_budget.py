@@ -29,6 +29,7 @@ from dsgd_bench.spec.memory import (
 )
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import reader
+from dsgd_bench.trial.accumulation import needs_accumulator
 from dsgd_bench.trial.snapshots import EXTRA_BYTES, snapshot_capacity
 
 USABLE_FRACTION = 0.9
@@ -58,7 +59,8 @@ def memory_demand(trial: Trial) -> MemoryDemand:
         snapshots = 1 + (steps if in_lockstep else (steps + 1) * setup.workers)
     copies = 2 if trial.pauses else 1  # a segment restores its state from a copy
     return MemoryDemand(
-        copies * (max(vectors, EVALUATION_VECTORS) + moments),
+        copies
+        * (max(vectors, EVALUATION_VECTORS) + moments + needs_accumulator(trial)),
         max(0, on_servers - vectors),
         snapshots,
     )

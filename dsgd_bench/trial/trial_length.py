@@ -12,6 +12,7 @@ from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.benchmark import BenchmarkSpec, rounds_to_settle
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trial.gradient_time import mean_seconds
 
 MIN_ROUNDS, ROUNDS_MARGIN = 36, 1.5
 """A trial aims at this many rounds, and at this multiple of `rounds_to_settle`."""
@@ -43,6 +44,13 @@ ROUNDS_WITH_WARM_UP = 5
 WARM_UP_SHARE = 0.01
 """Share of ``benchmark.config_seconds`` above which a round is too slow to warm up."""
 
+ACCUMULATING_SHARE, MIN_ACCUMULATED_STEPS = 0.5, 4
+"""With accumulation, a trial on MPI has this share of ``benchmark.config_seconds``, but
+takes this many steps however long they are."""
+
+RANDOM_FACTOR = 3.0
+"""Slowdown of an accumulated step that a plan assumes if it is random."""
+
 MARKER_MARGIN, MAX_MARKED_STEPS = 1.6, 2048
 """Steps with markers: a multiple of the expected number, up to a limit."""
 
@@ -55,11 +63,13 @@ class TrialLength(NamedTuple):
     seconds, rounds : float, int
         It ends once it has both this time and this many steps per worker.
     max_seconds : float
-        It ends at this time in any case.
+        It ends at this time even without these steps.
     marked_steps : int
         The steps of a worker that need markers.
     warms_up : bool
         Whether there is time for a warm-up.
+    min_rounds : int
+        Steps that it takes even beyond `max_seconds`.
     """
 
     seconds: float
@@ -67,6 +77,7 @@ class TrialLength(NamedTuple):
     max_seconds: float
     marked_steps: int
     warms_up: bool
+    min_rounds: int = 0
 
 
 def choose_length(
@@ -75,22 +86,30 @@ def choose_length(
     """Return a trial's length, given the times of a gradient and a round of traffic."""
     spec = cast(BenchmarkSpec, trial.benchmark)
     least = seconds = most = trial.budget.seconds or math.inf
-    rounds = 0
+    rounds = min_rounds = 0
     if spec.lengthens:
         rounds = count_rounds(trial)
         most = _limit_seconds(trial, spec, traffic_seconds)
+        if trial.compute.accumulation > 1:
+            min_rounds = rounds if trial.network else MIN_ACCUMULATED_STEPS
         seconds = min(most, max(least, TRAFFIC_ROUNDS * traffic_seconds))
     steps = max(rounds, seconds / gradient_seconds if gradient_seconds else math.inf)
     steps = min(steps, trial.budget.steps or math.inf)
     marked = math.ceil(min(MARKER_MARGIN * (steps + 1), MAX_MARKED_STEPS))
     warms_up = not rounds or traffic_seconds <= WARM_UP_SHARE * spec.config_seconds
-    return TrialLength(seconds, rounds, most, marked, warms_up)
+    return TrialLength(seconds, rounds, most, marked, warms_up, min_rounds)
 
 
 def longest_seconds(trial: Trial, budget: float, overhead: float) -> float:
     """Return the seconds to plan for a trial, given those of its budget and launch."""
     if (spec := trial.benchmark) is None:
         return budget + overhead
+    if spec.lengthens and trial.compute.accumulation > 1:
+        step = mean_seconds(trial.compute) * (
+            slowdown_facts(trial).constant or RANDOM_FACTOR
+        )
+        steps = (MIN_ACCUMULATED_STEPS + UNTIMED_ROUNDS) * (step + spec.round_seconds)
+        return overhead + max(ACCUMULATING_SHARE * spec.config_seconds + step, steps)
     if spec.lengthens:  # the mean of its repeats
         return _config_seconds(trial, spec) / REPEATS
     return budget + overhead + ROUNDS_WITH_WARM_UP * spec.round_seconds
@@ -133,6 +152,8 @@ def _limit_seconds(trial: Trial, spec: BenchmarkSpec, traffic_seconds: float) ->
     least = trial.budget.seconds or 0.0
     if trial.network is not None:  # simulated time costs no wall-clock time
         return max(least, REPEATS * _config_seconds(trial, spec))
+    if trial.compute.accumulation > 1:
+        return max(least, ACCUMULATING_SHARE * spec.config_seconds)
     untimed = UNTIMED_SECONDS + UNTIMED_ROUNDS * traffic_seconds
     total = _config_seconds(trial, spec) - REPEATS * untimed
     if total / REPEATS >= 3 * TRAFFIC_ROUNDS * traffic_seconds:

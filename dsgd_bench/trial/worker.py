@@ -23,6 +23,7 @@ from dsgd_bench.problems.base import BatchSequence, ReadyCallback, step_setter
 from dsgd_bench.slowdowns import Slowdown, slow_ranks
 from dsgd_bench.spec.trial import OptimizerSpec, Trial
 from dsgd_bench.trial import gradient_time
+from dsgd_bench.trial.accumulation import Accumulator, needs_accumulator
 from dsgd_bench.trial.budget import Budget, StepBudget, budget_epochs
 from dsgd_bench.trial.loading import BatchLoader, worker_batches
 from dsgd_bench.trial.optimizer import Optimizer
@@ -103,7 +104,7 @@ class TrialWorker:
     """The array that the algorithm yielded last; set when `run_steps` returns."""
 
     samples: int
-    """The number of samples in the latest gradient."""
+    """The number of samples in each micro-batch of the latest gradient."""
 
     def __init__(
         self,
@@ -145,6 +146,11 @@ class TrialWorker:
         gradients = state.keep("gradients", np.zeros(1, np.int64), portable=True)
         self._gradients = gradients.data
         self._batcher = shared.batcher if shared else None
+        self._accumulation = trial.compute.accumulation
+        self._accumulator: Accumulator | None = None
+        if needs_accumulator(trial) and not self.serves:
+            self._accumulator = Accumulator(problem, self._accumulation)
+            self._batcher = None
         self.loss = float("nan")
         self.on_abandon: Callable[[], None] = lambda: None
         self._set_up_timing(trial, shared.times(self.rank) if shared else None)
@@ -153,7 +159,7 @@ class TrialWorker:
         self, trial: Trial, traits: Container[str]
     ) -> "Optimizer | TorchOptimizer":
         spec, problem = trial.optimizer, self.problem
-        all_workers, batch = self.workers + self.absent, trial.problem.batch
+        all_workers, batch = self.workers + self.absent, trial.step_batch
         epochs = budget_epochs(trial, all_workers, problem.samples)
         spec = structs.replace(
             spec,
@@ -183,7 +189,7 @@ class TrialWorker:
         else:
             seed, rank = trial.seed, self.original_rank
             times = gradient_time.for_rank(trial.compute, seed=seed, rank=rank)
-            self._slowdown = Slowdown(trial.slowdown, seed=seed, rank=rank)
+            self._slowdown = gradient_time.create_slowdown(trial, times, rank)
         self._seconds = (replayed or times).seconds
         self._replays = replayed is not None
         self._padded = trial.compute.mode != "measured"
@@ -198,7 +204,9 @@ class TrialWorker:
         self._minimum = trial.slowdown.mode == "minimum"
         workers = self.workers + self.absent
         slowed = slow_ranks(trial.slowdown, workers * trial.ranks_per_worker)
-        self._undelayed = not (self._padded or self._replays or slowed)
+        self._undelayed = not (
+            self._padded or self._replays or slowed or self._accumulation > 1
+        )
 
     def initial_model(self) -> Array:
         """Return the vector that the algorithm starts from and owns."""
@@ -207,7 +215,9 @@ class TrialWorker:
     def prefetch(self) -> None:
         """Have any loader processes read the next batch; call it before timing."""
         if self._loader is not None and not self.serves:
-            self._loader.prefetch(self._gradients[0], self._indices)
+            self._loader.prefetch(
+                self._accumulation * self._gradients[0], self._indices
+            )
 
     def gradient(
         self, x: Array, out: Array, ready: ReadyCallback | None = None
@@ -230,7 +240,7 @@ class TrialWorker:
         fabric, step = self.fabric, self._gradients[0]
         self._gradients[0] = step + 1
         if self._loader is not None:
-            self._loader.load(step, self._indices)
+            self._loader.load(self._accumulation * step, self._indices)
         started = fabric.now()
         if ready is None and self._undelayed:  # fast path, which saves microseconds
             self.loss = self._compute(step, x, self._indices(step), out)
@@ -309,7 +319,7 @@ class TrialWorker:
 
         step = self._gradients[0]
         if self._loader is not None:
-            self._loader.load(step, self._indices)
+            self._loader.load(self._accumulation * step, self._indices)
         started = fabric.now()
         try:
             self.loss = self._delayed_gradient(
@@ -345,7 +355,8 @@ class TrialWorker:
         All delays are applied here. `pause` replaces the fabric's, and may raise to
         abandon the gradient before any time is recorded.
         """
-        fabric, ledger, indices = self.fabric, self.fabric.ledger, self._indices(step)
+        fabric, ledger = self.fabric, self.fabric.ledger
+        loaded = ledger.training.loading
         attempt = step if pause is None else step + self._abandoned.item(0)
         # a trace has the durations of completed gradients only
         seconds = self._seconds(step if self._replays else attempt)
@@ -365,16 +376,37 @@ class TrialWorker:
                     fabric, ready, deferred=deferred, fused=fused, is_ahead=on_gpu(out)
                 )
                 with notifier:
-                    loss = self._compute(step, x, indices, out, notifier.ready)
+                    loss = self._compute_step(step, x, out, notifier)
             elif pause is None and self._batcher is not None:
-                pending = self._batcher.start(x, indices, out)
+                pending = self._batcher.start(x, self._indices(step), out)
             elif pause is None or fabric.kind == "mpi":
-                loss = self._compute(step, x, indices, out)
+                loss = self._compute_step(step, x, out)
+            if loading := ledger.training.loading - loaded:  # of later micro-batches
+                started, began = started + loading, began + loading
             self._pad(started, began, seconds, attempt, notifier, pause=pause)
             if self._batcher is not None and pending is not None:
                 return self._batcher.finish(pending)
         # Arithmetic takes no virtual time, so it is skipped for an abandoned gradient.
-        return self._compute(step, x, indices, out) if loss is None else loss
+        return self._compute_step(step, x, out) if loss is None else loss
+
+    def _compute_step(
+        self, step: int, x: Array, out: Array, notifier: "ReadyNotifier | None" = None
+    ) -> float:
+        """Do the arithmetic of all micro-batches of a step."""
+        ready = notifier.ready if notifier else None
+        if self._accumulator is None:
+            return self._compute(step, x, self._indices(step), out, ready)
+
+        def compute(
+            index: int, x: Array, out: Array, ready: ReadyCallback | None
+        ) -> float:
+            if self._loader is not None and index % self._accumulation:
+                self._loader.load_more(index, self._indices)
+            if notifier is not None:
+                notifier.start()
+            return self._compute(index, x, self._indices(index), out, ready)
+
+        return self._accumulator.gradient(compute, step, x, out, ready)
 
     def _compute(
         self,
@@ -384,7 +416,7 @@ class TrialWorker:
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
-        """Do the arithmetic of a step's gradient, with that step's random numbers."""
+        """Do the arithmetic of the micro-batch `step`, with its random numbers."""
         if self._set_step is not None:
             self._set_step(self._mpi_rank, step)
         return self.problem.gradient(x, indices, out, ready)
@@ -412,6 +444,9 @@ class TrialWorker:
         end = max(computed, began + work * factor + reading * (factor - 1))
         callback_seconds = 0.0
         if notifier is not None:
+            if self._accumulation > 1:
+                start = began - ledger.origin
+                began += work * self._slowdown.factor_before_last(attempt, start, work)
             notifier.notify_queued(began, end, pause or self._pause_between_parts)
             callback_seconds = notifier.spent
         if pause is not None:
@@ -530,6 +565,10 @@ class ReadyNotifier:
         self.spent = 0.0
 
     def __enter__(self) -> None:
+        self.start()
+
+    def start(self) -> None:
+        """Note that the computation of a micro-batch begins."""
         self._span = (self._fabric.now(), 0.0)
         if self._is_ahead:
             self._timed_before = self._timed_seconds()
@@ -635,7 +674,7 @@ def run_steps(
             _require_server(worker)
             break
         x, previous = model, elapsed
-        samples = batch if worker.samples == worker.batch else worker.samples
+        samples = batch * worker.samples // worker.batch
         elapsed = ledger.close_step(loss=worker.loss, samples=samples)
         zero_time_steps = zero_time_steps + 1 if elapsed == previous else 0
         if zero_time_steps > MAX_ZERO_TIME_STEPS:

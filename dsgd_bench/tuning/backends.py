@@ -142,7 +142,7 @@ def _result(
     steps = variables["copy_steps"][variables["serves"] == 0, -1]
     phase = None
     if crossing.samples:
-        fastest = crossing.samples / trial.problem.batch * steps.max() / steps.sum()
+        fastest = crossing.samples / trial.step_batch * steps.max() / steps.sum()
         phase = phase_after(trial, round(fastest), epoch_samples)
     key = phase.key if phase else ""
     return RunResult(seconds, gap, bool(diverged), int(steps.sum()), key)

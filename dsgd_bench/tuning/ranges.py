@@ -67,10 +67,10 @@ def _longest_period(trial: Trial) -> float:
     Without this bound, an algorithm can escape a straggler by never communicating.
     """
     budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
-    step_seconds = trial.compute.seconds
+    step_seconds = trial.compute.seconds * trial.compute.accumulation
     steps = min(
         budget.steps or math.inf,
-        (budget.samples or math.inf) / (trial.ranks * trial.problem.batch),
+        (budget.samples or math.inf) / (trial.ranks * trial.step_batch),
         budget.seconds / step_seconds if budget.seconds and step_seconds else math.inf,
     )
     return math.inf if math.isinf(steps) else max(1, int(steps) // MIN_EXCHANGES)

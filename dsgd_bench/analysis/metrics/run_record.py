@@ -101,6 +101,11 @@ class TrialInfo:
     omits_rule: bool = False
 
     @property
+    def accumulation(self) -> int:
+        """The number of micro-batches in a step."""
+        return int(self.factors.get("compute.accumulation", 1))
+
+    @property
     def searched_keys(self) -> tuple[str, ...]:
         """Study keys whose values a search chose; empty if the trial is untuned."""
         keys = tuple(self.tuning.chosen) if self.tuning else ()

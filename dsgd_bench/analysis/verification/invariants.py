@@ -159,7 +159,7 @@ def _check_spans(context: _CheckContext) -> Iterator[CheckResult]:
 
 
 def _check_gradient_counts(context: _CheckContext) -> Iterator[CheckResult]:
-    samples, batch = context.trace["samples_done"], context.trial.problem.batch
+    samples, batch = context.trace["samples_done"], context.trial.step_batch
     rows = np.isfinite(context.trace["duration"]).sum(axis=1)
     missing = np.abs(rows - context.trace["steps_done"]).max()
     yield check_at_most(
@@ -221,7 +221,8 @@ def _check_budget(context: _CheckContext) -> Iterator[CheckResult]:
     """Check the run against those limits of `budget.Budget` that are exact."""
     problem = context.trial.problem
     budget = context.trial.budget.in_samples(problem, context.trial.mpi_ranks)
-    gradients, n, batch = float(context.steps.sum()), context.workers, problem.batch
+    gradients, n = float(context.steps.sum()), context.workers
+    batch = context.trial.step_batch
     limits = [budget.steps * n] if budget.steps else []
     limits += [ceil(budget.samples / batch)] if budget.samples else []
     if budget.epochs:

@@ -144,7 +144,11 @@ def trial_names(
         label = _label(row, former=former, with_rule=with_rule)
         parts += [part.replace(" ", "=", 1) for part in label.split(", ")]
         parts += [f"ranks={row.trial.ranks}", f"slowdown={row.trial.slowdown}"]
-        parts += [f"{name}={_format_setting(row, name)}" for name in varying]
+        parts += [
+            f"{name}={_format_setting(row, name)}"
+            for name in varying
+            if name != labels.ACCUMULATION_KEY or name in row.trial.factors
+        ]
         parts += [f"seed={row.trial.seed}"] * seeds
         names_by_trial[row.trial.study, row.trial.id] = ",".join(map(token, parts))
     counts = Counter(names_by_trial.values())

@@ -97,7 +97,7 @@ def _init_events(log: _LogFormatter, trace: "Trace") -> Iterator[str]:
         "submission_platform": f"{trial.mpi_ranks} ranks, {library or trace.fabric}",
         "submission_status": "research",
     }
-    global_batch = trial.problem.batch * workers
+    global_batch = trial.step_batch * workers
     settings = {
         "seed": trial.seed,
         "global_batch_size": global_batch,

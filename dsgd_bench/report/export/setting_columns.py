@@ -38,6 +38,8 @@ def names_by_release(rows: Iterable[RunMetrics]) -> dict[str, list[str]]:
         columns[release] = [
             name for name in dict.fromkeys(names) if "." in name and name not in earlier
         ]
+    # The other latest settings were released before this one.
+    columns[LATEST].sort(key=lambda name: name == labels.ACCUMULATION_KEY)
     return columns
 
 
@@ -46,7 +48,11 @@ def setting_fields(row: RunMetrics, names: Sequence[str]) -> Record:
     if not names:
         return {}
     former = former_names.respell(row, former=True)
-    values: Mapping[str, Any] = {**former.trial.factors, **row.trial.factors}
+    values: Mapping[str, Any] = {
+        labels.ACCUMULATION_KEY: 1,
+        **former.trial.factors,
+        **row.trial.factors,
+    }
     selected = {name: values.get(name) for name in names}
     return {
         FieldHeading(name): labels.format_value(value)

@@ -147,7 +147,8 @@ def _has_heterogeneous_links(run: RunMetrics) -> bool:
 
 
 def _compute_seconds(config: ConfigSummary) -> float:
-    return float(config.group.first.trial.factors.get("compute.seconds", 0.0))
+    trial = config.group.first.trial
+    return float(trial.factors.get("compute.seconds", 0.0)) * trial.accumulation
 
 
 def _settings_without_links(config: ConfigSummary) -> dict[str, Any]:

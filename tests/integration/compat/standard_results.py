@@ -2,7 +2,8 @@
 
 Run it like ``record_data.py``, with the name of the fixture as its argument. For a
 name such as ``archive-3``, it records only an archive, and for one such as
-``data-records-2`` only the files with which a results folder identifies its data.
+``data-records-2`` only the files with which a results folder identifies its data. For
+one such as ``standard-0.5.0``, it records the benchmark with all rows and conditions.
 """
 
 import os
@@ -25,6 +26,14 @@ MEASURED = [
     *("--set", "problem.dimension=4096", "--set", "study.budget.seconds=0.6"),
 ]
 """Options of a run on two ranks, with a small message."""
+
+ONE_REPEAT = ["--set", "study.repeats=1"]
+WHOLE_SIMULATED = ["--nodes", "4", "--profile", "ethernet-10", *ONE_REPEAT]
+WHOLE_MEASURED = [
+    *("--set", "problem.dimension=4096", "--set", "compute.seconds=0.02"),
+    *("--set", "study.budget.steps=40", *ONE_REPEAT),
+]
+"""Options of a simulation and of a run on two ranks, with all rows and conditions."""
 
 INPUTS = {
     "events.csv": "seconds,rank,event\n0.03,1,down\n0.08,1,up\n",
@@ -61,11 +70,11 @@ algorithm = { kind = "allreduce" }
 """
 
 
-def record_standard():
+def record_standard(simulated=SIMULATED, measured=MEASURED):
     """Record a simulated and a measured benchmark, and an archive of each."""
-    simulate = ["simulate", "standard", *SIMULATED, "--results", "simulated"]
+    simulate = ["simulate", "standard", *simulated, "--results", "simulated"]
     record_data.keep_figures("simulated", record_data.run(*simulate))
-    run = ["run", "standard", *MEASURED, "--results", "measured"]
+    run = ["run", "standard", *measured, "--results", "measured"]
     command = ["mpiexec", "-n", "2", *record_data.COMMAND, *run]
     subprocess.run(command, check=True, timeout=record_data.TIMEOUT)
     record_data.keep_figures("measured", record_data.run("report", "measured/standard"))
@@ -127,6 +136,10 @@ def record_release():
 
 
 if __name__ == "__main__":
-    recorders = {"archive": record_archive, "data-records": record_data_records}
+    recorders = {
+        "archive": record_archive,
+        "data-records": record_data_records,
+        "standard": lambda: record_standard(WHOLE_SIMULATED, WHOLE_MEASURED),
+    }
     recorders.get(sys.argv[1].rpartition("-")[0], record_release)()
     record_data.pack(sys.argv[1])
