@@ -15,7 +15,7 @@
 #SBATCH --time=00:30:00
 # Other jobs on the same nodes would disturb the timings.
 #SBATCH --exclusive
-# All memory of the nodes, which --exclusive does not include.
+# All memory of the nodes, which --exclusive does not include. Remove it if your site refuses it.
 #SBATCH --mem=0
 
 # module load YOUR_MPI    # if dsgd-bench was installed for the site's library

@@ -86,12 +86,15 @@ class TrialGroup:
         The batch system settings in the machine file.
     cores_per_rank : int
         Number of cores per rank.
+    may_add_memory : bool
+        Whether the job may request memory that the machine file does not ask for.
     """
 
     trials: tuple[Trial, ...]
     seconds: float | None
     batch: SlurmSpec | LocalSpec
     cores_per_rank: int
+    may_add_memory: bool = True
 
     @property
     def ranks(self) -> int:

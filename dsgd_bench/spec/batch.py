@@ -118,7 +118,7 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
     exclusive : bool
         Whether to request exclusive use of the nodes. Other jobs on a node, also those
         of the same sweep, disturb the timings. Such a job also requests all memory of
-        its nodes, unless `options` has a request.
+        its nodes if the site has a default limit, unless `options` has a request.
     array : int
         Number of job array tasks that share the trials of one rank count.
     at_once : int or None

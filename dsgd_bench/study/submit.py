@@ -4,7 +4,7 @@ import re
 import shutil
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 
@@ -17,7 +17,7 @@ from dsgd_bench.config import naming, nodes
 from dsgd_bench.config.benchmark_forms import split_alternatives
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
-from dsgd_bench.io import files
+from dsgd_bench.io import files, printing
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import job_snapshot, lock, plan
 from dsgd_bench.study.gpu_request import check_gpu_request
@@ -279,10 +279,8 @@ def submit_groups(
     for group in groups:
         number = max(_job_folder_numbers(jobs), default=0) + 1
         folder = jobs / f"{number:04}-{group.ranks}-ranks"
-        text = system.render(submission, group, folder)
         record = _build_record(submission, group, system.cluster)
-        _create_job_folder(folder, submission, group, text, record)
-        response = _submit_job(system, folder, record)
+        response = _submit_group(submission, group, folder, record)
         if not response.job:
             rejected.setdefault(response.rejected, []).append(folder.name)
             continue
@@ -299,6 +297,25 @@ def submit_groups(
         yield record
     if rejected:
         raise _rejection_error(system, rejected)
+
+
+def _submit_group(
+    submission: Submission, group: TrialGroup, folder: Path, record: records.JobRecord
+) -> SubmitResponse:
+    """Submit a job; if it is rejected, try again without the added memory request."""
+    system = registry.SYSTEMS[submission.batch.system]
+    text = system.render(submission, group, folder)
+    _create_job_folder(folder, submission, group, text, record)
+    response = _submit_job(system, folder, record)
+    plain = replace(group, may_add_memory=False)
+    if response.rejected and system.render(submission, plain, folder) != text:
+        response = _submit_group(submission, plain, folder, record)
+        if response.job:
+            printing.print_stderr(
+                f"dsgd-bench: {system.name} refused the request for all memory of the "
+                f"nodes, so the job {response.job} gets the site's default"
+            )
+    return response
 
 
 def _rejection_error(system: BatchSystem, jobs: dict[str, list[str]]) -> LaunchError:

@@ -59,6 +59,7 @@ FAKE_COMMANDS = {
         if [ -e {0}/accounting ]; then cat {0}/accounting; exit; fi
         echo "Slurm accounting storage is disabled" >&2; exit 1""",
     "scontrol": """
+        case $* in *"show config" | *"show partition") exit; esac
         echo "$@" >>{0}/control
         if [ -e {0}/known ]; then cat {0}/known; exit; fi
         echo "slurm_load_jobs error: Invalid job id specified" >&2; exit 1""",

@@ -1,7 +1,8 @@
 """The memory that Slurm gives to the ranks on one node of a job.
 
 ``--exclusive`` allocates all CPUs of a node, but only the memory that the job requests,
-or else the site's default. ``--mem=0`` requests all of it.
+or else the site's default. ``--mem=0`` requests all of it. Some sites refuse every
+memory option, so a job has this one only where there is such a default.
 """
 
 import os

@@ -96,6 +96,11 @@ class SlurmCluster:
         names = {each.name for each in self.candidates(script)}
         return [n for n in self._node_sizes if n.partition in names] if names else []
 
+    def limits_memory(self, script: str) -> bool:
+        """Return whether a default limit may apply to a job that requests no memory."""
+        defaults = [partition.default_memory for partition in self.candidates(script)]
+        return any(defaults) or memory.find_default(self._settings) is not None
+
     def step_mib(self, script: str, node: NodeSize) -> int:
         """Return the MiB that the ranks of a job get on a node."""
         request = memory.find_request(script)

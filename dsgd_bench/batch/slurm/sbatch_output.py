@@ -76,10 +76,7 @@ REMEDIES = {
     r"array": "lower slurm.array",
     r"gres|\bgpus?\b": "check slurm.gpus_per_node",
     r"exclusive|oversubscri": "set slurm.exclusive = false if the site shares nodes",
-    r"memory": (
-        "check the memory in slurm.options; without a request there, an exclusive job "
-        "asks for --mem=0"
-    ),
+    r"memory": "check the memory request in slurm.options",
     r"node configuration": f"check {CORE_KEYS}, or {BY_SIZE}",
     r"cpu count": f"lower {CORE_KEYS}",
     r"connect": "the batch system may be down; try again later",

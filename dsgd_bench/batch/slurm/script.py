@@ -5,7 +5,7 @@ from typing import Any, cast
 
 from dsgd_bench.batch import script
 from dsgd_bench.batch.groups import Submission, TrialGroup
-from dsgd_bench.batch.slurm import memory, options
+from dsgd_bench.batch.slurm import memory, options, partitions
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.batch import SlurmSpec
 
@@ -31,10 +31,13 @@ UNSAFE_CHARACTERS = "'\"`\\"
 
 def render(submission: Submission, group: TrialGroup, folder: Path) -> str:
     """Return the job script of a group; see `BatchSystem.render`."""
-    template = Path(cast(SlurmSpec, group.batch).template)
-    text = script.render_template(
-        template, _template_variables(submission, group, folder)
-    )
+    spec = cast(SlurmSpec, group.batch)
+    template = Path(spec.template)
+    variables = _template_variables(submission, group, folder)
+    text = script.render_template(template, variables | {"whole_memory": False})
+    may_request = group.may_add_memory and memory.takes_whole_memory(spec)
+    if may_request and partitions.SlurmCluster().limits_memory(text):
+        text = script.render_template(template, variables | {"whole_memory": True})
     options.check_script(text, template.name, group.jobs)
     return text
 
@@ -65,7 +68,6 @@ def _template_variables(
                 option.startswith(SMT_OPTIONS)
                 for option in (*spec.options, *submission.machine.launcher)
             ),
-            "whole_memory": memory.takes_whole_memory(spec),
             "array": group.jobs,
             "here": _check_sbatch_value(common["here"], "the working directory"),
             "log": f"{log_folder}/{log}",

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.batch.base import JobRequest
+from dsgd_bench.batch.script import SCRIPT_FILE
 from dsgd_bench.batch.slurm import partitions
 from dsgd_bench.cli import dispatch
 from tests.support.fake_slurm import MACHINE, install_fake_slurm
@@ -13,11 +14,15 @@ from tests.support.paths import ROOT
 
 NODE_MIB = 256_000
 
+REFUSES_MEMORY = """
+if grep -q '^#SBATCH --mem' "${!#}"; then echo "error: site policy" >&2; exit 1; fi
+queued; echo $job"""
+
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     """Return a function that sets the defaults of a site with 64 CPUs per node."""
-    install_fake_slurm(tmp_path, monkeypatch)
+    slurm = install_fake_slurm(tmp_path, monkeypatch)
 
     def configure(cluster="DefMemPerNode = UNLIMITED", partition="", plugins="(null)"):
         answers = {
@@ -26,6 +31,7 @@ def site(tmp_path, monkeypatch):
         }
         nodes = f"main 64 {NODE_MIB} 2 32\n"
         monkeypatch.setattr(partitions, "_query", lambda *x: answers.get(x[-1], nodes))
+        return slurm
 
     configure()
     return configure
@@ -51,10 +57,37 @@ def preview(capsys, *words, status=0):
 def test_an_exclusive_job_requests_all_memory_unless_the_user_requests_some(
     site, capsys, monkeypatch, keys, variable, requests
 ):
+    site(cluster="DefMemPerCPU = 2000")
     monkeypatch.setenv(variable or "UNRELATED", "1G")
     Path("machine.toml").write_text(MACHINE + keys)
     script = preview(capsys, "smoke", "--machine=machine.toml", "--nodes=1").out
     assert re.findall(r"^#SBATCH (--mem(?:-per-\w+)?=.*)", script, re.M) == requests
+
+
+@pytest.mark.parametrize(
+    ("defaults", "calls"),
+    [
+        ({}, 1),
+        ({"cluster": "", "plugins": "lua"}, 1),
+        ({"cluster": "DefMemPerCPU = 2000"}, 2),
+        ({"partition": "DefMemPerNode=9000"}, 2),
+        ({"partition": "JobDefaults=DefMemPerGPU=9000"}, 2),
+    ],
+)
+def test_a_site_that_refuses_memory_options_gets_the_job(site, capsys, defaults, calls):
+    slurm = site(**defaults)
+    slurm.set_sbatch_script(REFUSES_MEMORY)
+    assert (slurm.submit(), slurm.sbatch_calls()) == (0, calls)
+    assert ("gets the site's default" in capsys.readouterr().err) == (calls == 2)
+    (folder,) = slurm.records()
+    assert "#SBATCH --exclusive" in (folder / SCRIPT_FILE).read_text()
+
+
+def test_the_users_own_memory_request_is_never_dropped(site):
+    slurm = site(cluster="DefMemPerCPU = 2000")
+    slurm.set_sbatch_script(REFUSES_MEMORY)
+    Path("machine.toml").write_text(MACHINE + 'options = ["--mem=0"]')
+    assert (slurm.submit(), slurm.sbatch_calls(), slurm.records()) == (2, 1, {})
 
 
 def test_the_plain_script_requests_all_memory():
