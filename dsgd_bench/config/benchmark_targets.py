@@ -100,6 +100,7 @@ def reduced_for_simulation(study: Study) -> Study:
 def _with_memory_costs(trial: Trial) -> Trial:
     """Return a trial whose preset charges for updates and, on GPUs, for staging.
 
+    An emulated gradient has a GPU's time, so it meets a GPU's update on every preset.
     A machine profile has its measured costs, and a study's own values are kept.
     """
     network = trial.network
@@ -107,7 +108,10 @@ def _with_memory_costs(trial: Trial) -> Trial:
         return trial
     has_gpus = network.name in PRESET_SOURCES
     if not network.update.rate:
-        costs = GPU_UPDATE if has_gpus else CPU_UPDATE
+        emulates_gpu = trial.benchmark and trial.benchmark.gradients == EMULATED
+        costs = GPU_UPDATE if has_gpus or emulates_gpu else CPU_UPDATE
+        if emulates_gpu and not has_gpus:
+            trial = structs.replace(trial, has_corrected_update=True)
         update = structs.replace(costs, codecs=network.update.codecs)
         network = structs.replace(network, update=update)
     if has_gpus and not network.staging.bandwidth:

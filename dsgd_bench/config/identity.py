@@ -28,7 +28,7 @@ from dsgd_bench.spec.trial import AlgorithmSpec, ProblemSpec, Trial
 
 def trial_id(trial: Trial) -> str:
     """Return the trial's id: 12 hex digits of a hash of its non-default settings."""
-    trial = with_first_paths(trial)
+    trial = with_first_paths(trial.with_former_update())
     trial = structs.replace(
         trial,
         sources={},  # pinned plug-in names already contain the source hashes

@@ -31,7 +31,7 @@ from dsgd_bench.spec import stored_form
 from dsgd_bench.spec.benchmark import BenchmarkSpec
 from dsgd_bench.spec.failures import FailuresSpec
 from dsgd_bench.spec.input_file import InputFile, PathAlias
-from dsgd_bench.spec.network import NetworkSpec
+from dsgd_bench.spec.network import CPU_UPDATE, NetworkSpec
 from dsgd_bench.spec.plugin_facts import PluginFacts
 from dsgd_bench.spec.ranges import (
     BitRate,
@@ -651,7 +651,8 @@ class Trial(
     of the environment variables that the machine file sweeps. `problem_rule` is the
     version of the way it computes gradients and losses (`config.problem_rule`). A trial
     with a `benchmark` is a short measurement of speed under a fixed definition.
-    `aliases` keep the id of a trial whose data have moved (`study.moved_data`).
+    `aliases` keep the id of a trial whose data have moved (`study.moved_data`), and
+    `has_corrected_update` that of one with a GPU's update (`study.update_costs`).
 
     A trial describes the run as its algorithm sees it, with a group of
     `ranks_per_worker` MPI ranks as one participant: `ranks` counts workers and servers,
@@ -682,6 +683,7 @@ class Trial(
     benchmark: BenchmarkSpec | None = None
     failures: FailuresSpec = FailuresSpec()
     aliases: tuple[PathAlias, ...] = ()
+    has_corrected_update: bool = False
 
     @property
     def mpi_ranks(self) -> int:
@@ -751,6 +753,16 @@ class Trial(
         """Whether a user's own training loop recorded the trial; it cannot be rerun."""
         return self.problem.kind == USER_LOOP
 
+    def with_former_update(self) -> "Trial":
+        """Return the trial with the cost of an update that its id stands for."""
+        if not (self.has_corrected_update and self.network):
+            return self
+        update = msgspec.structs.replace(self.network.update, rate=CPU_UPDATE.rate)
+        network = msgspec.structs.replace(self.network, update=update)
+        return msgspec.structs.replace(
+            self, network=network, has_corrected_update=False
+        )
+
     def to_stored(self) -> dict[str, Any]:
         """Return the trial as built-in types, under the names that files store."""
         table = stored_form.to_table(self)
@@ -790,7 +802,7 @@ class Trial(
         )
         _flatten(without_metadata, "", values)
         del values["plugin_facts"], values["inputs"], values["tuning"]
-        del values["problem_rule"], values["aliases"]
+        del values["problem_rule"], values["aliases"], values["has_corrected_update"]
         values.pop("benchmark", None)  # a leaf only if there is none
         del values["nodes"]  # reports go by the nodes that a run really had
         values["ranks"], values["problem.batch"] = self.mpi_ranks, self.rank_batch

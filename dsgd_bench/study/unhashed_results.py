@@ -21,7 +21,7 @@ from dsgd_bench.config.identity import unhashed_id, with_first_paths
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files, printing
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import moved_data, unhashed_imports
+from dsgd_bench.study import moved_data, unhashed_imports, update_costs
 from dsgd_bench.trace import trials
 
 RECORD_FILE = "assumed-inputs.json"
@@ -49,6 +49,7 @@ def adopt(study: Study, results: Path, *, record: bool = True) -> Study:
     """
     folder = results / study.name
     study = unhashed_imports.adopt(study, folder, record=record)
+    study = update_costs.adopt(study, folder)
     study = moved_data.adopt(study, folder, record=record)
     assumed = _assumed_hashes(study, folder)
     if record and assumed and assumed != _read_record(folder):

@@ -167,10 +167,12 @@ def _samples_per_second(run: RunMetrics) -> float | None:
 def _describe_hardware(run: RunMetrics) -> dict[str, str]:
     settings = run.trial.factors
     bandwidth = settings.get("network.inter_node.bandwidth")
+    update = settings.get("network.update.rate")
     return {
         "device": str(settings["compute.device"]),
         "simulated network": str(settings.get("network.name") or MISSING),
         "simulated link rate": format_si(bandwidth, "bit/s") if bandwidth else MISSING,
+        "simulated update rate": format_si(update, "bit/s") if update else MISSING,
     }
 
 

@@ -85,7 +85,7 @@ def test_nested_streams_add_up():
 @pytest.mark.parametrize(
     ("rule", "preset", "update", "staging"),
     [
-        ("added", "ethernet-10", presets.CPU_UPDATE, presets.StagingSpec()),
+        ("added", "ethernet-10", presets.GPU_UPDATE, presets.StagingSpec()),
         ("added", "nvlink-efa", presets.GPU_UPDATE, presets.PCIE_STAGING),
         ("partly-included", "nvlink-efa", UpdateSpec(), presets.StagingSpec()),
     ],
