@@ -33,7 +33,6 @@ from dsgd_bench.fabric.base import (
 ROUND = 0
 """Index of the control word with the round. The replica's lock protects its updates."""
 
-
 GIVE_WAY_FRACTION = 0.1
 """Delay of a worker whose turn it is not, as a fraction of its shortest averaging."""
 
@@ -104,13 +103,13 @@ class MatchingSchedule(CollectiveResource):
         self._fabric.pause(seconds)
         return True
 
-    def advancing(self) -> Callable[[], None]:
+    def advancing(self, partner: int) -> Callable[[], None]:
         """Start advancing both locked replicas; return a function that completes it.
 
         The partner is usually in the same round. Its increment is therefore sent first,
         so that the round trip overlaps with the averaging.
         """
-        round_, partner, _ = self.next_match()
+        round_ = self.next_match().round
         poll = self._words.adding(1, partner, ROUND)
         return partial(self._complete, round_ + 1, partner, poll, self._fabric.now())
 
@@ -125,6 +124,7 @@ class MatchingSchedule(CollectiveResource):
         self._shortest_averaging = min(self._shortest_averaging, seconds)
         while (partner_round := poll()) is None:
             words.rest(self._rank, ANY_WORD, 0, BACK_OFF_SECONDS[-1])
+        words.flush(partner)  # the next holder of the lock reads the round
         if partner_round < own_round:
             words.add(own_round - partner_round, partner, ROUND)
         words.memory[ROUND] = max(own_round, partner_round)

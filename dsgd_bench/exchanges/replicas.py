@@ -7,14 +7,15 @@ replicas end up with the same average and torn reads are impossible.
 
 The locking protocol has three properties:
 
-- No deadlock. A rank that cannot acquire both locks releases the first, so no rank
-  waits for a rank that is itself only waiting.
+- No deadlock. A rank that cannot acquire both locks releases the first. Only a rank
+  that reserves its locks waits while it holds one, and always for a higher rank's.
 - Progress. Locks are acquired in ascending rank order. If a rank fails on a second lock
   that no exchange holds, it is blocked by a rank further along that order, so one of
   the contenders succeeds.
 - Fairness. A rank whose lock was contended backs off before it next acquires two locks.
   Otherwise it would always win if an exchange takes longer than a gradient, and its
-  neighbors would starve.
+  neighbors would starve. Two ranks can still take turns to shut out a third, so a rank
+  that has been overtaken reserves its locks, and their holders hand them over to it.
 
 The partner is either a given neighbor or the next one in a `MatchingSchedule`. In
 `Replicas.sharing`, a rank stops trying to lock a pair once another has averaged its
@@ -59,6 +60,14 @@ STEP_UNIT = 1 << 32
 """Unit of the owner's gradient count in a history word; lower bits count all changes.
 
 Both counts share one word, so counting an averaging also returns the model's age."""
+
+RESERVATION_UNIT = 1 << 32
+"""Unit of the next holder's token in a lock word; lower bits name the current one."""
+
+OVERTAKING_CHANGES, MATCHED_OVERTAKING_CHANGES = 4, 2
+"""Averagings and updates of a busy replica after which a waiting rank reserves its
+locks. A reservation leaves the first replica idle for a while, so the limit is higher
+for random partners, which often collide, than for those of a schedule."""
 
 PIPELINE_DEPTH = 4
 """Pipeline depth: blocks in flight from another node, each with its own scratch buffer,
@@ -347,7 +356,7 @@ class Replicas(ReplicaBase):
             self._locks.acquire(timers, self._rank, partner)
             return partner, self._average_locked(partner, timers)
         neighbor = self._locks.acquire_matched(timers, partner)
-        complete_round = partner.advancing()
+        complete_round = partner.advancing(neighbor)
         history = self._average_locked(neighbor, timers)
         started = self._fabric.now()
         complete_round()
@@ -421,6 +430,7 @@ class ReplicaLocks:
         self._token = fabric.rank + 1  # a held lock's value; negated under contention
         self._acquired_at = self._released_at = 0.0
         self._back_off_seconds = 0.0  # length of the next back-off
+        self._first_changes: dict[int, int] = {}  # of the replicas that it waits for
         self.before_attempt: Callable[[], None] | None = None
 
     def acquire(self, timers: CategoryTimers, *ranks: int) -> None:
@@ -430,6 +440,9 @@ class ReplicaLocks:
             self._fabric.pause(self._back_off_seconds)
             self._back_off_seconds = 0.0
         while (conflict := self._try_acquire(sorted(ranks))) is not None:
+            if self._count_overtaking(conflict[0], tries) >= OVERTAKING_CHANGES:
+                tries += sum(map(self._lock_by_reservation, sorted(ranks)))
+                break
             self._wait_for(*conflict, tries)
             tries += 1
         self._begin_holding(timers, started, tries)
@@ -455,14 +468,42 @@ class ReplicaLocks:
             if conflict is None and schedule.give_way(match):
                 conflict = self._own_conflict()
             if conflict := conflict or self._try_acquire(ranks):
+                changes = self._count_overtaking(conflict[0], tries)
+                if changes >= MATCHED_OVERTAKING_CHANGES:
+                    tries += sum(map(self._lock_by_reservation, ranks))
+                    break
                 self._wait_for(*conflict, tries)
             elif schedule.next_match() == match:
-                self._begin_holding(timers, started, tries)
-                return match.partner
+                break
             else:  # a whole averaging has passed since the match was looked up
                 for rank in ranks:
                     self._unlock(rank)
             tries += 1
+        self._begin_holding(timers, started, tries)
+        return match.partner
+
+    def _count_overtaking(self, rank: int, tries: int) -> int:
+        """Return how often the replica of `rank` has changed during this wait."""
+        if tries < BACK_OFF_SECONDS.count(0.0):  # a short wait needs no round trip
+            self._first_changes.clear()
+            return 0
+        changes = self._words.read(rank, HISTORY) % STEP_UNIT
+        return changes - self._first_changes.setdefault(rank, changes)
+
+    def _lock_by_reservation(self, rank: int) -> int:
+        """Acquire one lock as its next holder; return the number of failed attempts."""
+        tries = 0
+        while value := self._try_lock(rank, is_pair=False):
+            next_holder, holder = divmod(abs(value), RESERVATION_UNIT)
+            if holder == self._token:
+                break
+            if next_holder:
+                self._wait_for(rank, value, tries)
+            else:
+                reserved = self._token * RESERVATION_UNIT + holder
+                self._words.compare_and_swap(value, reserved, rank, LOCK)
+            tries += 1
+        return tries
 
     def _own_conflict(self) -> tuple[int, int] | None:
         """Return this rank and the value of its lock if that is held, else None."""
@@ -509,7 +550,7 @@ class ReplicaLocks:
 
     def _contend(self, rank: int, holder: int) -> tuple[int, int]:
         """Signal contention to the holder of a lock; return `rank` and `holder`."""
-        if holder > 0:
+        if 0 < holder < RESERVATION_UNIT:
             self._words.compare_and_swap(holder, -holder, rank, LOCK)
         return rank, holder
 
@@ -526,16 +567,16 @@ class ReplicaLocks:
         timers.transfer += self._now() - started
 
     def _unlock(self, rank: int) -> bool:
-        """Release a lock; return whether another rank has waited for it."""
-        token, free = self._token, self._free_value(rank)
-        previous = self._words.compare_and_swap(token, free, rank, LOCK)
-        if previous == token:
-            return False
-        if previous != -token:
-            raise FabricError(
-                f"rank {self._fabric.rank} released the lock on the replica of rank "
-                f"{rank}, but rank {abs(previous) - 1} held it: two algorithms share "
-                "one window"
-            )
-        self._words.compare_and_swap(-token, free, rank, LOCK)
-        return True
+        """Release a lock or hand it over; return whether a rank has waited for it."""
+        free = self._free_value(rank)
+        old, new = self._token, free
+        while (found := self._words.compare_and_swap(old, new, rank, LOCK)) != old:
+            next_holder, holder = divmod(abs(found), RESERVATION_UNIT)
+            if holder != self._token:
+                raise FabricError(
+                    f"rank {self._fabric.rank} released the lock on the replica of "
+                    f"rank {rank}, but rank {holder - 1} held it: two algorithms share "
+                    "one window"
+                )
+            old, new = found, next_holder or free
+        return old != self._token

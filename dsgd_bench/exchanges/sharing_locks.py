@@ -66,7 +66,8 @@ class SharingLocks(ReplicaLocks):
         if len(ranks) > 1:
             seconds = now - self._acquired_at
             for rank in ranks:
-                is_first = self._free_values[rank] == UPDATED
+                # a lock that was handed over has no entry
+                is_first = self._free_values.get(rank) == UPDATED
                 self._free_values[rank] = AVERAGED if is_first else OVERDUE
         else:
             seconds, self._updated_at = now - self._updated_at, now

@@ -93,6 +93,7 @@ CONTRACTS = {
         Contract(universal.memory, only="mpi"),
         Contract(traits.synchronous, _traits("synchronous")),
         Contract(traits.same_everywhere, _traits("synchronous"), only="mpi"),
+        Contract(traits.fair, _traits("asynchronous"), only="virtual"),
         Contract(traits.mean_preserving, _traits("mean-preserving")),
         Contract(traits.consensus, _traits("consensus")),
         Contract(traits.identical, _traits("identical")),

@@ -1,10 +1,12 @@
-"""Backend protocol for running contracts on ranks, and its simulated backend."""
+"""Backend protocol for running contracts on ranks, and its simulated backends."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, Interconnect, World
+from dsgd_bench.spec.network import NetworkSpec
 
 RankFunction = Callable[[Fabric], Any]
 """Function that each rank runs."""
@@ -50,3 +52,17 @@ class VirtualRanks:
         self, size: int, work: RankFunction, *, seed: int = 0, **network: Any
     ) -> list[Any]:
         return World(size, AdversarialNetwork(**network), seed).run(work)
+
+
+@dataclass
+class TimedRanks(VirtualRanks):
+    """`VirtualRanks` on the cost model of `spec`, for a model of `model_bytes`."""
+
+    spec: NetworkSpec
+    model_bytes: int
+
+    def together(
+        self, size: int, work: RankFunction, *, seed: int = 0, **_: Any
+    ) -> list[Any]:
+        network = Interconnect(self.spec, size, model_bytes=self.model_bytes)
+        return World(size, network, seed).run(work)

@@ -5,14 +5,16 @@ They have the same form as the contracts in `universal`. The traits are listed i
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import pairwise
 from typing import Any
 
 import numpy as np
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.base import BITS_PER_BYTE, Fabric
 from dsgd_bench.problems.softmax import Softmax
+from dsgd_bench.spec.network import CPU_UPDATE, LinkSpec, NetworkSpec, UpdateSpec
 from dsgd_bench.spec.trial import (
     BudgetSpec,
     OptimizerSpec,
@@ -30,7 +32,7 @@ from dsgd_bench.testing.harness import (
     worker_records,
     zero_gradient,
 )
-from dsgd_bench.testing.ranks import VirtualRanks
+from dsgd_bench.testing.ranks import TimedRanks, VirtualRanks
 from dsgd_bench.testing.violations import (
     ContractError,
     assert_close,
@@ -50,6 +52,17 @@ CONSENSUS_STEPS = (10, 40, 400)
 """Step counts after which consensus is tested. D-PSGD on a ring of eight contracts the
 consensus distance by a factor of 0.804 per step: to 0.11 after 10 steps and 0.0002
 after 40. Algorithms that mix more slowly need more steps."""
+
+FAIRNESS_MODEL_BYTES, FAIRNESS_GRADIENT_SECONDS = 10**8, 0.087
+"""The workload on which fairness is tested, about that of the standard benchmark."""
+
+FAIRNESS_NETWORKS = ((100e9, CPU_UPDATE), (10e9, CPU_UPDATE), (1e9, UpdateSpec()))
+"""Bit rates at which a transfer takes about 0.1, 1 and 10 gradient times, each with the
+cost of an update, which decides some races for a lock."""
+
+MAX_STEP_RATIO = 3
+"""Largest fair ratio of two workers' steps. A worker between two partners that have no
+other one takes twice their steps."""
 
 
 def mean_preserving(case: Case) -> None:
@@ -168,6 +181,38 @@ def synchronous(case: Case) -> None:
         assert_close("the number of steps", len(record.models) - 1, steps, rank=rank)
     if steps < 2:
         raise ContractError("the number of steps", "at least 2", str(steps), rank=0)
+
+
+def fair(case: Case) -> None:
+    """Starve none of several equally fast workers, on fast and on slow links."""
+    networks = FAIRNESS_NETWORKS
+    for rate, update in (
+        [networks[case.seed % len(networks)]] if case.seed else networks
+    ):
+        spec = NetworkSpec(
+            inter_node=LinkSpec(latency=25e-6, overhead=1e-6, bandwidth=rate),
+            wire_bytes=FAIRNESS_MODEL_BYTES,
+            update=update,
+        )
+        timed = replace(case, ranks=TimedRanks(spec, initial_model(0).nbytes))
+        transfer_seconds = BITS_PER_BYTE * FAIRNESS_MODEL_BYTES / rate
+        budget = BudgetSpec(
+            seconds=10 * FAIRNESS_GRADIENT_SECONDS + 60 * transfer_seconds
+        )
+        records = worker_records(
+            timed.walk(compute=FAIRNESS_GRADIENT_SECONDS, variation=0.0, budget=budget)
+        )
+        # a passive worker sends nothing, so it may be faster by design
+        senders = [record for record in records if record.bytes_submitted] or records
+        most = max(len(record.gradients) for record in senders)
+        for rank, record in enumerate(records):
+            if MAX_STEP_RATIO * len(record.gradients) < most:
+                raise ContractError(
+                    f"the number of gradients on links of {rate / 1e9:g} Gbit/s",
+                    f"at least 1/{MAX_STEP_RATIO} of another worker's {most}",
+                    str(len(record.gradients)),
+                    rank=rank,
+                )
 
 
 def one_batch(case: Case) -> None:
