@@ -94,7 +94,7 @@ def form_of(trial: Trial) -> AlgorithmForm | None:
 def is_pilot(trial: Trial) -> bool:
     """Return whether a trial is the first undisturbed repeat of a form."""
     is_first = not trial.repeat and trial.slowdown == SlowdownSpec()
-    return is_first and form_of(trial) is not None
+    return is_first and trial.compute.accumulation == 1 and form_of(trial) is not None
 
 
 def is_first_form(trial: Trial) -> bool:
@@ -113,7 +113,11 @@ def split_alternatives(trials: Sequence[Trial]) -> tuple[list[Trial], list[Trial
     main, pilots = [], []
     for trial in trials:
         form = form_of(trial)
-        if not (form and form.row in rows) or is_first_form(trial):
+        if (
+            not (form and form.row in rows)
+            or is_first_form(trial)
+            or trial.compute.accumulation > 1
+        ):
             main.append(trial)
         elif is_pilot(trial):
             pilots.append(trial)
@@ -145,12 +149,20 @@ def with_node_workers(trial: Trial, allocation: Sequence[int]) -> Iterator[Trial
 def contest_of(trial: Trial) -> str:
     """Return a key that all forms of one row share, if they run on the same ranks."""
     form = form_of(trial)
+    return (
+        f"{identify_job(trial)} {form.row if form else ''} {trial.compute.accumulation}"
+    )
+
+
+def identify_job(trial: Trial) -> str:
+    """Return a key that all trials of one model share on the same ranks."""
     neutral = structs.replace(
         trial,
         ranks=trial.mpi_ranks,
         ranks_per_worker=1,
         problem=structs.replace(trial.problem, batch=trial.rank_batch),
-        algorithm=AlgorithmSpec(form.row if form else ""),
+        compute=structs.replace(trial.compute, accumulation=1),
+        algorithm=AlgorithmSpec(""),
         slowdown=SlowdownSpec(),
         seed=trial.seed - trial.repeat,
         repeat=0,

@@ -1,13 +1,14 @@
 """The choice of each row's strongest form in the standard benchmark.
 
-The first undisturbed repeat of every form is its pilot, and the pilots run first. The
-form with the fewest predicted hours then runs all other trials of its row, and those of
-the other forms are omitted. If that form fails, the next best one takes its place.
+The first undisturbed repeat of every form is its pilot, and the pilots run first. Under
+each condition, the form with the fewest predicted hours runs the trials of its row, and
+those of the other forms are omitted. If that form fails, the next best takes its place.
 """
 
 import math
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import cached_property
 
 from dsgd_bench.config.benchmark_forms import FORMS, contest_of, form_of, is_pilot
@@ -15,11 +16,14 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
-from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.study.failed_forms import FailedForms
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.reader import open_trace
 from dsgd_bench.trace.trials import TrialLocator
+
+MIN_SWITCHING_GAIN = 1.05
+"""Ratio of derived hours from which a slowdown gets another form than the pilot's."""
 
 Entrant = tuple[int, int]
 """The position of a form in `FORMS`, and its ranks per worker."""
@@ -46,7 +50,7 @@ class Pilot:
     ) -> None:
         self._planned, self._places = planned, places
         self._failed = failed or FailedForms(planned, places, 0.0)
-        self._hours: dict[str, float] = {}
+        self._hours: dict[tuple[str, SlowdownSpec], float] = {}
 
     def is_pending(self, trial: Trial) -> bool:
         """Return whether a trial must wait for a pilot that another process runs."""
@@ -61,7 +65,7 @@ class Pilot:
         """Return the reason to omit a trial whose form has lost; empty otherwise."""
         if not (pilots := self._pilots_for(trial)):
             return ""
-        winner = self._choose(pilots)
+        winner = self._choose(pilots, trial.slowdown)
         if winner is None or winner == _entrant(trial):
             return ""
         position, ranks = winner
@@ -90,7 +94,9 @@ class Pilot:
             by_contest[contest_of(trial)].append(trial)
         return by_contest
 
-    def _choose(self, pilots: Sequence[Trial]) -> Entrant | None:
+    def _choose(
+        self, pilots: Sequence[Trial], slowdown: SlowdownSpec
+    ) -> Entrant | None:
         """Return the form with the fewest hours, or else the first that has run."""
         finished = [
             trial
@@ -98,27 +104,35 @@ class Pilot:
             if self._places.of(trial).outcome == TrialOutcome.FINISHED
             and not self._failed.find_failure(trial)
         ]
-        return _entrant(min(finished, key=self._look_up_hours)) if finished else None
+        if not finished:
+            return None
+        usual = min(finished, key=lambda x: self._look_up_hours(x, SlowdownSpec()))
+        hours = {_entrant(x): self._look_up_hours(x, slowdown) for x in finished}
+        hours[_entrant(usual)] /= MIN_SWITCHING_GAIN
+        return min(hours, key=hours.__getitem__)
 
-    def _look_up_hours(self, trial: Trial) -> float:
-        if (name := trial_id(trial)) not in self._hours:
-            self._hours[name] = self._predict_hours(trial)
-        return self._hours[name]
+    def _look_up_hours(self, pilot: Trial, slowdown: SlowdownSpec) -> float:
+        if (key := (trial_id(pilot), slowdown)) not in self._hours:
+            self._hours[key] = self._predict_hours(pilot, slowdown)
+        return self._hours[key]
 
-    def _predict_hours(self, trial: Trial) -> float:
+    def _predict_hours(self, pilot: Trial, slowdown: SlowdownSpec) -> float:
         # Only this choice needs the analysis, which ranks do not load otherwise.
         from dsgd_bench.analysis.aggregation import RunGroup, summarize
-        from dsgd_bench.analysis.hours.prediction import predict_hours
-        from dsgd_bench.analysis.hours.targets import TARGETS
+        from dsgd_bench.analysis.hours import derivation, prediction, step_model
 
         try:
-            run = summarize(open_trace(self._places.of(trial).trace))
+            run = summarize(open_trace(self._places.of(pilot).trace))
         except TraceError:
             return math.inf
-        # Not the user's critical batch, which may change before the study resumes.
-        target = TARGETS.get(run.trial.factors["benchmark.size"])
-        hours = predict_hours(RunGroup((run,)), target).hours
-        return hours.value if hours else math.inf
+        # The stored target, because the study's may change before it resumes.
+        group, target = RunGroup((run,)), prediction.find_target(run.trial)
+        if not (target and prediction.predict_hours(group).hours):
+            return math.inf
+        curve = derivation.pass_through(derivation.fit_curve(group), [group])
+        if slowdown.kind in step_model.MODELED_SLOWDOWNS:
+            curve = replace(curve, slowdown=slowdown)
+        return curve.predict(1, target).hours.value
 
 
 def _entrant(trial: Trial) -> Entrant:

@@ -44,6 +44,7 @@ FORBIDDEN_IMPORTS = {
 UPWARD_IMPORTS = {
     "report/standard/factors.py": {"sample_factors"},
     "study/pilot.py": {"analysis"},
+    "study/confirmation.py": {"analysis", "report"},
 }
 """File -> packages of a later layer that it may import, as the manual explains."""
 

@@ -63,7 +63,8 @@ def marked_runs(algorithm, rates, *, nodes=4, per_node=1, **options):
     """Return one measured run per throughput in `rates`.
 
     The options are `condition`, `statuses`, `unseen` and `spread` (by default those of
-    an all-reduce), `provenance`, `fabric`, and the study's `name`.
+    an all-reduce), `provenance`, `fabric`, and the study's `name`. Without a `max_batch`,
+    no row accumulates gradients.
     """
     ranks, name = nodes * per_node, options.get("name", "standard")
     condition = options.get("condition", "undisturbed")
@@ -72,6 +73,8 @@ def marked_runs(algorithm, rates, *, nodes=4, per_node=1, **options):
     runs = []
     for trial, rate, status in zip(trials, rates, statuses, strict=True):
         info = replace(trial_info(trial, name), nodes=nodes)
+        limit = {"benchmark.max_batch": options.get("max_batch", 1)}
+        info = replace(info, factors={**info.factors, **limit})
         marked = MarkerMetrics(
             status,
             "" if status == "valid" else f"the trial was {status}",

@@ -115,7 +115,7 @@ def predict_hours(group: RunGroup, target: Target | None = None) -> HoursPredict
     unseen = median(each.unseen or 0.0 for each in marks)
     spread = median(each.spread or 0.0 for each in marks)
     regime = trial.workers, unseen, spread
-    batch, critical = worker_batch(trial), target.critical_batch
+    batch, critical = worker_batch(trial) * trial.accumulation, target.critical_batch
     factor = law.predict_factor(*regime, batch=batch, critical_batch=critical)
     outside = law.describe_extrapolation(*regime, batch=batch, critical_batch=critical)
     rate = _median_rate(counted)
@@ -127,13 +127,7 @@ def predict_hours(group: RunGroup, target: Target | None = None) -> HoursPredict
 
 def worker_batch(trial: TrialInfo) -> int:
     """Return the samples of one gradient of a worker, which may be a group of ranks."""
-    micro_batch = int(trial.factors["problem.batch"]) * trial.ranks_per_worker
-    return micro_batch * accumulation_of(trial)
-
-
-def accumulation_of(trial: TrialInfo) -> int:
-    """Return the micro-batches in one step of a trial."""
-    return int(trial.factors.get("compute.accumulation", 1))
+    return int(trial.factors["problem.batch"]) * trial.ranks_per_worker
 
 
 def _find_status(

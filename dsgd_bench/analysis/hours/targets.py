@@ -13,7 +13,7 @@ large    20 tokens per parameter, as in `dsgd-bench recommend`, with the critica
 from typing import NamedTuple
 
 MAX_CRITICAL_BATCHES = 4
-"""Default limit of the global batch, in critical batches, if no source gives a range."""
+"""Default limit of the global batch, in critical batches, without a published one."""
 
 
 class Target(NamedTuple):

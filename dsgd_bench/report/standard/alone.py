@@ -1,55 +1,72 @@
 """The rival that needs no network: one node alone, or one rank of a single node."""
 
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
 
-from dsgd_bench.analysis.hours.prediction import compute_hours, predict_exact_factor
-from dsgd_bench.analysis.hours.targets import Target
-from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.hours.batch_curve import BatchCurve
+from dsgd_bench.analysis.hours.step_model import StepModel
 from dsgd_bench.config.benchmark_forms import BASELINE, AlgorithmForm
-from dsgd_bench.report.standard.grid import CostRange, GridEntry, ResultGrid
+from dsgd_bench.report.standard.candidates import Candidate, find_trial
+from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.rows import UNDISTURBED, JobSize, Situation
+from dsgd_bench.spec.trial import SlowdownSpec
 
 MEASURED, DERIVED = "from allreduce's trials", "derived from the gradient time"
 
 
-def assess_alone(
-    grid: ResultGrid, situation: Situation, target: Target
-) -> GridEntry | None:
-    """Return the entry of one node, or of one rank if no job has several nodes.
+def list_alone(
+    grid: ResultGrid,
+    situation: Situation,
+    candidates: Mapping[Situation, Sequence[Candidate]],
+) -> list[Candidate]:
+    """Return the forms of one node, or of one rank if no job has several nodes.
 
-    It avoids a slowdown of particular ranks. Its form says whether it was measured.
-    Return None if the situation's job is no larger.
+    It avoids a slowdown of particular ranks. Without trials of its own, it is an
+    all-reduce with the gradient and the update of the larger job.
     """
-    size, has_network = situation.size, any(each.nodes > 1 for each in grid.sizes)
+    size, has_network = situation.size, any(x.nodes > 1 for x in grid.sizes)
     single = JobSize(1, size.ranks_per_node if has_network else 1)
-    runs = [run for entry in grid.entries[situation] for run in entry.runs]
-    if size.ranks <= single.ranks or not runs or not grid.rank_throughput(size):
-        return None
-    row, settings = "one node" if has_network else "one rank", runs[0].trial.factors
+    if size.ranks <= single.ranks or not candidates[situation]:
+        return []
+    row, settings = (
+        "one node" if has_network else "one rank",
+        find_trial(grid, situation).factors,
+    )
     is_avoidable = settings["slowdown.kind"] == "none" or settings["slowdown.ranks"]
     condition = UNDISTURBED if is_avoidable else situation.condition
-    measured = grid.cells(Situation(condition, single)).get(BASELINE)
-    if measured and measured.is_ranked:
-        return replace(measured, form=AlgorithmForm(row, MEASURED, ""))
-    rate = single.ranks * grid.rank_throughput(size)
-    if not is_avoidable:
-        rate /= _measure_stretch(grid, condition)
-    factor = predict_exact_factor(target, single.ranks, settings["problem.batch"])
-    cost = CostRange(*compute_hours(target, factor, rate))
-    return GridEntry(AlgorithmForm(row, DERIVED, ""), rate, factor=factor, cost=cost)
+    if measured := [
+        candidate._replace(form=AlgorithmForm(row, MEASURED, ""))
+        for candidate in candidates.get(Situation(condition, single), ())
+        if candidate.form.row == BASELINE
+    ]:
+        return measured
+    larger = candidates.get(Situation(condition, size)) or candidates[situation]
+    like = min(
+        larger,
+        key=lambda x: (
+            x.curve.model.ranks_per_worker,
+            x.form.row != BASELINE,
+            not x.measured,
+        ),
+    ).curve
+    transfer = _time_local_all_reduce(grid, situation, single.ranks)
+    model = StepModel(single.ranks, like.model.gradient, like.model.update, transfer)
+    slowdown = SlowdownSpec() if is_avoidable else like.slowdown
+    curve = BatchCurve(model, slowdown, settings["problem.batch"])
+    return [Candidate(AlgorithmForm(row, DERIVED, ""), curve)]
 
 
-def _measure_stretch(grid: ResultGrid, condition: str) -> float:
-    """Return the factor by which a condition lengthens the mean gradient time."""
-    runs: list[RunMetrics] = [
-        run
-        for situation, entries in grid.entries.items()
-        if situation.condition == condition
-        for entry in entries
-        for run in entry.runs
-    ]
-    compute, injected = (
-        sum(run.times.seconds.get(span, 0.0) for run in runs)
-        for span in ("compute", "injected")
-    )
-    return 1.0 + injected / compute if compute else 1.0
+def _time_local_all_reduce(grid: ResultGrid, situation: Situation, ranks: int) -> float:
+    """Return the seconds for which the ranks of one node exchange their gradients.
+
+    A worker per node measures that time. Otherwise, a simulation has the bandwidth.
+    """
+    if ranks == 1:
+        return 0.0
+    for entry in grid.entries.get(Situation(UNDISTURBED, situation.size), ()):
+        if entry.config and entry.rate and entry.ranks_per_worker == ranks:
+            share = entry.config.group.shares.get("group", 0.0)
+            return share * entry.global_batch / entry.rate
+    settings = find_trial(grid, situation).factors
+    if bandwidth := settings.get("network.intra_node.bandwidth"):
+        return float(16 * settings["network.wire_bytes"] * (1 - 1 / ranks) / bandwidth)
+    return 0.0

@@ -242,6 +242,7 @@ class BenchmarkReport(StudyReport, ABC):
             "sample_factor_high": high,
             "useful_samples_per_second": entry.rate / value if value else None,
             "efficiency": self.compute_efficiency(entry, situation),
+            "accumulation": entry.accumulation,
             "gpu_path": gpu_paths.find_path(entry),
             "staging": gpu_paths.find_staging_fraction(entry),
         }

@@ -70,7 +70,7 @@ def describe_unranked(grid: ResultGrid) -> Iterator[str]:
 def describe_omissions(grid: ResultGrid) -> Iterator[str]:
     """Yield one sentence per cause, with each row's smallest such size."""
     by_cause: dict[str, dict[str, str]] = defaultdict(dict)
-    for situation, form, reason in grid.omitted:
+    for situation, form, reason, _ in grid.omitted:
         if form.row not in grid.cells(situation):
             cause, _, detail = reason.partition(": ")
             where = places.name_size(situation.size, grid.sizes)

@@ -1,6 +1,5 @@
 """A benchmark's results, arranged by condition, size of the job and row."""
 
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -11,8 +10,8 @@ from dsgd_bench.analysis.aggregation import RunGroup, trial_info
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.hours.law import PredictedFactor
 from dsgd_bench.analysis.hours.prediction import DAMAGED, FAILED, VALID, has_hours
-from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.config.benchmark_forms import BALANCED, FORMS, AlgorithmForm
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
+from dsgd_bench.config.benchmark_forms import FORMS, AlgorithmForm
 from dsgd_bench.report.standard.rows import (
     CONDITIONS,
     UNDISTURBED,
@@ -55,6 +54,10 @@ class GridEntry:
         Micro-batches per rank, and samples of all ranks, in one step.
     is_derived : bool
         Whether the throughput follows from other trials, and was not measured.
+    unseen, spread : float or None
+        The statistics of marked gradients on which `factor` rests.
+    delay_risk : float
+        For DASGD, the factor by which `law.CAUTIOUS_CALIBRATION` raises its cost.
     """
 
     form: AlgorithmForm
@@ -71,6 +74,14 @@ class GridEntry:
     global_batch: int = 0
     ranks_per_worker: int = 1
     is_derived: bool = False
+    unseen: float | None = None
+    spread: float | None = None
+    delay_risk: float = 1.0
+
+    @property
+    def cautious_cost(self) -> float:
+        """The cost by which it is advised."""
+        return self.cost.value * self.delay_risk
 
     @property
     def row(self) -> str:
@@ -89,6 +100,7 @@ class Omission(NamedTuple):
     situation: Situation
     form: AlgorithmForm
     reason: str
+    trial: TrialInfo
 
 
 @dataclass(frozen=True)
@@ -104,7 +116,7 @@ class ResultGrid:
     is_complete : bool
         Whether every requested trial has ended.
     defeated : frozenset
-        The sizes and names of the forms that lost their pilot.
+        The situations and titles of the forms that lost their pilot.
     strongest : dict
         For each situation, each ranked row in its best form and accumulation.
     """
@@ -112,7 +124,7 @@ class ResultGrid:
     entries: dict[Situation, list[GridEntry]] = field(default_factory=dict)
     omitted: tuple[Omission, ...] = ()
     is_complete: bool = True
-    defeated: frozenset[tuple[JobSize, str]] = frozenset()
+    defeated: frozenset[tuple[Situation, str]] = frozenset()
     strongest: dict[Situation, dict[str, GridEntry]] = field(default_factory=dict)
 
     @cached_property
@@ -141,19 +153,28 @@ class ResultGrid:
 
     def cells(self, situation: Situation) -> dict[str, GridEntry]:
         """Return each row in its best form and accumulation, or else unranked."""
-        return self.fixed_batch_cells(situation) | self.strongest.get(situation, {})
+        cells = self._select_forms(situation, self.entries.get(situation, ()))
+        return cells | self.strongest.get(situation, {})
 
     def fixed_batch_cells(self, situation: Situation) -> dict[str, GridEntry]:
-        """Return each row's fastest form without accumulation, or a damaged one.
+        """Return each row as it was measured without accumulation."""
+        entries = self.entries.get(situation, ())
+        return self._select_forms(
+            situation, [x for x in entries if x.accumulation == 1]
+        )
+
+    def _select_forms(
+        self, situation: Situation, entries: Sequence[GridEntry]
+    ) -> dict[str, GridEntry]:
+        """Return the fastest form of each row, unless a form of it was damaged.
 
         The single run of a form that lost its pilot comes after the other forms, and a
         form that has failed comes last.
         """
         cells: dict[str, GridEntry] = {}
-        entries = self.entries.get(situation, ())
 
         def precedence(entry: GridEntry) -> tuple[int, bool, bool]:
-            is_defeated = (situation.size, entry.form.title) in self.defeated
+            is_defeated = (situation, entry.form.title) in self.defeated
             return entry.accumulation, entry.status == FAILED, is_defeated
 
         for entry in sorted(entries, key=precedence):
@@ -200,11 +221,11 @@ def arrange_results(
         trial = trial_info(each, "")
         count = each.planned_nodes or nodes.get(each.mpi_ranks, 0)
         omissions.append(
-            Omission(find_situation(trial, count), find_form(trial), reason)
+            Omission(find_situation(trial, count), find_form(trial), reason, trial)
         )
     omissions.sort(key=lambda each: (each.situation.size, each.form.row, each.reason))
     defeats = [each for each in omissions if each.reason.startswith(PILOT_CAUSE)]
-    defeated = {(each.situation.size, each.form.title) for each in defeats}
+    defeated = {(each.situation, each.form.title) for each in defeats}
     return ResultGrid(
         arranged,
         tuple(each for each in omissions if not each.reason.startswith(PILOT_CAUSE)),
@@ -214,24 +235,26 @@ def arrange_results(
 
 def _find_discontinued_forms(
     arranged: dict[Situation, list[GridEntry]],
-) -> set[tuple[JobSize, str]]:
+) -> set[tuple[Situation, str]]:
     """Return the forms that ran only their pilot, while another of their row went on.
 
     Archives and unfinished jobs have no record of the trials that a pilot has omitted.
     """
-    has_continued: dict[tuple[JobSize, str, str], bool] = defaultdict(bool)
-    for (condition, size), entries in arranged.items():
-        for entry in entries:
-            for run in entry.config.group.rows if entry.config else ():
-                if has_hours(run.trial) and entry.form.kind != BALANCED:
-                    is_pilot = condition == UNDISTURBED and not run.trial.repeat
-                    has_continued[size, entry.row, entry.form.title] |= not is_pilot
-    decided = {key[:2] for key, value in has_continued.items() if value}
-    return {
-        (size, title)
-        for (size, row, title), value in has_continued.items()
-        if (size, row) in decided and not value
-    }
+    discontinued = set()
+    for situation, entries in arranged.items():
+        repeats = [
+            (entry.form, max(run.trial.repeat for run in entry.config.group.rows))
+            for entry in entries
+            if entry.config and has_hours(entry.config.group.first.trial)
+            if entry.accumulation == 1 and situation.condition == UNDISTURBED
+        ]
+        decided = {form.row for form, last in repeats if last}
+        discontinued |= {
+            (situation, form.title)
+            for form, last in repeats
+            if form.row in decided and not last
+        }
+    return discontinued
 
 
 def _unrank_failed_forms(arranged: dict[Situation, list[GridEntry]]) -> None:
@@ -240,6 +263,7 @@ def _unrank_failed_forms(arranged: dict[Situation, list[GridEntry]]) -> None:
         (situation.size, entry.form.title)
         for situation, entries in arranged.items()
         for entry in entries
+        if entry.accumulation == 1
         if entry.config and any(x.status == "crashed" for x in entry.config.group.rows)
     }
     for (_, size), entries in arranged.items():
@@ -260,7 +284,7 @@ def _gradient_throughput(run: RunMetrics) -> float | None:
     settings, times = run.trial.factors, run.times
     seconds: float = settings["compute.seconds"]
     if not seconds and times.gradients:
-        seconds = times.seconds["compute"] / times.gradients
+        seconds = times.seconds["compute"] / (times.gradients * run.trial.accumulation)
     return int(settings["problem.batch"]) / seconds if seconds else None
 
 

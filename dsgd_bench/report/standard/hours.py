@@ -9,8 +9,8 @@ from typing import Any
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.hours import prediction
-from dsgd_bench.analysis.hours.prediction import HoursPrediction, predict_hours
-from dsgd_bench.analysis.hours.targets import Target
+from dsgd_bench.analysis.hours.prediction import predict_hours
+from dsgd_bench.analysis.hours.targets import TARGETS, Target
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.export.fields import FigureOfMerit
@@ -21,8 +21,9 @@ from dsgd_bench.report.standard import (
     health,
     hours_notes,
 )
-from dsgd_bench.report.standard.alone import assess_alone
+from dsgd_bench.report.standard.advisor import Advisor
 from dsgd_bench.report.standard.answer import BenchmarkReport
+from dsgd_bench.report.standard.candidates import find_trial
 from dsgd_bench.report.standard.details import HOURS_COLUMN
 from dsgd_bench.report.standard.grid import (
     CostRange,
@@ -31,7 +32,7 @@ from dsgd_bench.report.standard.grid import (
     arrange_results,
 )
 from dsgd_bench.report.standard.heading import describe_benchmark
-from dsgd_bench.report.standard.ranking import Standing, decide_standing
+from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import Situation, find_form
 from dsgd_bench.report.standard.table import (
     AnswerTable,
@@ -40,9 +41,9 @@ from dsgd_bench.report.standard.table import (
     format_interval,
     format_rate,
 )
-from dsgd_bench.report.standard.without_slow_node import add_reduced_baseline
 from dsgd_bench.report.tables.grouped import GroupedTable
 from dsgd_bench.report.tables.numbers import DASH, format_number
+from dsgd_bench.spec.trial import Trial
 
 HOURS = "hours"
 
@@ -66,12 +67,9 @@ class HoursReport(BenchmarkReport):
         return _assess
 
     @staticmethod
-    def add_derived_forms(
-        grid: ResultGrid, collected: CollectedTrials, /
-    ) -> ResultGrid:
-        """Return the grid with all-reduce without the slow node."""
-        target = prediction.find_target(collected.rows[0].trial)
-        return add_reduced_baseline(grid, target)
+    def add_derived_forms(grid: ResultGrid, _: CollectedTrials, /) -> ResultGrid:
+        """Return the grid with each row's best form and accumulation."""
+        return _create_advisor(grid).grid
 
     @property
     def seconds_per_cost(self) -> float:
@@ -89,9 +87,14 @@ class HoursReport(BenchmarkReport):
         return prediction.find_target(self.rows[0].trial) if self.rows else None
 
     @cached_property
+    def advisor(self) -> Advisor:
+        """The advice, and its tests against other assumptions."""
+        return _create_advisor(self.grid)
+
+    @cached_property
     def standings(self) -> Mapping[Situation, Standing]:
         """The outcome of each situation that has a run, with one node as a rival."""
-        return _decide_all(self.grid, self.target)
+        return self.advisor.standings
 
     @property
     def heading(self) -> str:
@@ -145,15 +148,14 @@ class HoursReport(BenchmarkReport):
     def describe_entry(self, entry: GridEntry, situation: Situation) -> dict[str, Any]:
         """Return an entry's exported values, which include its hours."""
         value, low, high = entry.cost if entry.is_ranked else (None, None, None)
-        found = (
-            predict_hours(entry.config.group) if entry.config else HoursPrediction("")
-        )
         return super().describe_entry(entry, situation) | {
             "hours_to_target": value,
             "hours_to_target_low": low,
             "hours_to_target_high": high,
-            "unseen_gradients": found.unseen,
-            "spread": found.spread,
+            "unseen_gradients": entry.unseen,
+            "spread": entry.spread,
+            "global_batch": entry.global_batch,
+            "derived": entry.is_derived,
         }
 
     def describe_run(self, run: RunMetrics) -> dict[str, Any]:
@@ -183,7 +185,6 @@ class HoursReport(BenchmarkReport):
             gpu_paths.describe_paths(grid),
             advice.describe_settings(standings, grid),
             hours_notes.describe_extrapolation(standings, grid),
-            self._test_critical_batch(),
         ]
         single = [size for size in grid.sizes if size.nodes == 1 < len(grid.sizes)]
         has_leaders = any(each.leaders for each in self.standings.values())
@@ -217,42 +218,28 @@ class HoursReport(BenchmarkReport):
             TableStyle({HOURS: _format_tightly}, HOURS, is_tight=True),
         ]
 
-    def _test_critical_batch(self) -> str:
-        """Return a note on the leaders of a model with a smaller critical batch."""
-        if not (self.target and any(x.leaders for x in self.standings.values())):
-            return ""
-        batch = self.target.critical_batch
-        target = self.target._replace(critical_batch=batch * SMALLER_CRITICAL_BATCH)
-        entries = {
-            situation: sorted(
-                (
-                    _assess(x.config, target) if x.is_ranked else x
-                    for x in each
-                    if x.config
-                ),
-                key=lambda x: x.cost,
-            )
-            for situation, each in self.grid.entries.items()
-        }
-        grid = add_reduced_baseline(replace(self.grid, entries=entries), target)
-        changed = _decide_all(grid, target)
-        return hours_notes.describe_sensitivity(
-            self.standings, changed, self.grid, batch
-        )
 
-
-def rank_groups(groups: Sequence[RunGroup], *, is_complete: bool) -> list[Standing]:
+def rank_groups(
+    groups: Sequence[RunGroup],
+    *,
+    is_complete: bool,
+    omitted: Sequence[tuple[Trial, str]] = (),
+) -> list[Standing]:
     """Return the standings of one answer's configurations, which need no traces."""
-    grid = arrange_results(compare_configs(groups), (), _assess)
-    target = prediction.find_target(groups[0].first.trial)
-    grid = add_reduced_baseline(replace(grid, is_complete=is_complete), target)
-    return [*_decide_all(grid, target).values()]
+    grid = arrange_results(compare_configs(groups), omitted, _assess)
+    return [*_create_advisor(replace(grid, is_complete=is_complete)).standings.values()]
 
 
-def _assess(config: ConfigSummary, target: Target | None = None) -> GridEntry:
-    found = predict_hours(config.group, target)
+def _create_advisor(grid: ResultGrid) -> Advisor:
+    situation = next(iter(grid.entries or grid.situations))
+    target = prediction.find_target(find_trial(grid, situation))
+    return Advisor(grid, target or TARGETS["medium"])
+
+
+def _assess(config: ConfigSummary) -> GridEntry:
+    trial, found = config.group.first.trial, predict_hours(config.group)
     return GridEntry(
-        find_form(config.group.first.trial),
+        find_form(trial),
         found.samples_per_second or 0.0,
         config,
         found.status,
@@ -261,17 +248,14 @@ def _assess(config: ConfigSummary, target: Target | None = None) -> GridEntry:
         CostRange(*found.hours or ()),
         runs=found.runs,
         remark=found.extrapolation,
+        accumulation=trial.accumulation,
+        global_batch=trial.workers
+        * prediction.worker_batch(trial)
+        * trial.accumulation,
+        ranks_per_worker=trial.ranks_per_worker,
+        unseen=found.unseen,
+        spread=found.spread,
     )
-
-
-def _decide_all(grid: ResultGrid, target: Target | None) -> dict[Situation, Standing]:
-    return {
-        each: decide_standing(
-            grid, each, assess_alone(grid, each, target) if target else None
-        )
-        for each in grid.situations
-        if each in grid.entries
-    }
 
 
 def _format_hours(entry: GridEntry, _: Situation) -> str:

@@ -4,7 +4,7 @@ One entry beats another if its whole interval is lower by `MIN_LEAD`, in every r
 and even if the other had run on a quiet machine. Entries that nothing beats are tied.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import NamedTuple
 
@@ -74,16 +74,26 @@ def decide_standing(
         ONE_RANK: situation.size.ranks == 1,
         INCOMPLETE: bool(is_outstanding) and not grid.is_complete,
         NOTHING_RANKED: not algorithms,
-        ONE_REPEAT: len(ranked) > 1 and _rests_on_one_run(algorithms, leaders),
+        ONE_REPEAT: len(ranked) > 1
+        and _rests_on_one_run(grid.fixed_batch_cells(situation), leaders),
         DISTURBED: len(leaders) > len(_find_unbeaten(ranked, if_quiet=False)),
     }
     if obstacle := next((text for text, holds in obstacles.items() if holds), ""):
         return Standing(situation, ranked, obstacle=obstacle)
     # The least estimate is the choice that the law's validation supports. Fewer
     # resources and the usual algorithm come first only if they are about as fast.
-    close = [x for x in leaders if x.cost.value <= MIN_LEAD * leaders[0].cost.value]
-    first = min(close, key=lambda x: (x is not alone, x.row != BASELINE))
-    return Standing(situation, ranked, (first, *(x for x in leaders if x is not first)))
+    least = min(entry.cautious_cost for entry in leaders)
+    close = [x for x in leaders if x.cautious_cost <= MIN_LEAD * least]
+    first = min(
+        close, key=lambda x: (x is not alone, x.row != BASELINE, x.cautious_cost)
+    )
+    is_withheld = ranked[0].delay_risk > 1.0 and ranked[0].cautious_cost > least
+    return Standing(
+        situation,
+        ranked,
+        (first, *(x for x in leaders if x is not first)),
+        withheld=ranked[0] if is_withheld else None,
+    )
 
 
 def _find_unbeaten(ranked: Sequence[GridEntry], *, if_quiet: bool) -> list[GridEntry]:
@@ -126,10 +136,14 @@ def _scale_repeats(
 
 
 def _rests_on_one_run(
-    algorithms: Sequence[GridEntry], leaders: Sequence[GridEntry]
+    measured: Mapping[str, GridEntry], leaders: Sequence[GridEntry]
 ) -> bool:
-    """Return whether all leaders, or all algorithms, were measured only once."""
-    return any(
-        all(len(x.runs) == 1 and x.runs[0].fabric != "virtual" for x in entries)
-        for entries in (algorithms, leaders)
+    """Return whether all leaders, or all rows, were `measured` only once."""
+    is_single = {
+        row: len(entry.runs) == 1 and entry.runs[0].fabric != "virtual"
+        for row, entry in measured.items()
+        if entry.is_ranked
+    }
+    return bool(is_single) and (
+        all(is_single.values()) or all(is_single.get(x.row) for x in leaders)
     )

@@ -59,6 +59,7 @@ class BenchmarkVerdict(Verdict):
             **size._asdict(),
             "row": self.standing.winner or None,
             "tied_rows": [entry.row for entry in leaders[1:]],
+            "accumulation": leaders[0].accumulation if leaders else None,
             "doubts": list(self.doubts),
             "ranking": [self.figures[entry.row] for entry in self.standing.ranked],
         }
@@ -79,12 +80,19 @@ class BenchmarkVerdict(Verdict):
 
 
 def name_place(entry: GridEntry, standing: Standing) -> str | None:
-    """Return whether an entry is the winner, tied or behind; None if not ranked."""
+    """Return whether an entry is the winner, tied or behind; None if not ranked.
+
+    A derived leader passes its place to the configuration from which it was derived.
+    """
     if not (standing.leaders and entry.is_ranked):
         return None
-    if entry is standing.leaders[0]:
+    is_leader = [
+        entry.form == leader.form and entry.config is leader.config
+        for leader in standing.leaders
+    ]
+    if is_leader[0]:
         return WINNER
-    return TIED if any(entry is each for each in standing.leaders) else BEHIND
+    return TIED if any(is_leader) else BEHIND
 
 
 def find_doubts(

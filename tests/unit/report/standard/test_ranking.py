@@ -81,7 +81,7 @@ def test_one_node_wins_on_a_slow_network():
 )
 def test_one_node_avoids_the_slow_rank_but_not_the_heavy_tail(condition, rate):
     record = decide(marked_runs("allreduce", RATES, condition=condition))
-    assert record["ranking"][-1]["samples_per_second"] == pytest.approx(rate)
+    assert record["ranking"][-1]["samples_per_second"] == pytest.approx(rate, rel=1e-3)
 
 
 def test_one_node_is_measured_if_the_folder_has_it():
@@ -100,7 +100,7 @@ def test_the_rival_of_a_single_node_is_one_rank():
     [
         ([1000], {}, "one repeat"),
         (RATES, {"nodes": 1}, "single rank"),
-        (RATES, {"statuses": ["short"] * 3}, "no algorithm has a valid result"),
+        (RATES, {"statuses": ["drifting"] * 3}, "no algorithm has a valid result"),
     ],
 )
 def test_no_leader_is_named_from_noise(rates, options, reason):
@@ -143,7 +143,7 @@ def test_no_leader_is_named_while_a_rival_is_outstanding():
 
 @pytest.mark.parametrize("status", ["drifting", "damaged", "short", "uncovered"])
 def test_an_invalid_row_has_no_rank_however_fast_it_is(status):
-    fast = marked_runs("sgp", [9000] * 3, statuses=[status] * 3)
+    fast = marked_runs("dasgd", [9000] * 3, statuses=[status] * 3)
     report = report_of(marked_runs("allreduce", RATES), fast)
     assert leaders(report.studies[0].verdicts[0].record()) == ["allreduce"]
     text = " ".join(report.brief().split())

@@ -1,0 +1,127 @@
+"""The duration of a step that accumulates the gradients of k micro-batches.
+
+With the gradient time t, an undisturbed step takes
+
+    k t + transfer + update          if the worker waits for its transfer
+    max(k t, transfer) + update      if the transfer overlaps with the next step
+
+Stragglers replace k by a sum of k slowdown factors, one for each micro-batch.
+"""
+
+from functools import lru_cache
+from typing import NamedTuple, Self
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dsgd_bench.slowdowns.kinds import kind_of
+from dsgd_bench.spec.trial import SlowdownSpec
+
+Floats = NDArray[np.float64]
+
+MODELED_SLOWDOWNS = ("none", "constant", "transient", "heavy-tailed")
+"""The kinds whose factors do not depend on the time."""
+
+QUANTILES, SAMPLED_STEPS = 2**15, 64
+"""Values that represent a distribution, and consecutive steps drawn from it."""
+
+BISECTIONS = 24
+
+
+class StepModel(NamedTuple):
+    """The costs of one step of an algorithm, in seconds.
+
+    Attributes
+    ----------
+    gradient : float
+        Time of one undisturbed micro-batch.
+    update, transfer : float
+        Times per step. Any part of a transfer that the backward pass hides is excluded.
+    waits_for : str
+        ``"all"``, ``"neighbors"`` or ``"none"``.
+    overlaps : bool
+        Whether a transfer proceeds during the gradients of the next step.
+    balances : bool
+        Whether slow workers get fewer samples.
+    """
+
+    workers: int
+    gradient: float
+    update: float = 0.0
+    transfer: float = 0.0
+    waits_for: str = "all"
+    overlaps: bool = False
+    balances: bool = False
+    ranks_per_worker: int = 1
+
+    def fit(self, slowdown: SlowdownSpec, accumulation: int, seconds: float) -> Self:
+        """Return the model with the least transfer that explains a measured step."""
+        low, high = 0.0, seconds
+        for _ in range(BISECTIONS):
+            middle = (low + high) / 2
+            step = time_step(self._replace(transfer=middle), slowdown, accumulation)
+            low, high = (middle, high) if step < seconds else (low, middle)
+        return self._replace(transfer=low)
+
+
+@lru_cache(maxsize=2**14)
+def time_step(model: StepModel, slowdown: SlowdownSpec, accumulation: int) -> float:
+    """Return the seconds in which the workers take one step each, on average."""
+    work = model.gradient * _draw_work(model, slowdown, accumulation)
+    if model.balances:
+        speeds = 1 / work.mean(axis=(0, 1))
+        work = work * speeds / speeds.mean()
+    if model.waits_for != "none":
+        if len(work) > 1 and (model.overlaps or model.waits_for == "neighbors"):
+            return _time_coupled_steps(model, work)
+        work = work.max(axis=2, keepdims=True)
+    combine = np.maximum if model.overlaps else np.add
+    seconds = combine(work, model.transfer).mean(axis=(0, 1)) + model.update
+    return float(1 / (1 / seconds).mean())
+
+
+def _time_coupled_steps(model: StepModel, work: Floats) -> float:
+    """Return the mean step if a delay reaches the other workers only by and by."""
+    workers = np.arange(model.workers)
+    hops = range(max((model.workers - 1).bit_length(), 1))
+    senders = [np.roll(workers, 2**hop) for hop in hops]
+    ends = np.zeros(work.shape[1:])
+    for step, seconds in enumerate(work):
+        sent = ends if model.overlaps else ends + seconds
+        if model.waits_for == "all":
+            sent = sent.max(axis=1, keepdims=True)
+        else:
+            sent = sent[:, senders[step % len(senders)]]
+        ends = np.maximum(ends + seconds, sent + model.transfer) + model.update
+    return float(ends.mean() / len(work))
+
+
+def _draw_work(model: StepModel, slowdown: SlowdownSpec, accumulation: int) -> Floats:
+    """Return the gradient times in a step, by step, independent run and worker."""
+    kind, ranks = kind_of(slowdown), model.workers * model.ranks_per_worker
+    if kind.random:
+        work = _sum_factors(slowdown, accumulation)[_draw_quantiles(ranks)]
+    else:
+        work = np.full((1, 1, ranks), accumulation * kind.factor(0.0))
+    if slowdown.ranks:
+        work[..., ~np.isin(np.arange(ranks), slowdown.ranks)] = accumulation
+    slowest: Floats = work.reshape(*work.shape[:2], model.workers, -1).max(axis=3)
+    return slowest
+
+
+@lru_cache(maxsize=8)
+def _draw_quantiles(ranks: int) -> NDArray[np.int64]:
+    """Return a stratified sample, which is the same for every accumulation."""
+    count = SAMPLED_STEPS * ranks * max(QUANTILES // (SAMPLED_STEPS * ranks), 1)
+    quantiles = (2 * np.random.default_rng(0).permutation(count) + 1) * QUANTILES
+    return (quantiles // (2 * count)).reshape(SAMPLED_STEPS, -1, ranks)
+
+
+@lru_cache(maxsize=128)
+def _sum_factors(slowdown: SlowdownSpec, count: int) -> Floats:
+    """Return the `QUANTILES` of the sum of `count` independent slowdown factors."""
+    if count == 1:
+        kind = kind_of(slowdown)
+        return np.sort([kind.factor((i + 0.5) / QUANTILES) for i in range(QUANTILES)])
+    half, rest = (_sum_factors(slowdown, x) for x in (count // 2, count - count // 2))
+    return np.sort(half + np.random.default_rng(count).permutation(rest))

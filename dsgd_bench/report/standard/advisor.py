@@ -1,0 +1,186 @@
+"""The benchmark's advice: each row's best form and accumulation, and the leader."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from math import inf
+
+from dsgd_bench.analysis.hours.batch_curve import CurvePoint
+from dsgd_bench.analysis.hours.targets import Target
+from dsgd_bench.config.benchmark_forms import BASELINE
+from dsgd_bench.report.standard.alone import list_alone
+from dsgd_bench.report.standard.candidates import Candidate, find_trial, list_candidates
+from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
+from dsgd_bench.report.standard.ranking import MIN_LEAD, Standing, decide_standing
+from dsgd_bench.report.standard.rows import UNDISTURBED, Situation
+from dsgd_bench.report.standard.without_slow_node import leave_out_slow_node
+from dsgd_bench.spec.network import CPU_UPDATE, GPU_UPDATE
+
+MIN_NOTABLE_GAIN = 1.05
+"""Ratio of hours from which an alternative, or another assumption, beats the advice."""
+
+MAX_DOUBLINGS = 6
+"""Doublings and halvings of the critical batch with which the advice is tested."""
+
+PLOTTED_RISE = 3.0
+"""Ratio to its fewest hours at which a row's curve ends."""
+
+
+@dataclass(frozen=True)
+class Advisor:
+    """The ranking of the `measured` results, with every row at its best."""
+
+    measured: ResultGrid
+    target: Target
+
+    @cached_property
+    def grid(self) -> ResultGrid:
+        """The results with their strongest entries, and with hours for short trials."""
+        entries, strongest = dict(self.measured.entries), {}
+        for situation, candidates in self._candidates.items():
+            completed = {
+                id(entry): x.assess(
+                    x.curve.predict(entry.accumulation, self.target), self.target
+                )
+                for x in candidates
+                for entry in x.measured
+                if not entry.is_ranked and entry.accumulation > 1 and x.form.kind
+            }
+            if candidates:
+                stored = entries.get(situation, ())
+                entries[situation] = [completed.get(id(x), x) for x in stored]
+                rows = self._best[situation].items()
+                strongest[situation] = {row: x for row, x in rows if x.form.kind}
+        return replace(self.measured, entries=entries, strongest=strongest)
+
+    @cached_property
+    def standings(self) -> dict[Situation, Standing]:
+        """The outcome of each situation that has a result, with one node as a rival."""
+        return {
+            situation: decide_standing(
+                self.grid, situation, *(x for x in rows.values() if not x.form.kind)
+            )
+            for situation, rows in self._best.items()
+            if situation in self.grid.entries
+        }
+
+    def curve(self, situation: Situation, row: str) -> list[tuple[int, float]]:
+        """Return the hours of a row's best form at each global batch."""
+        own = [x for x in self._candidates.get(situation, ()) if x.form.row == row]
+        return [
+            (point.global_batch, point.hours.value)
+            for candidate, _ in self._choose(situation, own, self.target)
+            for point in candidate.curve.list_points(self.target, PLOTTED_RISE)
+        ]
+
+    def find_smaller_job(self, situation: Situation) -> Standing | None:
+        """Return the fastest job with fewer ranks, if it beats the advice."""
+        leaders = self.standings[situation].leaders
+        faster = (
+            other
+            for (condition, size), other in self.standings.items()
+            if condition == situation.condition and size.ranks < situation.size.ranks
+            if leaders and other.leaders
+            if MIN_LEAD * other.leaders[0].cost.value < leaders[0].cost.value
+        )
+        return min(faster, key=lambda other: other.leaders[0].cost, default=None)
+
+    def find_sixteen_bit_rival(self, situation: Situation) -> GridEntry | None:
+        """Return all-reduce with half its transfer, if that beats the advice."""
+        halved = [
+            x._replace(curve=x.curve.with_costs(transfer=x.curve.model.transfer / 2))
+            for x in self._candidates[situation]
+            if x.form.row == BASELINE
+        ]
+        rival = self._assess(situation, halved, self.target).get(BASELINE)
+        leaders = self.standings[situation].leaders
+        if not (rival and leaders):
+            return None
+        margin = MIN_NOTABLE_GAIN if leaders[0].row == BASELINE else MIN_LEAD
+        return rival if margin * rival.cost.value < leaders[0].cost.value else None
+
+    def find_gpu_update_winner(self, situation: Situation) -> GridEntry | None:
+        """Return the row that would win if emulated gradients met a GPU's update."""
+        settings = find_trial(self.measured, situation).factors
+        rate = settings.get("network.update.rate") or CPU_UPDATE.rate
+        is_emulated = (
+            settings["compute.seconds"] and settings["compute.device"] == "cpu"
+        )
+        if not is_emulated or (share := rate / GPU_UPDATE.rate) >= 1:
+            return None
+        on_gpus = [
+            x._replace(curve=x.curve.with_costs(update=share * x.curve.model.update))
+            for x in self._candidates[situation]
+        ]
+        return self._find_upset(situation, on_gpus, self.target, MIN_LEAD)
+
+    def find_critical_batch_range(self, situation: Situation) -> tuple[float, float]:
+        """Return the tested critical batches between which the advised row holds."""
+        candidates = self._candidates[situation]
+
+        def extend(factor: float) -> float:
+            batch = self.target.critical_batch
+            for _ in range(MAX_DOUBLINGS):
+                target = self.target._replace(critical_batch=batch * factor)
+                if self._find_upset(situation, candidates, target, MIN_NOTABLE_GAIN):
+                    break
+                batch *= factor
+            return batch
+
+        return extend(0.5), extend(2.0)
+
+    @cached_property
+    def _candidates(self) -> dict[Situation, list[Candidate]]:
+        grid = self.measured
+        forms = {x: list_candidates(grid, x) for x in grid.situations}
+        found = {x: [*forms[x], *list_alone(grid, x, forms)] for x in forms}
+        for situation, candidates in found.items():
+            has_baseline = any(x.form.row == BASELINE for x in candidates)
+            if (
+                has_baseline
+                and len(find_trial(grid, situation).factors["slowdown.ranks"]) == 1
+            ):
+                undisturbed = forms.get(Situation(UNDISTURBED, situation.size), ())
+                candidates.extend(leave_out_slow_node(undisturbed, situation.size))
+        return found
+
+    @cached_property
+    def _best(self) -> dict[Situation, dict[str, GridEntry]]:
+        return {
+            situation: self._assess(situation, candidates, self.target)
+            for situation, candidates in self._candidates.items()
+        }
+
+    def _choose(
+        self, situation: Situation, candidates: Sequence[Candidate], target: Target
+    ) -> list[tuple[Candidate, CurvePoint]]:
+        """Return the best form of each row; one that ran only a pilot needs a lead."""
+        chosen, fewest = {}, dict[str, float]()
+        for candidate in candidates:
+            point, form = candidate.curve.find_best(target), candidate.form
+            hours = point.weighted_hours
+            if (situation, form.title) in self.measured.defeated:
+                hours *= MIN_NOTABLE_GAIN
+            if hours < fewest.get(form.row, inf):
+                chosen[form.row], fewest[form.row] = (candidate, point), hours
+        return list(chosen.values())
+
+    def _assess(
+        self, situation: Situation, candidates: Sequence[Candidate], target: Target
+    ) -> dict[str, GridEntry]:
+        chosen = self._choose(situation, candidates, target)
+        return {x.form.row: x.assess(point, target) for x, point in chosen}
+
+    def _find_upset(
+        self,
+        situation: Situation,
+        candidates: Sequence[Candidate],
+        target: Target,
+        margin: float,
+    ) -> GridEntry | None:
+        """Return the row that beats the advised one under other assumptions, if any."""
+        rows = self._assess(situation, candidates, target)
+        if not (advised := rows.get(self.standings[situation].winner)):
+            return None
+        best = min(rows.values(), key=lambda entry: entry.cautious_cost)
+        return best if margin * best.cautious_cost < advised.cautious_cost else None
