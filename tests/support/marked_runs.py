@@ -63,8 +63,8 @@ def marked_runs(algorithm, rates, *, nodes=4, per_node=1, **options):
     """Return one measured run per throughput in `rates`.
 
     The options are `condition`, `statuses`, `unseen` and `spread` (by default those of
-    an all-reduce), `provenance`, `fabric`, and the study's `name`. Without a `max_batch`,
-    no row accumulates gradients.
+    an all-reduce), `provenance`, `fabric`, and the study's `name`. Without a
+    `max_batch`, no row accumulates gradients.
     """
     ranks, name = nodes * per_node, options.get("name", "standard")
     condition = options.get("condition", "undisturbed")

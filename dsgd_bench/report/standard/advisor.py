@@ -154,16 +154,22 @@ class Advisor:
     def _choose(
         self, situation: Situation, candidates: Sequence[Candidate], target: Target
     ) -> list[tuple[Candidate, CurvePoint]]:
-        """Return the best form of each row; one that ran only a pilot needs a lead."""
+        """Return the best form of each row; a lucky pilot does not suffice."""
         chosen, fewest = {}, dict[str, float]()
         for candidate in candidates:
             point, form = candidate.curve.find_best(target), candidate.form
             hours = point.weighted_hours
             if (situation, form.title) in self.measured.defeated:
-                hours *= MIN_NOTABLE_GAIN
+                hours *= MIN_LEAD * self._measure_scatter(situation, form.row)
             if hours < fewest.get(form.row, inf):
                 chosen[form.row], fewest[form.row] = (candidate, point), hours
         return list(chosen.values())
+
+    def _measure_scatter(self, situation: Situation, row: str) -> float:
+        """Return the ratio of a row's fastest repeat to its slowest."""
+        entry = self.measured.fixed_batch_cells(situation).get(row)
+        rates = [x.times.samples_per_second or 1.0 for x in entry.runs] if entry else []
+        return max(rates) / min(rates) if rates else 1.0
 
     def _assess(
         self, situation: Situation, candidates: Sequence[Candidate], target: Target

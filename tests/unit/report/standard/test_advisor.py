@@ -1,0 +1,115 @@
+"""The best form and accumulation of each row, on runs with chosen results."""
+
+from dataclasses import replace
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.analysis.hours.targets import TARGETS
+from dsgd_bench.errors import ConfigError
+from tests.support.marked_runs import BATCH, RANK_RATE, marked_runs, report_of
+
+TARGET = TARGETS["medium"]
+
+
+def runs(algorithm, rate, **options):
+    return marked_runs(algorithm, [rate] * 3, **{"max_batch": None} | options)
+
+
+def advise(*configs):
+    """Return the advisor, and the standing of the last situation."""
+    advisor = report_of(*configs).studies[0].advisor
+    return advisor, [*advisor.standings.values()][-1]
+
+
+def accumulated(config, count):
+    """Return the first repeat as a confirming trial."""
+    trial = config[0].trial
+    factors = {**trial.factors, "compute.accumulation": count}
+    return [replace(config[0], trial=replace(trial, factors=factors, id=f"k{count}"))]
+
+
+def exact_hours(batch, rate):
+    return TARGET.least_samples * (1 + batch / TARGET.critical_batch) / rate / 3600
+
+
+def test_the_batch_of_a_worker_counts_all_its_ranks():
+    config = runs("allreduce", 5000, per_node=4, max_batch=1, unseen=1.5)
+    grouped = [replace(x, trial=replace(x.trial, ranks_per_worker=4)) for x in config]
+    leader = advise(grouped)[1].leaders[0]
+    assert leader.cost.value == pytest.approx(exact_hours(16 * BATCH, 5000))
+
+
+def test_leaving_out_the_slow_node_loses_all_its_ranks():
+    options = {"per_node": 4, "max_batch": 1}
+    slowed = runs("allreduce", 1000, condition="slow rank", **options)
+    leader = advise(runs("allreduce", 4000, **options), slowed)[1].leaders[0]
+    assert leader.cost.value == pytest.approx(exact_hours(12 * BATCH, 3000))
+
+
+@pytest.mark.parametrize("status", ["valid", "short"])
+def test_a_measurement_replaces_the_derivation(status):
+    base = runs("allreduce", 100)
+    derived = advise(base)[1].leaders[0]
+    slower = runs("allreduce", 0.95 * derived.rate, statuses=[status] * 3)
+    advisor, standing = advise(base, accumulated(slower, derived.accumulation))
+    leader = standing.leaders[0]
+    assert (derived.is_derived, leader.is_derived) == (True, False)
+    assert leader.cost.value == pytest.approx(derived.cost.value / 0.95)
+    assert advisor.grid.fixed_batch_cells(standing.situation)["allreduce"].rate == 100
+
+
+def test_damage_in_a_confirming_trial_unranks_its_row():
+    damaged = accumulated(runs("osgp", 1400, statuses=["damaged"] * 3), 10)
+    _, standing = advise(runs("allreduce", 100), runs("osgp", 150), damaged)
+    assert [entry.row for entry in standing.ranked] == ["allreduce", "one node"]
+
+
+@pytest.mark.parametrize(("weight", "winner"), [(3.0, "allreduce"), (5.0, "dasgd")])
+def test_dasgd_is_advised_only_if_it_leads_at_a_high_weight_of_delay(weight, winner):
+    """Its throughput just pays for a delay of this weight."""
+    rate = 1000 * (1 + weight * 100 * BATCH / TARGET.critical_batch)
+    stale = runs("dasgd", rate, unseen=101.5, max_batch=1)
+    _, standing = advise(runs("allreduce", 1000, max_batch=1), stale)
+    assert (standing.ranked[0].row, standing.winner) == ("dasgd", winner)
+    assert bool(standing.withheld) == (winner != "dasgd")
+
+
+def test_one_node_waits_for_its_own_ranks_under_the_heavy_tail():
+    config = runs("allreduce", 1500, per_node=4, condition="heavy tail", max_batch=1)
+    alone = advise(config)[1].ranked[-1]
+    assert alone.rate == pytest.approx(4 * RANK_RATE / 2.209, rel=0.01)
+
+
+@pytest.mark.parametrize(("rate", "is_beaten"), [(20, True), (2900, False)])
+def test_fewer_nodes_and_sixteen_bits_are_named_where_they_win(rate, is_beaten):
+    advisor, standing = advise(
+        runs("allreduce", 1450), runs("allreduce", rate, nodes=8)
+    )
+    assert bool(advisor.find_smaller_job(standing.situation)) == is_beaten
+    assert bool(advisor.find_sixteen_bit_rival(standing.situation)) == is_beaten
+
+
+@pytest.mark.parametrize(("span", "winner"), [("update", "sgp"), ("waiting", None)])
+def test_updates_on_a_cpu_are_named_if_they_decide(span, winner):
+    halved = [
+        replace(x, times=replace(x.times, seconds={"compute": 1.0, span: 1.0}))
+        for x in runs("sgp", 2 * RANK_RATE, max_batch=1)
+    ]
+    advisor, standing = advise(runs("allreduce", 1000, max_batch=1), halved)
+    found = advisor.find_gpu_update_winner(standing.situation)
+    assert (standing.winner, found and found.row) == ("allreduce", winner)
+
+
+def test_the_advice_for_gossip_ends_at_a_small_critical_batch():
+    gossip = runs("sgp", 1100, spread=1.5, max_batch=1)
+    advisor, standing = advise(runs("allreduce", 1000, max_batch=1), gossip)
+    low, high = advisor.find_critical_batch_range(standing.situation)
+    # 0.27 n sqrt(1.5 s) / (1 + n s) exceeds 1.1 * 1.05 - 1 below about 2,100 samples.
+    assert (low, high) == (TARGET.critical_batch / 16, TARGET.critical_batch * 64)
+
+
+@pytest.mark.parametrize("limit", [127, 0, -1, 1.5])
+def test_a_limit_below_one_micro_batch_per_rank_is_rejected(limit):
+    with pytest.raises(ConfigError, match="max_batch"):
+        db.read_study("standard", ["study.ranks=4", f"benchmark.max_batch={limit}"])
