@@ -10,6 +10,7 @@ import shutil
 import warnings
 from collections.abc import Sequence
 from pathlib import Path
+from statistics import geometric_mean
 from typing import Any
 
 import numpy as np
@@ -23,6 +24,14 @@ RUNS, CELLS = "calibration-runs.csv", "calibration-cells.csv"
 PROGRESS = ROOT / "build" / "calibration"
 
 ACCEPTABLE_LOSS = 1.15
+
+PUBLISHED_CLASSES = {
+    "mixing": "gossip on ResNet-50, spread below 2",
+    "adam": "gossip with Adam on language models",
+    "delay": "late gradients on Inception",
+    "slow mixing": "rings and Local SGD, spread above 4",
+    "adam, equal models": "AdamW updates averaged in every step",
+}
 
 
 def read_outcomes() -> dict[str, fit.Outcomes]:
@@ -90,7 +99,26 @@ def law_validation() -> str:
     return markdown(header, [*rows, ["**all**", "", *_describe_validation(total)]])
 
 
-TABLES = law_constants, law_validation
+def law_published() -> str:
+    """Tabulate the sample factors of published large runs against the law's."""
+    table, runs = [], read_rows("reference/large-runs.csv")
+    for group, title in PUBLISHED_CLASSES.items():
+        own = [run for run in runs if run["group"] == group]
+        ratios, covered = [], 0
+        for run in own:
+            workers = int(run["workers"])
+            share = float(run["batch_per_worker"]) / float(run["critical_batch"])
+            marks = float(run["unseen"]), float(run["spread"])
+            predicted = law.evaluate_law(law.CALIBRATION, workers, *marks, share)
+            implied = float(run["implied_factor"]) * (1 + workers * share)
+            ratios.append(implied / predicted.value)
+            covered += predicted.low <= implied <= predicted.high
+        sources = len({run["source"] for run in own})
+        table.append((title, f"{len(own)} ({sources})", f"{geometric_mean(ratios):.2f}", str(covered)))
+    return markdown(("class", "runs (sources)", "published / predicted", "in the interval"), table)
+
+
+TABLES = law_constants, law_validation, law_published
 
 
 def read_progress(path: Path) -> list[dict[str, str]]:

@@ -58,13 +58,13 @@ def test_a_worker_per_node_wins_where_ranks_share_a_slow_link(tmp_path):
 
 
 def test_the_heavy_tail_gets_a_worker_per_rank_where_the_pilot_prefers_nodes(tmp_path):
-    cluster = "network.preset=nvlink-slingshot", "study.nodes=2"
+    cluster = "network.preset=nvlink-infiniband", "study.nodes=2"
     folders = simulate(
         tmp_path, *cluster, "slowdown.kind=none,heavy-tailed", kind="dasgd"
     )
     ran = [trials.read_trial(x) for x in folders.values() if not x.omission]
     layouts = {(x.slowdown.kind, x.ranks_per_worker) for x in ran if x.repeat}
-    assert layouts == {("none", 4), ("heavy-tailed", 1)}
+    assert layouts == {("none", 8), ("heavy-tailed", 1)}
 
 
 def test_a_resubmitted_job_follows_the_stored_pilots(tmp_path):
