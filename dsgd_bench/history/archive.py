@@ -33,10 +33,11 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.export.publishing import DEFAULT_POLICY, PublishingPolicy
 from dsgd_bench.report.provenance import flatten_provenance
+from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
 
-SCHEMA_VERSION = 3
+SCHEMA_VERSION = 4
 """Schema version of `COLUMNS`, stored as the database's ``user_version``."""
 
 APPLICATION_ID = int.from_bytes(b"DSGD")
@@ -74,6 +75,7 @@ COLUMNS = {
     "disturbance": ("TEXT", "CPU time lost to causes outside the job, JSON"),
     "link_rates": ("TEXT", "measured bit/s of each link between hosts, JSON"),
     "variables": ("TEXT", "tuning variables of MPI, UCX, libfabric and NCCL, JSON"),
+    "omitted": ("TEXT", "in a benchmark's last run, the trials that did not fit, JSON"),
 }
 """Type and meaning of the columns of the table ``run``."""
 
@@ -93,6 +95,8 @@ ADDED_IN_3 = {
     **dict.fromkeys(("markers", "disturbance", "link_rates", "variables"), "'null'"),
 }
 """The same for schema 2."""
+
+ADDED_IN_4 = {"omitted": "'[]'"}
 
 LOCK_TIMEOUT_SECONDS = 10.0
 """Seconds to wait while another process holds the write lock."""
@@ -139,7 +143,7 @@ def add_runs(
 
 def _added_since(schema: int) -> dict[str, str]:
     """Return the columns that a schema lacks, and their SQL values for its runs."""
-    added = {2: ADDED_IN_2, 3: ADDED_IN_3}.items()
+    added = {2: ADDED_IN_2, 3: ADDED_IN_3, 4: ADDED_IN_4}.items()
     return {name: x[name] for version, x in added if version > schema for name in x}
 
 
@@ -192,7 +196,13 @@ def read_archive(path: Path, selectors: Sequence[str] = ()) -> RunSet:
         raise TraceError(_no_match_message(path, selectors, newest))
     name = "@".join([str(path), *selectors])
     try:
-        return RunSet(name, tuple(map(_to_run_metrics, records)))
+        omitted = {
+            record["id"]: msgspec.json.decode(
+                record["omitted"], type=list[tuple[Trial, str]]
+            )
+            for record in records
+        }
+        return RunSet(name, tuple(map(_to_run_metrics, records)), omitted=omitted)
     except ConfigError as error:
         raise TraceError(f"{path} has runs from a newer version: {error}") from None
     except (ValueError, RecursionError):
@@ -260,6 +270,11 @@ def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]
         machine = {
             key: policy.machine_setting(key, text) for key, text in row.machine.items()
         }
+        omitted = [
+            (policy.trial(json.loads(other.to_json())), policy.text(reason))
+            for other, reason in runs.omitted.get(row.trial.id, ())
+            if not (other.repeat or reason.startswith(PILOT_CAUSE))
+        ]
         record = {
             "id": row.trial.id,
             "began": start_time(row),
@@ -282,6 +297,7 @@ def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]
             "machine": json.dumps(machine),
             **_target_columns(row),
             **measurement_columns.to_columns(row, policy),
+            "omitted": json.dumps(omitted),
         }
         yield {name: _finite_or_null(value) for name, value in record.items()}
 

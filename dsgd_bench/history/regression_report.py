@@ -4,7 +4,7 @@ The two sets have common configurations, but need not be ordered in time: they c
 come from two MPI libraries or two machines.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
@@ -16,7 +16,6 @@ from dsgd_bench.analysis.regressions import (
     TimeChange,
     config_key,
     group_by_config,
-    pair_configs,
 )
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.errors import ConfigError
@@ -71,12 +70,11 @@ class RunComparison:
             before, after = method.align(before, after)
         mixed = _mixed_configs(before, after)
         earlier, later = (_comparable(runs.rows, mixed) for runs in (before, after))
-        pairs = pair_configs(earlier, later)
         changes = [
             change
             for method in METHODS
             for change in method.compare(
-                [pair for pair in pairs if method_of(pair[1].first) is method],
+                method.pair(_select(method, earlier), _select(method, later)),
                 allowed or 0.0,
             )
         ]
@@ -155,13 +153,13 @@ class RunComparison:
         return "\n".join([*parts, *map(printable, self._messages())])
 
     def _messages(self) -> Iterator[str]:
-        earlier, later = (
-            group_by_config(self.before.rows),
-            group_by_config(self.after.rows),
-        )
         yield from self._legacy_warnings()
-        yield from self._exclusion_messages(self.before, earlier, later)
-        yield from self._exclusion_messages(self.after, later, earlier)
+        yield from self._exclusion_messages(
+            self.before, [x.before for x in self.changes], self.after
+        )
+        yield from self._exclusion_messages(
+            self.after, [x.after for x in self.changes], self.before
+        )
         if self.allowed is not None and not self.too_few_repeats:
             names = (
                 self._list_configs([change.after for change in self.regressions])
@@ -187,14 +185,16 @@ class RunComparison:
         yield warnings.LEGACY_REMEDY
 
     def _exclusion_messages(
-        self,
-        runs: RunSet,
-        groups: Mapping[ConfigKey, RunGroup],
-        other_groups: Mapping[ConfigKey, RunGroup],
+        self, runs: RunSet, paired: Sequence[RunGroup], other: RunSet
     ) -> Iterator[str]:
         """Yield messages about the runs that are excluded from the comparison."""
+        groups = group_by_config(runs.rows)
+        matched = {*map(config_key, other.rows), *(config_key(x.first) for x in paired)}
         unmatched = [
-            group for name, group in groups.items() if name not in other_groups
+            group
+            for method in METHODS
+            for group in _select(method, runs.rows)
+            if config_key(group.first) not in matched
         ]
         if unmatched:
             yield f"Only in {runs.name}: {self._list_configs(unmatched)}."
@@ -238,6 +238,12 @@ class RunComparison:
             key: list(dict.fromkeys(n[row.trial.study, row.trial.id] for n in names))
             for key, row in rows.items()
         }
+
+
+def _select(method: TimeMethod, runs: Sequence[RunMetrics]) -> Sequence[RunGroup]:
+    """Return the configurations that a method compares."""
+    own = (run for run in runs if method_of(run) is method)
+    return method.select([*group_by_config(own).values()])
 
 
 def _format_section(study: str, section: TableSection, width: int) -> list[str]:

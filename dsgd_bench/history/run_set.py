@@ -1,6 +1,6 @@
 """Sets of valid runs from one results folder or archive, to compare or to archive."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -12,10 +12,15 @@ from dsgd_bench.analysis.hours.critical_batch import (
 )
 from dsgd_bench.analysis.hours.prediction import DAMAGED
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.regressions import start_time
 from dsgd_bench.config.report_settings import ReportSettings
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report.collect import collect
+from dsgd_bench.spec.trial import Trial
+
+Omissions = Sequence[tuple[Trial, str]]
+"""Trials that a benchmark has omitted, each with the reason."""
 
 
 @dataclass(frozen=True)
@@ -34,6 +39,11 @@ class RunSet:
         are unreadable, and that neither finished nor failed, respectively.
     traces : mapping of str to Path
         Trace path of each trial, keyed by trial id; empty for an archive.
+    omitted : mapping of str to Omissions
+        A benchmark's omitted trials, from which it derives rows. They are keyed by the
+        id of the latest run of the same answer and number of ranks.
+    crashed : tuple of RunMetrics
+        The runs that `failed` counts, whose forms cannot lead; empty for an archive.
     """
 
     name: str
@@ -42,6 +52,8 @@ class RunSet:
     invalid: int = 0
     unfinished: int = 0
     traces: Mapping[str, Path] = field(default_factory=dict)
+    omitted: Mapping[str, Omissions] = field(default_factory=dict)
+    crashed: tuple[RunMetrics, ...] = ()
 
     def with_settings(self, settings: ReportSettings) -> "RunSet":
         """Return the runs with `settings` in place of their stored values.
@@ -87,6 +99,8 @@ def read_runs(folder: Path) -> RunSet:
     rows: list[RunMetrics] = []
     states: list[TrialOutcome] = []
     traces: dict[str, Path] = {}
+    omitted: dict[str, Omissions] = {}
+    crashed: list[RunMetrics] = []
     passed = 0
     for study in collect(folder):
         if study.user_loop:
@@ -106,10 +120,23 @@ def read_runs(folder: Path) -> RunSet:
         states += study.states.values()
         states += [TrialOutcome.MISSING] * len(study.missing)
         traces |= study.traces
+        crashed += [row for row in study.rows if row.status == "crashed"]
+        trials = (row.trial for row in sorted(completed, key=start_time))
+        for ranks, latest in {x.ranks: x.id for x in trials if x.id in valid}.items():
+            omitted[latest] = [x for x in study.omitted if x[0].mpi_ranks == ranks]
     failed, finished = (
         states.count(TrialOutcome.FAILED),
         states.count(TrialOutcome.FINISHED),
     )
     invalid = finished - passed + states.count(TrialOutcome.UNREADABLE)
     unfinished = states.count(TrialOutcome.MISSING) + states.count(TrialOutcome.STOPPED)
-    return RunSet(str(folder), tuple(rows), failed, invalid, unfinished, traces)
+    return RunSet(
+        str(folder),
+        tuple(rows),
+        failed,
+        invalid,
+        unfinished,
+        traces,
+        omitted,
+        tuple(crashed),
+    )

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.regressions import TimeChange, compare_groups
+from dsgd_bench.analysis.regressions import TimeChange, compare_groups, config_key
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import min_pairs
 from dsgd_bench.history import regression_table
@@ -33,6 +33,19 @@ class TimeMethod:
     def align(self, before: RunSet, after: RunSet) -> tuple[RunSet, RunSet]:
         """Return both sets with equal configuration keys for comparable runs."""
         return before, after
+
+    def select(self, groups: Sequence[RunGroup]) -> Sequence[RunGroup]:
+        """Return the configurations of one side that are meant to be compared."""
+        return groups
+
+    def pair(self, before: Sequence[RunGroup], after: Sequence[RunGroup]) -> GroupPairs:
+        """Return each later configuration that has an earlier one to compare with."""
+        earlier = {config_key(group.first): group for group in before}
+        return [(old, x) for x in after if (old := earlier.get(config_key(x.first)))]
+
+    def find_successions(self, runs: Sequence[RunMetrics]) -> GroupPairs:  # noqa: ARG002
+        """Return the measurements of an archive that continue another configuration."""
+        return ()
 
     def compare(self, pairs: GroupPairs, tolerance: float = 0.0) -> list[TimeChange]:
         """Test the configurations as one family; `tolerance` is a fraction."""

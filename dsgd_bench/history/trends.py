@@ -1,6 +1,6 @@
 """Performance history of archived configurations across commits."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
@@ -19,7 +19,7 @@ from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import provenance_diff
 from dsgd_bench.history.archive import commit_hash
-from dsgd_bench.history.methods import method_of
+from dsgd_bench.history.methods import METHODS, method_of
 from dsgd_bench.history.run_set import RunSet
 from dsgd_bench.history.time_method import TO_TARGET_UNIT
 from dsgd_bench.io.escape import token
@@ -94,7 +94,8 @@ def select_histories(runs: RunSet, filters: Sequence[str] = ()) -> list[ConfigHi
         If no configuration matches.
     """
     rows_by_config: dict[ConfigKey, list[RunMetrics]] = {}
-    for row in sorted(with_critical_batch(runs.rows), key=start_time):
+    rows = sorted(with_critical_batch(runs.rows), key=start_time)
+    for row in rows:
         rows_by_config.setdefault(config_key(row), []).append(row)
     named = dict(_name_configs(list(rows_by_config.values())))
     required = {part for text in filters for part in text.split(",") if part}
@@ -110,7 +111,18 @@ def select_histories(runs: RunSet, filters: Sequence[str] = ()) -> list[ConfigHi
             f"{' and '.join(sorted(required))}: give parts of a name such as "
             f"{min(named)}"
         )
-    return [_build_history(name, named[name]) for name in selected]
+    predecessors = {
+        _identify(new): old
+        for method in METHODS
+        for old, new in method.find_successions(
+            [x for x in rows if method_of(x) is method]
+        )
+    }
+    return [_build_history(name, named[name], predecessors) for name in selected]
+
+
+def _identify(measurement: RunGroup) -> tuple[str, str]:
+    return measurement.first.trial.id, start_time(measurement.first)
 
 
 def _name_configs(
@@ -157,7 +169,11 @@ def split_measurements(rows: Iterable[RunMetrics]) -> list[RunGroup]:
     ]
 
 
-def _build_history(name: str, rows: Sequence[RunMetrics]) -> ConfigHistory:
+def _build_history(
+    name: str,
+    rows: Sequence[RunMetrics],
+    predecessors: Mapping[tuple[str, str], RunGroup],
+) -> ConfigHistory:
     groups = split_measurements(rows)
     method = method_of(rows[-1])
     unit, times = method.figures(groups)
@@ -166,6 +182,9 @@ def _build_history(name: str, rows: Sequence[RunMetrics]) -> ConfigHistory:
         for index, (old, new) in enumerate(pairwise(groups), 1)
         if not (unit == TO_TARGET_UNIT and legacy_runs.is_mixed(old.rows + new.rows))
     }
+    for index, group in enumerate(groups):
+        if predecessor := predecessors.get(_identify(group)):
+            pairs[index] = predecessor, group
     changes = dict(zip(pairs, method.compare(list(pairs.values())), strict=True))
     entries = tuple(
         map(HistoryEntry, groups, times, map(changes.get, range(len(groups))))
@@ -245,6 +264,12 @@ def _format_other_changes(entry: HistoryEntry) -> str:
         for name in provenance_diff.find_differences(before, runs)
         if name != COMMIT_KEY
     ]
+    if entry.change:
+        method = method_of(entry.group.first)
+        names[:0] = method.setting_differences([entry.change])
+        earlier = method.name_config(entry.change.before)
+        if earlier != method.name_config(entry.group):
+            names.insert(0, f"follows {earlier}")
     omitted = (
         [f"and {len(names) - MAX_LISTED_DIFFERENCES} more"]
         if len(names) > MAX_LISTED_DIFFERENCES

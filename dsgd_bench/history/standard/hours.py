@@ -13,8 +13,14 @@ from dsgd_bench.analysis.regressions import TimeChange
 from dsgd_bench.analysis.stats.medians import Estimate, estimate
 from dsgd_bench.history.regression_table import ChangeRow, format_verdict
 from dsgd_bench.history.run_set import RunSet
+from dsgd_bench.history.standard import row_pairs
 from dsgd_bench.history.standard.leaders import leader_sections
-from dsgd_bench.history.standard.throughput import ThroughputMethod, format_ratio
+from dsgd_bench.history.standard.throughput import (
+    UPDATE_RATE,
+    ThroughputMethod,
+    format_ratio,
+)
+from dsgd_bench.history.time_method import GroupPairs
 from dsgd_bench.report.standard.rows import find_form
 from dsgd_bench.report.tables.numbers import MISSING, format_number
 from dsgd_bench.report.tables.table import ReportColumn, TableSection
@@ -37,6 +43,15 @@ class HoursMethod(ThroughputMethod):
             replace(before, rows=tuple(rows[:count])),
             replace(after, rows=tuple(rows[count:])),
         )
+
+    def select(self, groups: Sequence[RunGroup]) -> Sequence[RunGroup]:
+        return row_pairs.without_confirmations(groups)
+
+    def pair(self, before: Sequence[RunGroup], after: Sequence[RunGroup]) -> GroupPairs:
+        return row_pairs.pair_rows(before, after)
+
+    def find_successions(self, runs: Sequence[RunMetrics]) -> GroupPairs:
+        return [*row_pairs.find_changes_of_form(runs)]
 
     def time(self, group: RunGroup) -> Metric:
         return predict_hours(group).hours_of
@@ -94,6 +109,13 @@ class HoursMethod(ThroughputMethod):
                 f"Hours to {target.description} are predicted, with a critical batch of"
                 f" {target.critical_batch:,.0f}; samples/s are not. A verdict must hold"
                 " at both ends of the prediction's interval."
+            )
+        if all(row.change.after.first.trial.accumulation == 1 for row in rows):
+            yield "These trials take one micro-batch per step; leaders may accumulate."
+        if UPDATE_RATE in self.setting_differences([row.change for row in rows]):
+            yield (
+                "The simulated cost of the model update differs, and is part of the"
+                " ratios. Release 0.5.0 charged a CPU's update on presets without GPUs."
             )
         yield from super().notes(rows)
         reasons: dict[tuple[str, str, str], str] = {}

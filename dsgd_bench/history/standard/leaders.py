@@ -3,8 +3,10 @@
 from collections.abc import Iterator, Sequence
 
 from dsgd_bench.analysis.aggregation import RunGroup
+from dsgd_bench.analysis.hours.critical_batch import with_critical_batch
 from dsgd_bench.analysis.hours.prediction import has_hours
 from dsgd_bench.analysis.regressions import group_by_config
+from dsgd_bench.config.report_settings import KEYS
 from dsgd_bench.history.run_set import RunSet
 from dsgd_bench.history.standard import pairing
 from dsgd_bench.report.standard.hours import rank_groups
@@ -42,9 +44,18 @@ def _find_standings(runs: RunSet) -> dict[Place, list[Standing]]:
     for group in group_by_config(predicted).values():
         key = pairing.describe_definition(group.first), pairing.setup_of(group.first)
         answers.setdefault(key, []).append(group)
+    for run in runs.crashed:
+        key = pairing.describe_definition(run), pairing.setup_of(run)
+        if groups := answers.get(key):
+            settings = {name: groups[0].first.trial.factors.get(name) for name in KEYS}
+            groups.append(RunGroup(tuple(with_critical_batch([run], settings))))
     found: dict[Place, list[Standing]] = {}
     for (definition, _), groups in answers.items():
-        for standing in rank_groups(groups, is_complete=not runs.unfinished):
+        ids = (run.trial.id for group in groups for run in group.rows)
+        omitted = [trial for name in ids for trial in runs.omitted.get(name, ())]
+        for standing in rank_groups(
+            groups, is_complete=not runs.unfinished, omitted=omitted
+        ):
             condition, size = standing.situation
             found.setdefault((definition, size.nodes, condition), []).append(standing)
     return found

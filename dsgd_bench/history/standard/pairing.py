@@ -33,9 +33,7 @@ def align(
     )
 
     def rekey(runs: RunSet) -> RunSet:
-        rows = (
-            _rekeyed(x, by_nodes=by_nodes) if is_chosen(x) else x for x in runs.rows
-        )
+        rows = (rekeyed(x, by_nodes=by_nodes) if is_chosen(x) else x for x in runs.rows)
         return replace(runs, rows=tuple(rows))
 
     return rekey(before), rekey(after)
@@ -116,12 +114,19 @@ def _has_one_shape(runs: Sequence[RunMetrics]) -> bool:
     return len(sizes) == len({size[:2] for size in sizes})
 
 
-def _rekeyed(run: RunMetrics, *, by_nodes: bool) -> RunMetrics:
+def place_of(run: RunMetrics) -> tuple[str, str]:
+    """Return what a `rekeyed` run shares with those of other algorithms."""
+    return run.trial.config_id.partition("\n")[0], run.fabric
+
+
+def rekeyed(run: RunMetrics, *, by_nodes: bool) -> RunMetrics:
+    """Return a run whose configuration id is its place and, in a second line, form."""
     definition = describe_definition(run)
     trial, settings = run.trial, run.trial.factors
     env = _swept_variables(run)
     size = (trial.nodes,) if by_nodes else (trial.nodes, *_shape(run))
     form = trial.label, trial.ranks_per_worker > 1
-    key = repr((definition, form, trial.slowdown, size, env))
+    place = definition, trial.slowdown, trial.accumulation, size, env
+    key = f"{place!r}\n{form!r}"
     factors = {name: value for name, value in settings.items() if name != "links"}
     return replace(run, trial=replace(trial, config_id=key, factors=factors))

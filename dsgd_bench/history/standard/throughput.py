@@ -25,6 +25,8 @@ RULE_NOTE = (
     f" least a factor of {few_repeats.GROSS_RATIO:g} in every repeat."
 )
 
+UPDATE_RATE = "simulated update rate"
+
 SIMULATION_NOTE = "A simulation with fewer than three repeats needs no test."
 
 
@@ -41,6 +43,8 @@ class ThroughputMethod(TimeMethod):
         trial, nodes = group.first.trial, group.nodes
         place = pluralize(nodes, "node") if nodes else pluralize(trial.ranks, "rank")
         condition = find_situation(trial, nodes).condition
+        if trial.accumulation > 1:
+            condition += f", accumulation {trial.accumulation}"
         return f"{find_form(trial).title} on {place}, {condition}"
 
     def time(self, group: RunGroup) -> Metric:  # noqa: ARG002
@@ -172,7 +176,7 @@ def _describe_hardware(run: RunMetrics) -> dict[str, str]:
         "device": str(settings["compute.device"]),
         "simulated network": str(settings.get("network.name") or MISSING),
         "simulated link rate": format_si(bandwidth, "bit/s") if bandwidth else MISSING,
-        "simulated update rate": format_si(update, "bit/s") if update else MISSING,
+        UPDATE_RATE: format_si(update, "bit/s") if update else MISSING,
     }
 
 
@@ -190,7 +194,12 @@ def _label_columns(rows: Sequence[ChangeRow]) -> list[ReportColumn]:
     """Return the columns that tell the rows apart, in the words of the answer."""
 
     def algorithm(row: ChangeRow) -> str:
-        return find_form(row.change.after.first.trial).title
+        old, new = (
+            find_form(x.first.trial) for x in (row.change.before, row.change.after)
+        )
+        if old.title == new.title:
+            return new.title
+        return f"{new.row} ({old.name} / {new.name})"
 
     columns = [
         ReportColumn(
