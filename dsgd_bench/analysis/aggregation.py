@@ -118,7 +118,7 @@ class RunGroup:
         """Each span's fraction of the workers' time, pooled over all runs."""
         total: Counter[str] = Counter()
         for row in self.rows:
-            total.update(dict(row.times.seconds))
+            total.update(dict(row.times.steady_seconds or row.times.seconds))
         return span_fractions(total)
 
     @property

@@ -26,6 +26,7 @@ from dsgd_bench.analysis.aggregation import (
     censored_time_to_target,
     seconds_per_epoch,
 )
+from dsgd_bench.analysis.hours.prediction import has_hours
 from dsgd_bench.analysis.mechanism import InitialPhase, unfinished_phase
 from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.analysis.stats.medians import Estimate
@@ -204,8 +205,15 @@ def is_reference(kind: str) -> bool:
 
 
 def _references(groups: Sequence[RunGroup]) -> list[RunGroup]:
-    """Return the reference algorithm's configurations with the smallest groups."""
-    candidates = [group for group in groups if group.first.trial.is_reference]
+    """Return the reference algorithm's configurations with the smallest groups.
+
+    A benchmark that predicts hours has none, because throughput does not rank its rows.
+    """
+    candidates = [
+        group
+        for group in groups
+        if group.first.trial.is_reference and not has_hours(group.first.trial)
+    ]
     candidates = [group for group in candidates if _recovers_best(group, candidates)]
     return [
         group

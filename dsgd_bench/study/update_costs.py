@@ -1,7 +1,7 @@
 """One cost of the model update for all simulated trials of a benchmark's folder.
 
 Release 0.5.0 charged a CPU's update on presets without GPUs. Its trials have the same
-ids as those with a GPU's update, so only the stored trials tell which cost a folder has.
+ids as those with a GPU's update, so only the stored trials tell the two apart.
 """
 
 from pathlib import Path
@@ -42,8 +42,9 @@ def adopt(study: Study, folder: Path) -> Study:
     continued = tuple(map(adopted, study.trials))
     if continued != study.trials:
         printing.print_stderr(
-            f"dsgd-bench: warning: the results in {folder} charge a CPU's model update, "
-            "and so do further trials there: for a GPU's, use another --results folder"
+            f"dsgd-bench: warning: the results in {folder} charge a CPU's model "
+            "update, and so do further trials there: for a GPU's, use another "
+            "--results folder"
         )
     return structs.replace(study, trials=continued)
 

@@ -243,6 +243,9 @@ class TimingMetrics:
     staging_fraction : float or None
         Fraction of the workers' time in which they stage vectors through host memory,
         also beside the gradient; None without GPUs.
+    steady_seconds : dict
+        Like `seconds`, over the steps that count for the throughput of a benchmark that
+        predicts hours; empty for other trials.
     """
 
     per_epoch: float | None = None
@@ -263,11 +266,12 @@ class TimingMetrics:
     loading_per_step: float = 0.0
     pause_fraction: float = 0.0
     staging_fraction: float | None = None
+    steady_seconds: Mapping[str, float] = field(default_factory=dict)
 
     @property
     def shares(self) -> dict[str, float]:
         """Return each span's fraction of the workers' time; empty without steps."""
-        return span_fractions(self.seconds)
+        return span_fractions(self.steady_seconds or self.seconds)
 
     @property
     def gradients(self) -> int:

@@ -12,8 +12,9 @@ from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm, algorithm_facts
 from dsgd_bench.analysis.metrics.node_traffic import inter_node_bytes, node_indices
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
-from dsgd_bench.analysis.metrics.run_record import StepTimeBounds
+from dsgd_bench.analysis.metrics.run_record import SPANS, StepTimeBounds
 from dsgd_bench.host.links import HostLinks, payload_fraction
+from dsgd_bench.slowdowns.facts import slowdown_facts
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
@@ -28,6 +29,9 @@ MIN_STEPS = 3
 UNSTEADY_FRACTION = 1 / 3
 """Fraction of a worker's steps that a benchmark skips: balancing adapts in them, and
 queues fill."""
+
+UNSTEADY_STEPS = 2
+"""Steps that it skips in any case if they accumulate, and are therefore few."""
 
 
 def step_time_bounds(trace: "Trace") -> StepTimeBounds:
@@ -66,14 +70,39 @@ def time_per_step(trace: "Trace") -> float | None:
 
 def steady_throughput(trace: "Trace") -> float:
     """Return the samples per second of all workers, after `UNSTEADY_FRACTION`."""
-    total = 0.0
-    for worker in np.flatnonzero(trace["serves"] == 0.0):
-        starts, samples = trace["start"][worker], trace["samples"][worker]
-        if steps := int(np.isfinite(starts).sum()):
-            first = int(UNSTEADY_FRACTION * steps)
-            end = starts[steps - 1] + trace["duration"][worker, steps - 1]
-            total += np.nansum(samples[first:steps]) / (end - starts[first])
+    trial, starts, total = trace.trial, trace["start"], 0.0
+    longest_step, workers = 0.0, _steady_steps(trace)
+    for worker, steps in workers.items():
+        last = worker, steps.stop - 1
+        seconds = starts[last] + trace["duration"][last] - starts[worker, steps.start]
+        total += np.nansum(trace["samples"][worker, steps]) / seconds
+        longest_step = max(longest_step, seconds / (steps.stop - steps.start))
+    # In a few long steps, workers may not yet have used up their lead on a straggler.
+    facts = algorithm_facts(trial) if trial.compute.accumulation > 1 else None
+    if workers and facts and facts.keeps_step and slowdown_facts(trial).constant:
+        return float(min(total, len(workers) * trial.step_batch / longest_step))
     return float(total)
+
+
+def steady_seconds(trace: "Trace") -> dict[str, float]:
+    """Return the workers' seconds by category, in the steps of `steady_throughput`."""
+    is_steady = np.zeros(trace["start"].shape, bool)
+    for worker, steps in _steady_steps(trace).items():
+        is_steady[worker, steps] = True
+    return {span: float(np.nansum(trace[span][is_steady])) for span in SPANS}
+
+
+def _steady_steps(trace: "Trace") -> dict[int, slice]:
+    """Return the steps that a benchmark counts, for each worker that took any."""
+    least = UNSTEADY_STEPS if trace.trial.compute.accumulation > 1 else 0
+    counts = np.isfinite(trace["start"]).sum(axis=1) * (trace["serves"] == 0.0)
+    return {
+        worker: slice(
+            max(int(UNSTEADY_FRACTION * count), min(least, count // 2)), count
+        )
+        for worker, count in enumerate(counts.tolist())
+        if count
+    }
 
 
 def _warm_up_steps(trial: "Trial") -> int:

@@ -195,6 +195,9 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
         loading_per_step=float(per_step["loading"][loading_fractions.argmax()]),
         pause_fraction=pause_fraction(trace),
         staging_fraction=staging_fraction(trace),
+        steady_seconds=step_time.steady_seconds(trace)
+        if trace.trial.marks_gradients
+        else {},
     )
 
 
