@@ -20,6 +20,7 @@ class WorkTotals(msgspec.Struct):
 
     steps: tuple[int, ...] = ()
     seconds: dict[str, float] = {}
+    steady_seconds: dict[str, float] = {}
 
 
 class LinkRates(msgspec.Struct):
@@ -38,9 +39,12 @@ def to_columns(run: RunMetrics, policy: PublishingPolicy) -> dict[str, Any]:
         rates = msgspec.convert(links, LinkRates)
     except msgspec.ValidationError:  # the links were not measured
         rates = None
-    seconds = {name: x for name, x in run.times.seconds.items() if isfinite(x)}
+    seconds, steady = (
+        {name: x for name, x in spans.items() if isfinite(x)}
+        for spans in (run.times.seconds, run.times.steady_seconds)
+    )
     documents = {
-        "work": WorkTotals(run.times.steps_per_rank, seconds),
+        "work": WorkTotals(run.times.steps_per_rank, seconds, steady),
         "markers": marked and replace(marked, reason=policy.text(marked.reason)),
         "disturbance": run.times.disturbance,
         "link_rates": rates,
@@ -67,6 +71,7 @@ def with_columns(run: RunMetrics, record: Mapping[str, Any]) -> RunMetrics:
         run.times,
         steps_per_rank=work.steps,
         seconds=work.seconds,
+        steady_seconds=work.steady_seconds,
         samples_per_second=record["samples_per_second"],
         disturbance=decode("disturbance", Disturbance),
     )

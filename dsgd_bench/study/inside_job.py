@@ -37,6 +37,7 @@ from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed, om
 from dsgd_bench.study.runner import Decision, decide
 from dsgd_bench.study.shared_training import SharedTraining
 from dsgd_bench.study.watchdog import Watchdog
+from dsgd_bench.trial.trial_length import extend_watchdog
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -198,7 +199,11 @@ def _run_trial_on_ranks(
     with (
         rank_supervisor.current_trial(folder, description, has_lease=not fabric.rank),
         rank_process.watch_trial(
-            watchdog, fabric, trial_fabric, folder, job.machine.watchdog
+            watchdog,
+            fabric,
+            trial_fabric,
+            folder,
+            extend_watchdog(job.trial, job.machine.watchdog),
         ),
     ):
         if trial_fabric is not None:

@@ -37,6 +37,7 @@ from dsgd_bench.trial.live_evaluation import frame_capacity
 from dsgd_bench.trial.pauses import check_pausable
 from dsgd_bench.trial.snapshot_budget import RankMemory, memory_demand
 from dsgd_bench.trial.targets import prepare_for_target
+from dsgd_bench.trial.trial_length import extend_watchdog
 
 TRIAL_OVERHEAD_SECONDS = 2.0
 """Approximate time for the start-up, warm-up, evaluation and merging of one trial."""
@@ -558,7 +559,9 @@ def check_watchdog(study: Study, machine: Machine) -> None:
     """
     for trial in study.trials:
         if trial.network is None and (
-            longest := _step_exceeding_watchdog(trial, machine.watchdog)
+            longest := _step_exceeding_watchdog(
+                trial, extend_watchdog(trial, machine.watchdog)
+            )
         ):
             raise ConfigError(
                 f"{study.path}: a step of {naming.describe_trial(trial)} is configured "

@@ -57,6 +57,7 @@ from dsgd_bench.trace.merging import mark_finished
 from dsgd_bench.trial.evaluation import ProgressCallback
 from dsgd_bench.trial.omission import OmittedError
 from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.trial_length import extend_watchdog
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -105,7 +106,7 @@ def main(path: Path, probe: str | None = None) -> int:
     try:
         job = Job.read(path)
         loader.trust(job.trial.sources)
-        seconds = job.machine.watchdog
+        seconds = extend_watchdog(job.trial, job.machine.watchdog)
         with _startup_watchdog(seconds, folder, heartbeat_file=path) as watchdog:
             fabric = connect(job.trial.mpi_ranks, swept=job.trial.env)
             gc.freeze()  # scanning the imported modules costs a tenth of the start-up

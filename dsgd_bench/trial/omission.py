@@ -21,13 +21,13 @@ from dsgd_bench.spec.memory import format_gib
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import devices
 from dsgd_bench.trial.batch_sizes import expected_batch_sizes
-from dsgd_bench.trial.gradient_time import mean_seconds
 from dsgd_bench.trial.snapshot_budget import (
     EVALUATION_VECTORS,
     free_unused_models,
     memory_demand,
     tightest_node,
 )
+from dsgd_bench.trial.trial_length import estimate_gradient_seconds
 
 if TYPE_CHECKING:
     from dsgd_bench.arrays.cuda import Gpu
@@ -44,9 +44,8 @@ DELIVERIES_PER_CONFIG = 7
 """Rounds of traffic for which a worker that never waits needs time: markers cannot show
 in fewer whether its messages keep up, and the last ones must arrive for the check."""
 
-ACCUMULATED_STEPS_PER_ROUND, COMPUTED_SHARE = 3, 0.05
-"""With accumulation, a round may be longer by this many steps. A computed micro-batch
-has not been timed yet, and counts as this share of ``benchmark.round_seconds``."""
+ACCUMULATED_STEPS_PER_ROUND = 3
+"""With accumulation, a round may be longer by this many steps."""
 
 MAX_SIMULATED_PEERS = 128
 """Most workers that are simulated if each sends to all others, which takes quadratic
@@ -214,12 +213,11 @@ def _round_limit(trial: Trial) -> float:
     limit = spec.round_seconds
     if _never_waits(trial) and not trial.repeat:
         limit = max(limit, spec.config_seconds / DELIVERIES_PER_CONFIG)
-    if (count := trial.compute.accumulation) == 1:
+    if trial.compute.accumulation == 1:
         return limit
     if trial.network is not None:
         return math.inf
-    step = mean_seconds(trial.compute) or count * COMPUTED_SHARE * spec.round_seconds
-    return limit + ACCUMULATED_STEPS_PER_ROUND * step
+    return limit + ACCUMULATED_STEPS_PER_ROUND * estimate_gradient_seconds(trial)
 
 
 def _bits_per_round(trial: Trial, model_bytes: int, nodes: int) -> float:

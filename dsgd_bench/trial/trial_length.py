@@ -48,6 +48,9 @@ ACCUMULATING_SHARE, MIN_ACCUMULATED_STEPS = 0.5, 4
 """With accumulation, a trial on MPI has this share of ``benchmark.config_seconds``, but
 takes this many steps however long they are."""
 
+COMPUTED_SHARE = 0.05
+"""Share of ``benchmark.round_seconds`` that is assumed for a computed micro-batch."""
+
 RANDOM_FACTOR = 3.0
 """Slowdown of an accumulated step that a plan assumes if it is random."""
 
@@ -105,14 +108,30 @@ def longest_seconds(trial: Trial, budget: float, overhead: float) -> float:
     if (spec := trial.benchmark) is None:
         return budget + overhead
     if spec.lengthens and trial.compute.accumulation > 1:
-        step = mean_seconds(trial.compute) * (
-            slowdown_facts(trial).constant or RANDOM_FACTOR
-        )
+        step = _estimate_slowed_seconds(trial)
         steps = (MIN_ACCUMULATED_STEPS + UNTIMED_ROUNDS) * (step + spec.round_seconds)
         return overhead + max(ACCUMULATING_SHARE * spec.config_seconds + step, steps)
     if spec.lengthens:  # the mean of its repeats
         return _config_seconds(trial, spec) / REPEATS
     return budget + overhead + ROUNDS_WITH_WARM_UP * spec.round_seconds
+
+
+def estimate_gradient_seconds(trial: Trial) -> float:
+    """Return the unslowed time of a benchmark's gradient, before any has been timed."""
+    assumed = COMPUTED_SHARE * cast(BenchmarkSpec, trial.benchmark).round_seconds
+    return mean_seconds(trial.compute) or trial.compute.accumulation * assumed
+
+
+def extend_watchdog(trial: Trial, seconds: float) -> float:
+    """Return the watchdog's timeout, with time for a step that a benchmark chose."""
+    if trial.benchmark is None or trial.compute.accumulation == 1:
+        return seconds
+    return seconds + 2 * _estimate_slowed_seconds(trial)
+
+
+def _estimate_slowed_seconds(trial: Trial) -> float:
+    factor = slowdown_facts(trial).constant or RANDOM_FACTOR
+    return factor * estimate_gradient_seconds(trial)
 
 
 def _waits_for_random_maximum(trial: Trial) -> bool:

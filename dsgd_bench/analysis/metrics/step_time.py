@@ -14,7 +14,7 @@ from dsgd_bench.analysis.metrics.node_traffic import inter_node_bytes, node_indi
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import SPANS, StepTimeBounds
 from dsgd_bench.host.links import HostLinks, payload_fraction
-from dsgd_bench.slowdowns.facts import slowdown_facts
+from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
@@ -72,14 +72,16 @@ def steady_throughput(trace: "Trace") -> float:
     """Return the samples per second of all workers, after `UNSTEADY_FRACTION`."""
     trial, starts, total = trace.trial, trace["start"], 0.0
     longest_step, workers = 0.0, _steady_steps(trace)
+    slowed = set(slowed_workers(trial, trial.ranks))
     for worker, steps in workers.items():
         last = worker, steps.stop - 1
         seconds = starts[last] + trace["duration"][last] - starts[worker, steps.start]
         total += np.nansum(trace["samples"][worker, steps]) / seconds
-        longest_step = max(longest_step, seconds / (steps.stop - steps.start))
+        if worker in slowed:
+            longest_step = max(longest_step, seconds / (steps.stop - steps.start))
     # In a few long steps, workers may not yet have used up their lead on a straggler.
     facts = algorithm_facts(trial) if trial.compute.accumulation > 1 else None
-    if workers and facts and facts.keeps_step and slowdown_facts(trial).constant:
+    if longest_step and facts and facts.keeps_step and slowdown_facts(trial).constant:
         return float(min(total, len(workers) * trial.step_batch / longest_step))
     return float(total)
 

@@ -12,7 +12,7 @@ NAMES = {
 """Release -> section -> its recorded names."""
 
 RELEASES = list(NAMES)
-LATEST = "15304ff8"
+LATEST = "20b2526d"
 
 INTERFACES = DATA / "interface"
 """Folder with the Python interface of each release, and the names added since."""
@@ -32,6 +32,7 @@ TRACE_FORMATS = {
     "32a2772e": 9,
     "15304ff8": 9,
     "trace-10": 10,
+    "20b2526d": 10,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -41,6 +42,7 @@ CHECKPOINT_FORMATS = {
     "7fa615a9": 3,
     "32a2772e": 3,
     "15304ff8": 3,
+    "20b2526d": 4,
 }
 LONG_TRIAL_FORMATS = {"long-trials-0.4.0": 3, "formats-0.5.0": 4}
 """Fixture -> the format of its checkpoints, which have a progress folder."""
@@ -50,6 +52,7 @@ OTHER_FORMATS = {
         1: ("fbbef06", "archive.db"),
         2: ("a1bab741", "archive.db"),
         3: ("archive-3", "archive.db"),
+        4: ("archive-4", "archive.db"),
     },
     "bundle": {1: ("a1bab741", "additions.tar.gz")},
     "efficiency file": {1: ("efficiency-1", "tiny-efficiency.csv")},
@@ -98,6 +101,7 @@ RAISED_RULES = {
     "7fa615a9": _ALL_RELEASES,
     "32a2772e": _ALL_RELEASES | {"allreduce-balanced": 1},
     "15304ff8": {},
+    "20b2526d": {},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 

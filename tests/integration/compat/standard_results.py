@@ -101,7 +101,11 @@ def record_images():
 def record_archive():
     """Record only an archive, of simulated hours and of a measured throughput."""
     with tempfile.TemporaryDirectory() as results:
-        rows = ["--set", "algorithm.kind=allreduce-bucketed,sgp", *UNDISTURBED]
+        rows = ["--set", "algorithm.kind=allreduce-bucketed,sgp,odsgd", *UNDISTURBED]
+        rows += [
+            "--set=network.preset=ethernet-10",
+            "--set=network.inter_node.bandwidth=1e9",
+        ]
         record_data.run("simulate", "standard", *rows, "--results", results)
         run = ["run", "standard-1", *MEASURED, "--results", results]
         command = ["mpiexec", "-n", "2", *record_data.COMMAND, *run]

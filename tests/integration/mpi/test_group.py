@@ -160,6 +160,19 @@ def test_all_transports_give_the_same_gradients(everyone, kind, transport):
     assert_pairs_equal_twice_the_batch(everyone, kind, transport)
 
 
+@pytest.mark.parametrize("kind", ["sgp", "allreduce-bucketed"])
+def test_groups_accumulate_like_a_larger_batch(everyone, kind):
+    if everyone is None:
+        return
+    with aborting():
+        trial = create_trial(kind, 4, 2, 2, compute={"accumulation": 3})
+        (x, losses, group_bytes), _ = train_in_groups(everyone, trial)
+        expected, _ = train_flat(everyone, create_trial(kind, 2, 1, 12))
+    np.testing.assert_allclose(x, expected[0], rtol=0, atol=1e-12)
+    np.testing.assert_allclose(losses, expected[1], rtol=0, atol=1e-12)
+    assert group_bytes == STEPS * 2 * x.nbytes
+
+
 @pytest.mark.parametrize("kind", ["allreduce", "sgp", "localsgd"])
 def test_one_group_of_all_ranks_equals_allreduce_sgd(everyone, kind):
     """Every step uses all 96 samples, so their assignment to ranks does not matter."""

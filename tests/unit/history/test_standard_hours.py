@@ -15,7 +15,8 @@ from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.exit_codes import REGRESSION, VERIFICATION_FAILED
 from dsgd_bench.history import archive, trends
 from dsgd_bench.history.regression_report import RunComparison
-from dsgd_bench.history.run_set import read_runs
+from dsgd_bench.history.run_set import RunSet, read_runs
+from dsgd_bench.history.standard import leaders
 from dsgd_bench.report import read_report
 from dsgd_bench.report.standard.hours import rank_groups
 from tests.integration.compat.released_names import figures_of_merit
@@ -242,3 +243,51 @@ def test_unpaired_configurations_have_the_names_of_the_answer(machine):
     more = replace(one := machine(), rows=(*one.rows, *marked_runs("dasgd", [9] * 3)))
     words = words_of(RunComparison.of(more, one))
     assert "Only in machine: dasgd (every step) on 4 nodes, undisturbed." in words
+
+
+def job_with_form(chosen, other, rate, day):
+    """Return the runs of the row sgp, with a confirmation at the accumulation `day`."""
+    runs = [
+        *marked_runs(other, [rate / 2]),
+        *marked_runs(chosen, [rate] * 3),
+        *marked_runs(chosen, [rate] * 3, condition="slow rank"),
+    ]
+    factors = {**runs[1].trial.factors, "compute.accumulation": day}
+    trial = replace(runs[1].trial, id=str(day), config_id=str(day), factors=factors)
+    runs.append(replace(runs[1], trial=trial))
+    dated = (replace(x, provenance={"time_utc": f"2026-01-0{day}"}) for x in runs)
+    return RunSet(chosen, tuple(dated))
+
+
+def test_a_row_is_compared_although_its_form_has_changed():
+    before, after = (
+        job_with_form("sgp", "osgp", 400, 2),
+        job_with_form("osgp", "sgp", 200, 3),
+    )
+    comparison = RunComparison.of(before, after)
+    rows = [x for x in comparison.changes if x.after.first.trial.algorithm == "osgp"]
+    assert [x.comparison.ratio.value for x in rows] == pytest.approx([2, 2])
+    assert "slow rank sgp (inline / overlapped)" in words_of(comparison)
+    assert "Only in" not in words_of(comparison)
+    assert "accumulation" not in "".join(comparison.lines())
+    histories = trends.select_histories(RunSet("", before.rows + after.rows), ["osgp"])
+    changes = filter(None, (history.entries[-1].change for history in histories))
+    assert [x.comparison.ratio.value for x in changes] == pytest.approx([2, 2])
+
+
+def test_leaders_that_are_derived_from_omitted_trials_are_the_reports(tmp_path):
+    changes = (
+        "algorithm.kind=allreduce-bucketed,osgp,odsgd-colocated",
+        "slowdown.kind=none",
+        "network.preset=ethernet-10",
+        "network.inter_node.bandwidth=5e8",
+    )
+    folder = simulate_standard(tmp_path, *changes, profile=None, name="standard")
+    (expected,) = read_report(folder).studies[0].standings.values()
+    runs = read_runs(folder)
+    assert any(runs.omitted.values())
+    for side in (runs, archived(runs, tmp_path / "archive.db")):
+        ((found,),) = leaders._find_standings(side).values()
+        assert [(x.row, x.accumulation, x.cost) for x in found.ranked] == [
+            (x.row, x.accumulation, x.cost) for x in expected.ranked
+        ]
