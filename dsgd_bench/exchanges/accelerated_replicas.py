@@ -74,8 +74,8 @@ class AcceleratedReplicas(Replicas):
             self._momentum_blocks.append((momentum_part, remote_momentum[part]))
 
     def _initialize_window(self, state: CheckpointState) -> None:
-        self._momentum = state.keep("copy", self._x.copy())
-        self._times = state.keep("times", np.zeros(2))
+        self._momentum = state.keep_numbered("copy", self._x.copy())
+        self._times = state.keep_numbered("times", np.zeros(2))
         copy(self._momentum, self._models.local[self._x.size :])
         self._words.memory.view(float)[TIME : TALLY + 1] = self._times
 

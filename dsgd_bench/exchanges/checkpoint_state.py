@@ -5,13 +5,14 @@ streams are addressed by (seed, rank, purpose, number), so only the number of dr
 to be saved.
 """
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import copy
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import AlgorithmError, ConfigError
 
 ArrayT = TypeVar("ArrayT", bound=NDArray[Any])
 
@@ -52,6 +53,7 @@ class CheckpointState:
         self.saved = saved or {}
         self._exporters: list[tuple[Exporter, bool]] = []
         self._portable: set[str] = set()
+        self._instances: Counter[str] = Counter()
 
     def keep(self, name: str, array: ArrayT, *, portable: bool = False) -> ArrayT:
         """Register `array` for checkpointing, restore any saved values, and return it.
@@ -66,7 +68,14 @@ class CheckpointState:
             Whether its shape and meaning do not depend on the other workers. Only such
             arrays survive a change of ranks, in a study, an elastic loop or a loop's
             checkpoint.
+
+        Raises
+        ------
+        AlgorithmError
+            If another array has the same name.
         """
+        if self.arrays.get(name, array) is not array:
+            raise _duplicate_error(name)
         if name in self.saved:
             if self.saved[name].shape != array.shape:
                 raise ConfigError(
@@ -80,6 +89,18 @@ class CheckpointState:
             self._portable.add(name)
         return array
 
+    def keep_numbered(
+        self, name: str, array: ArrayT, *, portable: bool = False
+    ) -> ArrayT:
+        """Like `keep`, for a class of which an algorithm may create several instances.
+
+        The arrays of later instances are numbered in the order of their creation.
+        """
+        self._instances[name] += 1
+        if (number := self._instances[name]) > 1:
+            name = f"{name} #{number}"
+        return self.keep(name, array, portable=portable)
+
     def keep_exported(self, export: Exporter, *, portable: bool = False) -> None:
         """Register state that is not updated in place; `export` returns its arrays.
 
@@ -91,7 +112,10 @@ class CheckpointState:
         """Return all arrays that a checkpoint must hold."""
         arrays = dict(self.arrays)
         for export, _ in self._exporters:
-            arrays.update(export())
+            exported = export()
+            if shared := arrays.keys() & exported.keys():
+                raise _duplicate_error(min(shared))
+            arrays.update(exported)
         return arrays
 
     def export_portable(self) -> dict[str, NDArray[Any]]:
@@ -100,6 +124,13 @@ class CheckpointState:
         for export, portable in self._exporters:
             arrays.update(export() if portable else {})
         return arrays
+
+
+def _duplicate_error(name: str) -> AlgorithmError:
+    return AlgorithmError(
+        f"two arrays are kept under the name {name!r}, so a checkpoint would lose one: "
+        "call worker.state.keep once for each array, with a name of its own"
+    )
 
 
 class ConsumedState(CheckpointState):

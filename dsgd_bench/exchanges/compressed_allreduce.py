@@ -47,8 +47,8 @@ def keep_feedback(fabric: Fabric, like: Array, state: CheckpointState) -> Feedba
     """Return compression errors that are saved in `state`."""
     chunk = like[split_evenly(0, like.size, fabric.size)[fabric.rank]]
     return Feedback(
-        state.keep(OWN_ERROR, np.zeros_like(like)),
-        state.keep(MEAN_ERROR, np.zeros_like(chunk)),
+        state.keep_numbered(OWN_ERROR, np.zeros_like(like)),
+        state.keep_numbered(MEAN_ERROR, np.zeros_like(chunk)),
         state.step,
     )
 

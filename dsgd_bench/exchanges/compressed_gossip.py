@@ -88,8 +88,10 @@ class DifferenceGossip(CollectiveResource):
         receive_buffers = [allocate_encoded(codec, like) for _ in max(sources, key=len)]
         self._cycle = [
             PhaseEstimates(
-                state.keep(f"sent{phase_index or ''}", np.zeros_like(like)),
-                state.keep(f"sent around{phase_index or ''}", np.zeros_like(like)),
+                state.keep_numbered(f"sent{phase_index or ''}", np.zeros_like(like)),
+                state.keep_numbered(
+                    f"sent around{phase_index or ''}", np.zeros_like(like)
+                ),
                 weights,
                 [(send_buffer, rank) for rank in targets],
                 list(zip(receive_buffers, sources[phase_index], strict=False)),

@@ -52,7 +52,7 @@ class DelayCompensation:
         self._strength = 0.0 if kind == "none" else strength
         self._memory = memory
         self._mean_square = (
-            state.keep("mean square", np.zeros_like(like), portable=True)
+            state.keep_numbered("mean square", np.zeros_like(like), portable=True)
             if kind == "adaptive"
             else None
         )

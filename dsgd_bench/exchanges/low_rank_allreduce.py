@@ -112,7 +112,9 @@ class LowRankFactors:
         left, right = zip(
             *(_factor_shapes(shape, columns) for shape in shapes), strict=True
         )
-        self.residual = state.keep("lost", np.zeros(_total_size(shapes), dtype))
+        self.residual = state.keep_numbered(
+            "lost", np.zeros(_total_size(shapes), dtype)
+        )
         product = np.zeros_like(self.residual)
         self.mean = product[: like.size]
         self.p = fabric.zeros_like(np.zeros(_total_size(left), dtype))
@@ -120,7 +122,7 @@ class LowRankFactors:
         self.q = fabric.zeros_like(np.zeros(max(_total_size(right), 1), dtype))
         # Q must be identical on all ranks, or the products could not be averaged
         self.q[:] = generator(0, "low rank").standard_normal(self.q.size)
-        state.keep("right factor", self.q, portable=True)
+        state.keep_numbered("right factor", self.q, portable=True)
         self._flat = self.residual, product, self.p, self.q
         layouts = shapes, shapes, left, right
         self._offsets = [list(accumulate(map(prod, x), initial=0)) for x in layouts]

@@ -69,7 +69,7 @@ class MatchingSchedule(CollectiveResource):
         self._has_partner = any(partner is not None for partner in partners)
         self._opened_at, self._shortest_averaging = fabric.now(), math.inf
         # replaces the count of random draws, as the position in a sequence of neighbors
-        self._saved_round = state.keep("neighbors", np.zeros(1, np.int64))
+        self._saved_round = state.keep_numbered("neighbors", np.zeros(1, np.int64))
         self._words = fabric.words(1)
         self._words.memory[ROUND] = self._saved_round.item()
         self._words.sync()

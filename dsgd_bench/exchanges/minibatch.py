@@ -32,8 +32,8 @@ class MinibatchAccumulator:
 
     def __init__(self, like: Array, wanted: int, state: CheckpointState) -> None:
         self._wanted = wanted
-        self._sum = state.keep("sum", np.zeros_like(like))
-        self._collected = state.keep("collected", np.zeros(1, np.int64))
+        self._sum = state.keep_numbered("sum", np.zeros_like(like))
+        self._collected = state.keep_numbered("collected", np.zeros(1, np.int64))
 
     def add(self, gradient: Array) -> Array | None:
         """Add a gradient; if it completes the batch, return the mean and reset.

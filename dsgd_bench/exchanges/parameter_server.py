@@ -102,12 +102,14 @@ class ParameterServer(CollectiveResource):
             x[part.stop :] = 0.0
             self.part = x[part]
         else:  # without servers, a worker keeps the model itself
-            self.part = x[:0] if self._shards else state.keep("center", x.copy())
+            self.part = (
+                x[:0] if self._shards else state.keep_numbered("center", x.copy())
+            )
         self._x = x
         self._message = np.empty_like(self.part)
-        self._versions = state.keep("versions", np.zeros(1, np.int64))
+        self._versions = state.keep_numbered("versions", np.zeros(1, np.int64))
         # on a worker: the last model version received from each server
-        self._known_versions = state.keep("known", np.zeros(fabric.size))
+        self._known_versions = state.keep_numbered("known", np.zeros(fabric.size))
         self._base_versions = self._known_versions.copy()
         self._next_base_versions = self._known_versions.copy()
         self._outgoing = np.zeros((fabric.size, 4))

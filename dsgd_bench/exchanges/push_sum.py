@@ -135,7 +135,7 @@ class PushSumBase(CollectiveResource):
         self._fabric, self._ledger = fabric, fabric.ledger
         self._z, self._weights = z, weights
         self._sum = PushSumMass(z)
-        state.keep("mass", self._sum.packet)
+        state.keep_numbered("mass", self._sum.packet)
         self.x = self._sum.x
         buffer_counts = [len(phase.sends) for cycle in cycles for phase in cycle]
         self._packets = [
@@ -343,7 +343,7 @@ class SharedMemoryPushSum(CollectiveResource):
         }
         start = PushSumMass(z).packet
         self._sums = SharedMemorySum(
-            fabric, (state or CheckpointState()).keep("mass", start)
+            fabric, (state or CheckpointState()).keep_numbered("mass", start)
         )
 
     @property

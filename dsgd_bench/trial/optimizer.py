@@ -32,9 +32,12 @@ import numpy as np
 
 from dsgd_bench.algorithms.optimizers import OptimizerUse
 from dsgd_bench.arrays import AdamRule, Array, Scratch, SgdRule, updates
-from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState, PrefixedState
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.trial.schedule import lr_multiplier
+
+STATE_PREFIX = "optimizer: "
+"""Separates the names of the optimizer's saved arrays from the algorithm's."""
 
 
 def clip_factor(g: Array, clip: float) -> float:
@@ -82,7 +85,7 @@ class Optimizer:
         lr_scale: float = 1.0,
         state: CheckpointState | None = None,
     ) -> None:
-        state = state or CheckpointState()
+        state = PrefixedState(state or CheckpointState(), STATE_PREFIX, 0)
         self._settings = settings
         self.use = OptimizerUse(
             settings.kind,

@@ -86,14 +86,7 @@ def resume_error(
     algorithm = ALGORITHMS[kind]
     if algorithm.free_running or (ranks > 1 and not algorithm.end_together):
         return 0.0
-    trial = Trial(
-        ranks=ranks,
-        algorithm=AlgorithmSpec(kind, dict(settings)),
-        optimizer=OptimizerSpec(lr=0.01),
-        problem=PROBLEM,
-        compute=ComputeSpec("emulated", 0.003),
-        budget=BudgetSpec(steps=1),
-    )
+    trial = _create_trial(kind, settings, ranks, OptimizerSpec(lr=0.01))
     values = algorithm.setup(settings, ranks).settings.values()
     periods = [n for n in values if isinstance(n, int) and n <= LONGEST_PERIOD]
     stops = sorted({*STOP_STEPS, max([0, *periods]) + STOP_STEPS[-1]})
@@ -123,6 +116,34 @@ def loses_state(trial: Trial) -> bool:
         with suppress(Exception):
             return resume_error(spec.kind, settings, ranks) > 0
     return False
+
+
+def find_kept_names(trial: Trial) -> set[str]:
+    """Return the names of the arrays that any rank of a trial keeps, if it can tell."""
+    spec = trial.algorithm
+    settings = input_files.apply_redirects(spec.settings)
+    small = PROBE_WORKERS + ALGORITHMS[spec.kind].servers(spec.settings, trial.ranks)
+    for ranks in (min(small, trial.ranks), trial.ranks):
+        with suppress(Exception):  # as in `loses_state`
+            probe = _create_trial(spec.kind, settings, ranks, trial.optimizer)
+            problem = problems.make(probe.problem, probe.seed)
+            states = [CheckpointState() for _ in range(ranks)]
+            World(ranks).run(partial(_run_segment, probe, problem, states, 1))
+            return {name for state in states for name in state.arrays}
+    return set()
+
+
+def _create_trial(
+    kind: str, settings: Mapping[str, Any], ranks: int, optimizer: OptimizerSpec
+) -> Trial:
+    return Trial(
+        ranks=ranks,
+        algorithm=AlgorithmSpec(kind, dict(settings)),
+        optimizer=optimizer,
+        problem=PROBLEM,
+        compute=ComputeSpec("emulated", 0.003),
+        budget=BudgetSpec(steps=1),
+    )
 
 
 def _distance(first: Array, second: Array) -> float:

@@ -42,6 +42,7 @@ from dsgd_bench.trial import (
 )
 from dsgd_bench.trial.budget import total_samples
 from dsgd_bench.trial.checkpoint_saver import CheckpointSaver, SegmentEnd
+from dsgd_bench.trial.checkpoint_upgrade import upgrade_optimizer_arrays
 from dsgd_bench.trial.evaluation import (
     EvaluationSettings,
     ProgressCallback,
@@ -595,7 +596,9 @@ class TrialRun(Struct, frozen=True):
         path = fabric.gather(trace.checkpoint.find(self.folder) if looks else None)[0]
         if path is None:
             return None
-        return trace.checkpoint.read(path, fabric.rank, trial=trial_id(self.trial))
+        saved = trace.checkpoint.read(path, fabric.rank, trial=trial_id(self.trial))
+        upgrade_optimizer_arrays(saved.arrays, self.trial, fabric)
+        return saved
 
     def _phase(self, problem: Problem) -> TimedPhase:
         return TimedPhase(

@@ -514,7 +514,9 @@ class TrialWorker:
         """Return a sampler of this rank's neighbors in `graph`."""
         neighbors = graphs.make(graph, self.workers).neighbors[self.rank]
         draws = rng.StepDraws(self._seed, "neighbor", self.original_rank)
-        count = self.state.keep("neighbors", np.zeros(1, np.int64), portable=True)
+        count = self.state.keep_numbered(
+            "neighbors", np.zeros(1, np.int64), portable=True
+        )
         return RandomNeighbors(neighbors, draws, count)
 
 

@@ -172,6 +172,23 @@ def test_resumed_synchronous_trial_is_bit_identical(
     assert whole.interruptions == []
 
 
+@pytest.mark.parametrize("optimizer", ["adam", "adamw"])
+@pytest.mark.parametrize(
+    "kind", [name for name, facts in ALGORITHMS.items() if facts.optimizers == "any"]
+)
+@pytest.mark.slow
+def test_adam_survives_pauses_and_a_stop(kind, optimizer, tmp_path):
+    """Asynchronous ranks meet in a pause, which changes their results a little."""
+    adam = OptimizerSpec(kind=optimizer, lr=0.01, weight_decay=0.01)
+    trial = make_trial(kind, 3, optimizer=adam, budget=BudgetSpec(steps=12))
+    whole = run_uninterrupted(trial, tmp_path / "whole")
+    paused = structs.replace(trial, measure=MeasureSpec(checkpoint_interval=0.08))
+    parts = run_with_stops(paused, tmp_path / "parts", 3)
+    if ALGORITHMS[kind].synchronous:
+        np.testing.assert_array_equal(parts["loss"], whole["loss"])
+    assert parts["loss_of_mean"][-1] == pytest.approx(whole["loss_of_mean"][-1], 0.15)
+
+
 def test_random_slowdowns_continue_after_resume(tmp_path: Path) -> None:
     slow = SlowdownSpec("transient", factor=6.0, probability=0.3)
     trial = make_trial("dpsgd", 3, slowdown=slow)

@@ -289,5 +289,7 @@ class LoopWorker:
 
     def neighbors(self, graph: str) -> RandomNeighbors:
         draws = rng.StepDraws(SEED, "neighbor", self.rank)
-        count = self.state.keep(NEIGHBOR_DRAWS, np.zeros(1, np.int64), portable=True)
+        count = self.state.keep_numbered(
+            NEIGHBOR_DRAWS, np.zeros(1, np.int64), portable=True
+        )
         return RandomNeighbors(self.graph(graph).neighbors[self.rank], draws, count)

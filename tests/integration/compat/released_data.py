@@ -44,7 +44,7 @@ CHECKPOINT_FORMATS = {
     "15304ff8": 3,
     "20b2526d": 4,
 }
-LONG_TRIAL_FORMATS = {"long-trials-0.4.0": 3, "formats-0.5.0": 4}
+LONG_TRIAL_FORMATS = {"long-trials-0.4.0": 3, "formats-0.5.0": 4, "checkpoint-5": 5}
 """Fixture -> the format of its checkpoints, which have a progress folder."""
 
 OTHER_FORMATS = {

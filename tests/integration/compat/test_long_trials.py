@@ -14,7 +14,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import environment
 from dsgd_bench.trace.progress import EvaluationLog, LatestEpoch
 from dsgd_bench.trace.segments import Segments
-from tests.integration.compat import long_trials
+from tests.integration.compat import adam_checkpoints, long_trials
 from tests.integration.compat.released_data import LONG_TRIAL_FORMATS, unpack
 from tests.integration.compat.released_names import csv_rows, figures_of_merit
 
@@ -75,6 +75,20 @@ def test_a_checkpoint_of_a_long_trial_is_resumed(fixture, study, monkeypatch):
     assert not verify_trace(resumed).failed
     for name in ("loss", "moment_samples", "loss_of_mean", "accuracy_of_mean"):
         np.testing.assert_allclose(resumed[name], expected[name], 1e-5, err_msg=name)
+
+
+@pytest.mark.parametrize("study", adam_checkpoints.WHOLE | adam_checkpoints.INCOMPLETE)
+def test_a_checkpoint_says_if_it_lacks_adams_state(study, monkeypatch, capfd):
+    monkeypatch.chdir(unpack("adam-0.5.0", Path("adam")))
+    assert long_trials.run_trial(study, "results")
+    warnings = capfd.readouterr().err.count("lacks the 'mean square' of adam")
+    assert warnings == (study in adam_checkpoints.INCOMPLETE)
+    assert long_trials.run_trial(study, "whole")
+    (resumed,), (whole,) = traces(f"results/{study}"), traces(f"whole/{study}")
+    assert resumed.interruptions
+    tolerance = 1e-5 if study == "allreduce" else 0.2
+    expected = pytest.approx(whole["loss_of_mean"][-1], rel=tolerance)
+    assert resumed["loss_of_mean"][-1] == expected
 
 
 @pytest.mark.slow
