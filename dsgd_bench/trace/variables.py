@@ -57,7 +57,8 @@ VARIABLES: dict[str, Variable] = {
         PER_RANK,
         "1",
         "largest error of a weight in the final model, relative to 1 / workers; in this"
-        " rank's model if all must agree, else in the global one",
+        " rank's model if all must agree, else in the global one; infinite if any"
+        " element of the model is not finite",
     ),
     "marker_gradient_error": (
         PER_RANK,

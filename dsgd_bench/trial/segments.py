@@ -138,6 +138,10 @@ class TimedPhase(Struct, frozen=True):
         if result.markers is not None and not fabric.agree(result.stopped, any):
             shard.drained |= result.markers.check(fabric)
             shard.markers = result.markers.readings
+        if self.trial.marks_gradients and not self.trial.failures.reforms:
+            x = result.final.x  # markers are only a sample of it
+            if not (result.stopped or np.isfinite([x.min(), x.max()]).all()):
+                shard.drained["marker_model_error"] = np.inf
         return msgspec.structs.replace(result, snapshots=snapshots)
 
     def _reform(

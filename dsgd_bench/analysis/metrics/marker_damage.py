@@ -13,10 +13,13 @@ if TYPE_CHECKING:
 MAX_NAMED_RANKS = 4
 
 DAMAGE = "a transfer was lost, doubled or torn"
+NOT_FINITE = "is not finite"
 
 
 def describe_damage(trace: "Trace") -> str:
     """Return a clause that names the ranks of a damaged transfer; empty without one."""
+    if (is_infinite := np.isinf(trace["marker_model_error"])).any():
+        return f"the final model of {_name_ranks(trace, is_infinite)} {NOT_FINITE}"
     is_wrong = trace["marker_model_error"] > 0.0
     is_torn = trace["marker_tear"] > 0.0
     may_tear = not trace.provenance.get(WHOLE_MODELS_KEY)

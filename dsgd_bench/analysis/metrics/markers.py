@@ -73,10 +73,10 @@ def marker_metrics(trace: "Trace") -> MarkerMetrics | None:
     """Return the statistics of a finished trial whose benchmark marks its gradients."""
     if not trace.trial.marks_gradients or trace.status == "crashed":
         return None
-    if exclusion := trace.provenance.get(EXCLUSION_KEY):
-        return MarkerMetrics("uncovered", printable(str(exclusion)))
     if damage := describe_damage(trace):
         return MarkerMetrics("damaged", damage)
+    if exclusion := trace.provenance.get(EXCLUSION_KEY):
+        return MarkerMetrics("uncovered", printable(str(exclusion)))
     is_worker = trace["serves"] == 0.0
     if np.isnan(trace["marker_sum"][is_worker]).all() and trace["steps_done"].any():
         return MarkerMetrics("uncovered", "it does not compute one gradient per step")

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from statistics import median
 
 from dsgd_bench.analysis.hours.prediction import DAMAGED, UNCOVERED
+from dsgd_bench.analysis.metrics.marker_damage import NOT_FINITE
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.plugins.loader import is_pinned
 from dsgd_bench.report.standard import outliers
@@ -42,11 +43,16 @@ def describe_damage(grid: ResultGrid) -> str:
 
 
 def is_machine_faulty(runs: Sequence[RunMetrics]) -> bool:
-    """Return whether a built-in algorithm had a damaged transfer on real ranks."""
+    """Return whether a built-in algorithm had a damaged transfer on real ranks.
+
+    A real workload can also overflow by itself.
+    """
     return any(
         run.fabric != "virtual" and not is_pinned(run.trial.algorithm)
         for run in runs
         if run.marked and run.marked.status == DAMAGED
+        if run.trial.factors.get("problem.kind") == "synthetic"
+        or NOT_FINITE not in run.marked.reason
     )
 
 
@@ -62,9 +68,8 @@ def describe_health(runs: Sequence[RunMetrics], grid: ResultGrid) -> str:
         )
     if not bandwidth:
         bandwidth = "no all-reduce was timed"
-    checked = {run.marked.status != UNCOVERED for run in runs if run.marked}
-    intact = "; data intact" + " where it has markers" * (False in checked)
-    return f"Health: {bandwidth}{intact * (True in checked)}."
+    is_checked = any(run.marked and run.marked.status != UNCOVERED for run in runs)
+    return f"Health: {bandwidth}{'; sampled data intact' if is_checked else ''}."
 
 
 def _describe_bandwidth(runs: Sequence[RunMetrics], size: JobSize) -> str:
@@ -79,20 +84,17 @@ def _describe_bandwidth(runs: Sequence[RunMetrics], size: JobSize) -> str:
     if members == 1 or not (rates and link):
         return ""
     bus = 2 * (members - 1) / members * median(rates)
-    start = f"all-reduce's bus bandwidth is {format_si(bus, 'bit/s')}"
-    rate, share = format_si(link, "bit/s"), f"({format_percent(bus / link)} %)"
+    rate = f"all-reduce {format_si(bus, 'bit/s')}"
+    share = f"{rate} ({format_percent(bus / link)} % of link)"
     if runs[0].fabric == "virtual":
-        return f"simulated; {start} on {rate} links {share}"
+        return f"simulated; {share}"
     if size.nodes <= 1:
-        return f"no network was tested; {start} within the node"
-    links = f"{rate} links {share}"
-    if size.ranks_per_node > 1:
-        links = f"links of {rate} per node {share}"
+        return f"no network was tested; {rate}"
     if bus >= MIN_BUS_FRACTION * link:
-        return f"good; {start} on {links}"
+        return f"good; {share}"
     if 2 * sum(run.times.disturbance is not None for run in runs) >= len(runs):
-        return f"unknown, because the machine was disturbed; {start} on {links}"
-    return f"poor; {start} on {links}, so check the links and MPI's tuning"
+        return f"unknown, because the machine was disturbed; {share}"
+    return f"poor; {share}, so check the links and MPI's tuning"
 
 
 def _find_link_rate(runs: Sequence[RunMetrics], size: JobSize) -> float:

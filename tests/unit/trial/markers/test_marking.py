@@ -10,6 +10,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.metrics.markers import marker_metrics
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.spec.trial import ProblemSpec
+from dsgd_bench.trial.worker import TrialWorker
 from tests.support.damaged_fabric import KINDS, TRANSFERS, damage_one_transfer
 from tests.support.marked_trials import exact_statistics, marked_trial, simulate_marked
 
@@ -123,6 +124,26 @@ def test_one_damaged_block_invalidates_a_trial(
     assert len(steps) == 1
     assert (found.status, found.unseen) == ("damaged", None)
     assert "rank" in found.reason
+
+
+@pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf])
+@pytest.mark.parametrize(
+    "kind", ["allreduce", "adpsgd", "dasgd", "osgp", "odsgd", "diloco"]
+)
+def test_one_unmarked_element_that_is_not_finite_invalidates_a_trial(
+    kind, value, measure, monkeypatch
+):
+    compute = TrialWorker.gradient
+
+    def spoil(worker, x, out, ready=None):
+        loss = compute(worker, x, out, ready)
+        if worker.rank == 1:
+            out[1] = value
+        return loss
+
+    monkeypatch.setattr(TrialWorker, "gradient", spoil)
+    found = measure({"kind": kind}, 3, 4)
+    assert (found.status, "is not finite" in found.reason) == ("damaged", True)
 
 
 def test_the_reason_names_the_rank_that_received_the_damage(measure, monkeypatch):
