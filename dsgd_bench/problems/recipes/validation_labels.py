@@ -48,8 +48,6 @@ PARENT_LEVELS = 3
 MAX_FILE_BYTES = 64 * 2**20
 READING_THREADS = 8
 
-PUBLISHED_IMAGES = 50_000
-
 FIRST_IMAGE, FIRST_SYNSET = "ilsvrc2012_val_00000001", "n01751748"
 """A published label, which reveals another order of the rows or the classes."""
 
@@ -57,6 +55,9 @@ _CELL = re.compile(r"[^\s,;|\"']+")
 _SYNSET = re.compile(r"n[0-9]{8}")
 _INTEGER = re.compile(r"([0-9]{1,9})(\.0*)?")
 _NUMBERED_IMAGE = re.compile(r"ilsvrc2012_val_([0-9]{8})")
+_FOLDER_AND_NUMBER = re.compile(
+    r"(?<![^\s/\\])([^\s/\\]+)[/\\][^\s/\\]+[ \t,]+([0-9]{1,9})\s*$", re.MULTILINE
+)
 _OBJECT_NAME = re.compile(r"<object>.*?<name>\s*(.*?)\s*</name>", re.DOTALL)
 
 Labels = dict[str, str]
@@ -126,6 +127,8 @@ def _read_source(path: Path, stems: list[str], classes: Sequence[str]) -> Labels
         text, meta = user_text.read_export(path, limit=MAX_FILE_BYTES), None
     rows = _parse_rows(text, set(stems), set(classes))
     if named := [row for row in rows if row.image]:
+        if any(isinstance(row.label, int) for row in named):
+            _check_training_list(path, classes)
         return _by_name(named, classes)
     if synsets := [row.label for row in rows if isinstance(row.label, str)]:
         return _by_position(synsets, stems)
@@ -163,6 +166,23 @@ def _is_image(cell: str, stems: set[str]) -> bool:
     return not cell.isdecimal() and (name in stems or bool(_NUMBERED_IMAGE.match(name)))
 
 
+def _check_training_list(labels: Path, classes: Sequence[str]) -> None:
+    """Check the class numbers in a ``train.txt`` beside the file of `labels`."""
+    path = labels.with_name(labels.name.replace("val", "train"))
+    try:
+        text = user_text.read_export(path, limit=2 * MAX_FILE_BYTES)
+    except ConfigError:  # the list is optional
+        return
+    indices = {name: index for index, name in enumerate(classes)}
+    for row in _FOLDER_AND_NUMBER.finditer(text):
+        name, number = row[1], int(row[2])
+        if indices.get(name, number) != number:
+            raise ConfigError(
+                "does not number the classes in their sorted order, since "
+                f"{path.name} gives {name} the number {number}"
+            )
+
+
 def _by_name(rows: list[_LabelRow], classes: Sequence[str]) -> Labels:
     indices = {row.label for row in rows if isinstance(row.label, int)}
     if indices and indices != set(range(len(classes))):
@@ -176,8 +196,7 @@ def _by_name(rows: list[_LabelRow], classes: Sequence[str]) -> Labels:
         if labels.setdefault(image, name) != name:
             raise ConfigError(f"labels {image} both {labels[image]} and {name}")
     first = labels.get(FIRST_IMAGE, FIRST_SYNSET)
-    is_imagenet = len(labels) == PUBLISHED_IMAGES and FIRST_SYNSET in classes
-    if indices and is_imagenet and first != FIRST_SYNSET:
+    if indices and FIRST_SYNSET in classes and first != FIRST_SYNSET:
         raise ConfigError("does not number the classes in their sorted order")
     return labels
 
@@ -190,8 +209,7 @@ def _by_position(synsets: list[str], stems: list[str]) -> Labels:
     if not numbers or max(numbers) > len(synsets):
         expected = max(numbers, default=len(stems))
         raise ConfigError(f"has {len(synsets):,} labels for {expected:,} images")
-    is_imagenet = len(synsets) == PUBLISHED_IMAGES and FIRST_SYNSET in synsets
-    if is_imagenet and synsets[0] != FIRST_SYNSET:
+    if FIRST_SYNSET in synsets and synsets[0] != FIRST_SYNSET:
         raise ConfigError("does not have its rows in the order of the images")
     return {f"ilsvrc2012_val_{k:08d}": name for k, name in enumerate(synsets, 1)}
 

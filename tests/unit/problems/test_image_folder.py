@@ -11,7 +11,7 @@ from dsgd_bench.errors import ConfigError
 
 Image = pytest.importorskip("PIL.Image", reason="Pillow is not installed")
 
-from dsgd_bench.problems.recipes import image_summary, validation_labels  # noqa: E402
+from dsgd_bench.problems.recipes import image_summary  # noqa: E402
 from dsgd_bench.problems.recipes.factory import read_images  # noqa: E402
 
 SYNSETS = ["n01440764", "n01751748", "n02119789"]
@@ -146,13 +146,25 @@ def test_label_files_are_read_as_people_save_them(text, form, root, tmp_path):
         (KAGGLE.replace(SYNSETS[0], "n09999999"), "no image in .* class n01440764"),
     ],
 )
-def test_labels_that_could_be_wrong_are_rejected(
-    text, message, root, tmp_path, monkeypatch
-):
-    monkeypatch.setattr(validation_labels, "PUBLISHED_IMAGES", len(ROWS))
+def test_labels_that_could_be_wrong_are_rejected(text, message, root, tmp_path):
     (path := tmp_path / "mine").write_text(text)
     with pytest.raises(ConfigError, match=message):
         read_images(root, labels=str(path))
+
+
+def test_the_training_list_shows_the_order_of_a_subset_without_image_1(root):
+    def write_lists(order):
+        train = (f"train/{name}/{name}_1.JPEG {order.index(name)}" for name in SYNSETS)
+        (root / "train.txt").write_text("\r\n".join(train))
+        val = (f"{image}.JPEG {order.index(name)}" for image, name in ROWS[1:])
+        (root / "val.txt").write_text("\n".join(val))
+
+    (root / "val" / f"{ROWS[0][0]}.JPEG").unlink()
+    write_lists(list(DEVKIT_IDS))
+    with pytest.raises(ConfigError, match=r"val\.txt does not .* train\.txt gives"):
+        read_images(root)
+    write_lists(SYNSETS)
+    assert_labels_are_shades(read_images(root).validation, count=6)
 
 
 @pytest.mark.parametrize(
