@@ -1,5 +1,7 @@
 """Checkpoint files: atomic writing, and clear errors for full disks and damage."""
 
+import argparse
+import datetime
 import errno
 import io
 import mmap
@@ -9,9 +11,11 @@ import re
 import zipfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
+from pathlib import Path, PosixPath
+from types import SimpleNamespace
 from typing import Any
 
+import numpy as np
 import torch
 
 from dsgd_bench.errors import ConfigError, LoopError
@@ -22,13 +26,27 @@ from dsgd_bench.pytorch.checkpoints.scratch import (
     remove_abandoned,
     scratch_tag,
 )
+from dsgd_bench.pytorch.job import world
 
 FilePath = str | os.PathLike[str]
 
 SHORT_WRITE = re.compile("PytorchStreamWriter failed|unexpected pos|os error")
 """How PyTorch and safetensors, which raise no `OSError`, report a failed write."""
 
+REJECTED_TYPE = re.compile(r"(?:GLOBAL |but got <class ')([\w.]+)")
+"""How PyTorch names a type that ``weights_only`` does not load."""
+
 ZIP_MAGIC = b"PK\x03\x04"
+
+PLAIN_TYPES = (
+    np.ndarray,
+    np.dtype,
+    *{type(np.dtype(code)) for code in "?SU" + np.typecodes["AllInteger"] + "efdFD"},
+    *(value.__reduce__()[0] for value in (np.float64(), np.empty(0))),
+    *(datetime.date, datetime.datetime, datetime.timedelta, datetime.timezone),
+    *(argparse.Namespace, SimpleNamespace, PosixPath, bytes, range, frozenset),
+)
+"""Constructors of plain data loaded besides PyTorch's ``weights_only`` types."""
 
 
 class _ReleasingWriter(io.BufferedWriter):
@@ -46,6 +64,7 @@ def save_checkpoint(state: object, path: FilePath) -> None:
 
     All ranks can pass their ``gather_state_dict()``, alone or within any other object:
     the file then holds the `state` of the rank that has gathered. None is not saved.
+    A warning names any value for which `load_checkpoint` needs ``weights_only=False``.
 
     Raises
     ------
@@ -60,6 +79,7 @@ def save_checkpoint(state: object, path: FilePath) -> None:
         if not claim.is_granted():
             return
         with _replacing(state, Path(path)) as scratch:
+            _warn_unless_loadable(scratch)
             if claim.is_partial and (_create(scratch, path) or not claim.is_granted()):
                 raise _NotReplacedError
 
@@ -105,6 +125,8 @@ def _create(scratch: Path, path: FilePath) -> bool:
 def load_checkpoint(path: FilePath, *, weights_only: bool | None = True) -> Any:
     """Load a file like ``torch.load``; a tensor takes host memory only once it is read.
 
+    With `weights_only`, it also accepts NumPy values, paths, dates and namespaces.
+
     Raises
     ------
     ConfigError
@@ -113,15 +135,39 @@ def load_checkpoint(path: FilePath, *, weights_only: bool | None = True) -> Any:
     try:
         files.size(Path(path))
         check_complete(Path(path))
-        return torch.load(path, "cpu", weights_only=weights_only, mmap=can_map(path))
+        return _load(path, "cpu", weights_only=weights_only)
     except OSError as error:
         raise ConfigError(
             f"cannot read the checkpoint {path} ({error.strerror}): check the path"
         ) from None
     except (RuntimeError, EOFError, LookupError, pickle.UnpicklingError) as error:
-        if "Unsupported global" in str(error):  # PyTorch explains what to allow
+        if REJECTED_TYPE.search(str(error)):  # PyTorch explains what to allow
             raise
         raise damage_error(path) from error
+
+
+def _load(path: FilePath, device: str, *, weights_only: bool | None) -> Any:
+    with ExitStack() as stack:
+        if torch.__version__ >= "2.5":  # it compares as a version
+            allowed = torch.serialization.get_safe_globals()  # these must stay allowed
+            added = [kind for kind in PLAIN_TYPES if kind not in allowed]
+            stack.enter_context(torch.serialization.safe_globals(added))
+        return torch.load(path, device, weights_only=weights_only, mmap=can_map(path))
+
+
+def _warn_unless_loadable(path: Path) -> None:
+    """Load a new file without its tensors, or a job would fail only when it resumes."""
+    try:
+        _load(path, "cpu" if can_map(path) else "meta", weights_only=True)
+    except Exception as error:  # noqa: BLE001 (the file must be saved in any case)
+        if isinstance(error, pickle.UnpicklingError):
+            found = REJECTED_TYPE.search(str(error))
+            value = f"a value of type {found[1]}" if found else "a value"
+            world.warn_once(
+                f"the checkpoint holds {value} that can be loaded "
+                "only with load_checkpoint(path, weights_only=False): pass that if you "
+                "trust the file, or save tensors, numbers, strings, lists and dicts"
+            )
 
 
 def can_map(path: FilePath) -> bool:
