@@ -8,6 +8,7 @@ Edit it, check its declared properties, and compare it with other algorithms. Re
 my_sgd.py with the name of this file:
 
     dsgd-bench check my_sgd.py:my_sgd
+    dsgd-bench simulate standard --add my_sgd.py:my_sgd
     dsgd-bench run smoke --set 'algorithm.kind=["allreduce", "my_sgd.py:my_sgd"]'
 """
 
@@ -28,6 +29,8 @@ FACTS = Facts(
     waits_for="neighbors",
     # models that a rank sends per gradient: a number, or a function such as this one
     models_sent=to_neighbors,
+    # all parameters are treated alike, which the standard benchmark needs for its hours
+    elementwise=True,
 )
 
 

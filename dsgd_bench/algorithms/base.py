@@ -199,10 +199,13 @@ class Algorithm(Facts):
         The algorithm's name in study files.
     steps : callable
         The generator function.
+    declared_name : str
+        The name that a plug-in gives itself, whereas `name` has the hash of its source.
     """
 
     name: str
     steps: Callable[..., Steps]
+    declared_name: str = ""
 
     @cached_property
     def settings(self) -> dict[str, tuple[Any, Any]]:
@@ -389,10 +392,10 @@ def from_plugin(name: str, plugin: Any) -> Algorithm:
         If `plugin` is neither an `Algorithm` nor a generator function.
     """
     if isinstance(plugin, Algorithm):
-        return replace(plugin, name=name)
+        return replace(plugin, name=name, declared_name=plugin.name)
     if not inspect.isgeneratorfunction(plugin):
         raise ConfigError(
             f"{loader.location_of(name)}: {name.partition('@')[0]} is not an "
             "algorithm: write a generator function that takes the model and the worker"
         )
-    return algorithm(name, Facts())(plugin)
+    return replace(algorithm(name, Facts())(plugin), declared_name=plugin.__name__)

@@ -2,9 +2,10 @@
 
 import argparse
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from dsgd_bench.cli.benchmark_options import check_benchmark_options
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
@@ -68,6 +69,7 @@ def read_named_study(
     from dsgd_bench.config import benchmark_targets, networks
     from dsgd_bench.study import allocation, loader
 
+    check_benchmark_options(arguments)
     machine = read_machine(arguments)
     sizes, job = node_sizes or machine.node_sizes, node_sizes
     if arguments.nodes_of == "network":
@@ -111,7 +113,28 @@ def short_budget_warnings(costs: "Sequence[TrialCost]") -> list[str]:
         if not c.trial.is_lengthened
     ]
     messages += (rate_warning(cost.trial, cost.samples) for cost in costs)
-    return list(dict.fromkeys(filter(None, messages)))
+    return list(dict.fromkeys(filter(None, [*messages, *_describe_uncovered(costs)])))
+
+
+def _describe_uncovered(costs: "Sequence[TrialCost]") -> Iterator[str]:
+    """Yield the algorithms of a benchmark for which no time can be predicted."""
+    from dsgd_bench.algorithms import ALGORITHMS
+    from dsgd_bench.trial.markers.coverage import explain_exclusion
+
+    names: dict[str, set[str]] = {}
+    for cost in costs:
+        trial = cost.trial
+        dimension = cost.model_bytes // (8 if trial.problem.dtype == "float64" else 4)
+        if trial.marks_gradients and (reason := explain_exclusion(trial, dimension)):
+            algorithm = ALGORITHMS[trial.algorithm.kind]
+            names.setdefault(reason, set()).add(
+                algorithm.declared_name or algorithm.name
+            )
+    for reason, found in names.items():
+        subject = (
+            f"each of {', '.join(sorted(found))}" if len(found) > 1 else min(found)
+        )
+        yield f"{subject} will get a throughput, but no hours and no rank: {reason}"
 
 
 def warn_about_short_budgets(costs: "Sequence[TrialCost]") -> None:

@@ -54,7 +54,7 @@ def apply_size(tables: Table) -> tuple[Table, BenchmarkSpec | None]:
         return tables, None
     requested, size = _read_size(tables)
     device = given_device(tables) or _detect_device()
-    gradients = _choose_gradients(requested, size, device)
+    gradients = _choose_gradients(requested, size, device, tables)
     name = DEFINITIONS.get(requested.version, DEFINITIONS[max(DEFINITIONS)])
     merged, defined = (
         _merge_size(each, requested.size, gradients, device)
@@ -69,7 +69,12 @@ def apply_size(tables: Table) -> tuple[Table, BenchmarkSpec | None]:
 
 def _merge_size(tables: Table, name: str, gradients: str, device: str) -> Table:
     size = tables[SIZE].get(name, {})
+    if _is_given(tables, "problem", "workload"):
+        batch = {k: v for k, v in size.get("problem", {}).items() if k == "batch"}
+        size = size | {"problem": batch | {"kind": "torch"}, gradients: {}, GPU: {}}
+    is_timed = _is_given(tables, "compute", "seconds")
     layers = (
+        {"compute": {"mode": "emulated"}} if is_timed else {},
         {k: v for k, v in size.items() if k not in (COMPUTED, EMULATED, GPU)},
         size.get(gradients, {}),
         size.get(GPU, {}) if (gradients, device) == (COMPUTED, "cuda") else {},
@@ -81,6 +86,11 @@ def _merge_size(tables: Table, name: str, gradients: str, device: str) -> Table:
     if budget := budgets.given_limits(tables):  # it replaces all limits of the size
         merged["study"] = merged["study"] | {"budget": budget}
     return merged
+
+
+def _is_given(tables: Table, section: str, key: str) -> bool:
+    table = tables.get(section)
+    return isinstance(table, dict) and bool(table.get(key))
 
 
 def _list_changes(defined: Table, given: Table) -> tuple[str, ...]:
@@ -157,10 +167,22 @@ def _read_size(tables: Table) -> tuple[BenchmarkSpec, Table]:
     return requested, size
 
 
-def _choose_gradients(requested: BenchmarkSpec, size: Table, device: str) -> str:
+def _choose_gradients(
+    requested: BenchmarkSpec, size: Table, device: str, tables: Table
+) -> str:
     gradients: str = requested.gradients
+    if _is_given(tables, "problem", "workload"):
+        return COMPUTED
+    is_vector = _is_given(tables, "problem", "dimension")
+    if is_vector and EMULATED not in size and not _is_given(tables, "problem", "kind"):
+        raise ConfigError(
+            f"the size {requested.size} always computes its own model: remove --size, "
+            "or --parameters (problem.dimension)"
+        )
     if gradients == "auto":
-        can_compute = EMULATED not in size or (device == "cuda" and _has_gpu_torch())
+        is_described = is_vector or _is_given(tables, "compute", "seconds")
+        uses_gpu = device == "cuda" and not is_described
+        can_compute = EMULATED not in size or (uses_gpu and _has_gpu_torch())
         gradients = COMPUTED if can_compute and COMPUTED in size else EMULATED
     if gradients not in size:
         raise ConfigError(

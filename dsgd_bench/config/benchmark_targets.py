@@ -5,7 +5,7 @@ from typing import Any
 from msgspec import structs
 
 from dsgd_bench.arrays.cuda_environment import format_install_command
-from dsgd_bench.config import benchmark, budgets
+from dsgd_bench.config import benchmark, budgets, own_model
 from dsgd_bench.config.benchmark import BENCHMARK, EMULATED, SIZE
 from dsgd_bench.config.benchmark_forms import split_alternatives
 from dsgd_bench.config.study import read_study
@@ -71,9 +71,11 @@ def with_simulated_gradients(study: Study) -> Study:
         changes["benchmark.gradients"] = EMULATED
     study = read_study(study, changes)
     if any(trial.compute.mode == "measured" for trial in study.trials):
+        is_own = own_model.is_own(study.trials[0].flat())
+        model = "your model" if is_own else f"the size {size}"
         raise ConfigError(
-            f"{study.path}: the size {size} has no published gradient time to "
-            "simulate: give --compute-from the trace of a run, or choose another --size"
+            f"{study.path}: {model} has no published gradient time to simulate: give "
+            "--compute-from the trace of a run, or --gradient-time"
         )
     return study
 

@@ -13,7 +13,13 @@ from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.spec.plugin_facts import PluginFacts
 from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Trial
 
-STRING_FACTS = ("waits_for", "traffic", "staleness", "overlapped_form_of")
+STRING_FACTS = (
+    "waits_for",
+    "traffic",
+    "staleness",
+    "overlapped_form_of",
+    "declared_name",
+)
 NUMERIC_FACTS = ("all_reduced", "warm_up", "summed", "weighted")
 BOOLEAN_FACTS = (
     "one_sided",
@@ -80,6 +86,8 @@ def _algorithm_table(trial: Trial) -> dict[str, Any]:
         "staleness_limits": _interval(algorithm.stale(setup)),
     }
     table |= {key: getattr(algorithm, key) for key in STRING_FACTS}
+    if algorithm.declared_name in list(ALGORITHMS):  # as in a copy of a built-in one
+        table["declared_name"] += "@" + algorithm.name.partition("@")[2]
     table |= {key: bool(getattr(algorithm, key)) for key in BOOLEAN_FACTS}
     table |= {
         key: float(evaluate_amount(getattr(algorithm, key), setup))

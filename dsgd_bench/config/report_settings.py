@@ -3,17 +3,32 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dsgd_bench.config import sweep
+from dsgd_bench.config import own_model, sweep
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.benchmark import REPORT_FIELDS, BenchmarkSpec
-from dsgd_bench.spec.trial import Study
+from dsgd_bench.spec.trial import Study, Trial
 
 ReportSettings = Mapping[str, float | None]
 """Values by dotted key; None selects the default instead of the stored value."""
 
 KEYS = {f"benchmark.{name}": name for name in REPORT_FIELDS}
 """The field of `BenchmarkSpec` for each key."""
+
+
+class ModelSettings(dict[str, float | None]):
+    """The settings of a study, which leave other models in its folder as they are."""
+
+    def __init__(self, trial: Trial) -> None:
+        super().__init__(of_benchmark(trial.benchmark) if trial.benchmark else {})
+        self.model = own_model.identify(trial.flat())
+
+
+def select(settings: ReportSettings, trial: own_model.Settings) -> ReportSettings:
+    """Return the `settings` if they apply to a trial's model, and otherwise none."""
+    if isinstance(settings, ModelSettings):
+        return settings if settings.model == own_model.identify(trial) else {}
+    return settings
 
 
 def reject_without_hours(settings: ReportSettings) -> None:
@@ -56,8 +71,7 @@ def read_changes(changes: Sequence[str] | Mapping[str, Any]) -> ReportSettings:
 
 def of_study(study: Study) -> ReportSettings:
     """Return the settings of a study, for the report of a command that runs it."""
-    spec = study.trials[0].benchmark if study.trials else None
-    return of_benchmark(spec) if spec else {}
+    return ModelSettings(study.trials[0]) if study.trials else {}
 
 
 def of_benchmark(spec: BenchmarkSpec) -> ReportSettings:

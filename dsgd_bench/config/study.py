@@ -19,6 +19,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import rng
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import (
+    alternatives,
     benchmark,
     benchmark_forms,
     budgets,
@@ -210,7 +211,10 @@ def _apply_overrides(
             replaced_settings.without_algorithm_kind(override) if selected else override
         )
 
-    tables = pin_references(sweep.override(tables, changes, convert), path.parent)
+    tables = sweep.override(tables, changes, convert)
+    tables = alternatives.with_added_algorithms(tables, overrides)
+    tables = pin_references(tables, path.parent)
+    tables = alternatives.without_foreign_settings(tables, overrides)
     shipped = is_shipped_study(path)
     tables = budgets.without_replaced_limits(tables, overrides, shipped=shipped)
     tables = replaced_settings.without_replaced_target(tables, overrides)

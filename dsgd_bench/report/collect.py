@@ -1,6 +1,6 @@
 """Discovery, loading and verification of the trials under a results folder."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -15,10 +15,16 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.results import TrialVerification
+from dsgd_bench.config import own_model
 from dsgd_bench.config.identity import has_earlier_rule, trial_id
 from dsgd_bench.errors import AccessError, DsgdError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
+from dsgd_bench.report.benchmark_answers import (
+    AnswerKeys,
+    SweptValue,
+    separate_namesakes,
+)
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import pending, trials, user_loop
@@ -72,6 +78,12 @@ class CollectedTrials:
         The trials that a benchmark has left out, each with the reason.
     benchmark_size : str
         The size of the benchmark that the trials belong to; empty if there is none.
+    swept : tuple of SweptValue
+        The settings in which this answer differs from the folder's others of its size.
+    variant : str
+        The words that distinguish the answer in its name.
+    older_by : int
+        Versions by which its benchmark precedes the newest one in the folder.
     """
 
     folder: Path
@@ -92,15 +104,27 @@ class CollectedTrials:
     omitted: list[tuple[Trial, str]] = field(default_factory=list)
     benchmark_size: str = ""
     abandoned: list[TrialFolder] = field(default_factory=list)
+    swept: tuple[SweptValue, ...] = ()
+    variant: str = ""
+    older_by: int = 0
 
     @property
     def name(self) -> str:
         """The study's name, taken from its folder without resolving symbolic links."""
-        mark = ", simulated" if self.fabric == VIRTUAL else ""
-        name = ", ".join(
-            filter(None, (self.folder.absolute().name, self.benchmark_size))
+        parts = (
+            self.folder.absolute().name,
+            self.benchmark_size,
+            self.variant,
+            "simulated" if self.fabric == VIRTUAL else "",
+            "training loop" if self.user_loop else "",
         )
-        return name + mark + ", training loop" * self.user_loop
+        return ", ".join(filter(None, parts))
+
+    @property
+    def order(self) -> tuple[object, ...]:
+        """A key that sorts by name and swept values, with older benchmarks last."""
+        values = [value.order for value in self.swept]
+        return self.older_by, replace(self, variant="").name, values
 
 
 def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedTrials]:
@@ -119,19 +143,22 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
         If there is no finished or failed trial at all.
     """
     studies: dict[tuple[object, ...], CollectedTrials] = {}
-    for trial in trials.find(folder):
-        state, identifier = trial.outcome, trials.stored_trial_id(trial)
-        if ids is not None and identifier not in ids:
-            continue
+    examples: dict[tuple[object, ...], Trial] = {}
+    found = {trial: trials.stored_trial_id(trial) for trial in trials.find(folder)}
+    found = {trial: name for trial, name in found.items() if ids is None or name in ids}
+    answers = AnswerKeys(map(trials.read_trial, found))
+    for trial, identifier in found.items():
+        state = trial.outcome
         trace = _try_open_trace(trial)
         study_folder, fabric = trial.path.parent, _detect_fabric(trial, trace)
         loop = user_loop.is_user_loop(trial)
         settings = trace.trial if isinstance(trace, Trace) else trials.read_trial(trial)
-        size = settings.benchmark.size if settings and settings.benchmark else ""
+        key = study_folder, fabric, loop, answers.of(settings)
         collected = studies.setdefault(
-            (study_folder, fabric, loop, _benchmark_key(settings)),
-            CollectedTrials(study_folder, fabric, user_loop=loop, benchmark_size=size),
+            key, CollectedTrials(study_folder, fabric, user_loop=loop)
         )
+        if settings:
+            examples[key] = settings
         if loop and state != TrialOutcome.FINISHED:
             state = TrialOutcome.FAILED  # a killed script leaves no marker file
         collected.states[trial] = state
@@ -149,7 +176,7 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
     ended = {TrialOutcome.FINISHED, TrialOutcome.FAILED, TrialOutcome.UNREADABLE}
     if not any(ended & set(study.states.values()) for study in studies.values()):
         raise TraceError(_no_results_message(folder, list(studies.values())))
-    _number_equal_names(list(studies.values()))
+    _name_answers([(studies[key], trial) for key, trial in examples.items()], answers)
     for collected in studies.values():
         rows = placements.separate_placements(collected.rows)
         rows = legacy_runs.with_common_crossing(rows)
@@ -158,22 +185,30 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
     return list(studies.values())
 
 
-def _benchmark_key(trial: Trial | None) -> tuple[object, ...]:
-    """Return the settings that the trials in one answer of a benchmark share."""
-    if trial is None or trial.benchmark is None:
-        return ()
-    network = trial.network and trial.network.name
-    definition = trial.benchmark.definition
-    return definition, trial.compute.device, network, *sorted(trial.env.items())
-
-
-def _number_equal_names(studies: list[CollectedTrials]) -> None:
-    """Add numbers if one size of a benchmark has several answers in a folder."""
-    seen: Counter[tuple[Path, str]] = Counter()
-    for study in studies:
-        seen[key := (study.folder, study.name)] += 1
-        if study.benchmark_size and seen[key] > 1:
-            study.benchmark_size += f" ({seen[key]})"
+def _name_answers(
+    studies: list[tuple[CollectedTrials, Trial]], answers: AnswerKeys
+) -> None:
+    """Give the answers of a benchmark distinct names, given one trial of each."""
+    newest: Counter[Path] = Counter()
+    siblings = defaultdict(list)
+    for study, trial in studies:
+        if spec := trial.benchmark:
+            is_own = own_model.is_own(trial.flat())
+            study.benchmark_size = "own model" if is_own else spec.size
+            study.rows, study.omitted = separate_namesakes(study.rows, study.omitted)
+            siblings[study.folder, study.name, spec.version].append((study, trial))
+            newest[study.folder] = max(newest[study.folder], spec.version)
+    for (folder, _, version), members in siblings.items():
+        values = answers.distinguish([trial for _, trial in members])
+        seen: Counter[tuple[str, ...]] = Counter()
+        for (study, _), swept in zip(members, values, strict=True):
+            study.swept, study.older_by = swept, newest[folder] - version
+            words = [f"version {version}"] if study.older_by else []
+            words += [value.label for value in swept]
+            seen[label := tuple(words)] += 1
+            if seen[label] > 1:
+                words.append(f"variant {seen[label]}")
+            study.variant = ", ".join(words)
 
 
 def _add_missing_trials(folder: Path, studies: list[CollectedTrials]) -> None:

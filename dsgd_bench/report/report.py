@@ -377,7 +377,7 @@ def read_report(
         rows = with_critical_batch(each.rows, settings)
         rows = [respell(row, former=former_names) for row in rows]
         each.rows = with_original_labels(rows)
-    studies = sorted(map(_analyze, collected), key=lambda study: study.name)
+    studies = [*map(_analyze, sorted(collected, key=lambda study: study.order))]
     options = (f"--set={key}={x:.12g}" for key, x in settings.items() if x)
     command = shlex.join(["dsgd-bench", "report", *map(str, folders), *options])
     return Report(tuple(_disambiguate_names(studies)), command)

@@ -16,7 +16,11 @@ from dsgd_bench.spec.ranges import (
 FIRST_MARKED_VERSION = 2
 """First version that ranks by predicted hours; version 1 ranks by throughput."""
 
-REPORT_FIELDS = {"critical_batch": PositiveFloat, "max_batch": LargePositiveInt}
+REPORT_FIELDS = {
+    "critical_batch": PositiveFloat,
+    "max_batch": LargePositiveInt,
+    "samples": PositiveFloat,
+}
 """The fields of `BenchmarkSpec` that no measurement depends on, with their types."""
 
 SLOW_LINK_FRACTION = 0.6
@@ -75,6 +79,9 @@ class BenchmarkSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
         Largest global batch, in samples, that the advice may reach by accumulating
         gradients. The default is 67,840 for ResNet-50, where its published runs end,
         and otherwise four critical batches.
+    samples : float, optional
+        Samples that all-reduce needs to reach the target with a small batch. Without
+        them, the times of your own model are relative to all-reduce.
     modified : tuple of str
         The settings that depart from the run rules; filled in when the study is read.
     """
@@ -89,6 +96,7 @@ class BenchmarkSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     critical_batch: PositiveFloat | None = None
     config_seconds: Seconds = 0.0
     max_batch: LargePositiveInt | None = None
+    samples: PositiveFloat | None = None
 
     @property
     def definition(self) -> "BenchmarkSpec":

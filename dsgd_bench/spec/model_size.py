@@ -129,6 +129,23 @@ def parse_tokens(text: str, minimum: int = MIN_TOKENS) -> int:
     return round(count)
 
 
+def parse_samples(text: str) -> int:
+    """Parse a number of samples such as "12", "47K" or "1e7".
+
+    Raises
+    ------
+    ConfigError
+        If it is not a whole number from 1 to `MAX_TOKENS`.
+    """
+    count = _parse_count(text.strip())
+    if not (1 <= count <= MAX_TOKENS and math.isclose(count, round(count))):
+        raise ConfigError(
+            f"{text[:40]!r} is not a positive whole number of samples: write 12, 47K "
+            "or 1.5M"
+        )
+    return round(count)
+
+
 def _parse_count(text: str) -> float:
     unit = COUNT_UNITS.get(text[-1:].lower(), 1)
     try:

@@ -28,6 +28,8 @@ class AlgorithmFacts(Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_bound : bool
         Whether a lower bound is declared. Its value depends on the machine, so it is
         an attribute of the trace.
+    declared_name : str
+        The name that a plug-in gives itself.
     """
 
     default_settings: tuple[str, ...] = ()
@@ -55,6 +57,7 @@ class AlgorithmFacts(Struct, frozen=True, kw_only=True, omit_defaults=True):
         None
     )
     balances: bool = False
+    declared_name: str = ""
 
 
 class SlowdownFacts(Struct, frozen=True, kw_only=True):

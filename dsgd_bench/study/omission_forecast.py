@@ -9,6 +9,7 @@ from dsgd_bench.spec.memory import format_gib
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import plan
 from dsgd_bench.trial import omission
+from dsgd_bench.trial.scaled_limits import scale_limits
 
 REMEDIES = {
     omission.TRAFFIC: "use fewer ranks per node, such as one per GPU or per socket",
@@ -64,6 +65,7 @@ def _find_cause(trial: Trial, machine: Machine, node_bytes: int | None) -> str:
     if node_bytes and omission.memory_needed(trial, model_bytes, ranks) > node_bytes:
         return omission.MEMORY
     nodes, rate = trial.planned_nodes, machine.links.bandwidth / ranks
+    trial = scale_limits(trial, model_bytes)
     if nodes > 1 and rate and rate < omission.needed_rate(trial, model_bytes, nodes):
         return omission.TRAFFIC
     return ""

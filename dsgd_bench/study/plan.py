@@ -35,6 +35,7 @@ from dsgd_bench.trial.budget import step_limits, total_samples
 from dsgd_bench.trial.evaluation_limits import EvaluationLimits, choose_limits
 from dsgd_bench.trial.live_evaluation import frame_capacity
 from dsgd_bench.trial.pauses import check_pausable
+from dsgd_bench.trial.scaled_limits import scale_limits
 from dsgd_bench.trial.snapshot_budget import RankMemory, memory_demand
 from dsgd_bench.trial.targets import prepare_for_target
 from dsgd_bench.trial.trial_length import extend_watchdog
@@ -159,7 +160,7 @@ def estimate_cost(
     problem = _build_sharded_problem(trial, algorithm)
     prepare_for_target(problem, trial.measure)
     _check_update_rule(trial, problem)
-    wire_bytes = _wire_bytes(trial, problem)
+    wire_bytes = omission.count_wire_bytes(trial, problem)
     settings = trial.algorithm.settings
     models_sent = algorithm.sent(settings, trial.ranks)
     message = wire_bytes * communication.sent_fraction(settings, trial.problem.dtype)
@@ -187,7 +188,12 @@ def estimate_cost(
         evaluation=choose_limits(trial.measure, problem, gradients),
         samples=problem.samples,
         held=problem.held,
-        seconds=_estimate_seconds(trial, problem.samples, algorithm, gradient_seconds),
+        seconds=_estimate_seconds(
+            scale_limits(trial, wire_bytes),
+            problem.samples,
+            algorithm,
+            gradient_seconds,
+        ),
         snapshots=snapshots,
         task=describe_task(getattr(problem, "preprocessing", {})),
         reading=_reading(trial),
@@ -240,12 +246,6 @@ def _check_update_rule(trial: Trial, problem: problems.Problem) -> None:
             "or adamw"
         ) from None
     trial_optimizer.dry_run(trial.optimizer, problem)
-
-
-def _wire_bytes(trial: Trial, problem: problems.Problem) -> int:
-    """Return the model size in bytes as transferred and as recorded in the trace."""
-    override = trial.network.wire_bytes if trial.network else 0
-    return override or problem.dimension * problem.dtype.itemsize
 
 
 def _process_bytes(trial: Trial, problem: problems.Problem) -> int:
@@ -337,7 +337,9 @@ def _simulation_bytes(
     steps = (
         _max_worker_steps(trial, problem.samples, algorithm, gradient_seconds) or 0.0
     )
-    server_steps = _max_server_steps(trial, setup, steps, _wire_bytes(trial, problem))
+    server_steps = _max_server_steps(
+        trial, setup, steps, omission.count_wire_bytes(trial, problem)
+    )
     rank_bytes = vectors * vector_bytes + SIMULATED_RANK_BYTES
     rank_bytes += algorithm.peer_bytes * setup.workers
     rank_bytes += int(RECORD_BYTES * steps + TRACE_BYTES * max(steps, server_steps))

@@ -18,6 +18,7 @@ from dsgd_bench.spec.benchmark import (
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import final_all_reduce, gradient_time, omission
 from dsgd_bench.trial.markers import coverage
+from dsgd_bench.trial.scaled_limits import scale_limits
 from dsgd_bench.trial.trial_length import TrialLength, choose_length
 
 
@@ -38,12 +39,15 @@ def prepare(
     OmittedError
         If the trial does not fit the memory or the time.
     """
-    traffic_seconds, rates = omission.admit(fabric, trial, problem, device)
+    model_bytes = omission.count_wire_bytes(trial, problem)
+    planned = scale_limits(trial, model_bytes)
+    traffic_seconds, rates = omission.admit(fabric, planned, problem, device)
     provenance: dict[str, Any] = {RATES_KEY: rates} if rates else {}
     if not trial.marks_gradients:
         return BenchmarkSetup(provenance)
     seconds = _time_gradient(fabric, trial, problem)
-    length = choose_length(trial, seconds, traffic_seconds)
+    scaled = scale_limits(trial, model_bytes, seconds)
+    length = choose_length(scaled, seconds, traffic_seconds)
     if exclusion := coverage.explain_exclusion(trial, problem.dimension):
         provenance[EXCLUSION_KEY] = exclusion
         return BenchmarkSetup(provenance, length._replace(marked_steps=0))

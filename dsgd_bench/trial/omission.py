@@ -21,6 +21,7 @@ from dsgd_bench.spec.memory import format_gib
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import devices
 from dsgd_bench.trial.batch_sizes import expected_batch_sizes
+from dsgd_bench.trial.scaled_limits import scale_limits
 from dsgd_bench.trial.snapshot_budget import (
     EVALUATION_VECTORS,
     free_unused_models,
@@ -125,6 +126,7 @@ def admit_simulated(trial: Trial, problem: Problem) -> None:
     """Raise `OmittedError` if a benchmark's traffic is too slow on its network."""
     if not trial.may_be_omitted:
         return
+    trial = scale_limits(trial, count_wire_bytes(trial, problem))
     if not _never_waits(trial):
         _check_traffic(trial, _simulated_round_seconds(trial, problem))
     elif trial.ranks > MAX_SIMULATED_PEERS:
@@ -154,8 +156,14 @@ def _simulated_round_seconds(trial: Trial, problem: Problem) -> float:
     if nodes > 1:
         share = min(1.0, network.rails / network.ranks_per_node)
         bandwidth = share * network.inter_node.bandwidth
-    model_bytes = network.wire_bytes or problem.dimension * problem.dtype.itemsize
+    model_bytes = count_wire_bytes(trial, problem)
     return _bits_per_round(trial, model_bytes, nodes) / bandwidth if bandwidth else 0.0
+
+
+def count_wire_bytes(trial: Trial, problem: Problem) -> int:
+    """Return the model size in bytes as transferred and as recorded in the trace."""
+    override = trial.network.wire_bytes if trial.network else 0
+    return override or problem.dimension * problem.dtype.itemsize
 
 
 def memory_needed(trial: Trial, model_bytes: int, ranks: int) -> int:

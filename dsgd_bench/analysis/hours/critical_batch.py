@@ -10,18 +10,18 @@ from dataclasses import replace
 from dsgd_bench.analysis.hours.prediction import has_hours
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import start_time
-from dsgd_bench.config import report_settings
+from dsgd_bench.config import own_model, report_settings
 from dsgd_bench.config.report_settings import ReportSettings
-
-SIZE = "benchmark.size"
 
 
 def check_applicable(settings: ReportSettings, runs: Sequence[RunMetrics]) -> None:
     """Raise a `ConfigError` if the given settings do not apply to the runs."""
     if not (predicted := [run.trial for run in runs if has_hours(run.trial)]):
         report_settings.reject_without_hours(settings)
-    limit = settings.get("benchmark.max_batch")
     for trial in sorted(predicted, key=lambda trial: -trial.ranks):
+        limit = report_settings.select(settings, trial.factors).get(
+            "benchmark.max_batch"
+        )
         report_settings.check_max_batch(
             limit, trial.ranks, trial.factors["problem.batch"]
         )
@@ -30,17 +30,20 @@ def check_applicable(settings: ReportSettings, runs: Sequence[RunMetrics]) -> No
 def with_critical_batch(
     runs: Sequence[RunMetrics], settings: ReportSettings | None = None
 ) -> list[RunMetrics]:
-    """Return the runs with one value of each setting for each size of the benchmark.
+    """Return the runs with one value of each setting for each model of the benchmark.
 
     It is that of `settings` if they have the key, and otherwise the latest run's.
     """
     predicted = sorted((run for run in runs if has_hours(run.trial)), key=start_time)
-    latest = {run.trial.factors[SIZE]: run.trial.factors for run in predicted}
+    latest = {
+        own_model.identify(run.trial.factors): run.trial.factors for run in predicted
+    }
 
     def adapt(run: RunMetrics) -> RunMetrics:
-        stored = latest[run.trial.factors[SIZE]]
+        stored = latest[own_model.identify(run.trial.factors)]
         values = {key: stored.get(key) for key in report_settings.KEYS}
-        factors = {**run.trial.factors, **values, **(settings or {})}
+        given = report_settings.select(settings or {}, run.trial.factors)
+        factors = {**run.trial.factors, **values, **given}
         return replace(run, trial=replace(run.trial, factors=factors))
 
     return [adapt(run) if has_hours(run.trial) else run for run in runs]

@@ -12,9 +12,10 @@ from typing import NamedTuple
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.hours import law
 from dsgd_bench.analysis.hours.law import PredictedFactor
-from dsgd_bench.analysis.hours.targets import TARGETS, Target
+from dsgd_bench.analysis.hours.targets import TARGETS, UNKNOWN_TARGET, Target
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
-from dsgd_bench.spec.benchmark import FIRST_MARKED_VERSION, REPORT_FIELDS
+from dsgd_bench.config import own_model
+from dsgd_bench.spec.benchmark import FIRST_MARKED_VERSION
 
 SECONDS_PER_HOUR = 3600.0
 
@@ -60,7 +61,9 @@ class HoursPrediction:
     extrapolation: str = ""
 
     def hours_of(self, run: RunMetrics) -> float | None:
-        """Return the hours at the throughput of one run; None if it does not count."""
+        """Return the hours at the throughput of one run; None if it has none."""
+        if not find_target(run.trial).has_samples:
+            return None
         rate = run.times.samples_per_second
         counts = any(each.trial.id == run.trial.id for each in self.runs)
         if not (counts and rate and self.hours and self.samples_per_second):
@@ -73,11 +76,25 @@ def has_hours(trial: TrialInfo) -> bool:
     return bool(trial.factors.get("benchmark.version", 0) >= FIRST_MARKED_VERSION)
 
 
-def find_target(trial: TrialInfo) -> Target | None:
-    """Return the target of a trial's size, with the settings that replace its own."""
-    target = TARGETS.get(trial.factors.get("benchmark.size", ""))
-    given = {name: trial.factors.get(f"benchmark.{name}") for name in REPORT_FIELDS}
-    return target and target._replace(**{name: x for name, x in given.items() if x})
+def default_target(trial: TrialInfo) -> Target:
+    """Return the target of a trial's size, unless the model is the user's own."""
+    if own_model.is_own(trial.factors):
+        return UNKNOWN_TARGET
+    return TARGETS.get(trial.factors.get("benchmark.size", ""), UNKNOWN_TARGET)
+
+
+def find_target(trial: TrialInfo) -> Target:
+    """Return the `default_target`, with the settings that replace its values."""
+    target, settings = default_target(trial), trial.factors
+    if samples := settings.get("benchmark.samples"):
+        target = target._replace(
+            description="", recipe="", least_samples=samples, has_samples=True
+        )
+    if batch := settings.get("benchmark.critical_batch"):
+        target = target._replace(critical_batch=batch, assumes_critical_batch=False)
+    if limit := settings.get("benchmark.max_batch"):
+        target = target._replace(max_batch=limit)
+    return target
 
 
 def compute_hours(target: Target, factor: PredictedFactor, rate: float) -> Hours:
@@ -106,9 +123,7 @@ def predict_hours(group: RunGroup, target: Target | None = None) -> HoursPredict
     target = target or find_target(trial)
     finished = [run for run in group.rows if run.times.samples_per_second]
     status, reason = _find_status(group.rows, finished)
-    if status != VALID or target is None:
-        if status == VALID:
-            status, reason = UNCOVERED, "this size of the benchmark has no target"
+    if status != VALID:
         return HoursPrediction(status, reason, _median_rate(finished) or None)
     counted = _with_status(finished, VALID, SHORT)
     marks = [run.marked for run in _with_status(finished, VALID) if run.marked]

@@ -20,7 +20,8 @@ class Target(NamedTuple):
     """A model's target quality, and the samples that all-reduce needs to reach it.
 
     The global batch B needs ``least_samples * (1 + B / critical_batch)`` samples.
-    `recipe` names the training that these figures assume.
+    `recipe` names the training that these figures assume. Unless it `has_samples`,
+    `least_samples` is arbitrary, and only ratios of hours have a meaning.
     """
 
     description: str
@@ -28,6 +29,8 @@ class Target(NamedTuple):
     critical_batch: float
     max_batch: float | None = None
     recipe: str = ""
+    has_samples: bool = True
+    assumes_critical_batch: bool = False
 
     @property
     def batch_limit(self) -> float:
@@ -56,3 +59,12 @@ TARGETS: dict[str, Target] = {
         recipe="one epoch with Adam; the prediction was fitted to SGD",
     ),
 }
+
+UNKNOWN_TARGET = Target(
+    "",
+    least_samples=1e6,
+    critical_batch=TARGETS["large"].critical_batch,
+    has_samples=False,
+    assumes_critical_batch=True,
+)
+"""The target of a user's own model, with the median critical batch of the sizes."""

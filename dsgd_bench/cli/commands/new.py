@@ -112,6 +112,7 @@ def write_algorithm(arguments: argparse.Namespace) -> int:
         )
     file = _copy_template(source, arguments.file)
     _print_next_step(file, "check", f"{file}:{name}")
+    _print_benchmark_step("simulate", "--add", f"{file}:{name}")
     return 0
 
 
@@ -131,6 +132,7 @@ def write_workload(arguments: argparse.Namespace) -> int:
     settings = ("problem.kind=torch", f"problem.workload={file}:make")
     options = (word for setting in settings for word in ("--set", setting))
     _print_next_step(file, "plan", "smoke", *options)
+    _print_benchmark_step("run", "--workload", f"{file}:make")
     return 0
 
 
@@ -156,6 +158,11 @@ def write_machine(arguments: argparse.Namespace) -> int:
 def _print_next_step(file: Path, *argv: str) -> None:
     command = shlex.join(["dsgd-bench", *argv])
     printing.print_line(f"wrote {file}; edit it, then run: {command}")
+
+
+def _print_benchmark_step(verb: str, *options: str) -> None:
+    command = shlex.join(["dsgd-bench", verb, "standard", *options])
+    printing.print_line(f"to benchmark it: {command}")
 
 
 def _copy_template(

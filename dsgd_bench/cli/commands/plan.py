@@ -16,6 +16,7 @@ from dsgd_bench.cli.arguments import (
     add_machine_option,
     add_study_arguments,
 )
+from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.console import (
     create_console,
     create_table,
@@ -51,6 +52,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     add_study_arguments(command)
     add_machine_option(command)
+    add_benchmark_options(command)
     command.set_defaults(handler=execute)
 
 

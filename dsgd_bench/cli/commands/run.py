@@ -16,6 +16,7 @@ from dsgd_bench.cli.arguments import (
     add_results_option,
     add_study_arguments,
 )
+from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.repeat_option import add_until_significant
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
@@ -73,6 +74,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_save_models_option(command)
     add_output_options(command)
     add_mllog_option(command)
+    add_benchmark_options(command)
     command.set_defaults(handler=execute)
 
 

@@ -12,6 +12,7 @@ from dsgd_bench.cli.arguments import (
     add_results_option,
     add_study_arguments,
 )
+from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.repeat_option import add_until_significant
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
@@ -46,6 +47,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "simulate",
         DESCRIPTION,
         "dsgd-bench simulate standard --nodes 4,16 --profile infiniband-100",
+        "dsgd-bench simulate standard --parameters 124M --gradient-time 250ms",
         "dsgd-bench simulate smoke --ranks 8,32",
         "dsgd-bench simulate smoke --profile infiniband-100 -j 4",
     )
@@ -59,6 +61,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_output_options(command)
     add_mllog_option(command)
     command.add_argument("--machine", help=argparse.SUPPRESS)  # rejected with a reason
+    add_benchmark_options(command)
     command.set_defaults(handler=execute)
 
 

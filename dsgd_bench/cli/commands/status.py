@@ -15,6 +15,7 @@ from dsgd_bench.cli.arguments import (
     add_results_option,
     add_study_arguments,
 )
+from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.console import create_console, create_table
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     add_machine_option(command)
     add_results_option(command)
+    add_benchmark_options(command)
     command.set_defaults(handler=execute)
 
 

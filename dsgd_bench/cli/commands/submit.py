@@ -18,6 +18,7 @@ from dsgd_bench.cli.arguments import (
     add_results_option,
     add_study_arguments,
 )
+from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.console import create_console, create_table, format_duration
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option
 from dsgd_bench.cli.save_option import add_save_models_option
@@ -70,6 +71,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_tune_option(command)
     add_rerun_legacy_option(command)
     add_save_models_option(command)
+    add_benchmark_options(command)
     command.set_defaults(handler=execute)
 
 

@@ -12,6 +12,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import warnings
+from dsgd_bench.report.benchmark_answers import SweptValue
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.export.fields import FigureOfMerit
 from dsgd_bench.report.export.metrics import THROUGHPUT
@@ -64,6 +65,7 @@ class BenchmarkReport(StudyReport, ABC):
     """The analyzed runs of one definition of a benchmark."""
 
     grid: ResultGrid = field(default_factory=ResultGrid)
+    swept: tuple[SweptValue, ...] = ()
 
     SUPPLEMENTS = ("bounds", "validation")
     STEP_COLUMNS = ("slowdown", "staleness", "sent", "unseen", "spread")
@@ -98,6 +100,7 @@ class BenchmarkReport(StudyReport, ABC):
             traces=collected.traces,
             missing=tuple(collected.missing),
             grid=grid,
+            swept=collected.swept,
         )
         figures = [report.describe_config(config) for config in configs]
         return replace(

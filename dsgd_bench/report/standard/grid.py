@@ -13,12 +13,12 @@ from dsgd_bench.analysis.hours.prediction import DAMAGED, FAILED, VALID, has_hou
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.config.benchmark_forms import FORMS, AlgorithmForm
 from dsgd_bench.report.standard.rows import (
-    CONDITIONS,
     UNDISTURBED,
     JobSize,
     Situation,
     find_form,
     find_situation,
+    sort_conditions,
 )
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.trial import Trial
@@ -131,7 +131,7 @@ class ResultGrid:
     def situations(self) -> list[Situation]:
         """The situations with any trial, by size and then by condition."""
         found = {*self.entries, *(each.situation for each in self.omitted)}
-        conditions = _in_order({each.condition for each in found}, CONDITIONS)
+        conditions = sort_conditions(situation.condition for situation in found)
         return sorted(found, key=lambda x: (x.size, conditions.index(x.condition)))
 
     @cached_property
@@ -142,7 +142,7 @@ class ResultGrid:
     @cached_property
     def conditions(self) -> list[str]:
         """The conditions, beginning with those of the definition."""
-        return _in_order({each.condition for each in self.situations}, CONDITIONS)
+        return sort_conditions(situation.condition for situation in self.situations)
 
     @cached_property
     def rows(self) -> list[str]:

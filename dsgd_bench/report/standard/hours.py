@@ -10,7 +10,7 @@ from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.hours import prediction
 from dsgd_bench.analysis.hours.prediction import predict_hours
-from dsgd_bench.analysis.hours.targets import TARGETS, Target
+from dsgd_bench.analysis.hours.targets import Target
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.export.fields import FigureOfMerit
@@ -73,8 +73,9 @@ class HoursReport(BenchmarkReport):
 
     @property
     def seconds_per_cost(self) -> float:
-        """The seconds of an hour."""
-        return prediction.SECONDS_PER_HOUR
+        """The seconds of an hour; 0 if the samples to the target are unknown."""
+        is_known = self.target and self.target.has_samples
+        return prediction.SECONDS_PER_HOUR if is_known else 0.0
 
     @property
     def ranked_column(self) -> tuple[str, str]:
@@ -147,7 +148,8 @@ class HoursReport(BenchmarkReport):
 
     def describe_entry(self, entry: GridEntry, situation: Situation) -> dict[str, Any]:
         """Return an entry's exported values, which include its hours."""
-        value, low, high = entry.cost if entry.is_ranked else (None, None, None)
+        has_hours = entry.is_ranked and self.seconds_per_cost
+        value, low, high = entry.cost if has_hours else (None, None, None)
         return super().describe_entry(entry, situation) | {
             "hours_to_target": value,
             "hours_to_target_low": low,
@@ -233,7 +235,7 @@ def rank_groups(
 def _create_advisor(grid: ResultGrid) -> Advisor:
     situation = next(iter(grid.entries or grid.situations))
     target = prediction.find_target(find_trial(grid, situation))
-    return Advisor(grid, target or TARGETS["medium"])
+    return Advisor(grid, target)
 
 
 def _assess(config: ConfigSummary) -> GridEntry:

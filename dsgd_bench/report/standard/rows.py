@@ -4,6 +4,8 @@ They follow from the trial's settings. A trial with settings that the definition
 gets a row or a condition of its own, under its label.
 """
 
+import re
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from msgspec import structs
@@ -56,19 +58,50 @@ def find_form(trial: TrialInfo) -> AlgorithmForm:
     form = match_form(trial.algorithm, trial.settings, rule, forms)
     if form and labels.OBSOLETE_KEY not in trial.factors:
         return form.per_node() if trial.ranks_per_worker > 1 else form
-    label = trial.label + ", obsolete" * (labels.OBSOLETE_KEY in trial.factors)
-    return AlgorithmForm(label, label, trial.algorithm)
+    label = trial.label
+    if trial.facts and trial.facts.declared_name:
+        label = trial.facts.declared_name + label.removeprefix(trial.algorithm)
+    if labels.OBSOLETE_KEY in trial.factors:
+        label += ", obsolete"
+    return AlgorithmForm(label, label, trial.algorithm, trial.settings)
 
 
 def find_situation(trial: TrialInfo, nodes: int) -> Situation:
     """Return the condition of a trial, and the size of the job that it competes for."""
-    known = (name for name, spec in CONDITIONS.items() if _has_slowdown(trial, spec))
-    return Situation(next(known, trial.slowdown), JobSize(nodes, trial.ranks))
+    return Situation(_name_condition(trial), JobSize(nodes, trial.ranks))
+
+
+def split_condition(condition: str) -> tuple[str, float | None]:
+    """Return the defined condition that this one varies, if any, and the factor."""
+    if condition in CONDITIONS:
+        return condition, CONDITIONS[condition].factor
+    found = re.fullmatch(rf"({'|'.join(CONDITIONS)}) ([\d.]+)x", condition)
+    return (found[1], float(found[2])) if found else (condition, None)
+
+
+def sort_conditions(conditions: Iterable[str]) -> list[str]:
+    """Return the distinct conditions: the defined ones by factor, then the others."""
+
+    def order(condition: str) -> tuple[int, float, str]:
+        family, factor = split_condition(condition)
+        padded = re.sub(r"(?<![\d.])\d+", lambda digits: digits[0].zfill(12), condition)
+        return [*CONDITIONS, family].index(family), factor or 0.0, padded
+
+    return sorted(set(conditions), key=order)
+
+
+def _name_condition(trial: TrialInfo) -> str:
+    factor = trial.factors.get("slowdown.factor")
+    for name, spec in CONDITIONS.items():
+        if _has_slowdown(trial, spec):
+            return name if factor == spec.factor else f"{name} {factor:.12g}x"
+    return trial.slowdown
 
 
 def _has_slowdown(trial: TrialInfo, spec: SlowdownSpec) -> bool:
+    """Return whether a trial has this slowdown, with any factor."""
     own, links = structs.asdict(spec), structs.asdict(spec.links)
-    expected = {name: x for name, x in own.items() if name != "links"}
+    expected = {name: x for name, x in own.items() if name not in ("links", "factor")}
     expected |= {f"links.{name}": x for name, x in links.items()}
     return labels.RECOVERY_KEY not in trial.factors and all(
         trial.factors.get(f"slowdown.{name}") == x for name, x in expected.items()

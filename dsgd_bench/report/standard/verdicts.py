@@ -10,6 +10,7 @@ from dsgd_bench.report.standard import ranking
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
 from dsgd_bench.report.standard.places import join_names
 from dsgd_bench.report.standard.ranking import Standing
+from dsgd_bench.report.standard.rows import CONDITIONS
 from dsgd_bench.report.verdict import DISTURBED, Certainty, Verdict
 
 WINNER, TIED, BEHIND = "winner", "tied", "behind"
@@ -46,7 +47,9 @@ class BenchmarkVerdict(Verdict):
     def seconds(self) -> float | None:
         """The winner's `measure`."""
         leaders = self.standing.leaders
-        return leaders[0].cost.value * self.seconds_per_cost if leaders else None
+        if not (leaders and self.seconds_per_cost):
+            return None
+        return leaders[0].cost.value * self.seconds_per_cost
 
     def record(self) -> dict[str, object]:
         """Return the verdict as JSON values, with the figures of all ranked rows."""
@@ -67,6 +70,8 @@ class BenchmarkVerdict(Verdict):
     def list_figures(self, prefix: str = "") -> list[FigureOfMerit]:
         """Return a line for each leader: its hours, or else its useful throughput."""
         condition, size = self.standing.situation
+        if condition not in CONDITIONS:  # these names have the slowdown's full label
+            condition = self.configs[0].group.first.trial.slowdown
         where = f"nodes={size.nodes},ranks={size.ranks},condition={token(condition)}"
         lines = []
         for entry in self.standing.leaders:
@@ -75,7 +80,9 @@ class BenchmarkVerdict(Verdict):
             if hours := values.get("hours_to_target"):
                 lines.append(FigureOfMerit(name, hours, "h"))
             else:
-                lines.append(FigureOfMerit(name, 1.0 / entry.cost.value, "1/s"))
+                useful = values["useful_samples_per_second"]
+                rate = 1.0 / entry.cost.value if self.seconds_per_cost else useful
+                lines.append(FigureOfMerit(name, rate, "1/s"))
         return lines
 
 

@@ -1,0 +1,67 @@
+"""The user's own model in the standard benchmark, as a trial's settings describe it.
+
+All functions take the dotted settings of `Trial.flat` or `TrialInfo.factors`.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+Settings = Mapping[str, Any]
+
+MODEL_KEYS = ("benchmark.model", "problem.kind", "problem.model", "problem.workload")
+"""The keys that replace the model of a size."""
+
+STEP_KEYS = ("problem.batch", "compute.seconds", "compute.mode")
+"""The keys that describe a step of any model on the user's hardware."""
+
+MAX_STAND_IN_BYTES = 4_000_000
+"""Size below which an unnamed vector stands in for the size's model in a quick test."""
+
+
+def list_changed_keys(settings: Settings) -> list[str]:
+    """Return the keys in which a trial departs from the benchmark's definition."""
+    changes = settings.get("benchmark.modified") or ()
+    return [change.partition(" = ")[0] for change in changes]
+
+
+def is_own(settings: Settings) -> bool:
+    """Return whether the model is not its size's, whose target then does not apply."""
+    changed = list_changed_keys(settings)
+    if "problem" in changed or any(key in changed for key in MODEL_KEYS):
+        return True
+    if "problem.dimension" not in changed:
+        return False
+    nbytes: int = settings.get("network.wire_bytes") or 4 * settings.get(
+        "problem.dimension", 0
+    )
+    return nbytes >= MAX_STAND_IN_BYTES
+
+
+def identify(settings: Settings) -> tuple[str, ...]:
+    """Return a key that the trials of one model share, whatever their hardware."""
+    changes = settings["benchmark.modified"] if is_own(settings) else ()
+    own = (change for change in changes if change.startswith(("problem", *MODEL_KEYS)))
+    size = settings.get("benchmark.size", "")
+    return size, *(change for change in own if not change.startswith(STEP_KEYS))
+
+
+def name_model(settings: Settings) -> str:
+    """Return the name of the model in an answer."""
+    is_named = "benchmark.model" in list_changed_keys(settings) or not is_own(settings)
+    return (settings["benchmark.model"] if is_named else "") or "your model"
+
+
+def assumes_gradient_time(settings: Settings) -> bool:
+    """Return whether another model or batch has kept the gradient time of its size."""
+    changed = list_changed_keys(settings)
+    is_kept = bool(settings["compute.seconds"]) and "compute.seconds" not in changed
+    return is_kept and (is_own(settings) or "problem.batch" in changed)
+
+
+def list_departures(settings: Settings) -> list[str]:
+    """Return the changes to the run rules, except those that describe the model."""
+    changes = list(settings.get("benchmark.modified") or ())
+    if is_own(settings):
+        described = (*MODEL_KEYS, "problem", "compute", "benchmark.source")
+        return [change for change in changes if not change.startswith(described)]
+    return [] if all(change.startswith(STEP_KEYS) for change in changes) else changes
