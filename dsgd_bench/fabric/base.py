@@ -91,7 +91,10 @@ class VectorWindow(Window, Protocol):
         """Return the vector of `rank` if it is directly accessible, else None."""
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
-        """Start a `get` and return a function that waits for that transfer."""
+        """Start a `get` and return a function that waits for that transfer.
+
+        The thread must still call `flush` or `free` before it ends.
+        """
 
 
 class WordWindow(Window, Protocol):
@@ -113,7 +116,8 @@ class WordWindow(Window, Protocol):
         """Start adding `value` to a word and return a function that polls the result.
 
         The function returns the new value, or None while the operation is pending. The
-        caller must keep polling until it receives the value.
+        caller must keep polling until it receives the value. The addition is complete
+        at `rank` only once the same thread has called `flush` or `free`.
         """
 
     def read(self, rank: int, index: int) -> int:

@@ -6,6 +6,7 @@ apply different jitter, so each seed tests another adversarial interleaving. In 
 mode, misuse that MPI leaves undefined and often tolerates raises `FabricError`:
 
 - touching the buffer of a pending operation (receive buffers hold NaN until then),
+- ending a thread that has not flushed one of its RMA operations,
 - accessing a window after it was freed,
 - calling mismatched collectives, or exiting while other ranks wait in one,
 - a deadlock, which is reported with the state of each rank.

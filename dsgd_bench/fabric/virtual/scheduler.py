@@ -17,6 +17,7 @@ from dsgd_bench.fabric.base import ANY_WORD
 from dsgd_bench.fabric.virtual.flows import PendingCompletion
 from dsgd_bench.fabric.virtual.message_matching import MatchingQueues, Task
 from dsgd_bench.fabric.virtual.network import AdversarialNetwork, Interconnect
+from dsgd_bench.fabric.virtual.unflushed import UnflushedOperations
 
 WordAddress: TypeAlias = tuple[int, int, int]
 """The address of a control word: window, rank and index."""
@@ -90,6 +91,8 @@ class Scheduler:
         By target rank, the greenlets that wait for it to enter a fabric call.
     resting : dict
         By control word, the greenlets that wait for a change, with their poll interval.
+    unflushed : UnflushedOperations
+        The incomplete RMA operations of each thread, in strict mode.
     """
 
     def __init__(
@@ -126,6 +129,7 @@ class Scheduler:
         self._finished: set[int] = set()
         self.collectives: dict[int, CollectiveState] = {}
         self.mailboxes: dict[int, list[MatchingQueues]] = {}
+        self.unflushed = UnflushedOperations()
         self.broken = False
 
     def run_ranks(self, work: Callable[[int], Any]) -> list[Any]:
@@ -140,6 +144,7 @@ class Scheduler:
 
         def rank_main(rank: int) -> None:
             results[rank] = work(rank)
+            self.unflushed.check_exit(getcurrent(), rank)
             self._finished.add(rank)
             self.record_progress()
 
@@ -389,7 +394,9 @@ class HelperGreenlet:
             if self._joiner is not None:
                 self._world.wake(self._joiner)
 
-        self._world.spawn(run)
+        task = self._world.spawn(run)
+        if self._world.strict:
+            self._world.unflushed.helpers[task] = self
 
     def join(self) -> None:
         if self._running:
@@ -401,4 +408,4 @@ class HelperGreenlet:
         """Do nothing; an error in any greenlet ends the simulation immediately."""
 
     def close(self) -> None:
-        """Do nothing; there are no resources to free."""
+        self._world.unflushed.check_exit(self, self._rank)

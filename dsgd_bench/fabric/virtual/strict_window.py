@@ -47,6 +47,7 @@ class StrictWindow:
         self._world, self._network = fabric.world, network
         self._parts = parts
         self._pending: dict[int, list[_PendingTransfer]] = {}
+        self._unflushed = fabric.world.unflushed.of_current_thread
         self._open = True
         self.memory = parts[fabric.rank]
 
@@ -76,9 +77,11 @@ class StrictWindow:
             local.fill(np.nan)
         transfer = _PendingTransfer(kind, local, part, local.tobytes())
         self._pending.setdefault(rank, []).append(transfer)
+        self._unflushed()[self, rank] = kind
 
     def flush(self, rank: int) -> None:
         self._check_open("flush")
+        self._unflushed().pop((self, rank), None)
         for transfer in self._pending.pop(rank, []):
             self._complete(transfer, rank)
 
@@ -128,6 +131,8 @@ class StrictWindow:
                 f"rank {self._fabric.rank} freed a window with transfers to ranks "
                 f"{unflushed} that were never flushed"
             )
+        for rank in range(self._fabric.size):  # this thread's completed requests
+            self.flush(rank)
         self._fabric.finish_collective(
             self._fabric.enter_collective("window free", None)
         )
@@ -185,6 +190,7 @@ class StrictWordWindow(StrictWindow):
         self._parts[rank][index] += value
         new_value = int(self._parts[rank][index])
         self._uncollected += 1
+        self._unflushed()[self, rank] = "addition"
 
         def poll() -> int | None:
             if world.time < done:
