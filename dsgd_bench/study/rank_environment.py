@@ -1,11 +1,12 @@
-"""Environment variables that a rank sets for itself before ``MPI_Init``.
+"""Environment variables and limits that a rank sets for itself before ``MPI_Init``.
 
-They apply however the rank was started: by ``dsgd-bench run``, by a user's own ``srun``
-command, or as a training loop. A variable that the user has set is kept, unless
+The variables apply however the rank was started: by ``dsgd-bench run``, by a user's own
+``srun`` command, or as a training loop. One that the user has set is kept, unless
 ``MPI_Init`` would abort with it.
 """
 
 import os
+import resource
 import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -45,6 +46,16 @@ GPU_SUPPORT_VARIABLE = "MPICH_GPU_SUPPORT_ENABLED"
 
 GTL_LIBRARY = b"/libmpi_gtl_"
 """Start of the file names of Cray's GPU transport layer, for CUDA and for ROCm."""
+
+
+def raise_open_file_limit() -> None:
+    """Raise the soft limit on open files to the hard one; not for a user's process.
+
+    Open MPI's ``osc/ucx`` over TCP leaves sockets open after every trial with windows.
+    """
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(ValueError, OSError):  # macOS rejects its own unlimited hard limit
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def prepare(swept: Collection[str] = ()) -> None:

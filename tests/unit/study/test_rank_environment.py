@@ -1,12 +1,13 @@
 """The variables that a rank sets before MPI_Init."""
 
 import os
+import resource
 import sys
 
 import pytest
 
 from dsgd_bench.fabric.mpi import initialization
-from dsgd_bench.study import launch, rank_environment
+from dsgd_bench.study import launch, rank_environment, rank_process
 
 CRAY = "MPI VERSION    : CRAY MPICH version 8.1.30.1 (ANL base 3.4a2)"
 PMI2_STEP = {"SLURM_JOB_ID": "7", "SLURM_STEP_ID": "2", "PMI_JOBID": "7.2"}
@@ -82,3 +83,17 @@ def test_gpu_support_is_turned_off_only_where_mpi_init_would_abort(
     assert rank_environment.requests_gpu_support()
     rank_environment.initialize_with_available_gpu_support()
     assert seen == [expected]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="macOS has no usable hard limit")
+def test_open_file_limit_is_raised_before_mpi_starts(monkeypatch):
+    def read_limits(_ranks=None):
+        return resource.getrlimit(resource.RLIMIT_NOFILE)
+
+    soft, hard = read_limits()
+    monkeypatch.setattr(rank_process, "connect", read_limits)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(1024, hard - 1), hard))
+    try:
+        assert rank_process.connect_with_watchdog() == (hard, hard)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
