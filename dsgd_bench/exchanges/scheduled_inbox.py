@@ -85,8 +85,8 @@ class ScheduledInbox(Inbox):
         sources = {each for phase in phases for each in graph.sources(rank, phase)}
         targets = {each for phase in phases for each in graph.targets(rank, phase)}
         super().__init__(fabric, like, sorted(sources), sorted(targets), slots=1)
-        if stop_splitting := getattr(self._payloads, "stop_splitting", None):
-            stop_splitting()  # only an MPI window splits its puts
+        if use_largest_chunks := getattr(self._payloads, "use_largest_chunks", None):
+            use_largest_chunks()  # only an MPI window splits its puts
         self._first = {source: -(-first_steps[source] // period) for source in sources}
         self._next = {s: self._exchange_from(s, self._first[s]) for s in self.sources}
         self._granted = min(self._first.values(), default=0)  # exchanges with credits

@@ -23,6 +23,9 @@ INITIAL_CHUNK_BYTES, MIN_CHUNK_SECONDS = 256 * 1024, 5e-3
 """Initial chunk size of a large put in bytes, and the minimum time per chunk to which
 the size adapts. Shorter chunks cost more in calls than they save in queueing delay."""
 
+MAX_CHUNK_BYTES = 64 * 2**20
+"""Largest chunk of a put. Open MPI's osc/rdma over TCP copies all data in flight."""
+
 WindowFactory: TypeAlias = Callable[[Communicator, int, int], MPI.Win]
 """Collective window factory, given the bytes per rank and the displacement unit."""
 
@@ -117,7 +120,7 @@ class MpiWindow:
         # lookup of the buffer's datatype would be significant.
         self.flush: Callable[[int], None] = self._win.Flush
         self._pending: dict[int, deque[MPI.Request]] = {}
-        self._chunk_length = INITIAL_CHUNK_BYTES // dtype.itemsize
+        self._chunk_bytes = INITIAL_CHUNK_BYTES
         if len(fabric.near) < fabric.size:
             self.flush = self._flush_requests
         self.sync: Callable[[], None] = self._win.Sync
@@ -142,13 +145,13 @@ class MpiWindow:
         else:
             self._win.Put((values, self._type), rank, self._target(part))
 
-    def stop_splitting(self) -> None:
-        """Put vectors whole from now on, for ranks that put to each other at once.
+    def use_largest_chunks(self) -> None:
+        """Skip the growth of the chunks, for ranks that put to each other at once.
 
-        A chunk's acknowledgment would wait behind the other rank's data, and leave the
-        link idle until the chunks have grown to the size of the vector.
+        A chunk's acknowledgment waits behind the other rank's data, so small chunks
+        would leave the link idle.
         """
-        self._chunk_length = MAX_INT_COUNT
+        self._chunk_bytes = MAX_CHUNK_BYTES
 
     def _put_chunks(self, values: NDArray[Any], rank: int, offset: int) -> None:
         """Put a large vector in chunks, with two in flight; leave the last two pending.
@@ -160,7 +163,7 @@ class MpiWindow:
         in_flight: deque[MPI.Request] = deque()
         start, last_completion = 0, self._fabric.now()
         while start < values.size:
-            chunk = values[start : start + self._chunk_length]
+            chunk = values[start : start + self._chunk_bytes // values.itemsize]
             target = (offset + start, chunk.size, self._type)
             if len(in_flight) == 2:
                 self._fabric.wait(in_flight.popleft())
@@ -169,7 +172,7 @@ class MpiWindow:
                     self._fabric.now() - last_completion,
                 )
                 if elapsed < MIN_CHUNK_SECONDS:  # a fast network allows larger chunks
-                    self._chunk_length *= 2
+                    self._chunk_bytes = min(2 * self._chunk_bytes, MAX_CHUNK_BYTES)
             in_flight.append(self._win.Rput((chunk, self._type), rank, target))
             start += chunk.size
         for request in in_flight:

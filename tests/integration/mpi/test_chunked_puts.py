@@ -10,8 +10,8 @@ pytestmark = [pytest.mark.mpi, pytest.mark.one_rank]
 MIB = 2**20
 
 
-def list_chunks(bytes_per_second, puts, *, splits=True):
-    """Return the chunks' sizes in each put of 64 MiB, over a link with this rate."""
+def list_chunks(bytes_per_second, puts, *, grows=True, mib=64):
+    """Return the chunks' sizes in each put of `mib` MiB, over a link with this rate."""
     from dsgd_bench.fabric.mpi import window
 
     sizes, completed = [], []
@@ -22,16 +22,16 @@ def list_chunks(bytes_per_second, puts, *, splits=True):
 
     sender = window.MpiWindow.__new__(window.MpiWindow)
     sender._win, sender._type, sender._pending = SimpleNamespace(Rput=start_put), 0, {}
-    sender._chunk_length = window.INITIAL_CHUNK_BYTES
+    sender._chunk_bytes = window.INITIAL_CHUNK_BYTES
     sender._fabric = SimpleNamespace(
         near=(), wait=completed.append, now=lambda: sum(completed) / bytes_per_second
     )
-    if not splits:
-        sender.stop_splitting()
+    if not grows:
+        sender.use_largest_chunks()
     for _ in range(puts):
         sizes.append([])
-        sender.put(np.empty(64 * MIB, np.uint8), 1, slice(0, 64 * MIB))
-    assert list(map(sum, sizes)) == [64 * MIB] * puts
+        sender.put(np.empty(mib * MIB, np.uint8), 1, slice(0, mib * MIB))
+    assert list(map(sum, sizes)) == [mib * MIB] * puts
     return sizes
 
 
@@ -45,5 +45,9 @@ def test_a_fast_link_gets_larger_chunks():
     assert len(second) <= 2
 
 
-def test_splitting_can_be_stopped():
-    assert list_chunks(25e6, 1, splits=False) == [[64 * MIB]]
+def test_largest_chunks_still_divide_a_large_model():
+    assert list_chunks(25e6, 1, grows=False, mib=256) == [[64 * MIB] * 4]
+
+
+def test_chunks_stop_growing_on_any_link():
+    assert list_chunks(1e15, 2, mib=256)[1] == [64 * MIB] * 4
