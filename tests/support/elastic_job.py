@@ -18,14 +18,11 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from unittest import mock
 
 import torch
 
-from dsgd_bench.exchanges.measured_shares import ShareExchange
 from dsgd_bench.pytorch import (
     BalancedSampler,
     DistributedOptimizer,
@@ -34,6 +31,7 @@ from dsgd_bench.pytorch import (
     load_checkpoint,
     save_checkpoint,
 )
+from dsgd_bench.pytorch.elastic.restarts import Restarts
 from dsgd_bench.pytorch.job import world
 
 SAMPLES, GLOBAL_BATCH, EPOCHS = 120, 12, 3
@@ -44,9 +42,10 @@ LR, DECAY = 0.5, 0.95
 class Plan:
     """A job, and for each attempt its nodes and the event that ends it.
 
-    An event is a node, a step of it, and a signal's name, one of `CRASHES`, ``raise``,
+    An event is a node, a step of it, and a signal's name, ``raise``,
     ``block`` or ``send``. The last two are kills that find the other node inside MPI,
     or about to receive a large message. With the node None it happens on all.
+    The `crashing` nodes do not survive the loss of another.
     """
 
     folder: str
@@ -60,6 +59,8 @@ class Plan:
     is_endless: bool = False
     shares_memory: bool = False
     changes_classes: bool = False
+    crashing: list = field(default_factory=list)
+    second_algorithm: str | None = None
 
 
 def log(plan, **record):
@@ -68,7 +69,7 @@ def log(plan, **record):
 
 
 def step_and_log(plan, optimizer, **record):
-    """Take a step and log it, even if a crash in MPI keeps it from returning."""
+    """Take a step and log it, even if it blocks in MPI after its update."""
     step, end_process = optimizer.steps + 1, os._exit
 
     def log_and_end(status):
@@ -125,28 +126,16 @@ def send_across_a_kill(node, victim):
     comm.Recv(message, victim)
 
 
-def crash_in_mpi():
-    fabric = world.connect()
-    fabric.comm = SimpleNamespace(Ibarrier=CRASHES["crash in the script"])
-    fabric.barrier()
+def crash_instead_of_keeping():
+    """Stand in for an MPI library that crashes a rank whose peer has died."""
+    Restarts._rescue = lambda _: ctypes.CDLL(None).strlen(None)
 
 
-def crash_in_a_helper_thread():
-    helper = threading.Thread(target=crash_in_mpi)
-    helper.start()
-    helper.join()
-
-
-def crash_after_the_next_update():
-    ShareExchange.record = lambda *_: crash_in_mpi()
-
-
-CRASHES = {
-    "crash in the script": partial(ctypes.CDLL(None).strlen, None),
-    "crash in MPI": crash_in_mpi,
-    "crash in a helper thread": crash_in_a_helper_thread,
-    "crash after the next update": crash_after_the_next_update,
-}
+def read_fault_handler():
+    """Return the address of the handler of SIGSEGV."""
+    action = (ctypes.c_void_p * 32)()  # a struct sigaction, which begins with it
+    ctypes.CDLL(None).sigaction(signal.SIGSEGV, None, action)
+    return action[0]
 
 
 def happen(event, node, step):
@@ -160,16 +149,19 @@ def happen(event, node, step):
     elif victim in (node, None):
         if action == "raise":
             raise ValueError
-        if action in CRASHES:
-            CRASHES[action]()
-        else:
-            os.kill(os.getpid(), getattr(signal, action, signal.SIGKILL))
+        os.kill(os.getpid(), getattr(signal, action, signal.SIGKILL))
     if (step, action) == (1, "SIGTERM"):
         broadcast_value(None)  # or asynchronous ranks could finish before they hear
 
 
 def train(plan, node, attempt=0, event=None):
+    if node in plan.crashing:
+        crash_instead_of_keeping()
+    if attempt == 1 and plan.second_algorithm:
+        plan.algorithm = plan.second_algorithm
     model, sampler, optimizer, scheduler = create(plan)
+    world.connect()  # the MPI library may install a handler
+    handler = read_fault_handler()
     path, history = Path(plan.folder, "state.pt"), []
     if path.exists():
         saved = load_checkpoint(path)
@@ -182,6 +174,7 @@ def train(plan, node, attempt=0, event=None):
         history.append(globals()[name]())
     who = {"node": node, "attempt": attempt, "size": optimizer.size}
     with optimizer:
+        assert read_fault_handler() == handler  # a Java runtime depends on its own
         first, start = optimizer.steps, model["start"].item()
         log(plan, **who, first=first, start=start, restored=is_restored, past=history)
         history.append(node)

@@ -21,7 +21,13 @@ import torch
 
 from dsgd_bench import pytorch as db
 from dsgd_bench.pytorch.job import child_signals
-from tests.support.elastic_job import free_port, log, set_rank_variables, step_and_log
+from tests.support.elastic_job import (
+    crash_instead_of_keeping,
+    free_port,
+    log,
+    set_rank_variables,
+    step_and_log,
+)
 
 SAMPLES, GLOBAL_BATCH, EPOCHS = 24, 6, 4
 LR, GAMMA = 0.5, 0.5
@@ -49,6 +55,7 @@ class Plan:
     steps_first: bool = False
     is_shielded: bool = True
     keeps_scheduler: bool = True
+    survivors_crash: bool = False
 
 
 def interrupt(node, event, reached):
@@ -122,6 +129,8 @@ def run_rank(plan, node, attempt, event):
     multiprocessing.set_forkserver_preload(["torch"])
     if not plan.is_shielded:
         child_signals.shield_spawned_children = lambda _: None
+    if plan.survivors_crash:
+        crash_instead_of_keeping()
     if plan.is_wrapped:
         os.environ["RANK_ARGUMENTS"] = json.dumps([node, attempt, event])
         script = shlex.join([sys.executable, "-m", __spec__.name, sys.argv[1]])

@@ -43,6 +43,8 @@ class Summary:
         The `LoopSettings.progress` for the next attempt.
     is_averaging : bool
         Whether Local SGD has taken its last step, but not the average that follows it.
+    algorithm : str
+        The algorithm's name; empty in a state of release 0.5.0 or earlier.
     """
 
     origin: float
@@ -58,6 +60,7 @@ class Summary:
     frozen: str
     progress: str
     is_averaging: bool = False
+    algorithm: str = ""
 
     @property
     def merit(self) -> tuple[float, int, bool, bool]:

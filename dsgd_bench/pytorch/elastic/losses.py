@@ -1,6 +1,6 @@
 """Warnings about the progress that a restart has lost, repeated or restored."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from dsgd_bench.pytorch.checkpoints.state import RESET, RankState
 from dsgd_bench.pytorch.driver.worker import NEIGHBOR_DRAWS
@@ -13,17 +13,21 @@ from dsgd_bench.pytorch.elastic.run_register import (
 )
 
 
-def describe_fresh_start(history: History, steps: int) -> Iterator[str]:
-    """Yield the warnings of a run that has `steps` from a checkpoint, or none."""
-    start = f"the checkpoint at step {steps}" if steps else "step 0"
+def describe_fresh_start(history: History, loaded: Sequence[int]) -> Iterator[str]:
+    """Yield the warnings of a run whose ranks have `loaded` steps from a checkpoint."""
+    # Under an asynchronous algorithm, the fastest rank may be one that lost nothing.
+    taken = sorted((entry.steps for entry in history.before), reverse=True)
+    pairs = zip(taken, sorted(loaded, reverse=True), strict=False)
+    reached, steps = next(((a, b) for a, b in pairs if a > b), (0, max(loaded)))
+    start = f"the checkpoint at step {steps}" if any(loaded) else "step 0"
     if history.before:
         last = max(history.before, key=lambda each: each.steps)
         remedy = "to lose less, save checkpoints more often"
         if last.obstacle == AMBIGUOUS:
             remedy = "to keep their states, give each run its own arguments"
-        if last.steps > steps:
+        if reached:
             yield (
-                f"training had reached step {last.steps} before the restart, but "
+                f"training had reached step {reached} before the restart, but "
                 f"{last.obstacle or NOT_KEPT}: it resumes from {start}; {remedy}"
             )
         elif last.obstacle == AMBIGUOUS and last.steps and not last.is_finished:

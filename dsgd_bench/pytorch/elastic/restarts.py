@@ -175,17 +175,18 @@ class Restarts:
         with self._keeper.fetch() or nullcontext() as file:
             own = self._read(file) if file else None
             summaries = fabric.gather(own and own.summary)
-            loaded_steps, steps = max(fabric.gather(loaded))
+            global_steps, steps = zip(*fabric.gather(loaded), strict=True)
             if not any(summaries):
                 self._warn(losses.describe_fresh_start(self._history, steps))
                 return False
             merger = merging.Merger(summaries, self._trainee.settings)
             leader = merger.leader
             origin = self.origin if self._has_origin else leader.origin
-            if (-origin, loaded_steps) > (-leader.origin, leader.global_steps):
+            if (-origin, max(global_steps)) > (-leader.origin, leader.global_steps):
                 self._report("the checkpoint supersedes the state in memory")
                 self._warn(losses.describe_fresh_start(self._history, steps))
                 return False
+            self._check_algorithm(leader)
             kept = merger.merge(fabric, own, file)
         if leader.is_averaging:
             names = LocalModel(self._trainee.module).names
@@ -202,6 +203,17 @@ class Restarts:
         run = self._register.run
         self._warn(losses.describe_resumption(self._history, run, merger, kept.state))
         return True
+
+    def _check_algorithm(self, kept: Summary) -> None:
+        kind = self._trainee.settings.spec.kind
+        # A plug-in's name ends with the hash of its source, which may be edited.
+        was, now = (name.partition("@")[0] for name in (kept.algorithm, kind))
+        if was and was != now:
+            raise ConfigError(
+                f"the state in memory is from step {kept.steps} of {was}, but the "
+                f"script has restarted with {now}: use {was} again, or end torchrun "
+                "on all nodes and start a new run"
+            )
 
     def _read(self, file: BinaryIO) -> KeptState | None:
         try:
@@ -382,7 +394,7 @@ class Restarts:
     def _capture(
         self, state: RankState, global_steps: int, *, is_complete: bool = False
     ) -> KeptState:
-        _, optimizers, _, balancing, objects = self._trainee
+        _, optimizers, settings, balancing, objects = self._trainee
         summary = Summary(
             *(self.origin, self._attempt, self._fabric.rank, self._fabric.size),
             *(state.steps, state.algorithm_steps, global_steps, is_complete),
@@ -390,6 +402,7 @@ class Restarts:
             journal=None,
             frozen=self._frozen,
             progress=self._progress,
+            algorithm=settings.spec.kind,
         )
         state = replace(
             state.portable_part(),

@@ -1,7 +1,7 @@
 """The thread that saves a rank's state if the main thread cannot.
 
 The main thread saves at its next call or wait. But it may be blocked inside MPI, which
-waits for a dead rank forever, have crashed there, or be busy with an evaluation.
+waits for a dead rank forever, or be busy with an evaluation.
 """
 
 import _thread
@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable
 from types import FrameType
 
-from dsgd_bench.pytorch.elastic.crashes import CrashHook
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.study.torchrun import startup
 
@@ -23,13 +22,8 @@ POLL_SECONDS = 0.25
 OVERDUE_SECONDS = 15.0
 """Time after SIGTERM in which the block should end; torchrun sends SIGKILL after 30."""
 
-CRASH_SECONDS = 30.0
-"""Time to save after a crash inside MPI; the same as torchrun grants after SIGTERM."""
-
 HOLD_SIGNAL = signal.SIGURG
 """Its handler holds the main thread. The signal is simulated, and never sent."""
-
-CRASH_REASON = "segmentation fault in the MPI library, probably after a rank has died"
 
 COMMUNICATING = ("dsgd_bench.fabric.mpi.", "dsgd_bench.fabric.gpu.")
 UPDATING = ("dsgd_bench.", "torch.optim.lr_scheduler")
@@ -58,25 +52,12 @@ class Watcher:
         self._lock, self._is_closed = threading.RLock(), False
         self._reason, self._place = "", (0, 0)
         self._handler = signal.signal(HOLD_SIGNAL, self._hold)
-        self._crashed: dict[int, FrameType] = {}
-        self._crash_hook = CrashHook(self._hold_crashed)
         world.wait_checks().append(self._check)
         threading.Thread(target=self._watch, daemon=True).start()
 
     def _hold(self, *_: object) -> None:
         with self._lock:
             pass
-
-    def _hold_crashed(self, frame: FrameType) -> None:
-        """Treat a thread that has crashed inside MPI as if it were blocked there.
-
-        MPICH over UCX crashes when it starts a nonblocking collective on a TCP
-        connection that has failed.
-        """
-        if _module(frame).startswith(COMMUNICATING):
-            self._crashed[threading.get_ident()] = frame
-            self._reason = self._reason or CRASH_REASON
-            time.sleep(CRASH_SECONDS)
 
     def note_failure(self, reason: str) -> None:
         """Leave at the next opportunity, as after a notice."""
@@ -112,8 +93,7 @@ class Watcher:
             if self._is_closed:
                 return False
             _thread.interrupt_main(HOLD_SIGNAL)
-            main = threading.main_thread().ident or 0
-            frame = self._crashed.get(main) or sys._current_frames().get(main)
+            frame = sys._current_frames().get(threading.main_thread().ident or 0)
             while frame is not None and frame.f_code is self._hold.__code__:
                 frame = frame.f_back
             if frame is None or not (self._is_blocked(frame) or _is_in_script(frame)):
@@ -131,7 +111,6 @@ class Watcher:
         with self._lock:
             self._is_closed = True
         world.wait_checks().remove(self._check)
-        self._crash_hook.remove()
         signal.signal(HOLD_SIGNAL, self._handler or signal.SIG_DFL)
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -9,6 +10,7 @@ import sys
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -19,6 +21,8 @@ torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
 from dsgd_bench.errors import ConfigError, LoopError  # noqa: E402
 from dsgd_bench.pytorch import DistributedOptimizer  # noqa: E402
+from dsgd_bench.pytorch.elastic.losses import describe_fresh_start  # noqa: E402
+from dsgd_bench.pytorch.elastic.run_register import History, RunEntry  # noqa: E402
 from dsgd_bench.pytorch.job.world import EXIT_RESTART  # noqa: E402
 from dsgd_bench.study.torchrun import placement  # noqa: E402
 from tests.support.elastic_job import (  # noqa: E402
@@ -138,72 +142,104 @@ def test_a_node_leaves_on_notice_and_another_joins(tmp_path, algorithm, settings
     assert pasts == {0: [0, 0], 2: [2, 2], 3: [0, 0]}
 
 
-@pytest.mark.parametrize("victim", [2, 0])
-@pytest.mark.parametrize(("algorithm", "settings"), ALGORITHMS)
-def test_survivors_of_a_kill_continue(tmp_path, algorithm, settings, victim):
+def has_kept_its_state(status):
+    """A survivor's other outcome is a crash inside MPICH, which depends on timing."""
+    assert status in (EXIT_RESTART, -signal.SIGSEGV)
+    return status == EXIT_RESTART
+
+
+def check_kill(folder, capfd, algorithm, settings, victim, **plan):
+    """Kill one of three nodes, and check whichever outcome the survivors have."""
     survivors = [node for node in range(3) if node != victim]
     kill = victim, 3 if algorithm == "adpsgd" else 7, "SIGKILL"
     attempts = ([0, 1, 2], kill), (survivors, None)
-    statuses = run_job(tmp_path, *attempts, algorithm=algorithm, settings=settings)
-    assert sorted(statuses[0]) == [-signal.SIGKILL, EXIT_RESTART, EXIT_RESTART]
-    assert statuses[1] == [0, 0]
-    ends = [read_log(tmp_path, "step", attempt=0, node=x)[-1:] for x in survivors]
-    lag = read_log(tmp_path, "first", attempt=1)[0]["first"]
-    lag -= min(end[0]["step"] if end else 0 for end in ends)
-    assert_one_run(tmp_path, algorithm, settings, 0.0, lag)
-    counts, by_victim = sample_counts(tmp_path), sample_counts(tmp_path, node=victim)
-    for sample in range(SAMPLES):
-        assert counts[sample] <= EPOCHS + by_victim[sample]
-    # Local SGD updates the model before it averages, so a step may never return.
+    plan |= {"algorithm": algorithm, "settings": settings}
+    statuses, messages = run_job(folder, *attempts, **plan), capfd.readouterr().err
+    assert (statuses[0][victim], statuses[1]) == (-signal.SIGKILL, [0, 0])
+    keepers = [node for node in survivors if has_kept_its_state(statuses[0][node])]
+    steps = {x: len(read_log(folder, "step", attempt=0, node=x)) for x in survivors}
+    if not keepers:
+        assert "it resumes from step 0" in messages or not any(steps.values())
+        assert sample_counts(folder, attempt=1) == dict.fromkeys(range(SAMPLES), EPOCHS)
+        return
+    assert f"with the states of {len(keepers)} of 3" in messages
+    first = max(start["first"] for start in read_log(folder, "first", attempt=1))
+    lag = first - min(steps[node] for node in keepers)
+    assert_one_run(folder, algorithm, settings, 0.0, lag)
+    counts = kept = sample_counts(folder)
+    for node in {0, 1, 2}.difference(keepers):
+        kept = kept - sample_counts(folder, attempt=0, node=node)
+    assert max(kept.values()) <= EPOCHS
+    # A step that has updated the model may end in a crash, or in Local SGD's average.
+    may_not_return = algorithm == "localsgd" or keepers != survivors
     unlogged = sum(max(0, EPOCHS - counts[sample]) for sample in range(SAMPLES))
-    assert unlogged <= (GLOBAL_BATCH if algorithm == "localsgd" else 0)
+    assert unlogged <= (GLOBAL_BATCH if may_not_return else 0)
+
+
+@pytest.mark.parametrize("victim", [2, 0])
+@pytest.mark.parametrize(("algorithm", "settings"), ALGORITHMS)
+def test_survivors_of_a_kill_continue(tmp_path, capfd, algorithm, settings, victim):
+    check_kill(tmp_path, capfd, algorithm, settings, victim)
+
+
+@pytest.mark.parametrize("crashing", [[0], [0, 1]])
+@pytest.mark.parametrize(("algorithm", "settings"), ALGORITHMS[:5])
+def test_a_crashed_survivor_counts_as_lost(
+    tmp_path, capfd, algorithm, settings, crashing
+):
+    check_kill(tmp_path, capfd, algorithm, settings, 2, crashing=crashing)
+
+
+def check_lone_survivor(folder, capfd, action, **plan):
+    """Lose one of two nodes in step 4, after a checkpoint at step 2."""
+    attempts = ([0, 1], (1, 4, action)), ([0], None)
+    (status, _), (last,) = run_job(folder, *attempts, checkpoint_steps=[2], **plan)
+    (start,) = read_log(folder, "first", attempt=1)
+    assert last == 0
+    if status == -signal.SIGSEGV:
+        assert start["first"] == 2
+        assert "it resumes from the checkpoint at step 2" in capfd.readouterr().err
+    else:
+        assert start["first"] == len(read_log(folder, "step", attempt=0, node=0))
+        assert_one_run(folder, "allreduce", {}, 0.0)
 
 
 @pytest.mark.parametrize("action", ["block", "raise", "SIGKILL"])
-def test_a_survivor_keeps_its_state_and_leaves_no_file(tmp_path, action):
-    attempts = ([0, 1], (1, 4, action)), ([0], None)
-    run_job(tmp_path, *attempts, checkpoint_steps=[2], shares_memory=True)
+def test_a_survivor_keeps_its_state_and_leaves_no_file(tmp_path, capfd, action):
+    check_lone_survivor(tmp_path, capfd, action, shares_memory=True)
     files = [Path(x) for each in read_log(tmp_path, "files") for x in each["files"]]
     assert files
     wait_until(lambda: not any(map(Path.exists, files)))
-    assert [each["first"] for each in read_log(tmp_path, "first", attempt=1)] == [4]
-    assert_one_run(tmp_path, "allreduce", {}, 0.0)
 
 
-@pytest.mark.parametrize(
-    ("action", "status", "first"),
-    [
-        ("crash in MPI", EXIT_RESTART, 4),
-        ("crash in a helper thread", EXIT_RESTART, 4),
-        ("crash in the script", -signal.SIGSEGV, 0),
-    ],
-)
-def test_only_a_crash_inside_mpi_keeps_the_state(
-    tmp_path, monkeypatch, capfd, action, status, first
-):
-    monkeypatch.setenv("PYTHONFAULTHANDLER", "1")
-    assert run_job(tmp_path, ([0], (0, 4, action)), ([0], None)) == [[status], [0]]
-    assert read_log(tmp_path, "first", attempt=1)[0]["first"] == first
-    has_traceback = "Fatal Python error" in capfd.readouterr().err
-    assert has_traceback == (status != EXIT_RESTART)
-
-
-def test_a_step_that_crashes_after_its_update_counts_once(tmp_path):
-    attempts = ([0, 1], (1, 4, "crash after the next update")), ([1], None)
-    assert run_job(tmp_path, *attempts) == [[EXIT_RESTART] * 2, [0]]
-    assert read_log(tmp_path, "first", attempt=1)[0]["first"] == 5
-    assert_one_run(tmp_path, "allreduce", {}, 0.0)
-    assert sample_counts(tmp_path) == dict.fromkeys(range(SAMPLES), EPOCHS)
+def test_a_crash_of_the_only_survivor_returns_to_the_checkpoint(tmp_path, capfd):
+    check_lone_survivor(tmp_path, capfd, "SIGKILL", crashing=[0])
+    assert not read_log(tmp_path, "first", restored=True)
 
 
 @pytest.mark.parametrize("shares_memory", [False, True])
 def test_a_message_from_a_dead_rank_does_not_abort_its_receiver(
-    tmp_path, shares_memory
+    tmp_path, capfd, shares_memory
 ):
-    attempts = ([0, 1], (1, 4, "send")), ([0], None)
-    statuses = run_job(tmp_path, *attempts, shares_memory=shares_memory)
-    assert statuses == [[EXIT_RESTART, -signal.SIGKILL], [0]]
-    assert [each["first"] for each in read_log(tmp_path, "first", attempt=1)] == [4]
+    check_lone_survivor(tmp_path, capfd, "send", shares_memory=shares_memory)
+
+
+def test_the_lost_steps_of_a_slower_rank_are_named():
+    entry = RunEntry([], "", 2, "", [], [])
+    history = History([replace(entry, steps=steps) for steps in (4, 9)], [])
+    assert not list(describe_fresh_start(history, [9, 4]))
+    (message,) = describe_fresh_start(history, [9, 2])
+    assert re.search("reached step 4 .* checkpoint at step 2", message)
+
+
+def test_a_restart_with_another_algorithm_is_rejected_and_loses_nothing(
+    tmp_path, capfd
+):
+    attempts = ([0], (0, 4, "SIGTERM")), ([0], None), ([0], None)
+    statuses = run_job(tmp_path, *attempts, second_algorithm="adpsgd")
+    assert [status == 0 for (status,) in statuses] == [False, False, True]
+    assert "restarted with adpsgd: use allreduce again" in capfd.readouterr().err
+    assert_one_run(tmp_path, "allreduce", {}, 0.0)
 
 
 @pytest.mark.parametrize(
@@ -229,7 +265,12 @@ def test_a_message_from_a_dead_rank_does_not_abort_its_receiver(
     ],
 )
 def test_the_right_state_wins(tmp_path, attempts, checkpoint_steps, first, is_restored):
-    run_job(tmp_path, *attempts, ([1, 0], None), checkpoint_steps=checkpoint_steps)
+    # Of two ranks that kill themselves, the later one could otherwise keep its state.
+    plan = {
+        "checkpoint_steps": checkpoint_steps,
+        "crashing": [] if is_restored else [0, 1],
+    }
+    run_job(tmp_path, *attempts, ([1, 0], None), **plan)
     starts = read_log(tmp_path, "first", attempt=len(attempts))
     assert {(x["first"], x["restored"]) for x in starts} == {(first, is_restored)}
     assert {x["start"] for x in starts} == {read_log(tmp_path, "first")[0]["start"]}

@@ -15,6 +15,7 @@ import pytest
 from tests.integration.torch.test_torch_elastic import (
     SECONDS,
     has_keeper,
+    has_kept_its_state,
     read_log,
     wait_until,
 )
@@ -79,8 +80,13 @@ def first_steps(folder, attempt):
 
 
 @pytest.mark.parametrize("phase", PHASES)
-@pytest.mark.parametrize("start_method", ["forkserver", "fork", "spawn"])
-def test_the_usual_loop_continues_exactly(tmp_path, start_method, phase):
+@pytest.mark.parametrize(
+    ("start_method", "survivors_crash"),
+    [("forkserver", False), ("fork", False), ("spawn", False), ("fork", True)],
+)
+def test_the_usual_loop_continues_exactly(
+    tmp_path, start_method, survivors_crash, phase
+):
     """A node joins in epoch 0, and is killed in epoch 2."""
     messages = run_job(
         tmp_path,
@@ -88,12 +94,20 @@ def test_the_usual_loop_continues_exactly(tmp_path, start_method, phase):
         (BOTH, (1, 0, 2, phase, "SIGKILL")),
         ([0], None),
         start_method=start_method,
+        survivors_crash=survivors_crash,
     )
-    assert_every_sample_once(tmp_path)
     assert_undisturbed(tmp_path)
+    assert "was not kept" not in messages
+    if not has_kept_its_state(read_log(tmp_path, "statuses")[1]["statuses"][0]):
+        saved = STEPS * (3 if phase in ("save", "schedule") else 2)
+        assert first_steps(tmp_path, 2) == [saved]
+        taken = len(read_log(tmp_path, "batch", node=0))
+        is_named = f"resumes from the checkpoint at step {saved}" in messages
+        assert is_named or taken == EPOCHS * STEPS
+        return
+    assert_every_sample_once(tmp_path)
     assert "Traceback" not in messages
     assert "averaged model" not in messages
-    assert "was not kept" not in messages
     assert ("after the last step of epoch 2" in messages) == (phase != "train")
 
 
@@ -112,7 +126,8 @@ def test_a_kill_leaves_the_rates_of_each_epoch(tmp_path, algorithm, phase, epoch
     messages = run_job(tmp_path, *attempts, algorithm=algorithm)
     assert_rates(tmp_path)
     trained = sum(len(each["batch"]) for each in read_log(tmp_path, "batch"))
-    assert trained <= EPOCHS * SAMPLES or "trained on again" in messages
+    is_named = re.search("trained on again|training had reached step", messages)
+    assert trained <= EPOCHS * SAMPLES or is_named
 
 
 def test_a_scheduler_that_opens_the_epoch_is_not_stepped_twice(tmp_path):
