@@ -51,7 +51,7 @@ def is_machine_faulty(runs: Sequence[RunMetrics]) -> bool:
         run.fabric != "virtual" and not is_pinned(run.trial.algorithm)
         for run in runs
         if run.marked and run.marked.status == DAMAGED
-        if run.trial.factors.get("problem.kind") == "synthetic"
+        if run.trial.factors.get("problem.kind") == "message"
         or NOT_FINITE not in run.marked.reason
     )
 
