@@ -1,16 +1,16 @@
 """The throughput of the core algorithms over their physical limits.
 
-    python results/programs/limits.py WORK [SETUP ...]
+    python results/programs/limits.py WORK [SETUP ...] [--forms KIND ...]
 
 runs the standard benchmark's forms on emulated hosts, which needs root, and at full
 size on two ranks of this host. The hosts exchange a twentieth of ResNet-50 over links
 that are scaled with it, so that the link limits and the CPU does not.
 """
 
+import argparse
 import csv
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
@@ -31,15 +31,14 @@ SEEDS, BATCH, FULL_SIZE = range(3), 32, 25_557_032
 PAYLOAD_FRACTION = 0.984
 """Share of a link's rate that remains beside the headers."""
 
-FORMS = (
-    '{kind="allreduce-bucketed", buckets=8}',
-    '{kind=["adpsgd-shared", "dasgd", "osgp"]}',
-    '{kind="odsgd", warmup=0, chunks=32}',
-    '{kind="odsgd-colocated", warmup=0}',
-)
-
-RING = 'MPIR_CVAR_IALLREDUCE_INTRA_ALGORITHM = "tsp_ring"'
-"""MPICH's fastest non-blocking all-reduce on more than two of these hosts."""
+FORMS = {
+    "allreduce-bucketed": '{kind="allreduce-bucketed", buckets=8}',
+    "adpsgd-shared": '{kind="adpsgd-shared"}',
+    "dasgd": '{kind="dasgd"}',
+    "osgp": '{kind="osgp"}',
+    "odsgd": '{kind="odsgd", warmup=0, chunks=32}',
+    "odsgd-colocated": '{kind="odsgd-colocated", warmup=0}',
+}
 
 SUMS = "dasgd, delivered sums"
 
@@ -78,11 +77,13 @@ def compute_limits(machine: Machine) -> dict[str, tuple[float, str]]:
     }
 
 
-def run_seeds(machine: Machine, results: Path, launch: list[str]) -> None:
-    """Run all forms once for each seed, so that their runs are interleaved."""
+def run_seeds(
+    machine: Machine, kinds: list[str], results: Path, launch: list[str]
+) -> None:
+    """Run the forms once for each seed, so that their runs are interleaved."""
     for seed in SEEDS:
         settings = {
-            "algorithm": f"[{', '.join(FORMS)}]",
+            "algorithm": f"[{', '.join(FORMS[kind] for kind in kinds)}]",
             "slowdown.kind": "none",
             "study.repeats": 1,
             "study.seed": seed,
@@ -97,12 +98,12 @@ def run_seeds(machine: Machine, results: Path, launch: list[str]) -> None:
         subprocess.run(command, cwd=ROOT, stdout=subprocess.DEVNULL, check=True)
 
 
-def run_on_hosts(machine: Machine, results: Path) -> None:
+def run_on_hosts(machine: Machine, kinds: list[str], results: Path) -> None:
     """Run a set-up on emulated hosts, and remove them."""
     text = (ROOT / "jobs/emulate/hosts.toml").read_text(encoding="utf-8")
     results.mkdir(parents=True, exist_ok=True)
     path = results / "hosts.toml"
-    text = text.partition("# Link bandwidths")[0] + RING * (machine.ranks > 2)
+    text = text.partition("# Link bandwidths")[0]
     path.write_text(f"ranks_per_node = 1\n{text}", encoding="utf-8")
     count, rate = str(machine.ranks), f"{machine.bit_rate / 1e6:g}mbit"
     os.environ["DSGD_BENCH_HOSTS"] = "limits-"
@@ -111,7 +112,7 @@ def run_on_hosts(machine: Machine, results: Path) -> None:
             [HOSTS_SCRIPT, "up", "-n", count, "--bandwidth", rate], check=True
         )
         launch = ["dsgd-bench", "run", "standard", "--nodes", count]
-        run_seeds(machine, results, [*launch, "--machine", str(path)])
+        run_seeds(machine, kinds, results, [*launch, "--machine", str(path)])
     finally:
         subprocess.run([HOSTS_SCRIPT, "down"], check=False)
 
@@ -134,14 +135,14 @@ def read_rates(trace: Trace) -> Iterator[tuple[str, float]]:
         yield SUMS, sent / trace.model_bytes / (trace.trial.ranks - 1)
 
 
-def measure(name: str, work: Path) -> Iterator[Row]:
+def measure(name: str, kinds: list[str], work: Path) -> Iterator[Row]:
     """Run one set-up, and yield its rows of the data file."""
     machine, results = SETUPS[name], work / name.replace(" ", "-")
     if machine.bit_rate:
-        run_on_hosts(machine, results)
+        run_on_hosts(machine, kinds, results)
     else:
         launcher = ["mpiexec", "-n", str(machine.ranks)]
-        run_seeds(machine, results, [*launcher, "dsgd-bench", "run", "standard"])
+        run_seeds(machine, kinds, results, [*launcher, "dsgd-bench", "run", "standard"])
     yield from read_results(name, results)
 
 
@@ -180,11 +181,21 @@ def limits_table() -> str:
 
 
 def main() -> None:
-    """Measure the named set-ups, or all, and replace their rows in the data file."""
-    work, names = Path(sys.argv[1]), sys.argv[2:] or list(SETUPS)
+    """Measure the named set-ups and forms, or all, and replace their stored rows."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("work", type=Path)
+    parser.add_argument("setups", nargs="*", default=list(SETUPS))
+    parser.add_argument("--forms", nargs="+", choices=FORMS, default=list(FORMS))
+    options = parser.parse_args()
+    measured = [
+        row
+        for name in options.setups
+        for row in measure(name, options.forms, options.work)
+    ]
+    replaced = {(row["setup"], row["row"]) for row in measured}
     rows = read_rows(FILE) if (DATA / FILE).exists() else []
-    rows = [row for row in rows if row["setup"] not in names]
-    rows += [row for name in names for row in measure(name, work)]
+    rows = [row for row in rows if (row["setup"], row["row"]) not in replaced]
+    rows += measured
     with (DATA / FILE).open("w", encoding="utf-8") as file:
         writer = csv.DictWriter(file, list(rows[0]), lineterminator="\n")
         writer.writeheader()
