@@ -1,7 +1,8 @@
 """The core algorithms on real builds of MPI libraries, with all data sent through MPI.
 
 Every job runs in the environment of ``MPI=system``, on three ranks: on one host, or on
-two emulated hosts, so that one pair of ranks shares a host and the others do not.
+two emulated hosts, so that one pair of ranks shares a host and the others do not. Only
+the whole benchmark runs on three and four hosts, with one rank each.
 """
 
 import csv
@@ -56,6 +57,16 @@ ON_GPUS = (
     "benchmark.round_seconds=1000",
 )
 """Trials that end after a number of steps, so that a busy machine shortens none."""
+TINY_TRIALS = (
+    "benchmark.gradients=emulated",
+    "compute.device=cpu",
+    "compute.seconds=0.02",
+    "problem.dimension=70000",
+    "study.budget.steps=12",
+    "study.repeats=1",
+    "benchmark.round_seconds=1000",
+)
+"""Every row and condition, with a model whose traffic the report still checks."""
 ON_SHARED_CORES = {
     **YIELD_VARIABLES["mpich"],
     **YIELD_VARIABLES["openmpi"],
@@ -101,7 +112,8 @@ class Site:
     def run(self, *arguments: object) -> tuple[int, str]:
         """Run a Python module on all ranks; return the exit status and the output."""
         log = self.folder / "log.txt"
-        command = ["timeout", "-k", 10, TIMEOUT_SECONDS, *self.launcher, "-n", RANKS]
+        ranks = max(RANKS, self.host_count)
+        command = ["timeout", "-k", 10, TIMEOUT_SECONDS, *self.launcher, "-n", ranks]
         command += [SYSTEM_PYTHON, "-m", "mpi4py", "-m", *arguments]
         variables = os.environ | ON_SHARED_CORES | self.build.environment()
         variables |= ON_ONE_HOST if self.host_count == 1 else {}
@@ -118,15 +130,12 @@ class Site:
         return self.run("dsgd_bench", "run", "standard", *options)
 
 
-@pytest.fixture(scope="module")
-def two_hosts() -> Iterator[Hosts]:
+@pytest.fixture
+def hosts() -> Iterator[Hosts]:
     hosts = Hosts(f"t{os.getpid()}-")
-    try:
-        start_hosts(hosts, "-n", 2, "--ranks-per-host", 2, "--bandwidth", "none")
-        yield hosts
-    finally:
-        if hosts.namespaces():
-            hosts.script("down")
+    yield hosts
+    if hosts.namespaces():
+        hosts.script("down")
 
 
 @pytest.fixture
@@ -137,8 +146,10 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Site:
         pytest.skip(f"{build.package} is not installed; see make install-libraries")
     launcher: list[object] = ["mpiexec"]
     if host_count > 1:
-        prefix = request.getfixturevalue("two_hosts").prefix
-        launcher = [SCRIPT, "--prefix", prefix, "run", "ctl", "mpiexec"]
+        hosts = request.getfixturevalue("hosts")
+        layout = "-n", host_count, "--ranks-per-host", -(-RANKS // host_count)
+        start_hosts(hosts, *layout, "--bandwidth", "none")
+        launcher = [SCRIPT, "--prefix", hosts.prefix, "run", "ctl", "mpiexec"]
     return Site(build, host_count, launcher, tmp_path)
 
 
@@ -171,6 +182,26 @@ def test_standard_benchmark_runs(site: Site) -> None:
     status, output = site.run_standard()
     assert status == 0, output
     assert "FOM trials_finished 11 count" in output
+
+
+@pytest.mark.parametrize(
+    "site",
+    [cell("openmpi-ucx", 4), cell("openmpi-rdma", 3), cell("mpich-ucx", 3)],
+    indirect=True,
+)
+def test_all_conditions_run_on_several_hosts_with_few_open_files(site: Site) -> None:
+    # a third of the repeats, and a quarter of the usual soft limit
+    site.launcher = ["prlimit", "--nofile=256:", *site.launcher]
+    options = [word for change in TINY_TRIALS for word in ("--set", change)]
+    options += ["--verbose", "--results", site.folder]
+    status, output = site.run("dsgd_bench", "run", "standard", *options)
+    assert status == 0, output
+    with (site.folder / "standard" / "summary.csv").open() as file:
+        configs = list(csv.DictReader(file))
+    assert {config["row"] for config in configs} == set(ALGORITHMS), output
+    assert "damaged" not in {config["validity"] for config in configs}, output
+    is_inflated = site.build.variables.get("OMPI_MCA_osc") == "rdma"
+    assert ("osc/rdma inflates" in " ".join(output.split())) == is_inflated, output
 
 
 @pytest.mark.parametrize(
