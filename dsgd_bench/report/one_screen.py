@@ -12,7 +12,14 @@ from dsgd_bench.report.warnings import FAILURE_KINDS, OMITTED_KINDS
 CLOSING_LINES = 3
 """Lines that follow the report: the page, the command and the result line."""
 
-URGENT_KINDS = ("missing", "unfinished", "disturbed", "no-nccl", "nccl-sockets")
+URGENT_KINDS = (
+    "missing",
+    "unfinished",
+    "disturbed",
+    "no-nccl",
+    "nccl-sockets",
+    "excess-traffic",
+)
 """Kinds of warning that precede the caveats, and so are the last to be left out."""
 
 _SENTENCE_BREAK = re.compile(r"(?<=\.) (?=[A-Z])")

@@ -37,6 +37,7 @@ from dsgd_bench.report import (
     gpu_warnings,
     loading,
     memory_warnings,
+    traffic_warnings,
     tuning_warnings,
     verdict,
 )
@@ -753,6 +754,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "mixed-provenance": check_mixed_provenance,
     "mixed-machines": check_mixed_machines,
     "known-bugs": check_known_mpi_bugs,
+    "excess-traffic": _adapt_check(traffic_warnings.check_excess_traffic, "rows"),
     "strange-links": check_unknown_link_hosts,
     SHORT_RECORDINGS: check_recording_coverage,
     "unsaid": check_incomplete_facts,
