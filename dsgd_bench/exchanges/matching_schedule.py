@@ -103,13 +103,15 @@ class MatchingSchedule(CollectiveResource):
         self._fabric.pause(seconds)
         return True
 
-    def advancing(self, partner: int) -> Callable[[], None]:
+    def advancing(self, partner: int | None = None) -> Callable[[], None]:
         """Start advancing both locked replicas; return a function that completes it.
 
         The partner is usually in the same round. Its increment is therefore sent first,
-        so that the round trip overlaps with the averaging.
+        so that the round trip overlaps with the averaging. A worker that has reserved
+        its locks names its `partner`, because the match may have changed since.
         """
-        round_ = self.next_match().round
+        round_, scheduled, _ = self.next_match()
+        partner = scheduled if partner is None else partner
         poll = self._words.adding(1, partner, ROUND)
         return partial(self._complete, round_ + 1, partner, poll, self._fabric.now())
 
