@@ -18,6 +18,7 @@ from dsgd_bench.pytorch import get_rank
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.trial import omission
+from dsgd_bench.trial.accumulation import Accumulator
 from dsgd_bench.trial.batch_sizes import expected_batch_sizes
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.segments import TimedPhase
@@ -87,6 +88,25 @@ def without_bfloat16():
         patch.object(cupy_modules.Device, "compute_capability", "70"),
     ):
         yield
+
+
+def micro_batches_are_averaged_before_they_are_ready():
+    """The emulator fails if the sum races with the backward pass or the exchange."""
+    problem = create_problem("tf32")
+    expected = sum(arrays.to_host(gradient_of(problem, n)) for n in (2, 3, 4)) / 3
+    x = problem.initial()
+    g, reported = np.zeros_like(x), np.zeros_like(expected)
+
+    def compute(index, x, out, ready):
+        return problem.gradient(x, np.arange(2 + index), out, ready)
+
+    def keep(part):
+        reported[part] = arrays.to_host(g[part])
+
+    Accumulator(problem, 3).gradient(compute, 0, x, g, keep)
+    np.testing.assert_allclose(reported, expected, atol=1e-5 * abs(expected).max())
+    for kind in "allreduce-bucketed", "osgp":
+        run_trial(trial_of(f"algorithm.kind={kind}", "compute.accumulation=2"))
 
 
 def problems_share_one_cache():

@@ -79,10 +79,10 @@ def steady_throughput(trace: "Trace") -> float:
         total += np.nansum(trace["samples"][worker, steps]) / seconds
         if worker in slowed:
             longest_step = max(longest_step, seconds / (steps.stop - steps.start))
-    # In a few long steps, workers may not yet have used up their lead on a straggler.
+    # A straggler sets the pace, but the others' lead on it varies within a few steps.
     facts = algorithm_facts(trial) if trial.compute.accumulation > 1 else None
     if longest_step and facts and facts.keeps_step and slowdown_facts(trial).constant:
-        return float(min(total, len(workers) * trial.step_batch / longest_step))
+        return float(len(workers) * trial.step_batch / longest_step)
     return float(total)
 
 

@@ -311,7 +311,7 @@ COLUMN_DESCRIPTIONS = {
     "trace formats 1 to 8.",
     "against_reference": "Sustained time to target divided by the reference's "
     "(AllReduce-SGD), paired by repeat; below 1 is faster. Without a target, the time "
-    "per epoch is compared.",
+    "per epoch is compared. Empty for a benchmark that predicts hours.",
     "against_reference_crossing": "The crossing of the target to which "
     "`against_reference` and `told` refer: `sustained`, or `first` for traces of "
     "earlier versions. A file without this column has the sustained crossing only "

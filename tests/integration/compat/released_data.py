@@ -33,6 +33,7 @@ TRACE_FORMATS = {
     "15304ff8": 9,
     "trace-10": 10,
     "20b2526d": 10,
+    "trace-11": 11,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -63,6 +64,7 @@ OTHER_FORMATS = {
     "job snapshot": {
         1: ("a1bab741", "queued/table/jobs/0001-2-ranks/trials.jsonl"),
         2: ("formats-0.5.0", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
+        3: ("formats-0.6.0", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
     "record of images": {
@@ -81,6 +83,7 @@ OTHER_FORMATS = {
         1: ("a1bab741", "results/measured/summary.json"),
         2: ("search-2", "results/tuned/summary.json"),
         3: ("formats-0.5.0", "results/failures/summary.json"),
+        4: ("formats-0.6.0", "results/failures/summary.json"),
     },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),

@@ -25,6 +25,7 @@ pytestmark = [
 
 CHECKS = (
     "problems_share_one_cache",
+    "micro_batches_are_averaged_before_they_are_ready",
     "a_trial_returns_the_cache_of_earlier_ones",
     "the_memory_check_counts_activations",
     "parts_are_final_on_the_callbacks_stream",

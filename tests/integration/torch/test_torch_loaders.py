@@ -174,3 +174,22 @@ def test_a_resumed_group_with_loaders_has_the_losses_of_a_run_without(dsgd_bench
     np.testing.assert_array_equal(resumed["loss"], without["loss"])
     assert without["loading"].min() >= 4 * 0.02  # sleeping takes at least its time
     assert resumed["loading"].min() > 0
+
+
+def test_micro_batches_are_loaded_alike_with_loaders_and_in_groups(dsgd_bench):
+    changes = "compute.accumulation=3", "problem.seconds=0.002", "study.budget.steps=5"
+    changes += ("study.ranks_per_worker=2",)
+    study = dsgd_bench.study(text=STUDY)
+    process = dsgd_bench(
+        "run", study, *(f"--set={x}" for x in (*changes, "compute.loaders=0,1"))
+    )
+    assert process.returncode == 0, process.stdout + process.stderr
+    without, loaded = (
+        open_trace(
+            dsgd_bench.folder_of(study, *changes, f"compute.loaders={n}") / "trace.h5"
+        )
+        for n in (0, 1)
+    )
+    np.testing.assert_array_equal(loaded["loss"], without["loss"])
+    assert without["loading"].min() >= 3 * 4 * 0.002
+    assert without["samples_done"].sum() == 5 * 3 * 2 * 4
