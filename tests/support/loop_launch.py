@@ -6,6 +6,7 @@
 import warnings
 
 from tests.support import (
+    loop_advice,
     loop_cases,
     loop_failures,
     loop_gathering,
@@ -21,5 +22,5 @@ if __name__ == "__main__":
     warnings.simplefilter("error")
     checks = vars(loop_cases) | vars(loop_habits) | vars(loop_properties)
     checks |= vars(loop_gathering) | vars(loop_launchers) | vars(loop_overlap)
-    checks |= vars(loop_sixteen_bit)
+    checks |= vars(loop_sixteen_bit) | vars(loop_advice)
     rank_checks.main(checks, loop_failures.FAILURES)

@@ -29,6 +29,7 @@ NUMBERS = (
     "server_follows_the_scheduler",
     "late_gradients_keep_their_learning_rate",
     "plug_in_runs",
+    "printed_calls_train",
     "mixed_precision_and_several_optimizers",
     "forward_pass_begins_the_step",
     "pairs_act_as_one_worker",
