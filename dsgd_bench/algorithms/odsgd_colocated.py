@@ -92,8 +92,8 @@ def odsgd_colocated(  # noqa: PLR0913 (every setting is an argument)
     memory : float
         Decay rate m of the running mean square.
     chunks : int
-        Number of all-reduces per gradient, which overlap with the update of the other
-        chunks. There is only one in shared memory, with a PyTorch optimizer, or with a
+        Number of parts of a gradient, whose all-reduces overlap with the update of the
+        others. There is only one in shared memory, with a PyTorch optimizer, or with a
         positive `memory`.
     """
     fabric, state = worker.fabric, worker.state

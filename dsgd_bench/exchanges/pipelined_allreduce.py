@@ -3,11 +3,15 @@
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 
-from dsgd_bench.arrays import Array
+from dsgd_bench.arrays import Array, on_gpu
 from dsgd_bench.exchanges.bucketed_allreduce import nonblocking_reduction, split_evenly
 from dsgd_bench.exchanges.shared_memory_sum import all_share_memory
 from dsgd_bench.exchanges.wire_format import check_range
 from dsgd_bench.fabric.base import Fabric
+
+MIN_PIECE_BYTES, MAX_PIECES = 2**17, 32
+"""Limits of the concurrent all-reduces in which a single chunk travels. One all-reduce
+alone leaves a link idle whenever it changes partners and the next one is late."""
 
 
 class PipelinedAllReduce:
@@ -24,7 +28,7 @@ class PipelinedAllReduce:
     like : array of shape (dim,)
         Template for a gradient.
     chunks : int
-        Number of all-reduces per gradient.
+        Number of parts in which the caller uses a gradient.
     may_sum : bool
         Whether the caller can multiply by `scale` at no cost.
 
@@ -45,10 +49,13 @@ class PipelinedAllReduce:
         self._reducing: Callable[[Array], AbstractContextManager[None]]
         self._reducing, self.scale = nonblocking_reduction(fabric, may_sum=may_sum)
         self.gradient, self.total = fabric.zeros_like(like), fabric.zeros_like(like)
+        self._pieces = 1
         if all_share_memory(fabric):  # there is no link to keep busy
             chunks = 1
+        elif chunks == 1 and not on_gpu(like):
+            self._pieces = min(max(like.nbytes // MIN_PIECE_BYTES, 1), MAX_PIECES)
         self._parts = split_evenly(0, like.size, min(chunks, like.size))
-        self._pending: list[AbstractContextManager[None]] = []
+        self._pending: list[list[AbstractContextManager[None]]] = []
         self._staleness = 0
 
     @property
@@ -73,8 +80,10 @@ class PipelinedAllReduce:
             if self._pending:
                 self._finish(index)
             yield part
-            started.append(self._reducing(self.gradient[part]))
-            started[-1].__enter__()
+            pieces = split_evenly(part.start, part.stop, self._pieces)
+            started.append([self._reducing(self.gradient[piece]) for piece in pieces])
+            for reduction in started[-1]:
+                reduction.__enter__()
         self.gradient, self.total = self.total, self.gradient
         self._pending, self._staleness = started, staleness
 
@@ -87,6 +96,7 @@ class PipelinedAllReduce:
         return self.total
 
     def _finish(self, index: int) -> None:
-        self._pending[index].__exit__(None, None, None)
+        for reduction in self._pending[index]:
+            reduction.__exit__(None, None, None)
         check_range(self._fabric, self.total[self._parts[index]])
         self._fabric.ledger.staleness = self._staleness

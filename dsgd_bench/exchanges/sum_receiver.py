@@ -32,6 +32,9 @@ POLL_SECONDS, MIN_POLL_SECONDS, POLLS_PER_STEP = 1e-3, 1e-4, 4
 """Longest and shortest interval at which the helper threads look for sums and
 acknowledgments. Each poll costs CPU time, so only short steps get a shorter one."""
 
+SENDER_POLLS_PER_STEP, MAX_SENDER_POLL_SECONDS = 100, 10e-3
+"""In a long step, a real sender looks for acknowledgments only this often."""
+
 CHUNKS_PER_SENDER, MAX_SENDERS = 4, 3
 """Gets in flight per other rank, and the most ranks that count. All announced sums take
 turns. Fewer gets leave a link idle, and more delay the counters that queue behind them.
@@ -81,8 +84,8 @@ class SumReceiver:
         Number of those sums.
     is_sending : bool
         Whether the rank's sender is timing a transfer, so that this thread must not.
-    poll_seconds : float
-        The current polling interval.
+    poll_seconds, sender_poll_seconds : float
+        The current polling intervals of this thread and of the sender.
     """
 
     def __init__(self, fabric: Fabric, x: Array, slots: SumSlots) -> None:
@@ -94,6 +97,7 @@ class SumReceiver:
         self._sums = [0] * fabric.size
         self.messages, self.is_sending, self.is_stopped = 0, False, False
         self.poll_seconds, self._step_ended = POLL_SECONDS, fabric.now()
+        self.sender_poll_seconds = POLL_SECONDS
         self._arrivals = np.zeros_like(x)
         self._follow_additions = record_work(x)
         self._is_modeled: bool = getattr(self._window, "models_whole_transfers", False)
@@ -168,7 +172,10 @@ class SumReceiver:
         """Fit the polling interval to the time since the previous call, a step."""
         before, self._step_ended = self._step_ended, self._fabric.now()
         seconds = max((self._step_ended - before) / POLLS_PER_STEP, MIN_POLL_SECONDS)
-        self.poll_seconds = min(seconds, POLL_SECONDS)
+        self.poll_seconds = self.sender_poll_seconds = min(seconds, POLL_SECONDS)
+        seconds = (self._step_ended - before) / SENDER_POLLS_PER_STEP
+        if seconds > POLL_SECONDS and not self._is_modeled:
+            self.sender_poll_seconds = min(seconds, MAX_SENDER_POLL_SECONDS)
 
     @property
     def has_arrivals(self) -> bool:

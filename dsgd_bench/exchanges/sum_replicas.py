@@ -273,7 +273,8 @@ class SumReplicas(CollectiveResource):
                 self._announce(gradients)
             elif self._in_flight:
                 word = self._in_flight[0][0] % MAX_SLOTS
-                words.rest(self._rank, word, self._reads[word], receiver.poll_seconds)
+                seconds = receiver.sender_poll_seconds
+                words.rest(self._rank, word, self._reads[word], seconds)
             else:
                 return
             is_ready = self._count_acknowledgments()
@@ -292,10 +293,19 @@ class SumReplicas(CollectiveResource):
         self._announced += 1
         self._slots.wait_until_published()
         words.sync()  # a memory barrier; the slots' window is the receiver thread's
+        if self._receiver.ready_after:  # a flush would busy-wait behind the chunks
+            for poll in [words.adding(gradients, rank, own) for rank in others]:
+                while poll() is None and not self._receiver.is_stopped:
+                    self._fabric.pause(self._receiver.sender_poll_seconds)
+            return
         for rank in others:
             words.accumulate(count, rank, slice(own, own + 1))
-        for rank in others:
-            words.flush(rank)
+        self._flush_announcements()
+
+    def _flush_announcements(self) -> None:
+        size = self._fabric.size
+        for hop in range(1, size):
+            self._receiver.announced.flush((self._rank + hop) % size)
 
     def _count_acknowledgments(self) -> bool:
         """Record the sums that have arrived; return whether the next one may leave."""
@@ -329,6 +339,8 @@ class SumReplicas(CollectiveResource):
     def close(self) -> None:
         """Send the last sum, wait for all ranks, copy the model to `x`, and close."""
         self.spread()
+        if self._receiver.ready_after:
+            self._sender.begin(lambda _: self._flush_announcements())
         self._sender.join()
         self._sender.close()
         self._fabric.barrier()

@@ -4,6 +4,8 @@ import numpy as np
 import pytest
 
 from dsgd_bench.arrays import one_step_delay, updates
+from dsgd_bench.exchanges import pipelined_allreduce
+from dsgd_bench.exchanges.pipelined_allreduce import MIN_PIECE_BYTES, PipelinedAllReduce
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ScheduleSpec
 from dsgd_bench.testing.harness import SAMPLES, initial_model, run_rank
@@ -106,3 +108,16 @@ def test_small_gradients_cause_no_subnormal_numbers(size, monkeypatch):
     with np.errstate(under="raise"):
         one_step_delay.local_step(y, g, x, 0 * x, rule, updates.ScratchPair.like(g))
     np.testing.assert_allclose(y, x - g, rtol=1e-4)
+
+
+def test_a_single_chunk_travels_in_pieces_with_the_same_result(monkeypatch):
+    def train(fabric):
+        like = np.zeros(3 * MIN_PIECE_BYTES // 8 + 1)
+        pipeline = PipelinedAllReduce(fabric, like, 1, may_sum=False)
+        pipeline.gradient[:] = fabric.rank + np.arange(like.size)
+        assert list(pipeline.rotate(0)) == [slice(0, like.size)]
+        assert len(pipeline._pending[0]) == 3
+        np.testing.assert_allclose(pipeline.drain(), 1 + np.arange(like.size))
+
+    monkeypatch.setattr(pipelined_allreduce, "all_share_memory", lambda _: False)
+    World(3).run(train)

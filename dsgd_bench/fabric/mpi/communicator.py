@@ -5,6 +5,7 @@ the awaited rank from running.
 """
 
 import os
+import threading
 import time
 from collections.abc import Callable
 
@@ -45,7 +46,13 @@ the very transfer that the rank waits for.
 """
 
 HELPER_POLL_SECONDS = 1e-3
-"""Sleep between the polls of a helper thread after `let_helpers_sleep`."""
+"""Sleep between the polls of a helper thread that does not busy-wait."""
+
+SLOW_LINK_BYTES_PER_SECOND = 12.5e6
+"""Rate below which the link limits a transfer, however often its ranks poll."""
+
+RECENT_WAITS = 8
+"""Length of the moving average by which a helper thread judges its link."""
 
 PROGRESS_DELAY_SECONDS = 1e-3
 """Seconds that a rank of a single-node job polls shared memory before it also enters
@@ -91,6 +98,7 @@ class Communicator:
         self._drive_progress = progress_function(self.comm)
         self.rank, self.size = self.comm.rank, self.comm.size
         self.heartbeats, self._helpers_sleep = 0, False
+        self._excess_seconds = 0.0
         self.node_cores, self.oversubscribed = self._count_cores()
         node = self.comm.Split_type(MPI.COMM_TYPE_SHARED)
         self.near = self._shared_memory_ranks(node)
@@ -194,6 +202,24 @@ class Communicator:
         else:
             request.Wait(status)
         self.heartbeats += 1
+
+    def wait_for_transfer(self, request: MPI.Request, nbytes: int) -> None:
+        """Act like `wait`, but let a helper thread sleep while its link is slow.
+
+        Busy-waiting would take a core or the GIL from the gradient. The speed of the
+        link is estimated from the recent waits.
+        """
+        if threading.current_thread() is threading.main_thread():
+            self.wait(request)
+            return
+        started = self.now()
+        while self._excess_seconds > 0 and not request.Test():
+            self.pause(HELPER_POLL_SECONDS)
+        self.wait(request)
+        # The sleep itself must not make a link seem slow.
+        limit = nbytes / SLOW_LINK_BYTES_PER_SECOND + 2 * HELPER_POLL_SECONDS
+        excess = self.now() - started - limit
+        self._excess_seconds += (excess - self._excess_seconds) / RECENT_WAITS
 
     def until(self, done: Callable[[], bool]) -> None:
         """Wait until other ranks' writes to shared memory make ``done()`` true.

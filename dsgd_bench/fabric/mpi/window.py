@@ -242,7 +242,7 @@ class MpiVectorWindow(MpiWindow):
             self.get(rank, part, out)
             return partial(self.flush, rank)
         request = self._win.Rget((out, self._type), rank, self._target(part))
-        return partial(self._fabric.wait, request)
+        return partial(self._fabric.wait_for_transfer, request, out.nbytes)
 
 
 class _WordBuffers(threading.local):

@@ -1,5 +1,6 @@
 """Waiting on oversubscribed cores: ranks wake promptly and yield the CPU."""
 
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import numpy as np
@@ -37,6 +38,23 @@ class FakeClockCommunicator(Communicator):
         self.polls += 1
         self.time += self.poll_seconds
         return self.time
+
+
+def test_helper_sleeps_during_transfers_only_while_its_link_is_slow() -> None:
+    waiting = FakeClockCommunicator()
+    waiting.oversubscribed, waiting._helpers_sleep = True, False
+    waiting._excess_seconds = 0.0
+
+    def count_polls(seconds: float) -> int:
+        end, waiting.polls = waiting.time + seconds, 0
+        request = SimpleNamespace(Test=lambda *_: waiting._timed_poll() >= end)
+        waiting.wait_for_transfer(request, 2**16)
+        return waiting.polls
+
+    with ThreadPoolExecutor(1) as helper:
+        first, second, *_, last = helper.map(count_polls, [13e-3] * 2 + [5e-4] * 4)
+    assert first > 25 * second
+    assert last == pytest.approx(5e-4 / POLL_COST_SECONDS, abs=1)
 
 
 def test_rank_with_dedicated_core_never_sleeps() -> None:
