@@ -3,18 +3,15 @@
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report import one_screen
+from dsgd_bench.report import answer_text
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes
 from dsgd_bench.report.overview import Overview
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
-    grouped,
     renderers,
     results,
     supplementary,
@@ -31,9 +28,6 @@ MAX_WARNINGS_PER_KIND = 2
 ESSENTIAL_COLUMNS = 2
 """Number of leading columns (algorithm and time) kept at any terminal width."""
 
-ESSENTIAL_NOTES = 3
-"""Number of a table's notes that are kept even if they overflow the screen."""
-
 INDENT = "  "
 
 _INTERVAL = re.compile(r" [(\[]\d[^)\]]*[)\]]")
@@ -45,11 +39,15 @@ def render(studies: Sequence[StudyReport], columns: int) -> list[str]:
     parts: list[str] = []
     for study in studies:
         overview = study.overview
-        if overview.max_lines:
-            parts += _format_screen(study, overview, overview.max_lines, width)
+        if overview.lead:
+            parts += [""] if parts and parts[-1] else []
+            if len(studies) > 1:
+                parts.append(wrap_paragraph(f"{study.name}:", width))
+            parts += answer_text.format_answer(overview, width)
+            parts += answer_text.format_warnings(study, width)
         else:
             parts += _format_study(study, overview, width)
-    usual = [study for study in studies if not study.overview.max_lines]
+    usual = [study for study in studies if not study.overview.lead]
     titles = [section.title for section in supplementary.sections(usual)]
     if len(studies) == 1:
         titles = [title.removeprefix(f"{studies[0].name}: ") for title in titles]
@@ -76,50 +74,13 @@ def _format_study(study: StudyReport, overview: Overview, width: int) -> list[st
     return [*parts, *caveats, ""] if caveats else parts
 
 
-def _format_screen(
-    study: StudyReport, overview: Overview, max_lines: int, width: int
-) -> list[str]:
-    """Return the opening and the caveats, with as many blank lines as fit."""
-    overview = replace(overview, sections=())
-    short = tuple(replace(x, notes=x.short_notes or x.notes) for x in overview.grids)
-    short = _drop_overflowing_notes(study, replace(overview, grids=short), max_lines)
-    for each in (overview, replace(overview, grids=short)):
-        overview = each
-        widest = format_opening(study, overview, renderers.MAX_TEXT_COLUMNS)
-        spare = max_lines - one_screen.count_lines([part for part in widest if part])
-        caveats = one_screen.format_caveats(study, overview, spare, width)
-        is_whole = caveats == one_screen.format_caveats(study, overview, inf, width)
-        if is_whole and spare >= one_screen.CLOSING_LINES:
-            break
-    spare -= one_screen.count_lines(caveats) + one_screen.CLOSING_LINES
-    parts = [*format_opening(study, overview, width), *caveats, *[""] * bool(caveats)]
-    blanks = [index for index, part in enumerate(parts) if not part]
-    return [x for i, x in enumerate(parts) if i not in blanks[max(spare, 0) :]]
-
-
-def _drop_overflowing_notes(
-    study: StudyReport, overview: Overview, max_lines: int
-) -> tuple[grouped.GroupedTable, ...]:
-    """Return the tables, without those last notes that leave no line for a caveat."""
-    while any(len(each.notes) > ESSENTIAL_NOTES for each in overview.grids):
-        widest = format_opening(study, overview, renderers.MAX_TEXT_COLUMNS)
-        lines = one_screen.count_lines([part for part in widest if part])
-        if lines + one_screen.CLOSING_LINES < max_lines:
-            break
-        kept = max(len(each.notes) for each in overview.grids) - 1
-        grids = tuple(replace(x, notes=x.notes[:kept]) for x in overview.grids)
-        overview = replace(overview, grids=grids)
-    return overview.grids
-
-
 def format_opening(study: StudyReport, overview: Overview, width: int) -> list[str]:
     """Return the heading, the answer and the sections, each before a blank line."""
     width = min(width, renderers.MAX_TEXT_COLUMNS)
     parts = [*format_control_warning(study, width)]
-    parts += [wrap_paragraph(overview.lead, width), ""] if overview.lead else []
+    if overview.lead:
+        parts += [*answer_text.format_answer(overview, width), ""]
     parts += [wrap_paragraph(study.heading, width), ""]
-    if overview.grids:
-        parts += _format_grid(grouped.choose_table(overview.grids, width), width)
     for section in overview.tables:
         parts += _format_section(section, width)
     if overview.sentences:
@@ -127,12 +88,6 @@ def format_opening(study: StudyReport, overview: Overview, width: int) -> list[s
     for section in overview.sections:
         parts += _format_section(section, width)
     return parts
-
-
-def _format_grid(grid: grouped.GroupedTable, width: int) -> list[str]:
-    tables = ["\n".join(each.render_lines()) for each in grid.split(width)]
-    footers = [wrap_paragraph(": ".join(each), width) for each in grid.footers]
-    return ["\n\n".join(tables), *footers, "", *_format_notes(grid.notes, width), ""]
 
 
 def _format_section(section: TableSection, width: int) -> list[str]:

@@ -6,17 +6,25 @@ kind of report supplies its own; `build_overview` gives that of an ordinary stud
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.report import verdict
 from dsgd_bench.report.conditions import describe_conditions
 from dsgd_bench.report.tables import goodput, losers, sweep_results, throughput, winners
-from dsgd_bench.report.tables.grouped import GroupedTable
-from dsgd_bench.report.tables.table import TableSection
+from dsgd_bench.report.tables.table import ReportTable, TableSection
 from dsgd_bench.report.verdict import Verdict
 
 MAX_RANKING_ROWS = 20
 """Number of configurations that a short report lists in addition to `sections`."""
+
+
+class Note(NamedTuple):
+    """A labelled paragraph of a benchmark's answer, or lines of Python."""
+
+    label: str
+    text: str
+    is_code: bool = False
 
 
 @dataclass(frozen=True)
@@ -25,10 +33,8 @@ class Overview:
 
     Attributes
     ----------
-    lead : str
-        An answer that precedes the heading.
-    grids : tuple of GroupedTable
-        The table of the answer in ever narrower forms, of which one is shown.
+    lead, grids, notes
+        A benchmark's advice, tables and notes. Its short report adds only the caveats.
     tables : tuple of TableSection
         The tables that give the answer; the first one has an empty title.
     sentences : tuple of str
@@ -41,19 +47,17 @@ class Overview:
         A table with which the short report continues instead.
     caveats : tuple of str
         Limits of the answer, other than the study's warnings.
-    max_lines : int or None
-        Length of a short report that must fit one screen; it omits the `sections`.
     """
 
     lead: str = ""
-    grids: tuple[GroupedTable, ...] = ()
+    grids: tuple[ReportTable, ...] = ()
+    notes: tuple[Note, ...] = ()
     tables: tuple[TableSection, ...] = ()
     sentences: tuple[str, ...] = ()
     sections: tuple[TableSection, ...] = ()
     lists_configs: bool = True
     brief_table: TableSection | None = None
     caveats: tuple[str, ...] = ()
-    max_lines: int | None = None
 
 
 def build_overview(

@@ -33,10 +33,10 @@ from dsgd_bench.report.export.metrics import (
     RUN_METRICS,
     THROUGHPUT,
 )
+from dsgd_bench.report.overview import Note
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     expectations,
-    grouped,
     renderers,
     supplementary,
     verification,
@@ -104,12 +104,10 @@ def _markdown_opening(study: StudyReport) -> list[str]:
         parts = [
             f"## {safe(study.name)}",
             f"**{safe(overview.lead)}**",
+            *map(renderers.render_markdown, overview.grids),
+            *map(_markdown_note, overview.notes),
             safe(study.heading),
         ]
-    if overview.grids:
-        grid = grouped.choose_table(overview.grids, grouped.PAGE_COLUMNS)
-        notes = [*map(": ".join, grid.footers), *grid.notes]
-        parts += _markdown_section(TableSection("", grid.flatten(), notes))
     parts += [part for each in overview.tables for part in _markdown_section(each)]
     parts += map(safe, overview.sentences)
     parts += [part for each in overview.sections for part in _markdown_section(each)]
@@ -117,6 +115,12 @@ def _markdown_opening(study: StudyReport) -> list[str]:
     if caveats := [*warnings, *overview.caveats]:
         parts += ["### Warnings", _markdown_list(caveats)]
     return parts
+
+
+def _markdown_note(note: Note) -> str:
+    if note.is_code:
+        return "\n".join(f"    {printable(line)}" for line in note.text.split("\n"))
+    return f"**{note.label}:** {safe(note.text)}" if note.label else safe(note.text)
 
 
 def _markdown_section(section: TableSection) -> list[str]:

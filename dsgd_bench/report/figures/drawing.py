@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
+from matplotlib.axes import Axes
 from matplotlib.axis import Axis
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullLocator
@@ -211,3 +212,36 @@ def label_log_axis(axis: Axis) -> None:
         axis.set_major_locator(MaxNLocator(6, steps=(1, 2, 5, 10), min_n_ticks=3))
     axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
     axis.set_minor_locator(NullLocator())
+
+
+def create_panels(
+    titles: Sequence[str], columns: int, **sharing: Any
+) -> tuple[Figure, list[Axes]]:
+    """Return a figure with a titled panel each, in rows of at most `columns`."""
+    rows = -(-len(titles) // columns)
+    columns = -(-len(titles) // rows)
+    figure = Figure(
+        figsize=(1.0 + 3.5 * columns, 0.3 + 3.0 * rows), layout="constrained"
+    )
+    for axes in figure.subplots(rows, columns, squeeze=False, **sharing).flat[
+        len(titles) :
+    ]:
+        axes.remove()
+    for axes, title in zip(figure.axes, titles, strict=True):
+        axes.set_title(title, wrap=True)
+        axes.tick_params(labelbottom=True)
+    return figure, figure.axes
+
+
+def label_log_panels(figure: Figure, xlabel: str, ylabel: str) -> None:
+    """Give all panels logarithmic axes, and the figure a legend of their lines."""
+    lines = {}
+    for axes in figure.axes:
+        axes.set(xscale="log", yscale="log", xlabel=xlabel)
+        axes.xaxis.set_major_formatter("{x:,.0f}")
+        axes.xaxis.set_minor_locator(NullLocator())
+        label_log_axis(axes.yaxis)
+        lines |= {str(line.get_label()): line for line in axes.lines}
+    figure.supylabel(ylabel, fontsize="medium")
+    names = sorted(name for name in lines if not name.startswith("_child"))
+    add_legend(figure, [lines[name] for name in names], names)

@@ -1,111 +1,145 @@
-"""Figure of the standard benchmark: predicted hours against the size of the job."""
+"""Figures of the benchmark's largest job: sorted hours, and hours by global batch."""
 
-from collections.abc import Sequence
-from typing import cast
+from functools import partial
+from typing import Any, cast
 
 import matplotlib as mpl
-from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from matplotlib.ticker import NullLocator
 
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures import style
-from dsgd_bench.report.figures.drawing import FigureKind, add_legend, label_log_axis
-from dsgd_bench.report.standard import places
-from dsgd_bench.report.standard.hours import HoursReport
-from dsgd_bench.report.standard.ranking import Standing
-from dsgd_bench.report.study import StudyReport
-
-CAPTION = (
-    "predicted hours to the target against the size of the job, on logarithmic axes;"
-    " lower is better. Bars are the uncertainty of the prediction. Markers are shifted"
-    " sideways so that they do not overlap."
+from dsgd_bench.report.figures.drawing import (
+    FigureKind,
+    create_panels,
+    label_log_panels,
 )
+from dsgd_bench.report.standard import places
+from dsgd_bench.report.standard.hours_answer import HoursAnswer
+from dsgd_bench.report.standard.ranking import Standing
+from dsgd_bench.report.standard.table import format_amount
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables.numbers import TIMES
 
-SHIFT_FRACTION = 0.004
-"""Distance between the markers of one size, as a fraction of the axis."""
+
+def select_standings(study: HoursAnswer) -> dict[str, Standing]:
+    """Return the standings of the size on which the answer opens, by panel title."""
+    return {
+        places.title_situation(situation, study.grid.sizes): standing
+        for situation, standing in study.standings.items()
+        if standing.ranked and situation.size == study.main_standing.situation.size
+    }
 
 
-def plot_hours(study: HoursReport, *, is_stacked: bool = False) -> Figure:
-    """Draw one panel per condition, with one line per row of the answer."""
-    conditions = study.grid.conditions
-    count = len(conditions)
-    shape = (count, 1) if is_stacked else (1, count)
-    size = (1.2 + 3.2 * shape[1], 0.6 + 3.2 * shape[0])
-    figure = Figure(figsize=size, layout="constrained")
-    panels = figure.subplots(*shape, squeeze=False, sharey=True)
-    with style.shared_styles({}):  # other figures have one style per form
-        styles = style.assign_styles(study.grid.rows)
-    for axes, condition in zip(panels.flat, conditions, strict=True):
-        standings = [x for s, x in study.standings.items() if s.condition == condition]
-        axes.set_title(condition, wrap=True)
-        _plot_panel(axes, study, standings, styles)
-    for axes in panels[:, 0]:
-        axes.set_ylabel("predicted hours to target")
-        label_log_axis(axes.yaxis)
-    lines = {str(line.get_label()): line for axes in panels.flat for line in axes.lines}
-    lines = {name: line for name, line in lines.items() if not name.startswith("_")}
-    add_legend(figure, list(lines.values()), list(lines))
+def plot_hours(study: HoursAnswer, columns: int = 3) -> Figure:
+    """Draw one panel per condition, with one bar per row and the fastest on top."""
+    standings, styles = select_standings(study), style.assign_styles(study.grid.rows)
+    figure, panels = create_panels(list(standings), columns, sharex=True)
+    for axes, standing in zip(panels, standings.values(), strict=True):
+        # One node alone would dwarf the bars of a large job.
+        *entries, last = standing.ranked
+        entries += [last] if last.form.kind else []
+        for index, entry in enumerate(entries):
+            value, low, high = study.scale_cost(entry, standing.situation)
+            bars = axes.barh(
+                index,
+                value,
+                xerr=[[max(value - low, 0)], [max(high - value, 0)]],
+                color=styles.get(entry.row, style.CONTROL_STYLE).color,
+                ecolor=mpl.rcParams["text.color"],
+                edgecolor=style.BACKGROUND,
+                hatch="//" if entry.is_derived else None,
+            )
+            axes.bar_label(bars, [format_amount(value)], padding=3)
+        labels = [f"{entry.row} {TIMES}{entry.accumulation}" for entry in entries]
+        axes.set_yticks(range(len(entries)), labels)
+        axes.invert_yaxis()
+        axes.set(xlabel=study.quantity, xmargin=0.2)
+        axes.grid(axis="y", visible=False)
     return figure
 
 
-def _plot_panel(
-    axes: Axes,
-    study: HoursReport,
-    standings: Sequence[Standing],
-    styles: style.SeriesStyles,
-) -> None:
-    sizes, rows = study.grid.sizes, study.grid.rows
-    counts = {size: places.count_units(size, sizes) for size in sizes}
-    least, most = min(counts.values()) / 1.5, max(counts.values()) * 1.5
-    step = (most / least) ** (SHIFT_FRACTION if len(sizes) > 1 else 24 * SHIFT_FRACTION)
-    cells = [(counts[x.situation.size], entry) for x in standings for entry in x.ranked]
-    for index, row in enumerate(rows):
-        shift, (color, marker, dash) = (
-            step ** (index - (len(rows) - 1) / 2),
-            styles[row],
-        )
-        if points := [
-            (shift * n, *entry.cost) for n, entry in cells if entry.row == row
-        ]:
-            x, value, low, high = zip(*points, strict=True)
-            axes.plot(x, value, color=color, marker=marker, ms=5, ls=dash, label=row)
-            axes.vlines(x, low, high, color=color, linewidth=1.2)
-    for alone in [entry for _, entry in cells if not entry.form.kind][-1:]:
-        color, label = mpl.rcParams["text.color"], f"{alone.row} alone"
-        axes.axhline(alone.cost.value, color=color, ls="--", lw=1, label=label)
-    unit = places.find_size_unit(sizes) or "rank"
-    axes.set(xscale="log", yscale="log", xlabel=f"{unit}s", xlim=(least, most))
-    ticks = sorted(set(counts.values()))
-    ticks = ticks[:: -(-len(ticks) // 7)]
-    axes.set_xticks(ticks, list(map(str, ticks)))
-    axes.xaxis.set_minor_locator(NullLocator())
+def plot_batches(study: HoursAnswer, columns: int = 3) -> Figure:
+    """Draw one panel per condition, with one curve per row and a marker at its best."""
+    standings, styles = select_standings(study), style.assign_styles(study.grid.rows)
+    figure, panels = create_panels(list(standings), columns, sharey=True)
+    for axes, standing in zip(panels, standings.values(), strict=True):
+        unit = study.find_unit_cost(standing.situation)
+        for entry in (entry for entry in standing.ranked if entry.form.kind):
+            color, marker, dash = styles[entry.row]
+            curve = study.advisor.curve(standing.situation, entry.row)
+            plot = partial(axes.plot, color=color, ls=dash)
+            plot([batch for batch, _ in curve], [hours / unit for _, hours in curve])
+            plot(
+                entry.global_batch,
+                entry.cost.value / unit,
+                marker=marker,
+                label=entry.row,
+            )
+    label_log_panels(figure, "global batch [samples]", study.quantity)
+    return figure
 
 
-def records(study: HoursReport) -> list[Record]:
-    """Return the hours of each ranked row, with their interval."""
+def list_hours(study: HoursAnswer) -> list[Record]:
+    """Return the time of each ranked row at every size, with its interval."""
     return [
         {
-            FieldHeading("condition"): condition,
-            FieldHeading("nodes"): size.nodes,
-            FieldHeading("ranks"): size.ranks,
+            FieldHeading("condition"): situation.condition,
+            FieldHeading("nodes"): situation.size.nodes,
+            FieldHeading("ranks"): situation.size.ranks,
             FieldHeading("row"): entry.row,
             FieldHeading("form"): entry.form.name,
-            FieldHeading("hours_to_target", "h"): entry.cost.value,
-            FieldHeading("hours_to_target_low", "h"): entry.cost.low,
-            FieldHeading("hours_to_target_high", "h"): entry.cost.high,
+            **_name_times(study, *study.scale_cost(entry, situation)),
+            FieldHeading("accumulation"): entry.accumulation,
+            FieldHeading("derived"): entry.is_derived,
         }
-        for (condition, size), standing in study.standings.items()
+        for situation, standing in study.standings.items()
         for entry in standing.ranked
     ]
 
 
+def list_batches(study: HoursAnswer) -> list[Record]:
+    """Return the points of the curves."""
+    return [
+        {
+            FieldHeading("panel"): title,
+            FieldHeading("row"): row,
+            FieldHeading("global_batch"): batch,
+            **_name_times(study, hours / study.find_unit_cost(standing.situation)),
+        }
+        for title, standing in select_standings(study).items()
+        for row in (entry.row for entry in standing.ranked if entry.form.kind)
+        for batch, hours in study.advisor.curve(standing.situation, row)
+    ]
+
+
+def _name_times(study: HoursAnswer, *values: float) -> dict[FieldHeading, Any]:
+    name, unit = (
+        ("relative_time", "1") if study.is_relative else ("hours_to_target", "h")
+    )
+    headings = (FieldHeading(name + end, unit) for end in ("", "_low", "_high"))
+    return dict(zip(headings, values, strict=False))
+
+
+def _select_study(study: StudyReport) -> StudyReport | None:
+    return study if select_standings(cast(HoursAnswer, study)) else None
+
+
 FIGURE: FigureKind[StudyReport] = FigureKind(
     "hours",
-    CAPTION,
+    f"predicted time to the target at the best accumulation ({TIMES}k); shorter is"
+    " better. Lines are the uncertainty of the prediction; hatched bars are derived.",
     plot_hours,
-    records,
-    lambda study: cast(HoursReport, study),
-    lambda study: any(each.ranked for each in study.standings.values()),
-    lambda study: plot_hours(study, is_stacked=True),
+    list_hours,
+    _select_study,
+    draw_for_phone=partial(plot_hours, columns=1),
+)
+
+BATCH_FIGURE: FigureKind[StudyReport] = FigureKind(
+    "batch",
+    "predicted time against the global batch. Small batches pay for communication, and"
+    " large ones need more samples. Curves are derived; markers show the best.",
+    plot_batches,
+    list_batches,
+    _select_study,
+    draw_for_phone=partial(plot_batches, columns=1),
 )

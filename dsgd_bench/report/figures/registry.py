@@ -22,6 +22,7 @@ from dsgd_bench.report.figures import (
     sensitivity,
     servers,
     simulator_validation,
+    speedup,
     straggler,
     style,
     time_breakdown,
@@ -34,7 +35,7 @@ from dsgd_bench.report.figures.drawing import (
     FigurePlan,
     RenderedFigure,
 )
-from dsgd_bench.report.standard.hours import HoursReport
+from dsgd_bench.report.standard.hours_answer import HoursAnswer
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.user_loop import LoopReport
 
@@ -50,6 +51,13 @@ REPORT_FIGURES: tuple[FigureKind[Sequence[StudyReport]], ...] = (
 
 SWEEP_FIGURES = (winners.FIGURE, node_scaling.FIGURE, failures.FIGURE)
 """Figures that follow a study's answer; without them, its first loss figure does."""
+
+BENCHMARK_FIGURES = (
+    speedup.SIZE_FIGURE,
+    speedup.SLOWDOWN_FIGURE,
+    hours.FIGURE,
+    hours.BATCH_FIGURE,
+)
 
 STUDY_FIGURES: tuple[FigureKind[StudyReport], ...] = (
     *SWEEP_FIGURES,
@@ -132,12 +140,15 @@ def draw(
 def plan_figures(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]:
     """Yield the `FigurePlan` of every figure that the studies have data for.
 
-    An algorithm has the same style in all of them, and the reference has the first.
+    An algorithm has the same style in all of them.
     """
     configs = [config for study in studies for config in study.configs]
     configs.sort(key=lambda config: not config.is_reference)
     styles = {c.algorithm: style.CONTROL_STYLE for c in configs if c.is_control}
-    styles |= style.assign_styles([c.algorithm for c in configs if not c.is_control])
+    rows = [row for x in studies if isinstance(x, HoursAnswer) for row in x.grid.rows]
+    styles |= style.assign_styles(
+        rows + [c.algorithm for c in configs if not c.is_control]
+    )
     for plan in _plans(studies, folder):
         for_phone = plan.draw_for_phone
         yield plan._replace(
@@ -154,12 +165,14 @@ def _draw_with(styles: style.SeriesStyles, draw_figure: Callable[[], Figure]) ->
 def _plans(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]:
     for report_kind in REPORT_FIGURES:
         yield from report_kind.plan(studies, folder)
+    for plan in speedup.SETTING_FIGURE.plan(studies, folder):
+        yield plan._replace(leads_study=studies[0].name)
     for study in studies:
         has_lead = False
         study_kinds, case_kinds = _choose_kinds(study)
         for kind in study_kinds:
             for plan in kind.plan(study, folder, _file_stem(study.name), study.name):
-                leads = kind in (*SWEEP_FIGURES, hours.FIGURE)
+                leads = kind in (*SWEEP_FIGURES, *BENCHMARK_FIGURES)
                 has_lead |= leads
                 yield plan._replace(leads_study=study.name) if leads else plan
         for case, configs in _split_by_case(study):
@@ -179,7 +192,7 @@ def _choose_kinds(study: StudyReport) -> StudyAndCaseKinds:
     of_time = (time_breakdown.FIGURE, blocked_time.FIGURE)
     kinds: dict[type, StudyAndCaseKinds] = {
         LoopReport: ((), LOOP_FIGURES),
-        HoursReport: ((hours.FIGURE,), [x for x in CASE_FIGURES if x in of_time]),
+        HoursAnswer: (BENCHMARK_FIGURES, [x for x in CASE_FIGURES if x in of_time]),
     }
     return kinds.get(type(study), (STUDY_FIGURES, CASE_FIGURES))
 

@@ -3,13 +3,13 @@
 The user's matplotlib settings are ignored. They may require LaTeX, a missing font or an
 interactive backend, and they would make figures differ between users.
 
-The colors of algorithms come from the colorblind-safe palette of Okabe and Ito
+The colors of the core algorithms come from the colorblind-safe palette of Okabe and Ito
 (2008).
 """
 
-import itertools
 import logging
 import os
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -34,6 +34,11 @@ HEAT_COLORS = ("#00204d", "#7c7b78", "#ffea46")
 SERIES_COLORS = ("#d55e00", "#0072b2", "#009e73", "#cc79a7", "#e69f00", "#56b4e9")
 ORANGE, BLUE, LIGHT_BLUE = (SERIES_COLORS[index] for index in (0, 1, 5))
 """Colors for figures whose marks are neither algorithms nor time categories."""
+CORE_LABEL = re.compile(
+    r"(?:(all-?reduce)|(ad-?psgd)|(dasgd)|(o?sgp)|(od-?sgd))(?![\w@])", re.IGNORECASE
+)
+"""Matches the labels of the algorithms that own the first five `SERIES_COLORS`."""
+OTHER_COLORS = (LIGHT_BLUE, "#aa3355", "#999933", "#7766dd", "#a07850", "#44bbaa")
 MARKERS = ("o", "D", "s", "^", "v", "P")
 
 BACKGROUND, TEXT_COLOR, GRID_COLOR = "#ffffff", "#23272e", "#b8bec7"
@@ -165,21 +170,23 @@ _SHARED_STYLES: ContextVar[SeriesStyles] = ContextVar("shared_styles")
 def assign_styles(labels: Sequence[str]) -> SeriesStyles:
     """Assign a style to each algorithm label, in order of appearance.
 
-    Labels keep their `shared_styles`. When the colors run out, they repeat with
-    different markers and line styles.
+    Labels keep their `shared_styles`. A core algorithm has its own color in all
+    studies, and its forms differ in marker and line style for as long as those last.
     """
-    shared = _SHARED_STYLES.get({})
-    taken = set(shared.values()) - {CONTROL_STYLE}
-    unused = map(_nth_style, itertools.count(len(taken)))
-    return {label: shared.get(label) or next(unused) for label in dict.fromkeys(labels)}
+    styles = dict(_SHARED_STYLES.get({}))
+    for label in (label for label in labels if label not in styles):
+        choices = list(_list_styles(OTHER_COLORS))
+        if (match := CORE_LABEL.match(label)) and match.lastindex:
+            color = SERIES_COLORS[match.lastindex - 1]
+            choices[:0] = (x for x in _list_styles(SERIES_COLORS) if x.color == color)
+        styles[label] = min(choices, key=list(styles.values()).count)
+    return {label: styles[label] for label in labels}
 
 
-def _nth_style(index: int) -> SeriesStyle:
-    cycle, color = divmod(index, len(SERIES_COLORS))
-    marker = MARKERS[(color + cycle) % len(MARKERS)]
-    return SeriesStyle(
-        SERIES_COLORS[color], marker, LINE_STYLES[cycle % len(LINE_STYLES)]
-    )
+def _list_styles(colors: Sequence[str]) -> Iterator[SeriesStyle]:
+    for cycle, dash in enumerate(LINE_STYLES):
+        for index, color in enumerate(colors):
+            yield SeriesStyle(color, MARKERS[(index + cycle) % len(MARKERS)], dash)
 
 
 @contextmanager

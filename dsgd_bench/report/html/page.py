@@ -16,6 +16,9 @@ from dsgd_bench.report.tables import (
     supplementary,
     verification,
 )
+from dsgd_bench.report.warnings import FAILURE_KINDS
+
+ALERT_KINDS = ("missing", "unfinished", "disturbed", "no-nccl", "nccl-sockets")
 
 
 class EmbeddableFigure(Protocol):
@@ -59,6 +62,7 @@ def render(
         results=results_table.ranked_table,
         steps_table=results_table.steps_table,
         warning_texts=_warning_texts,
+        alert_texts=_alert_texts,
         cards=trial_cards.build_cards,
         html=renderers.render_html,
         data_uri=_to_data_uri,
@@ -79,6 +83,12 @@ def render_summary(studies: Sequence[StudyReport]) -> str:
 def _warning_texts(study: StudyReport) -> list[str]:
     """Return the warnings of a study, except the one that precedes its verdicts."""
     return [c.text for c in study.warnings if c.kind != verdict.NO_COMMUNICATION]
+
+
+def _alert_texts(study: StudyReport) -> list[str]:
+    """Return the warnings that stand beside a benchmark's advice, which they affect."""
+    texts = [x.text for x in study.warnings if x.kind in (*FAILURE_KINDS, *ALERT_KINDS)]
+    return [*texts, *study.overview.caveats] if study.overview.lead else []
 
 
 def _to_data_uri(svg: str) -> str:

@@ -1,6 +1,6 @@
 """The sentences of the answer: which algorithm to use, by what margin, and why."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from math import isfinite
 
 from dsgd_bench.config.benchmark_forms import BASELINE
@@ -12,8 +12,7 @@ from dsgd_bench.report.tables.numbers import format_number, format_percent
 from dsgd_bench.report.verdict import DISTURBED
 from dsgd_bench.report.verdict_reason import find_cause
 
-MAX_CHARACTERS = 380
-"""Length of the opening, which is four lines, above which it gives fewer details."""
+DERIVED = "~"
 
 MIN_COMMUNICATION_SHARE = 0.1
 """Fraction of the time from which communication explains a defeat by one node."""
@@ -27,72 +26,61 @@ REMEDIES = {
     " job has to itself; until then, keep allreduce.",
 }
 
-CostPhrase = Callable[[GridEntry], str]
-"""Returns a verb phrase on an entry's cost: "is predicted to take 4.64 hours"."""
+
+def choose_main(standings: Sequence[Standing], grid: ResultGrid) -> Standing:
+    """Return the standing of the opening: the largest job under the first condition.
+
+    One with a leader is preferred, but a stress test only counts if nothing else ran.
+    """
+    return min(
+        reversed(standings),
+        key=lambda standing: (
+            places.HEAVY_TAIL in standing.situation.condition,
+            not standing.leaders,
+            grid.conditions.index(standing.situation.condition),
+        ),
+    )
 
 
-def describe_standing(standing: Standing, grid: ResultGrid, cost: CostPhrase) -> str:
-    """Return the verdict of one situation as a sentence."""
+def write_advice(standing: Standing, grid: ResultGrid) -> str:
+    """Return the algorithm, form and accumulation to use, as a short sentence."""
     condition, size = standing.situation
     where = f"On {places.name_size(size, grid.sizes)}"
     if condition != UNDISTURBED or len(grid.conditions) > 1:
         where += f", {places.name_condition(condition).removeprefix('when ')}"
     if not standing.leaders:
         return f"{where}, there is no leader, because {standing.obstacle}."
-    winner, *tied = standing.leaders
-    verb = "keep" if tied and winner.row == BASELINE else "use"
-    text = f"{where}, {verb} {_name_choice(winner)}: it {cost(winner)}"
-    if rival := _choose_beaten_rival(standing):
-        text += _describe_margin(winner, rival, explain=True)
-    if tied:
-        names = places.join_names([entry.row for entry in tied])
-        text += f"{', and' if ', which' not in text else '. It'} ties with {names}"
-        if not rival and (why := explain_gap(winner, tied[0], is_tie=True)):
-            text += f"; {tied[0].row} {why}" if tied[1:] else f", which {why}"
-    return f"{text}."
+    winner = standing.leaders[0]
+    choice = winner.form.title if winner.form.kind else f"only {winner.row}"
+    if winner.accumulation > 1:
+        choice += f" with accumulation {winner.accumulation}"
+    if places.HEAVY_TAIL in condition:
+        return f"{where}, {choice} leads."
+    verb = "keep" if standing.leaders[1:] and winner.row == BASELINE else "use"
+    return f"{where}, {verb} {choice}."
 
 
-def write_opening(
-    standings: Sequence[Standing], grid: ResultGrid, cost: CostPhrase
-) -> str:
-    """Return the verdict on the largest job, and where another row is recommended."""
-    decided = [each for each in standings if each.leaders]
-    if not decided:
-        obstacle = standings[-1].obstacle
-        remedy = REMEDIES.get(obstacle, "")
-        return (
-            f"No algorithm is named as the leader, because {obstacle}. {remedy}".strip()
-        )
-    main = choose_main(decided, grid)
-    first = describe_standing(main, grid, cost)
-    for second in _describe_others(main, decided, grid):
-        if len(text := f"{first} {second}".strip()) <= MAX_CHARACTERS:
-            break
-    return text
-
-
-def choose_main(decided: Sequence[Standing], grid: ResultGrid) -> Standing:
-    """Return the standing of the opening: the largest job under the first condition."""
-    condition = min((x.situation.condition for x in decided), key=grid.conditions.index)
-    return [each for each in decided if each.situation.condition == condition][-1]
-
-
-def describe_settings(standings: Sequence[Standing], grid: ResultGrid) -> str:
-    """Return the study keys of the form that the opening recommends, or ``""``."""
-    if not (decided := [each for each in standings if each.leaders]):
+def explain_advice(standing: Standing) -> str:
+    """Return the margin over the baseline or the runner-up, with its cause."""
+    if not standing.leaders or len(standing.ranked) == 1:
         return ""
-    winner = choose_main(decided, grid).leaders[0]
-    if not (winner.form.kind and winner.runs):
+    winner = standing.leaders[0]
+    others = [entry for entry in standing.ranked if entry.row != winner.row]
+    rival = min(others, key=lambda x: (x.row != BASELINE, x is standing.withheld))
+    ratio, is_tie = rival.cost.value / winner.cost.value, standing.leads(rival.row)
+    text = f"It ties with {rival.row}" if is_tie else f"It is ahead of {rival.row}"
+    doubt = ""
+    if winner.is_estimate and rival.is_estimate and ratio >= MIN_LEAD:
+        mark = DERIVED if winner.is_derived or rival.is_derived else ""
+        text = f"It is {mark}{format_number(ratio)} times as fast as {rival.row}"
+        doubt = " The lead is uncertain." if is_tie else ""
+    elif rival is standing.withheld:
         return ""
-    keys = [winner.form.kind, *(f"{k} = {v}" for k, v in winner.form.settings.items())]
-    keys += ['ranks_per_worker = "node"'] * (winner.runs[0].trial.ranks_per_worker > 1)
-    if keys == [winner.row] or winner.config is None:
-        return ""
-    origin = ", our extension," * winner.form.is_extension
-    return f"The recommended form{origin} runs as {', '.join(keys)}."
+    why = explain_gap(winner, rival)
+    return f"{text}, which {why}.{doubt}" if why else f"{text}.{doubt}"
 
 
-def explain_gap(winner: GridEntry, other: GridEntry, *, is_tie: bool = False) -> str:
+def explain_gap(winner: GridEntry, other: GridEntry) -> str:
     """Return a verb phrase on how `other` differs in throughput and in samples."""
     speed = other.rate / winner.rate
     pace = ""
@@ -104,7 +92,7 @@ def explain_gap(winner: GridEntry, other: GridEntry, *, is_tie: bool = False) ->
         return pace
     value, low, high = (each / winner.factor.value for each in other.factor)
     ends = f"{low:.1f}", f"{high:.1f}"
-    if (is_tie or not other.is_estimate) and ends[0] != ends[1]:
+    if not other.is_estimate and ends[0] != ends[1]:
         need = f"needs {' to '.join(ends)} times the samples"
     elif value >= MIN_LEAD:
         need = f"needs {format_number(value)} times the samples"
@@ -116,16 +104,16 @@ def explain_gap(winner: GridEntry, other: GridEntry, *, is_tie: bool = False) ->
     return f"{pace} {conjunction} {need}" if pace else need
 
 
-def _name_choice(entry: GridEntry) -> str:
-    return entry.form.title if entry.form.kind else f"only {entry.row}"
-
-
 def _explain_slowness(winner: GridEntry, other: GridEntry) -> str:
-    if winner.config and other.config and winner.form.kind and other.form.kind:
-        if cause := find_cause(winner.config, other.config):
+    # The time shares of a derived entry are those of a trial with another accumulation.
+    first, second = (
+        x.config if x.form.kind and not x.is_derived else None for x in (winner, other)
+    )
+    if first and second:
+        if cause := find_cause(first, second):
             return str(cause)
-    elif other.config and other.form.kind:
-        shares = other.config.group.shares
+    elif second:
+        shares = second.group.shares
         share = shares.get("waiting", 0.0) + shares.get("transfer", 0.0)
         if share >= MIN_COMMUNICATION_SHARE:
             return (
@@ -133,57 +121,3 @@ def _explain_slowness(winner: GridEntry, other: GridEntry) -> str:
             )
     share_text = format_percent(other.rate / winner.rate)
     return f"processes {share_text} % as many samples per second"
-
-
-def _choose_beaten_rival(standing: Standing) -> GridEntry | None:
-    """Return the baseline if it lost, or else the runner-up behind a single leader."""
-    beaten = [entry for entry in standing.ranked if not standing.leads(entry.row)]
-    rivals = [entry for entry in beaten if entry.row == BASELINE]
-    return next(iter(rivals or beaten * (len(standing.leaders) == 1)), None)
-
-
-def _describe_margin(winner: GridEntry, rival: GridEntry, *, explain: bool) -> str:
-    if not (winner.is_estimate and rival.is_estimate):
-        return f", ahead of {rival.row}"
-    ratio = format_number(rival.cost.value / winner.cost.value)
-    why = explain_gap(winner, rival) if explain else ""
-    return f", {ratio} times as fast as {rival.row}" + f", which {why}" * bool(why)
-
-
-def _describe_others(
-    main: Standing, decided: Sequence[Standing], grid: ResultGrid
-) -> Iterator[str]:
-    """Yield ever shorter sentences on the situations other than the `main` one."""
-    others: dict[str, list[Standing]] = {}
-    for each in decided:
-        if not each.leads(main.winner):
-            others.setdefault(each.winner, []).append(each)
-    if not others:
-        cases = "case" if len(decided) == len(grid.situations) else "decided case"
-        yield f"It also leads or ties in every other {cases}." * (len(decided) > 1)
-        return
-    for explain, with_margin in ((True, True), (False, True), (False, False)):
-        clauses = [
-            f"{'only ' * (not won[0].leaders[0].form.kind)}{row}"
-            f" {places.describe_situations([x.situation for x in won], grid)}"
-            + _describe_best_margin(won, explain=explain)
-            * with_margin
-            for row, won in others.items()
-        ]
-        yield f"Use {'; '.join(clauses)}."
-    yield f"In other cases, use {places.join_names(list(others), 'or')}; see the table."
-
-
-def _describe_best_margin(won: Sequence[Standing], *, explain: bool) -> str:
-    """Return the largest margin over the baseline, in parentheses; empty if none."""
-    pairs = [
-        (each.leaders[0], rival)
-        for each in won
-        for rival in each.ranked
-        if rival.row == BASELINE and not each.leads(BASELINE)
-    ]
-    if not pairs:
-        return ""
-    best = max(pairs, key=lambda pair: pair[1].cost.value / pair[0].cost.value)
-    margin = _describe_margin(*best, explain=explain).removeprefix(", ")
-    return f" ({'up to ' * (len(won) > 1)}{margin})"

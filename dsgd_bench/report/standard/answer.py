@@ -16,10 +16,9 @@ from dsgd_bench.report.benchmark_answers import SweptValue
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.export.fields import FigureOfMerit
 from dsgd_bench.report.export.metrics import THROUGHPUT
-from dsgd_bench.report.overview import Overview
+from dsgd_bench.report.overview import Note, Overview
 from dsgd_bench.report.standard import (
     advice,
-    causes,
     caveats,
     details,
     failed_rows,
@@ -33,14 +32,11 @@ from dsgd_bench.report.standard.heading import describe_benchmark
 from dsgd_bench.report.standard.places import name_size
 from dsgd_bench.report.standard.ranking import Standing, decide_standing
 from dsgd_bench.report.standard.rows import Situation
+from dsgd_bench.report.standard.table import AnswerTables
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
-from dsgd_bench.report.tables.grouped import GroupedTable
-from dsgd_bench.report.tables.table import ReportTable
+from dsgd_bench.report.tables.table import ReportTable, TableSection
 from dsgd_bench.report.verdict import DO_NOT_RELY
-
-MAX_LINES = 40
-"""Length of the short report."""
 
 SETTLED_WARNINGS = ("no-balanced-baseline", "few-repeats")
 """Kinds of warning whose advice the definition has settled. Its short runs without
@@ -122,7 +118,7 @@ class BenchmarkReport(StudyReport, ABC):
         """Return the function that gives each configuration its cost."""
 
     @abstractmethod
-    def describe_cost(self, entry: GridEntry) -> str:
+    def describe_cost(self, entry: GridEntry, situation: Situation, /) -> str:
         """Return a verb phrase that gives the cost of an entry."""
 
     @abstractmethod
@@ -132,8 +128,12 @@ class BenchmarkReport(StudyReport, ABC):
         """Return the scaling efficiency of an entry."""
 
     @abstractmethod
-    def build_tables(self) -> Iterator[GroupedTable]:
-        """Yield the table of the answer with its notes, in ever narrower styles."""
+    def create_tables(self) -> AnswerTables:
+        """Return the formatter of the answer's tables."""
+
+    @abstractmethod
+    def list_notes(self, main: Standing, /) -> Iterator[Note]:
+        """Yield the notes below the tables, beginning with their key."""
 
     @property
     @abstractmethod
@@ -155,24 +155,45 @@ class BenchmarkReport(StudyReport, ABC):
             return self.name
         return describe_benchmark(self.finished_runs, self.grid.sizes)
 
+    @cached_property
+    def main_standing(self) -> Standing:
+        """The standing on which the answer opens."""
+        return advice.choose_main([*self.standings.values()], self.grid)
+
     @property
     def lead(self) -> str:
-        """The sentences that precede the heading, if any."""
-        return ""
+        """The advice, or why there is none; and the rows that have failed."""
+        sentences = (
+            advice.write_advice(self.main_standing, self.grid),
+            advice.REMEDIES.get(self.main_standing.obstacle),
+            failed_rows.describe_missing_rows(self.grid),
+        )
+        return " ".join(filter(None, sentences))
 
     @cached_property
     def overview(self) -> Overview:
-        """The table of the answer, the machine's outliers, and the causes."""
+        """The answer, followed by the figures of every size and the causes."""
+        if not self.standings:
+            limits = tuple(caveats.describe_omissions(self.grid))
+            return Overview("No trial has a result.", caveats=limits)
+        grid, tables, main = self.grid, self.create_tables(), self.main_standing
+        notes = tuple(note for note in self.list_notes(main) if note.text)
+        sections = [
+            TableSection(
+                f"Ranking on {name_size(size, grid.sizes)}",
+                tables.build_details(size),
+                (),
+            )
+            for size in sorted({x.size for x, y in self.standings.items() if y.ranked})
+        ]
+        has_leaders = any(standing.leaders for standing in self.standings.values())
+        summary = [tables.build_advice()] if has_leaders and grid.situations[1:] else []
         return Overview(
-            lead=self.lead,
-            grids=tuple(self.build_tables()) if self.grid.sizes else (),
-            sentences=tuple(self.findings),
-            sections=tuple(
-                filter(None, [causes.build_section(self.grid, self.standings.values())])
-            ),
-            lists_configs=False,
+            self.lead,
+            (*summary, tables.build_figures(main.situation)),
+            notes,
+            sections=tuple(sections),
             caveats=tuple(self.list_caveats()),
-            max_lines=MAX_LINES,
         )
 
     @cached_property
@@ -214,7 +235,7 @@ class BenchmarkReport(StudyReport, ABC):
             for cause, x in caveats.describe_undecided(
                 self.standings.values(), self.grid
             )
-            if cause not in self.lead
+            if cause != self.main_standing.obstacle
         )
         yield from caveats.describe_unranked(self.grid)
         yield from caveats.describe_omissions(self.grid)
@@ -250,11 +271,6 @@ class BenchmarkReport(StudyReport, ABC):
             "staging": gpu_paths.find_staging_fraction(entry),
         }
 
-    def format_efficiency(self, entry: GridEntry, situation: Situation) -> str:
-        """Return the scaling efficiency as a cell of the table."""
-        efficiency = self.compute_efficiency(entry, situation)
-        return f"{efficiency:.0%}" if efficiency else ""
-
     def list_run_figures(self, run: RunMetrics) -> Sequence[FigureOfMerit]:
         """Return the throughput of a run."""
         rate = run.times.samples_per_second
@@ -278,12 +294,17 @@ class BenchmarkReport(StudyReport, ABC):
         grid, situation = self.grid, standing.situation
         invalid = {trial.trial_id for trial in self.verified if trial.failed}
         doubts = verdicts.find_doubts(standing, grid, invalid)
-        sentence = advice.describe_standing(standing, grid, self.describe_cost)
+        sentences = (
+            advice.write_advice(standing, grid),
+            *(f"It {self.describe_cost(x, situation)}." for x in standing.leaders[:1]),
+            advice.explain_advice(standing),
+            *(f"{DO_NOT_RELY}: {doubt}." for doubt in doubts),
+        )
         leaders = [x.config if x.form.kind else None for x in standing.leaders]
         return verdicts.BenchmarkVerdict(
             f"{name_size(situation.size, grid.sizes)}, {situation.condition}",
             tuple(x.config for x in grid.entries[situation] if x.config),
-            " ".join([sentence, *(f"{DO_NOT_RELY}: {each}." for each in doubts)]),
+            " ".join(filter(None, sentences)),
             leaders[0] if leaders else None,
             verdicts.assess_certainty(standing, doubts),
             tuple(filter(None, leaders[1:])),

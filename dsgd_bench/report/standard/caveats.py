@@ -7,10 +7,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dsgd_bench.analysis.hours.prediction import DRIFTING, SHORT, UNCOVERED
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.benchmark_forms import BALANCED
+from dsgd_bench.config.own_model import list_departures
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.ranking import ONE_RANK, Standing
-from dsgd_bench.report.standard.rows import UNDISTURBED, Situation
+from dsgd_bench.report.standard.rows import UNDISTURBED
 from dsgd_bench.report.verdict import DISTURBED
 
 MIN_BALANCING_STEPS = 6
@@ -27,7 +28,7 @@ SHORT_REMEDY = "raise benchmark.config_seconds"
 
 def describe_changes(runs: Sequence[RunMetrics]) -> Iterator[str]:
     """Yield any departure from the run rules."""
-    if changes := runs[0].trial.factors.get("benchmark.modified") if runs else None:
+    if changes := list_departures(runs[0].trial.factors) if runs else None:
         yield f"Not comparable with other results: {', '.join(changes)}."
 
 
@@ -40,7 +41,7 @@ def describe_undecided(
         if each.obstacle and (each.obstacle != ONE_RANK or len(grid.sizes) == 1):
             undecided[each.obstacle].append(each.situation)
     for obstacle, situations in undecided.items():
-        where = _locate(situations, grid)
+        where = places.locate(situations, grid)
         if obstacle == DISTURBED:  # the condition's name would seem to contradict it
             where = where.replace(f"when {UNDISTURBED}", "without a straggler")
         yield obstacle, f"No leader{where}, because {obstacle}."
@@ -56,7 +57,7 @@ def describe_unranked(grid: ResultGrid) -> Iterator[str]:
     alike: dict[tuple[str, ...], tuple[list[str], str]] = {}
     for (status, row), found in cells.items():
         where, reason = (
-            _locate([situation for situation, _ in found], grid),
+            places.locate([situation for situation, _ in found], grid),
             found[0][1],
         )
         reason += f"; {SHORT_REMEDY}" * (status == SHORT)
@@ -97,7 +98,9 @@ def describe_lost_repeats(grid: ResultGrid) -> Iterator[str]:
         "the models drifted apart in some trials": invalid,
     }
     for cause, rows in causes.items():
-        if names := [f"{row}{_locate(found, grid)}" for row, found in rows.items()]:
+        if names := [
+            f"{row}{places.locate(found, grid)}" for row, found in rows.items()
+        ]:
             yield (
                 f"Some figures of {'; '.join(names)} rest on fewer repeats, because"
                 f" {cause}."
@@ -124,8 +127,3 @@ def describe_few_steps(grid: ResultGrid) -> Iterator[str]:
             f"Some trials of {places.join_names(list(short))} had fewer than"
             f" {MIN_STEPS} steps, so their throughput is imprecise."
         )
-
-
-def _locate(situations: Sequence[Situation], grid: ResultGrid) -> str:
-    where = places.describe_situations(situations, grid)
-    return "" if where == "everywhere" else f" {where}"

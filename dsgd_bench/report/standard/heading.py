@@ -1,10 +1,13 @@
 """The heading of the answer: what was run, and on which machine."""
 
 from collections.abc import Iterator, Sequence
+from itertools import islice
 
 from dsgd_bench.analysis.hours.prediction import has_hours
+from dsgd_bench.analysis.hours.targets import Target
 from dsgd_bench.analysis.labels import ENV_PREFIX
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.config import own_model
 from dsgd_bench.report.platform import describe_platform
 from dsgd_bench.report.standard.outliers import find_usual_rate, measure_links, runs_of
 from dsgd_bench.report.standard.rows import JobSize
@@ -15,19 +18,40 @@ MAX_NAMED_HOSTS = 4
 
 
 def describe_benchmark(
-    runs: Sequence[RunMetrics], sizes: Sequence[JobSize], target: str = ""
+    runs: Sequence[RunMetrics], sizes: Sequence[JobSize], target: Target | None = None
 ) -> str:
     """Return the heading, given the finished runs and the sizes in ascending order."""
     settings = runs[0].trial.factors
-    model = settings["benchmark.model"] or settings["problem.kind"]
-    goal = f" to {target}" if target else ""
-    definition = (
-        f"Standard benchmark, version {settings['benchmark.version']}, size "
-        f"{settings['benchmark.size']}: {model} "
-        f"({format_si(runs[0].traffic.model_bytes, 'B')}){goal}, batch "
-        f"{settings['problem.batch']} per rank, {_describe_gradients(runs[0])}."
+    return (
+        f"Standard benchmark, version {settings['benchmark.version']}, size"
+        f" {settings['benchmark.size']}: {_describe_model(runs[0], target)} per rank,"
+        f" {_describe_gradients(runs[0], names_source=True)}."
+        f" {'; '.join(_describe_machine(runs, sizes))}."
     )
-    return f"{definition} {'; '.join(_describe_machine(runs, sizes))}."
+
+
+def summarize_model(run: RunMetrics, target: Target | None) -> str:
+    """Return the model, the training that its hours assume, and its gradients."""
+    gradients = _describe_gradients(run, names_source=False)
+    return f"{_describe_model(run, target)}, {gradients}."
+
+
+def summarize_machine(runs: Sequence[RunMetrics], sizes: Sequence[JobSize]) -> str:
+    """Return the network or hosts, the ranks per node, and the GPUs."""
+    count = 2 if runs[0].fabric == "virtual" else 3
+    return f"{'; '.join(islice(_describe_machine(runs, sizes), count))}."
+
+
+def _describe_model(run: RunMetrics, target: Target | None) -> str:
+    settings = run.trial.factors
+    text = (
+        f"{own_model.name_model(settings)} ({format_si(run.traffic.model_bytes, 'B')})"
+    )
+    if target and target.description:
+        text += f" to {target.description} ({target.recipe})"
+    elif target and target.has_samples:
+        text += f" for {target.least_samples:,.0f} samples or more"
+    return f"{text}, batch {settings['problem.batch']}"
 
 
 def _describe_machine(
@@ -52,20 +76,21 @@ def _describe_machine(
             yield f"{key.removeprefix(ENV_PREFIX)} = {value}"
 
 
-def _describe_gradients(run: RunMetrics) -> str:
+def _describe_gradients(run: RunMetrics, *, names_source: bool) -> str:
     settings = run.trial.factors
     if seconds := settings["compute.seconds"]:
+        text = f"gradients emulated at {format_number(1e3 * seconds)} ms"
+        if own_model.assumes_gradient_time(settings):
+            return f"{text} (assumed; give --gradient-time)"
         changes = settings.get("benchmark.modified") or ()
         is_published = not any(x.startswith("compute.seconds") for x in changes)
-        source = settings["benchmark.source"] * is_published
-        return f"gradients emulated at {format_number(1e3 * seconds)} ms" + (
-            f" (scaled from {source})" if source else ""
-        )
+        source = settings["benchmark.source"] if names_source and is_published else ""
+        return f"{text} (scaled from {source})" if source else text
     if settings["compute.mode"] == "resampled":
         return "gradient times resampled from a trace"
     on_gpu = settings["compute.device"] != "cpu"
     library = "CuPy" if on_gpu else "NumPy"
-    if settings["problem.kind"] == "synthetic":
+    if settings["problem.kind"] in ("synthetic", "torch"):
         library = "PyTorch"
     if (precision := settings["compute.precision"]) == "mixed":
         details = run.provenance.get("mixed_precision")

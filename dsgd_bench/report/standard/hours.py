@@ -1,9 +1,8 @@
 """The report of version 2, which ranks by the predicted hours to the model's target."""
 
-import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any
 
 from dsgd_bench.analysis.aggregation import RunGroup
@@ -14,13 +13,6 @@ from dsgd_bench.analysis.hours.targets import Target
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.export.fields import FigureOfMerit
-from dsgd_bench.report.standard import (
-    advice,
-    failed_rows,
-    gpu_paths,
-    health,
-    hours_notes,
-)
 from dsgd_bench.report.standard.advisor import Advisor
 from dsgd_bench.report.standard.answer import BenchmarkReport
 from dsgd_bench.report.standard.candidates import find_trial
@@ -31,29 +23,9 @@ from dsgd_bench.report.standard.grid import (
     ResultGrid,
     arrange_results,
 )
-from dsgd_bench.report.standard.heading import describe_benchmark
 from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import Situation, find_form
-from dsgd_bench.report.standard.table import (
-    AnswerTable,
-    TableStyle,
-    format_amount,
-    format_interval,
-    format_rate,
-)
-from dsgd_bench.report.tables.grouped import GroupedTable
-from dsgd_bench.report.tables.numbers import DASH, format_number
 from dsgd_bench.spec.trial import Trial
-
-HOURS = "hours"
-
-SMALLER_CRITICAL_BATCH = 1 / 3
-"""Fraction of the critical batch with which the verdicts are tested."""
-
-ALARM = "This machine damaged data in transit; have it checked before you train on it."
-
-CODE_ALARM = "An algorithm lost or altered gradients; test it with dsgd-bench check."
-"""The alarm if no machine is to blame, because only plug-ins or simulations failed."""
 
 
 class HoursReport(BenchmarkReport):
@@ -96,43 +68,6 @@ class HoursReport(BenchmarkReport):
     def standings(self) -> Mapping[Situation, Standing]:
         """The outcome of each situation that has a run, with one node as a rival."""
         return self.advisor.standings
-
-    @property
-    def heading(self) -> str:
-        """The definition, the target, the origin of the gradients, and the machine."""
-        if not (self.finished_runs and self.target):
-            return super().heading
-        return describe_benchmark(
-            self.finished_runs, self.grid.sizes, self.target.description
-        )
-
-    @property
-    def lead(self) -> str:
-        """The recommendation, after an alarm if an exchange was damaged."""
-        if not self.standings:
-            return ""
-        text = advice.write_opening(
-            [*self.standings.values()], self.grid, self.describe_cost
-        )
-        text = f"{text} {failed_rows.describe_missing_rows(self.grid)}".strip()
-        if not health.describe_damage(self.grid):
-            return text
-        return f"{ALARM if health.is_machine_faulty(self.rows) else CODE_ALARM} {text}"
-
-    @property
-    def findings(self) -> list[str]:
-        """The machine's health, and its outliers."""
-        return [health.describe_health(self.rows, self.grid), *super().findings]
-
-    def describe_cost(self, entry: GridEntry) -> str:
-        """Return the hours of an entry as a verb phrase."""
-        settings = self.rows[0].trial.factors
-        model = settings["benchmark.model"] or "the model"
-        if batch := settings.get("benchmark.critical_batch"):
-            model = f"a model like {model}, but with a critical batch of {batch:,.0f},"
-        return (
-            f"is predicted to train {model} in {format_number(entry.cost.value)} hours"
-        )
 
     def compute_efficiency(
         self, entry: GridEntry, situation: Situation
@@ -179,47 +114,6 @@ class HoursReport(BenchmarkReport):
         own = [FigureOfMerit("hours_to_target", hours, "h")] if hours else []
         return [*own, *super().list_run_figures(run)]
 
-    def build_tables(self) -> Iterator[GroupedTable]:
-        """Yield the table of hours with its notes, in ever narrower styles."""
-        grid, standings = self.grid, [*self.standings.values()]
-        footers = hours_notes.describe_alone(standings, grid)
-        notes = [
-            gpu_paths.describe_paths(grid),
-            advice.describe_settings(standings, grid),
-            hours_notes.describe_extrapolation(standings, grid),
-        ]
-        single = [size for size in grid.sizes if size.nodes == 1 < len(grid.sizes)]
-        has_leaders = any(each.leaders for each in self.standings.values())
-        facts = {"is_simulated": self.simulated, "has_leaders": has_leaders}
-        for style in self._list_styles():
-            is_in_footer = style.is_tight and footers and single == [grid.sizes[0]]
-            sizes = grid.sizes[1:] if is_in_footer else grid.sizes
-            table = AnswerTable(grid, self.standings, style, sizes).build()
-            legend = hours_notes.explain_columns(style.columns, **facts)
-            shown = filter(None, (legend, *table.notes, *notes))
-            brief = hours_notes.summarize_columns(**facts)
-            short = filter(None, (brief, *table.short_notes, *notes))
-            yield replace(
-                table, footers=footers, notes=tuple(shown), short_notes=tuple(short)
-            )
-
-    def _list_styles(self) -> list[TableStyle]:
-        rate = {"samples/s": format_rate}
-        full = {HOURS: _format_hours, "range": _format_range, **rate}
-        costs = {"sample factor": _format_factor, "efficiency": self.format_efficiency}
-        ranges = [{HOURS: partial(_format_span, digits=x)} for x in (3, 2)]
-        return [
-            TableStyle(full | costs, HOURS, names_forms=True),
-            TableStyle(full, HOURS, names_forms=True),
-            TableStyle(full, HOURS),
-            TableStyle(ranges[0] | rate, HOURS),
-            TableStyle(ranges[0] | rate, HOURS, is_dense=True),
-            TableStyle(ranges[1] | rate, HOURS, is_dense=True),
-            TableStyle(ranges[1] | {"per s": format_rate}, HOURS),
-            TableStyle(ranges[1], HOURS),
-            TableStyle({HOURS: _format_tightly}, HOURS, is_tight=True),
-        ]
-
 
 def rank_groups(
     groups: Sequence[RunGroup],
@@ -258,24 +152,3 @@ def _assess(config: ConfigSummary) -> GridEntry:
         unseen=found.unseen,
         spread=found.spread,
     )
-
-
-def _format_hours(entry: GridEntry, _: Situation) -> str:
-    return format_amount(entry.cost.value) if entry.is_ranked else ""
-
-
-def _format_span(entry: GridEntry, _: Situation, digits: int) -> str:
-    return format_interval(*entry.cost[1:], digits) if entry.is_ranked else ""
-
-
-def _format_range(entry: GridEntry, situation: Situation) -> str:
-    span = _format_span(entry, situation, 3)
-    return span if DASH in span else ""
-
-
-def _format_tightly(entry: GridEntry, situation: Situation) -> str:
-    return re.sub(r"\b0\.", ".", _format_span(entry, situation, 2))
-
-
-def _format_factor(entry: GridEntry, _: Situation) -> str:
-    return format_number(entry.factor.value) if entry.factor else ""

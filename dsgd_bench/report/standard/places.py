@@ -5,7 +5,16 @@ from itertools import groupby
 
 from dsgd_bench.report.conditions import format_nodes, format_ranks
 from dsgd_bench.report.standard.grid import ResultGrid
-from dsgd_bench.report.standard.rows import CONDITIONS, UNDISTURBED, JobSize, Situation
+from dsgd_bench.report.standard.rows import (
+    CONDITIONS,
+    SLOW_RANK,
+    UNDISTURBED,
+    JobSize,
+    Situation,
+    split_condition,
+)
+
+HEAVY_TAIL, STRESS_TEST = "heavy tail", "stress test"
 
 MAX_CHARACTERS = 80
 """Length of a description above which the situations are counted instead."""
@@ -37,7 +46,23 @@ def name_condition(condition: str) -> str:
     """Return a condition as an adverbial phrase: "with the slow rank"."""
     if condition == UNDISTURBED:
         return "when undisturbed"
-    return f"with {'the ' * (condition in CONDITIONS)}{condition}"
+    if condition == HEAVY_TAIL:
+        return f"in the {STRESS_TEST}"
+    return f"with the {condition}" if condition in CONDITIONS else f"with {condition}"
+
+
+def title_condition(condition: str) -> str:
+    """Return a condition as a header that explains it."""
+    family, factor = split_condition(condition)
+    if family == SLOW_RANK:
+        return f"a rank {factor:g} times slower"
+    return condition.replace(HEAVY_TAIL, f"heavy-tail {STRESS_TEST}")
+
+
+def title_situation(situation: Situation, sizes: Sequence[JobSize]) -> str:
+    """Return the title of a panel: "4 nodes, stress test"."""
+    condition = situation.condition.replace(HEAVY_TAIL, STRESS_TEST)
+    return f"{name_size(situation.size, sizes)}, {condition}"
 
 
 def join_names(names: Sequence[str], conjunction: str = "and") -> str:
@@ -45,8 +70,8 @@ def join_names(names: Sequence[str], conjunction: str = "and") -> str:
     return f" {conjunction} ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
 
 
-def describe_situations(some: Collection[Situation], grid: ResultGrid) -> str:
-    """Return "with the slow rank on 4 to 64 nodes", or "everywhere".
+def locate(some: Collection[Situation], grid: ResultGrid) -> str:
+    """Return " with the slow rank on 4 to 64 nodes", or ``""`` for all situations.
 
     A condition stands for all its sizes, and a size for all its conditions.
     """
@@ -58,16 +83,15 @@ def describe_situations(some: Collection[Situation], grid: ResultGrid) -> str:
     for sizes, conditions in by_sizes.items():
         when = join_names([*map(name_condition, conditions)], "or")
         where = f"on {_describe_sizes(sizes, grid.sizes)}"
-        parts = (
-            when * (conditions != grid.conditions),
-            where * (list(sizes) != grid.sizes),
+        phrases.append(
+            (f" {when}" if conditions != grid.conditions else "")
+            + (f" {where}" if list(sizes) != grid.sizes else "")
         )
-        phrases.append(" ".join(filter(None, parts)) or "everywhere")
-    text = ", and ".join(phrases)
+    text = ", and".join(phrases)
     if len(text) > MAX_CHARACTERS:
         least, most = (pick(each.size for each in some) for pick in (min, max))
         span = [size for size in grid.sizes if least <= size <= most]
-        return f"in {len(some)} cases on {_describe_sizes(span, grid.sizes)}"
+        return f" in {len(some)} cases on {_describe_sizes(span, grid.sizes)}"
     return text
 
 

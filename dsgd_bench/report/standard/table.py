@@ -1,25 +1,23 @@
-"""The table of the answer: one block per condition, and columns for each job size.
+"""The tables of the answer: the advice for each size, and the figures of one size."""
 
-A narrower style leaves out figures that decide no leader. The intervals, which do, are
-in every style.
-"""
-
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal, NamedTuple, get_args
 
 from dsgd_bench.report.standard import places
+from dsgd_bench.report.standard.advice import DERIVED, explain_gap
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
 from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import JobSize, Situation
-from dsgd_bench.report.tables.grouped import (
-    GroupedCell,
-    GroupedRow,
-    GroupedTable,
-    RowBlock,
+from dsgd_bench.report.tables.numbers import (
+    DASH,
+    MISSING,
+    TIMES,
+    format_number,
+    format_si,
 )
-from dsgd_bench.report.tables.numbers import DASH, MISSING, format_number, format_si
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+
+TIED = "*"
 
 STATUS_WORDS = {
     "damaged": "DAMAGED",
@@ -29,128 +27,134 @@ STATUS_WORDS = {
 }
 """The cell of an entry that is not ranked, where it is not the status itself."""
 
-MAX_SHORT_NOTE = 200
-"""Length of the note on forms, in characters, where lines are scarce."""
 
-Detail = Literal["places", "names", "usual"]
-"""Detail of the note on forms: where each applies, all names, or the usual one."""
-
-CellFormat = Callable[[GridEntry, Situation], str]
-
-
-class TableStyle(NamedTuple):
-    """The columns of each size, and the room that the table may take.
+@dataclass(frozen=True)
+class AnswerTables:
+    """The formatting of a grid with its standings.
 
     Attributes
     ----------
-    columns : mapping of str to callable
-        The header and the cells of each column.
-    ranked : str
-        The column of the ranked quantity, which also says why an entry has none.
-    names_forms : bool
-        Whether the labels of rows name their forms; otherwise a note does.
-    is_dense : bool
-        Whether a header may be wider than its column.
-    is_tight : bool
-        Whether gaps and headers are as narrow as possible, and only marks name leaders.
+    quantity, format_cost
+        The header of the ranked quantity, and its value and range for a ranked entry.
+    fixed_batch_unit, fixed_batch_columns
+        The common header of the figures without accumulation, and their cells by name.
+    accumulates : bool
+        Whether the advice includes an accumulation.
     """
-
-    columns: Mapping[str, CellFormat]
-    ranked: str
-    names_forms: bool = False
-    is_dense: bool = False
-    is_tight: bool = False
-
-
-@dataclass(frozen=True)
-class AnswerTable:
-    """The formatting of a grid with its standings, in one style."""
 
     grid: ResultGrid
     standings: Mapping[Situation, Standing]
-    style: TableStyle
-    sizes: Sequence[JobSize]
+    quantity: str
+    format_cost: Callable[[GridEntry, Situation], tuple[str, str]]
+    fixed_batch_unit: str
+    fixed_batch_columns: Mapping[str, Callable[[GridEntry, Situation], str]]
+    accumulates: bool
 
-    def build(self) -> GroupedTable:
-        """Return the table, with a note on the forms that its labels do not name."""
-        sizes, style = self.grid.sizes, self.style
-        unit = places.find_size_unit(sizes) * style.is_tight
+    def build_advice(self) -> ReportTable:
+        """Return a line per size, with the advice under each condition."""
+        sizes, conditions = self.grid.sizes, self.grid.conditions
+        unit = places.find_size_unit(sizes)
         name = places.count_units if unit else places.name_size
-        notes = [self._write_note(x) for x in get_args(Detail)]
-        return GroupedTable(
-            tuple(str(name(size, sizes)) for size in self.sizes),
-            tuple(style.columns),
-            tuple(map(self._build_block, self.grid.conditions)),
-            notes=(notes[0],) * bool(notes[0]),
-            short_notes=(
-                next((x for x in notes if len(x) <= MAX_SHORT_NOTE), notes[-1]),
-            ),
-            marked_column=list(style.columns).index(style.ranked),
-            corner=f"{unit}s" * bool(unit),
-            is_dense=style.is_dense,
+        titles = map(places.title_condition, conditions)
+        columns = (
+            ReportColumn(f"{unit}s" if unit else "size", "", str),
+            *(ReportColumn(title, "", str, left=True) for title in titles),
         )
+        cells = (
+            (str(name(x, sizes)), *(self._advise(Situation(c, x)) for c in conditions))
+            for x in sizes
+        )
+        return ReportTable(columns, tuple(cells))
 
-    def _build_block(self, condition: str) -> RowBlock:
-        situations = [Situation(condition, size) for size in self.sizes]
-        standings = [self.standings.get(each) for each in situations]
-        rows = [
-            GroupedRow(
-                self._label_row(row, condition),
-                tuple(self._build_cell(row, each) for each in situations),
+    def build_figures(self, main: Situation) -> ReportTable:
+        """Return the rows of one size, sorted and in detail for the main condition."""
+        situations = [Situation(name, main.size) for name in self.grid.conditions]
+        rows = list(dict.fromkeys([*self._find_entries(main), *self.grid.rows]))
+        # One node alone needs a line only if it beats an algorithm.
+        rankings = (self.standings[x].ranked for x in situations if x in self.standings)
+        ahead = {entry.row for ranked in rankings for entry in ranked[:-1]}
+        rows = [row for row in rows if row in self.grid.rows or row in ahead]
+        size = places.name_size(main.size, self.grid.sizes)
+        columns = [ReportColumn(size, "", str, left=True)]
+        cells: list[Sequence[str]] = [rows]
+        for situation in situations:
+            name = situation.condition.replace(places.HEAVY_TAIL, places.STRESS_TEST)
+            columns.append(ReportColumn(name, self.quantity, str, left=True))
+            parts = [self._format_cell(row, situation) for row in rows]
+            widths = [max(map(len, part)) for part in zip(*parts, strict=True)]
+            cells.append(
+                [
+                    f"{value:>{widths[0]}} {count:{widths[1]}}"
+                    f" {span if situation == main else ''}".rstrip()
+                    for value, count, span in parts
+                ]
             )
-            for row in self.grid.rows
-        ]
-        summaries = (("",) if self.style.is_tight else _summarize(x) for x in standings)
-        return RowBlock(condition, tuple(summaries), tuple(rows))
+        fixed = self.grid.fixed_batch_cells(main)
+        for name, cell in self.fixed_batch_columns.items():
+            columns.append(ReportColumn(name, self.fixed_batch_unit, str))
+            cells.append(
+                [cell(fixed[x], main) if x in fixed else MISSING for x in rows]
+            )
+        return ReportTable(tuple(columns), tuple(zip(*cells, strict=True)))
 
-    def _build_cell(self, row: str, situation: Situation) -> GroupedCell:
+    def build_details(self, size: JobSize) -> ReportTable:
+        """Return every row of one size with its form, and why it is behind."""
+        figures = self.quantity, "samples/s", "global batch"
+        columns = (
+            *(ReportColumn(x, "", str, left=True) for x in ("condition", "algorithm")),
+            *(ReportColumn(name, "", str) for name in figures),
+            ReportColumn("against the leader", "", str, left=True, wide=True),
+        )
+        cells = []
+        for situation, standing in self.standings.items():
+            for entry in standing.ranked if situation.size == size else ():
+                value, count, span = self._format_cell(entry.row, situation)
+                labels = situation.condition, f"{entry.form.title} {count}".strip()
+                cost = f"{value.strip()} {span}".strip()
+                work = format_rate(entry, situation), str(entry.global_batch or MISSING)
+                cause = "".join(explain_gap(x, entry) for x in standing.leaders[:1])
+                cells.append((*labels, cost, *work, cause))
+        starts = (i for i in range(1, len(cells)) if cells[i][0] != cells[i - 1][0])
+        return ReportTable(columns, tuple(cells), tuple(starts))
+
+    def _find_entries(self, situation: Situation) -> dict[str, GridEntry]:
+        """Return the entries by row, beginning with the ranked ones in their order."""
+        ranked = self.standings[situation].ranked if situation in self.standings else ()
+        return {entry.row: entry for entry in ranked} | self.grid.cells(situation)
+
+    def _advise(self, situation: Situation) -> str:
         standing = self.standings.get(situation)
-        entry = self.grid.cells(situation).get(row)
-        columns = self.style.columns.items()
-        parts = {x: cell(entry, situation) if entry else "" for x, cell in columns}
+        if not (standing and standing.leaders):
+            return "no leader" if standing and situation.size.ranks > 1 else MISSING
+        entry, *tied = standing.leaders
+        form = entry.form.name.replace(", a worker per node", " per node")
+        if not entry.form.kind or form == entry.row:
+            form = ""
+        elif form.startswith("without the slow"):  # the header names the slow rank
+            is_shared = situation.size.ranks > situation.size.nodes > 1
+            form = "without its node" if is_shared else "without it"
+        words = filter(None, (entry.row, form, self._format_accumulation(entry)))
+        return " ".join(words) + (TIED if tied else "")
+
+    def _format_accumulation(self, entry: GridEntry) -> str:
+        return f"{TIMES}{entry.accumulation}" if self.accumulates else ""
+
+    def _format_cell(self, row: str, situation: Situation) -> tuple[str, str, str]:
+        """Return the marked value or status, the accumulation, and the range."""
+        entry = self._find_entries(situation).get(row)
         if entry is None:
             is_omitted = row in self.grid.omitted_rows(situation)
-            parts[self.style.ranked] = "omitted" if is_omitted else MISSING
-        elif not entry.is_ranked:
-            parts[self.style.ranked] = STATUS_WORDS.get(entry.status, entry.status)
-        return GroupedCell(
-            tuple(parts.values()), bool(standing and standing.leads(row))
+            return "omitted" if is_omitted else MISSING, "", ""
+        if not entry.is_ranked:
+            return STATUS_WORDS.get(entry.status, entry.status), "", ""
+        standing = self.standings.get(situation)
+        is_tied = standing and standing.leads(row) and len(standing.leaders) > 1
+        value, span = self.format_cost(entry, situation)
+        return (
+            f"{DERIVED if entry.is_derived else ''}{value}{TIED if is_tied else ' '}",
+            self._format_accumulation(entry),
+            f"({span})" if DASH in span else "",
         )
-
-    def _list_forms(self, row: str) -> Iterator[tuple[Situation, GridEntry]]:
-        for situation in self.grid.situations:
-            entry = self.grid.cells(situation).get(row)
-            if entry and situation.size in self.sizes:
-                yield situation, entry
-
-    def _label_row(self, row: str, condition: str) -> str:
-        forms = self._list_forms(row)
-        titles = {x.form.title for each, x in forms if each.condition == condition}
-        return titles.pop() if self.style.names_forms and len(titles) == 1 else row
-
-    def _write_note(self, detail: Detail) -> str:
-        rows = (self._describe_forms(row, detail) for row in self.grid.rows)
-        forms = ", ".join(filter(None, rows))
-        return f"Forms: {forms}." * bool(forms)
-
-    def _describe_forms(self, row: str, detail: Detail) -> str:
-        """Return "allreduce (bucketed; with the slow rank: balanced)", or ``""``."""
-        forms = dict(self._list_forms(row))
-        labels = {self._label_row(row, each.condition) for each in forms}
-        if labels == {entry.form.title for entry in forms.values()}:
-            return ""
-        names = Counter(entry.form.name for entry in forms.values())
-        usual, *rare = (name for name, _ in names.most_common())
-        if detail != "places":
-            listed = " or ".join([usual, *rare])
-            return (
-                f"{row} ({f'mostly {usual}' if rare and detail == 'usual' else listed})"
-            )
-        parts = [usual]
-        for name in rare:
-            where = [each for each, entry in forms.items() if entry.form.name == name]
-            parts.append(f"{places.describe_situations(where, self.grid)}: {name}")
-        return f"{row} ({'; '.join(parts)})"
 
 
 def format_amount(value: float, digits: int = 3) -> str:
@@ -170,15 +174,6 @@ def format_interval(low: float, high: float, digits: int = 3) -> str:
 
 
 def format_rate(entry: GridEntry, _: Situation) -> str:
-    """Return the samples per second of an entry."""
-    return format_amount(entry.rate) if entry.rate else ""
-
-
-def _summarize(standing: Standing | None) -> tuple[str, ...]:
-    """Return the leader or the tie, in ever fewer words."""
-    if not (standing and standing.leaders):
-        return "no leader", MISSING
-    rows = [entry.row for entry in standing.leaders]
-    if len(rows) == 1:
-        return rows[0], ""
-    return f"tie: {', '.join(rows)}", "tie"
+    """Return the samples per second of an entry, marked if they are derived."""
+    mark = DERIVED if entry.is_derived else ""
+    return mark + format_amount(entry.rate) if entry.rate else ""

@@ -6,40 +6,38 @@ it gives the break-even factor, below which the algorithm beats all-reduce.
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import replace
-from functools import partial
 from math import isfinite
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.config.benchmark_forms import BASELINE
 from dsgd_bench.report.collect import CollectedTrials
+from dsgd_bench.report.overview import Note
+from dsgd_bench.report.standard.advice import explain_advice
 from dsgd_bench.report.standard.answer import BenchmarkReport
 from dsgd_bench.report.standard.details import USEFUL_COLUMN
 from dsgd_bench.report.standard.factors import FactorLookup
 from dsgd_bench.report.standard.grid import GridEntry
+from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import Situation
 from dsgd_bench.report.standard.table import (
-    AnswerTable,
-    TableStyle,
+    TIED,
+    AnswerTables,
     format_amount,
     format_interval,
     format_rate,
 )
 from dsgd_bench.report.tables import verification
-from dsgd_bench.report.tables.grouped import MARK, GroupedTable
 from dsgd_bench.report.tables.numbers import format_number
 
-PER_FACTOR, SHORT_PER_FACTOR = USEFUL_COLUMN[0], "\N{DIVISION SIGN} factor"
+KEY = (
+    "Useful samples/s are divided by the extra samples needed to reach a target."
+    f" {TIED} marks a tie. Efficiency is relative to ranks that only compute."
+)
 
-BREAK_EVEN, AT_MOST = "break-even", "\N{LESS-THAN OR EQUAL TO}"
-
-NOTES = {
-    "%": "Percentages are scaling efficiency, relative to ranks that only compute.",
-    BREAK_EVEN: f"{BREAK_EVEN}: the factor is unknown; the algorithm beats"
-    f" {BASELINE} if it is below this number.",
-    AT_MOST: f"{AT_MOST}: the factor is unknown.",
-}
-"""The note on each text that the cells may contain."""
+BREAK_EVEN_NOTE = (
+    f"Where the factor is unknown, an algorithm beats {BASELINE} if it is below the"
+    " break-even point."
+)
 
 
 class ThroughputReport(BenchmarkReport):
@@ -75,7 +73,7 @@ class ThroughputReport(BenchmarkReport):
         summary = verification.format_summary(self.verified)
         return [*super().findings, f"{verification.TITLE}: {summary}"]
 
-    def describe_cost(self, entry: GridEntry) -> str:
+    def describe_cost(self, entry: GridEntry, _: Situation) -> str:
         """Return the throughput of an entry as a verb phrase."""
         return f"processes {format_number(entry.rate)} samples per second"
 
@@ -86,57 +84,39 @@ class ThroughputReport(BenchmarkReport):
         ideal = situation.size.ranks * self.grid.rank_throughput(situation.size)
         return entry.rate / ideal if entry.rate and ideal else None
 
-    def build_tables(self) -> Iterator[GroupedTable]:
-        """Yield the table of throughputs with its notes, in ever narrower styles."""
-        rate = {"samples/s": format_rate, "effic.": self.format_efficiency}
-        short = {SHORT_PER_FACTOR: partial(_format_range, digits=2)}
-        full = {PER_FACTOR: self._format_useful}
-        for style in (
-            TableStyle(rate | full, PER_FACTOR, names_forms=True),
-            TableStyle(rate | full, PER_FACTOR),
-            TableStyle(rate | short, SHORT_PER_FACTOR),
-            TableStyle(
-                {"samples/s": format_rate} | short, SHORT_PER_FACTOR, is_dense=True
-            ),
-            TableStyle({"per s": format_rate} | short, SHORT_PER_FACTOR),
-            TableStyle({"useful": short[SHORT_PER_FACTOR]}, "useful", is_tight=True),
-        ):
-            table = AnswerTable(
-                self.grid, self.standings, style, self.grid.sizes
-            ).build()
-            yield replace(
-                table,
-                notes=(*self._explain(table, style), *table.notes),
-                short_notes=(),
-            )
-
-    def _explain(self, table: GroupedTable, style: TableStyle) -> Iterator[str]:
-        yield (
-            f'"{style.ranked}" is the samples per second, discounted by the extra'
-            f" samples needed to reach a target. It decides the leader ({MARK});"
-            " overlapping ranges tie."
+    def create_tables(self) -> AnswerTables:
+        """Return the formatter of the useful and the measured samples per second."""
+        return AnswerTables(
+            self.grid,
+            self.standings,
+            "useful samples/s",
+            self._format_useful,
+            "simulated" if self.simulated else "measured",
+            {"samples/s": format_rate, "effic.": self._format_efficiency},
+            accumulates=False,
         )
-        entries = (x for each in self.grid.entries.values() for x in each)
-        if sources := sorted({entry.remark for entry in entries} - {""}):
-            yield f"The factors were measured on other models ({', '.join(sources)})."
-        text = " ".join(table.render_lines())
-        yield from (note for sign, note in NOTES.items() if sign in text)
 
-    def _format_useful(self, entry: GridEntry, situation: Situation) -> str:
-        interval = _format_range(entry, situation, digits=3)
+    def list_notes(self, main: Standing) -> Iterator[Note]:
+        """Yield the key, the cause, the origin of the factors, and the set-up."""
+        yield Note("", KEY)
+        yield Note("Why", explain_advice(main))
+        entries = [x for standing in self.standings.values() for x in standing.ranked]
+        if sources := ", ".join(sorted({entry.remark for entry in entries} - {""})):
+            yield Note("Trust", f"The factors come from other models ({sources}).")
+        if not all(isfinite(entry.cost.high) for entry in entries):
+            yield Note("Unknown", BREAK_EVEN_NOTE)
+        yield Note("Set-up", " ".join([self.heading, *self.findings]))
+
+    def _format_efficiency(self, entry: GridEntry, situation: Situation) -> str:
+        efficiency = self.compute_efficiency(entry, situation)
+        return f"{efficiency:.0%}" if efficiency else ""
+
+    def _format_useful(self, entry: GridEntry, situation: Situation) -> tuple[str, str]:
+        value, most, least = (1.0 / cost for cost in entry.cost)
+        if least:
+            span = format_interval(least, most)
+            return (format_amount(value), span) if entry.is_estimate else (span, "")
         baseline = self.grid.cells(situation).get(BASELINE)
-        if not isfinite(entry.cost.high) and baseline and baseline.is_ranked:
-            return f"{BREAK_EVEN} {format_number(entry.rate / baseline.rate)}"
-        if not (entry.is_ranked and entry.is_estimate):
-            return interval
-        value = format_amount(1.0 / entry.cost.value)
-        return value if value == interval else f"{value} ({interval})"
-
-
-def _format_range(entry: GridEntry, _: Situation, digits: int) -> str:
-    """Return the interval of the useful samples per second."""
-    if not entry.is_ranked:
-        return ""
-    if not isfinite(entry.cost.high):
-        return AT_MOST + format_amount(1.0 / entry.cost.low)
-    return format_interval(1.0 / entry.cost.high, 1.0 / entry.cost.low, digits)
+        if baseline and baseline.is_ranked:
+            return f"break-even {format_number(entry.rate / baseline.rate)}", ""
+        return f"at most {format_amount(most)}", ""

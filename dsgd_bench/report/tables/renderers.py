@@ -11,7 +11,7 @@ import shutil
 import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache
 from itertools import accumulate, islice, zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -22,7 +22,6 @@ from dsgd_bench.io import escape
 from dsgd_bench.io.alignment import GAP, align_row
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.figures.style import CATEGORY_COLORS, HEAT_COLORS
-from dsgd_bench.report.tables import grouped
 from dsgd_bench.report.tables.numbers import format_percent
 from dsgd_bench.report.tables.results import SPEEDUP_HEADER
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, drop_columns
@@ -48,7 +47,7 @@ _UNIT = re.compile(r"(?<=\d) (?=(?:s|%|\N{MULTIPLICATION SIGN})(?!\w))")
 """Matches the space between a number and its unit, where lines must not break."""
 
 
-def wrap_paragraph(content: str, columns: int, mark: str = "") -> str:
+def wrap_paragraph(content: str, columns: int, mark: str = "", indent: int = 2) -> str:
     """Wrap text with a hanging indent, prefixing the first line with `mark`."""
     wrapped = textwrap.fill(
         _UNIT.sub(
@@ -56,7 +55,7 @@ def wrap_paragraph(content: str, columns: int, mark: str = "") -> str:
         ),  # the output of `printable` never contains NUL
         min(columns, MAX_TEXT_COLUMNS),
         initial_indent=mark,
-        subsequent_indent="  ",
+        subsequent_indent=" " * indent,
         break_on_hyphens=False,  # keep file names intact for copying
         break_long_words=False,
     )
@@ -93,7 +92,7 @@ def render_wrapped(table: ReportTable, columns: int) -> str:
     that is too wide even then is split like any other.
     """
     table = _sanitize(table)
-    wrapped = _join_rows(table, _wrap_rows(table, columns, MIN_WRAPPED_COLUMNS))
+    wrapped = wrap_cells(table, columns)
     if table_width(wrapped) <= columns:
         return _render_block(wrapped, range(len(table.columns)))
     last = table.columns[-1]
@@ -106,9 +105,15 @@ def render_wrapped(table: ReportTable, columns: int) -> str:
             lines, body = text[: -len(narrow.cells)], iter(text[-len(narrow.cells) :])
             for row, cells in zip(rows, table.cells, strict=True):
                 lines += islice(body, len(row))
-                lines.append(wrap_paragraph(cells[-1], columns, f"  {last.name}: "))
+                if cells[-1]:
+                    lines.append(wrap_paragraph(cells[-1], columns, f"  {last.name}: "))
             return "\n".join(lines)
     return render_text(wrapped, columns)
+
+
+def wrap_cells(table: ReportTable, columns: int) -> ReportTable:
+    """Return the table with long text cells continued in further rows."""
+    return _join_rows(table, _wrap_rows(table, columns, MIN_WRAPPED_COLUMNS))
 
 
 def _wrap_rows(table: ReportTable, columns: int, minimum: int) -> list[WrappedRow]:
@@ -196,8 +201,6 @@ def _html_environment() -> "jinja2.Environment":
         "AGAINST": SPEEDUP_HEADER,
         "COLORS": CATEGORY_COLORS,
         "HEAT": HEAT_COLORS,
-        "MARK": grouped.MARK,
-        "choose_grid": partial(grouped.choose_table, columns=grouped.PAGE_COLUMNS),
     }
     environment.filters |= {"percent": format_percent}
     return environment

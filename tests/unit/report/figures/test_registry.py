@@ -67,3 +67,13 @@ def test_an_algorithm_has_one_color_in_all_figures(studies, monkeypatch):
     assert shared["allreduce"].color == style.SERIES_COLORS[0]
     assert len(by_figure) >= 2
     assert all(styles.items() <= shared.items() for styles in by_figure)
+
+
+def test_a_core_algorithm_has_one_color_in_all_studies():
+    rows = style.assign_styles(["allreduce", "adpsgd", "dasgd", "sgp", "odsgd"])
+    labels = ["sgp_mine", "osgp", "sgp, tau 2", "AD-PSGD", *map(str, range(20))]
+    other = style.assign_styles(labels)
+    assert len(set(other.values())) == len(labels)
+    assert other["osgp"].color == other["sgp, tau 2"].color == rows["sgp"].color
+    assert other["AD-PSGD"] == rows["adpsgd"]
+    assert len({x.color for x in (*rows.values(), other["sgp_mine"])}) == 6

@@ -81,7 +81,7 @@ def test_the_answer_with_its_paths_fits_one_screen(sizes, fabric):
     runs = [on_gpus(run, provenance) for run in typical_runs(sizes, 2, fabric=fabric)]
     lines = report_of(runs).brief(columns=100).split("\n")
     assert len(lines) <= 38, "\n".join(lines)  # a run adds two lines
-    assert max(map(len, lines)) <= 100
+    assert max(map(len, lines)) <= 80
     text = " ".join(" ".join(lines).split())
     assert "NCCL for allreduce; host memory for adpsgd (staging takes 25%" in text
     assert ("TCP sockets" in text) == (fabric == "mpi")

@@ -6,6 +6,7 @@ import io
 import json
 import re
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -13,10 +14,13 @@ import dsgd_bench as db
 from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.analysis.hours.targets import TARGETS
 from dsgd_bench.config.benchmark_forms import FIRST_VERSION_FORMS, FORMS
+from dsgd_bench.report.benchmark_answers import SweptValue
 from dsgd_bench.report.figures import hours as figure
+from dsgd_bench.report.figures.registry import plan_figures
 from dsgd_bench.report.report import render_text_files
 from dsgd_bench.report.standard import rows
 from dsgd_bench.report.standard.table import format_amount
+from dsgd_bench.report.tables.numbers import TIMES
 from dsgd_bench.report.warnings import ReportWarning
 from tests.support.marked_runs import (
     BATCH,
@@ -46,73 +50,115 @@ def files(report, tmp_path_factory):
     return render_text_files(report, [], tmp_path_factory.mktemp("report"))
 
 
+def notes_of(*configs):
+    return {x.label: x.text for x in report_of(*configs).studies[0].overview.notes}
+
+
+def with_settings(runs, settings):
+    return [
+        replace(x, trial=replace(x.trial, factors={**x.trial.factors, **settings}))
+        for x in runs
+    ]
+
+
+@pytest.mark.parametrize("columns", [40, 80, 220])
+def test_no_warning_or_note_is_dropped_to_fit(report, columns):
+    (study,) = report.studies
+    warnings = [ReportWarning("progress", f"Warning {x} applies.") for x in range(40)]
+    warned = replace(report, studies=(replace(study, warnings=tuple(warnings)),))
+    text = words(warned.brief(columns=columns))
+    assert all(words(part.text) in text for part in (*warnings, *study.overview.notes))
+
+
 @pytest.mark.slow
-def test_a_crowded_answer_still_says_that_it_is_incomplete():
-    missing = {"0123456789ab": "dasgd on 64 ranks, repeat 2"}
-    (study,) = (report := report_of(typical_runs([4, 16]), missing=missing)).studies
-    warnings = *[ReportWarning("progress", "A long warning " * 9)] * 9, *study.warnings
-    report = replace(report, studies=(replace(study, warnings=warnings),))
-    assert "! The study is incomplete" in report.brief(columns=100)
-
-
-@pytest.mark.parametrize(
-    "sizes", [[4], [4, 16, 64, 256, 1024], [2**power for power in range(11)]]
-)
-def test_the_answer_fits_one_screen_with_every_interval(sizes):
-    (study,) = (report := report_of(typical_runs(sizes, 1, fabric="virtual"))).studies
-    warnings = [ReportWarning("progress", "A long warning " * 9)] * 9
-    report = replace(report, studies=(replace(study, warnings=tuple(warnings)),))
-    lines = report.brief(columns=100).split("\n")
-    assert len(lines) <= 38  # a run adds the path of the page and the result line
-    assert max(map(len, lines)) <= 100
-    assert re.search(r"\d more warnings; see --verbose", lines[-2] or lines[-3])
-    row = next(x for x in lines if x.split()[:1] == ["dasgd"] and "\N{EN DASH}" in x)
-    printed = re.findall(r"([\d.]+)\N{EN DASH}([\d.]+)", row)[-1]
-    (cost,) = (
-        entry.cost
-        for entry in study.standings["undisturbed", (sizes[-1], sizes[-1])].ranked
-        if entry.row == "dasgd"
+@pytest.mark.parametrize("sizes", [[4], [4, 32, 256], [2**x for x in range(10)]])
+def test_the_answer_has_one_layout_with_a_line_per_size(sizes):
+    report = report_of(typical_runs(sizes, 1, fabric="virtual", max_batch=None))
+    text = report.brief(columns=80)
+    assert text == report.brief(columns=220)
+    lines = text.split("\n")
+    assert len(lines) <= 26 + len(sizes), text  # a run adds the path of the page
+    assert max(map(len, lines)) <= 80
+    assert [int(line.split()[0]) for line in lines[3:][: len(sizes)]] == sizes
+    printed = re.search(r"\ndasgd .*\(([\d.]+)\N{EN DASH}([\d.]+)\)", text).groups()
+    cells = report.studies[0].grid.cells(
+        rows.Situation("undisturbed", (sizes[-1],) * 2)
     )
-    assert [*map(float, printed)] == pytest.approx(cost[1:], rel=0.05)
+    assert [*map(float, printed)] == pytest.approx(cells["dasgd"].cost[1:], rel=0.05)
 
 
-def test_the_opening_gives_the_leader_the_margin_and_the_cause():
+def test_the_answer_gives_the_leader_the_margin_and_the_cause():
     options = {"condition": "slow rank"}
     report = report_of(
         marked_runs("allreduce", [2 * RANK_RATE] * 3, **options),
         marked_runs("adpsgd", [3 * RANK_RATE] * 3, **options),
     )
-    hours = (TARGET.least_samples * (1 + 4 * BATCH / TARGET.critical_batch)) / (
-        3 * RANK_RATE * 3600
+    samples = TARGET.least_samples * (1 + 4 * BATCH / TARGET.critical_batch)
+    text = words(report.brief())
+    assert text.startswith("On 4 nodes, with the slow rank, use adpsgd (inline).")
+    assert f"adpsgd {samples / (3 * RANK_RATE * 3600):.1f} " in text
+    assert "1.50 times as fast as allreduce, which waited 50 % of the time" in text
+
+
+def test_every_condition_names_the_form_that_wins_there():
+    (study,) = report_of(
+        marked_runs("allreduce", [1400] * 3),
+        marked_runs("allreduce", [470] * 3, condition="slow rank"),
+        marked_runs("allreduce-balanced", [1200] * 3, condition="slow rank"),
+    ).studies
+    assert study.lead == "On 4 nodes, undisturbed, use allreduce (bucketed)."
+    forms = (f"allreduce {form} {TIMES}1" for form in ("bucketed", "balanced"))
+    assert study.overview.grids[0].cells == (("4", *forms),)
+
+
+def test_the_stress_test_never_gives_the_advice():
+    stressed = marked_runs("adpsgd", [900] * 3, condition="heavy tail")
+    assert " use " not in report_of(stressed).studies[0].lead
+    undecided = marked_runs("allreduce", [1000])
+    assert "no leader" in report_of(undecided, stressed).studies[0].lead
+
+
+def test_derived_figures_are_marked_and_the_measured_ones_stay():
+    runs = marked_runs("allreduce", [100] * 3, max_batch=None)
+    (study,) = report_of(runs).studies
+    count = study.main_standing.leaders[0].accumulation
+    assert study.lead.endswith(f"with accumulation {count}.")
+    _, best, hours, rate = study.overview.grids[-1].cells[0]
+    assert re.match(rf"~[\d.]+ +{TIMES}{count}", best)
+    assert (hours, rate) == ("123", "100")  # 44.4 million samples at 100 per second
+    assert f"every {count} batches" in notes_of(runs)["Train"]
+    assert "epochs" in notes_of(runs)["Model"]
+
+
+def test_faster_alternatives_are_named():
+    runs = (
+        marked_runs("allreduce", [x] * 3, nodes=n) for n, x in [(4, 1200), (8, 600)]
     )
-    assert words(report.brief()).startswith(
-        "On 4 nodes, with the slow rank, use adpsgd (inline): it is predicted to train"
-        f" ResNet-50 in {hours:.1f} hours, 1.50 times as fast as allreduce, which"
-        " waited 50 % of the time"
-    )
+    note = notes_of(*runs)["Faster"]
+    assert "On only 4 nodes, allreduce takes 50 % less time" in note
+    assert "16-bit" in note
 
 
-def test_the_opening_says_where_another_algorithm_is_better():
-    report = report_of(
-        *(marked_runs("allreduce", [250 * n] * 3, nodes=n) for n in (2, 4, 8, 16)),
-        *(marked_runs("sgp", [1400] * 3, nodes=n) for n in (2, 4, 8, 16)),
-    )
-    lead = report.studies[0].overview.lead
-    assert lead.startswith("On 16 nodes, use allreduce (bucketed):")
-    assert "Use sgp on 2 and 4 nodes (up to 2.80 times as fast as allreduce" in lead
+def test_a_lead_that_needs_a_low_weight_of_delay_is_explained():
+    rate = 1000 * (1 + 3 * 100 * BATCH / TARGET.critical_batch)
+    stale = marked_runs("dasgd", [rate] * 3, unseen=101.5)
+    notes = notes_of(marked_runs("allreduce", [1000] * 3), stale)
+    assert re.search("dasgd.* delay", notes["Trust"])
 
 
-def test_a_smaller_critical_batch_that_changes_the_advice_is_pointed_out():
-    def notes(rate):
-        stale = marked_runs("dasgd", [rate] * 3, unseen=300.0)
-        (study,) = report_of(marked_runs("allreduce", [1000] * 3), stale).studies
-        return study.verdicts[0].record(), " ".join(study.overview.grids[0].notes)
-
-    record, text = notes(100_000)
-    assert "The advice holds with a critical batch" in text
-    record, text = notes(1050 * record["ranking"][0]["sample_factor"])
-    assert record["row"] == "dasgd"
-    assert re.search(r"of 15,667 instead of 47,000, use allreduce", text)
+def test_an_own_model_gets_relative_times_and_its_name_stays_text(tmp_path):
+    own = {
+        "benchmark.modified": ("problem.dimension = 9", "benchmark.model = x"),
+        "benchmark.model": "<b>x",
+    }
+    runs = marked_runs("allreduce", [600] * 3) + marked_runs("sgp", [1200] * 3)
+    report = report_of(with_settings(runs, own))
+    text = words(report.brief())
+    assert re.search("sgp 0.500 .* allreduce 1.00 .*give --critical-batch", text)
+    assert not re.findall("hours|ImageNet|Not comparable", report.terminal())
+    page = render_text_files(report, [], tmp_path)["report.html"]
+    assert "&lt;b&gt;x" in page
+    assert "<b>x" not in page
 
 
 def test_efficiency_counts_ranks_and_the_cost_of_their_batch():
@@ -125,9 +171,7 @@ def test_efficiency_counts_ranks_and_the_cost_of_their_batch():
 
 def test_the_table_says_where_one_node_leads():
     runs = (marked_runs("allreduce", [100 * n] * 3, nodes=n) for n in (2, 8))
-    text = words(report_of(*runs).brief())
-    assert "derived from the gradient time; * it leads or ties on 2 nodes" in text
-    assert "Use only one node on 2 nodes (1.8" in text
+    assert re.search(r"\n +2 +one node .*\n +8 +allreduce", report_of(*runs).brief())
 
 
 def test_one_damaged_repeat_of_any_form_raises_the_alarm():
@@ -138,7 +182,7 @@ def test_one_damaged_repeat_of_any_form_raises_the_alarm():
     )
     text = words(report.brief())
     assert text.startswith("This machine damaged data")
-    assert "allreduce (blocking) DAMAGED" in text
+    assert "allreduce DAMAGED" in text
     assert re.search("Health: FAULTY; .*: the trial was damaged", text)
     assert report.studies[0].verdicts[0].certainty == "inconclusive"
 
@@ -146,13 +190,18 @@ def test_one_damaged_repeat_of_any_form_raises_the_alarm():
 def test_every_file_has_the_verdict_and_the_figures_of_the_table(report, files):
     (study,) = json.loads(files["summary.json"])["studies"]
     points = list(csv.DictReader(io.StringIO(files["summary.csv"])))
-    table, fom = report.studies[0].overview.grids[0], list(report.status().fom_lines())
+    sections, fom = (
+        report.studies[0].overview.sections,
+        list(report.status().fom_lines()),
+    )
     assert len(study["winners"]) == 6
     for each in study["winners"]:
-        (block,) = (x for x in table.blocks if x.heading == each["condition"])
-        cells = {x.label.split()[0]: x.cells[each["nodes"] > 4] for x in block.rows}
+        table = sections[each["nodes"] > 4].table
+        cells = {
+            x[1].split()[0]: x[2] for x in table.cells if x[0] == each["condition"]
+        }
         leaders = {each["row"], *each["tied_rows"]}
-        assert {row for row, cell in cells.items() if cell.is_marked} == leaders
+        assert ({row for row in cells if "*" in cells[row]} or {each["row"]}) == leaders
         place = each["condition"], str(each["nodes"])
         own = [x for x in points if (x["condition"], x["nodes"]) == place]
         assert {x["row"] for x in own if x["standing"] != "behind"} == leaders
@@ -160,7 +209,7 @@ def test_every_file_has_the_verdict_and_the_figures_of_the_table(report, files):
         hours = float(winner["hours_to_target [h]"])
         assert winner["algorithm"] == each["winner"]
         assert each["seconds"] == pytest.approx(3600 * hours)
-        assert cells[each["row"]].parts[0] == format_amount(hours)
+        assert cells[each["row"]].startswith(format_amount(hours))
         where = f"nodes={place[1]},ranks={place[1]},condition={place[0]}"
         assert (
             f"FOM winner[{each['row']},{where.replace(' ', '_')}] {hours:.6g} h" in fom
@@ -168,14 +217,13 @@ def test_every_file_has_the_verdict_and_the_figures_of_the_table(report, files):
     assert sum(line.startswith("FOM hours_to_target[") for line in fom) == 96
 
 
-def test_the_page_has_the_words_of_the_terminal_and_real_structure(report, files):
-    page, overview = files["report.html"], report.studies[0].overview
-    text = words(html.unescape(page))
-    for part in (overview.lead, *overview.grids[0].notes, *overview.sentences):
-        assert part in text
-    assert '<th scope="rowgroup">heavy tail</th>' in page
-    assert '<th scope="row">sgp (inline)</th>' in page
-    assert re.search(r'<th scope="colgroup"[^>]*>64 nodes</th>', page)
+def test_the_page_has_the_whole_answer_with_its_warnings_beside_it(report, tmp_path):
+    study = replace(report.studies[0], warnings=(ReportWarning("disturbed", "Busy."),))
+    files = render_text_files(replace(report, studies=(study,)), [], tmp_path)
+    text = html.unescape(files["report.html"])
+    assert text.index(study.lead) < text.rindex("Busy.") < text.index("<table")
+    for note in study.overview.notes:
+        assert all(line in text for line in note.text.split("\n"))
 
 
 def test_the_report_for_people_has_one_vocabulary(report, files):
@@ -187,23 +235,49 @@ def test_the_report_for_people_has_one_vocabulary(report, files):
     assert "2x with tail 3 on all ranks" in files["summary.csv"]
 
 
-def test_the_page_names_the_nodes_once_and_heads_no_empty_column(tmp_path):
-    exact = marked_runs("allreduce", [RANK_RATE] * 3, nodes=2)
-    report = report_of([*exact, *typical_runs([4])])
-    page = render_text_files(report, [], tmp_path)["report.html"]
-    assert page.count(">range</th>") == 1  # all-reduce alone has no range
+def test_the_results_name_the_nodes_once(report):
     assert "nodes" not in [column.name for column in report.studies[0].results.columns]
 
 
-def test_the_figure_draws_the_hours_of_the_table(report):
+def test_the_bars_are_the_sorted_hours_of_the_table(report):
     (study,) = report.studies
-    panels = figure.plot_hours(study).axes
-    assert [
-        each.get_title("left") or each.get_title() for each in panels
-    ] == study.grid.conditions
-    (line,) = (each for each in panels[1].lines if each.get_label() == "sgp")
-    cells = [study.grid.cells(rows.Situation("slow rank", x)) for x in study.grid.sizes]
-    assert list(line.get_ydata()) == [each["sgp"].cost.value for each in cells]
+    cells = study.grid.cells(rows.Situation("slow rank", study.grid.sizes[-1]))
+    bars = [bar.get_width() for bar in figure.plot_hours(study).axes[1].patches]
+    assert bars == sorted(entry.cost.value for entry in cells.values())
+
+
+def test_the_curve_of_the_batch_joins_the_measured_and_the_best_hours():
+    (study,) = report_of(marked_runs("allreduce", [100] * 3, max_batch=None)).studies
+    curve, best = figure.plot_batches(study).axes[0].lines
+    assert curve.get_xydata()[0] == pytest.approx([4 * BATCH, 123.5], rel=0.01)
+    assert best.get_ydata()[0] == pytest.approx(min(curve.get_ydata()), rel=0.02)
+
+
+@pytest.mark.parametrize("swept", ["nodes", "slowdown factor", "gradient time"])
+def test_a_sweep_is_drawn_as_the_speedup_against_its_values(swept):
+    studies, runs = [], []
+    for value in (2, 10):
+        slowdown = f'{{kind="constant", ranks=[0], factor={value}, mode="added"}}'
+        options = {
+            "nodes": {"nodes": value},
+            "slowdown factor": {"condition": slowdown},
+        }
+        pair = [
+            marked_runs(name, [rate] * 3, **options.get(swept, {}))
+            for name, rate in (("allreduce", 600 / value), ("sgp", 600))
+        ]
+        setting = SweptValue("compute.seconds", value, f"gradient time {value}")
+        studies += report_of(*pair, swept=(setting,)).studies
+        runs += pair
+    plans = plan_figures(
+        report_of(*runs).studies if swept in options else studies, Path()
+    )
+    (plan,) = (plan for plan in plans if plan.kind.startswith("speedup"))
+    (axes,) = plan.draw().axes
+    assert axes.get_xlabel() == swept
+    assert [label.get_text() for label in axes.get_xticklabels()] == ["2", "10"]
+    (line,) = (line for line in axes.lines if line.get_label() == "sgp")
+    assert line.get_ydata() == pytest.approx([2, 10])
 
 
 def test_a_figure_that_lost_repeats_says_so():
@@ -235,9 +309,10 @@ def test_workers_that_never_communicate_are_invalid(tmp_path):
 
 def test_the_answer_says_how_to_run_the_form_that_it_recommends():
     shared = marked_runs("adpsgd-shared", [2000] * 3, spread=1.0)
-    (study,) = report_of(marked_runs("allreduce", [1000] * 3), shared).studies
-    notes = " ".join(study.overview.grids[0].notes)
-    assert "our extension, runs as adpsgd-shared." in notes
+    call = notes_of(marked_runs("allreduce", [1000] * 3), shared)["Train"]
+    assert 'DistributedOptimizer(model, optimizer, "adpsgd-shared")' in words(
+        call
+    ).replace("( ", "(")
 
 
 @pytest.mark.parametrize(("fabric", "blamed"), [("mpi", True), ("virtual", False)])

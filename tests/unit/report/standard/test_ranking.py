@@ -108,7 +108,7 @@ def test_no_leader_is_named_from_noise(rates, options, reason):
     report = report_of(marked_runs("allreduce", rates, **options), faster)
     assert report.studies[0].verdicts[0].record()["winner"] is None
     assert reason in report.studies[0].overview.lead
-    assert "*" not in "".join(report.studies[0].overview.grids[0].render_lines())
+    assert "*" not in str(report.studies[0].overview.grids[0].cells)
 
 
 @pytest.mark.parametrize(("lost", "winner"), [(0.15, "sgp"), (0.4, None)])
@@ -163,4 +163,4 @@ def test_other_settings_get_their_own_row_and_condition():
     ring = marked_runs('{kind="adpsgd", graph="ring"}', RATES, condition=slower)
     grid = report_of(marked_runs("adpsgd", RATES), ring).studies[0].grid
     assert grid.rows == ["adpsgd", "adpsgd, ring"]
-    assert grid.conditions == ["undisturbed", "4x on rank 0, added"]
+    assert grid.conditions == ["undisturbed", "slow rank 4x"]

@@ -38,9 +38,9 @@ def report(folder):
 def test_the_answer_fits_one_screen(report):
     lines = report.brief(columns=100).split("\n")
     assert len(lines) <= 38  # a run adds the path of the page and the result line
-    assert max(len(x) for x in lines if not x.startswith("full report: ")) <= 100
-    assert lines[0].startswith("Standard benchmark, version 1, size medium: ResNet-50")
+    assert max(len(x) for x in lines if not x.startswith("full report: ")) <= 80
     text = " ".join(" ".join(lines).split())
+    assert "Standard benchmark, version 1, size medium: ResNet-50" in text
     assert "gradients emulated at 87.2 ms (scaled from NVIDIA's figure" in text
     assert "Not comparable" not in text
 
@@ -64,7 +64,7 @@ def test_throughput_and_efficiency_equal_their_closed_forms(report):
     never_waiting = (3 + 1 / 3) * RANK_THROUGHPUT
     assert cells["dasgd"].rate == pytest.approx(never_waiting, rel=0.01)
     assert cells["allreduce"].form.kind == "allreduce-balanced"
-    assert re.search(r"dasgd .* 1468 +100%", report.brief(columns=100))
+    assert re.search(r"dasgd .* 1468", report.terminal(columns=100))
 
 
 def test_efficiency_counts_ranks_and_not_nodes():
@@ -73,7 +73,7 @@ def test_efficiency_counts_ranks_and_not_nodes():
     report = report_of(runs)
     (study,) = report.studies
     assert study.describe_config(study.configs[0])["efficiency"] == pytest.approx(1.0)
-    assert " 100% " in report.brief()
+    assert " 100%" in report.brief()
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_efficiency_counts_ranks_and_not_nodes():
         (Factor(2.0, 1.6, 4.0, Source.REFERENCE, ""), "734 (367\N{EN DASH}917)", 734),
         (
             Factor(2.0, 1.0, 4.0, Source.REFERENCE, "", True),
-            "% 367\N{EN DASH}1468",
+            "367\N{EN DASH}1468",
             None,
         ),
         (Unknown("none"), "break-even 1.83", None),
@@ -93,8 +93,8 @@ def test_a_cell_is_the_throughput_divided_by_the_factor(
 ):
     monkeypatch.setattr(Evidence, "factor", lambda *_: factor)
     (study,) = read_report(folder).studies
-    lines = study.overview.grids[0].render_lines()
-    assert cell in " ".join(next(x for x in lines if "  dasgd" in x[:8]).split())
+    cells = {row[:2]: row[2] for row in study.overview.sections[1].table.cells}
+    assert cells["undisturbed", "dasgd"].replace("*", "") == cell
     entry = study.grid.cells(Situation("undisturbed", JobSize(4, 4)))["dasgd"]
     exported = study.describe_config(entry.config)["useful_samples_per_second"]
     assert exported == (useful and pytest.approx(useful, rel=0.01))
@@ -104,13 +104,10 @@ def test_the_table_and_the_summary_have_one_verdict(report, tmp_path):
     summary = json.loads(render_text_files(report, [], tmp_path)["summary.json"])
     table = report.studies[0].overview.grids[0]
     for each in summary["studies"][0]["winners"]:
-        (block,) = (x for x in table.blocks if x.heading == each["condition"])
-        column = [1, 4, 32].index(each["nodes"])
-        marked = {
-            row.label.split()[0] for row in block.rows if row.cells[column].is_marked
-        }
-        assert marked == {each["row"], *each["tied_rows"]} - {None}
-        assert ("tie" in block.summaries[column][0]) == (each["certainty"] == "tie")
+        column = 1 + report.studies[0].grid.conditions.index(each["condition"])
+        cell = table.cells[[1, 4, 32].index(each["nodes"])][column]
+        assert cell.startswith(each["row"] or "\N{EN DASH}")
+        assert cell.endswith("*") == (each["certainty"] == "tie")
         assert (each["winner"] is None) == (each["ranks"] == 1)
 
 
@@ -148,7 +145,7 @@ def test_the_page_and_the_markdown_open_with_the_answer(report, tmp_path):
 
 
 def test_sizes_in_one_folder_get_separate_answers(tmp_path):
-    for change in ("study.seed=0", "benchmark.size=large", "problem.batch=8"):
+    for change in ("study.seed=0", "benchmark.size=large", "optimizer.momentum=0.5"):
         changes = change, "algorithm.kind=sgp"
         folder = simulate_standard(tmp_path, *changes, profile="infiniband-100")
     report = read_report(folder)
@@ -176,10 +173,9 @@ def test_a_rank_with_long_gradients_is_named(report, monkeypatch):
 
 
 def test_the_full_report_says_why_each_algorithm_lost(report, tmp_path):
-    (section,) = report.studies[0].overview.sections
-    causes = {row[:3]: row[-1] for row in section.table.cells}
-    assert "waited" in causes["4 nodes", "slow rank", "sgp"]
-    assert ("4 nodes", "slow rank", "dasgd") not in causes  # it ties
+    section = report.studies[0].overview.sections[1]
+    causes = {row[:2]: row[-1] for row in section.table.cells}
+    assert "waited" in causes["slow rank", "sgp"]
     texts = (
         report.terminal(),
         *map(render_text_files(report, [], tmp_path).get, ("report.md", "report.html")),

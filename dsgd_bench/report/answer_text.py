@@ -1,0 +1,84 @@
+"""A benchmark's answer as plain text: the advice, its tables, and labelled notes."""
+
+import re
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+
+from dsgd_bench.io.alignment import GAP, align_row
+from dsgd_bench.io.escape import printable
+from dsgd_bench.report.overview import Note, Overview
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables import verification
+from dsgd_bench.report.tables.renderers import wrap_cells, wrap_paragraph
+from dsgd_bench.report.tables.table import ReportTable
+from dsgd_bench.report.warnings import FAILURE_KINDS, OMITTED_KINDS
+
+MAX_COLUMNS = 80
+
+LABEL_COLUMNS = 9
+
+_SENTENCE_BREAK = re.compile(r"(?<=\.) (?=[A-Z])")
+
+
+def format_answer(overview: Overview, width: int) -> list[str]:
+    """Return the paragraphs of the answer, which are the same in any wide terminal."""
+    width = min(width, MAX_COLUMNS)
+    parts = [wrap_paragraph(overview.lead, width, indent=0)]
+    for table in overview.grids:
+        parts += _format_table(
+            table if table.has_units else wrap_cells(table, width), width
+        )
+    return [*parts, *(_format_note(note, width) for note in overview.notes)]
+
+
+def format_warnings(study: StudyReport, width: int) -> list[str]:
+    """Return the failures, the caveats, and the first sentence of other warnings."""
+    texts = [x.text for x in study.warnings if x.kind in FAILURE_KINDS]
+    if any(trial.failed for trial in study.verified):
+        summary = verification.format_summary(study.verified)
+        texts.append(f"{verification.TITLE}: {summary}; see --verbose.")
+    texts += study.overview.caveats
+    texts += (
+        _SENTENCE_BREAK.split(warning.text)[0]
+        for warning in study.warnings
+        if warning.kind not in (*FAILURE_KINDS, *OMITTED_KINDS)
+    )
+    return [wrap_paragraph(text, min(width, MAX_COLUMNS), "! ") for text in texts]
+
+
+def _format_note(note: Note, width: int) -> str:
+    label = note.label.ljust(LABEL_COLUMNS)
+    if note.is_code:
+        lines = map(printable, note.text.split("\n"))
+        return label + f"\n{' ' * LABEL_COLUMNS}".join(lines)
+    return wrap_paragraph(note.text, width, label, indent=LABEL_COLUMNS)
+
+
+def _format_table(table: ReportTable, width: int) -> Iterator[str]:
+    """Yield blocks of columns that fit, each with the labels and after a blank line."""
+    chosen = [0, 1]
+    for index in range(2, len(table.columns)):
+        if max(map(len, _format_block(table, [*chosen, index]))) > width:
+            yield from ("", *_format_block(table, chosen))
+            chosen = [0]
+        chosen.append(index)
+    yield from ("", *_format_block(table, chosen))
+
+
+def _format_block(table: ReportTable, chosen: Sequence[int]) -> list[str]:
+    """Return the lines of some columns; neighbors share the header of a unit."""
+    names = [column.name for column in table.columns]
+    rows = [[printable(row[i]) for i in chosen] for row in (names, *table.cells)]
+    widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
+    units = []
+    for unit, group in groupby(
+        range(len(chosen)), lambda i: table.columns[chosen[i]].unit
+    ):
+        members = list(group)
+        span = sum(widths[i] + len(GAP) for i in members) - len(GAP)
+        widths[members[-1]] += max(0, len(unit) - span)
+        units.append(unit.ljust(span))
+    lines = [
+        align_row(x, widths, [table.columns[i].left for i in chosen]) for x in rows
+    ]
+    return [GAP.join(units).rstrip(), *lines] if table.has_units else lines
