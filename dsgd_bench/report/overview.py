@@ -20,7 +20,7 @@ MAX_RANKING_ROWS = 20
 
 
 class Note(NamedTuple):
-    """A labelled paragraph of a benchmark's answer, or lines of Python."""
+    """A paragraph of a benchmark's answer, or code; the tables' key has no label."""
 
     label: str
     text: str

@@ -19,8 +19,12 @@ from dsgd_bench.report.study import StudyReport
 
 CAPTION = (
     "predicted speedup over all-reduce, with every algorithm in its best form and"
-    " accumulation; higher is better. Bands are the uncertainty of the prediction."
+    " accumulation; higher is better. Vertical lines are the uncertainty of the"
+    " prediction. Markers are shifted sideways so that they do not overlap."
 )
+
+SHIFT_FRACTION = 0.018
+"""Distance between the markers of one value, as a fraction of the axis."""
 
 Position = tuple[str, str, float | str, Standing]
 """The panel, the swept quantity and its value, under which a standing is drawn."""
@@ -41,17 +45,21 @@ class SpeedupPoint(NamedTuple):
 def plot_speedups(points: Sequence[SpeedupPoint], columns: int = 3) -> Figure:
     """Draw one line per row in each panel."""
     titles = list(dict.fromkeys(point.panel for point in points))
-    figure, panels = drawing.create_panels(titles, columns, sharey=True)
+    figure, panels = drawing.create_panels(titles, columns)
     styles = style.assign_styles([point.row for point in points])
     values = dict.fromkeys(point.value for point in points)
     ticks = {x: 2.0**i if isinstance(x, str) else x for i, x in enumerate(values)}
+    step = (max(ticks.values()) / min(ticks.values())) ** SHIFT_FRACTION
     for axes, title in zip(panels, titles, strict=True):
-        for row, (color, marker, dash) in styles.items():
+        axes.axhline(1.0, color=styles[BASELINE].color, label=BASELINE)
+        for index, row in enumerate(row for row in styles if row != BASELINE):
+            color, marker, dash = styles[row]
+            shift = step ** (index + 1 - len(styles) / 2)
             own = (p for p in points if (p.panel, p.row) == (title, row))
-            if line := sorted((ticks[point.value], *point[-3:]) for point in own):
+            if line := sorted((shift * ticks[p.value], *p[-3:]) for p in own):
                 x, y, low, high = zip(*line, strict=True)
                 axes.plot(x, y, color=color, marker=marker, ms=5, ls=dash, label=row)
-                axes.fill_between(x, low, high, color=color, alpha=0.08, lw=0)
+                axes.vlines(x, low, high, color=color, lw=1, alpha=0.5)
     drawing.label_log_panels(
         figure, points[0].swept, "predicted speedup over allreduce"
     )

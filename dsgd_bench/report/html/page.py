@@ -18,7 +18,14 @@ from dsgd_bench.report.tables import (
 )
 from dsgd_bench.report.warnings import FAILURE_KINDS
 
-ALERT_KINDS = ("missing", "unfinished", "disturbed", "no-nccl", "nccl-sockets")
+ALERT_KINDS = (
+    "missing",
+    "unfinished",
+    "disturbed",
+    "no-nccl",
+    "nccl-sockets",
+    "excess-traffic",
+)
 
 
 class EmbeddableFigure(Protocol):

@@ -151,7 +151,8 @@ class HoursAnswer(HoursReport):
             own = format_amount(target.critical_batch)
             if target.assumes_critical_batch:
                 own += ", assumed; give --critical-batch"
-            yield f"The winner holds for critical batches of {low} to {high} (here {own})."
+            span = f"{low} to {high} (here {own})"
+            yield f"The winner holds for critical batches of {span}."
             if rival := self.advisor.find_gpu_update_winner(main.situation):
                 yield f"CPU updates decide the ranking: on GPUs, {rival.row} would win."
         if withheld := {x.withheld.row for x in standings if x.withheld}:
