@@ -275,7 +275,9 @@ def study_key_page() -> Iterator[str]:
     yield table(KEY_HEADER, key_rows(options, documented_fields(TuneSpec), "tune"))
     yield "## `[benchmark]`"
     yield SECTION_NOTES["benchmark"]
-    fields = documented_fields(BenchmarkSpec)
+    fields = documented_fields(BenchmarkSpec) | {
+        "add": "Further algorithms to rank, each with a row; `--add` sets this key."
+    }
     yield table(KEY_HEADER, key_rows(benchmark.table_keys(), fields, "benchmark"))
     yield "## Problem settings"
     yield "These keys belong in `[problem]`. [Data sets](data.md) describes the data."

@@ -12,15 +12,24 @@ from typing import Any, NamedTuple
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec import argument_types, model_size
-from dsgd_bench.spec.network import DEFAULT_PRESET, PRESETS
+from dsgd_bench.spec.ranges import MAX_VECTOR_LENGTH
 
 DESCRIPTION = """\
 For the study standard. Several values, as in --gradient-time 0.1,0.4, get one
-answer each; --set slowdown.factor=2,10 varies the stragglers. For figures as
-PDF, run: dsgd-bench report results/standard --figure-format pdf"""
+answer each; --set 'slowdown.factor=[2,10]' varies the stragglers. For PDF
+figures, then run: dsgd-bench report results/standard --figure-format pdf"""
 
-REPLICA_BYTES = 8
-"""Least memory of a rank per parameter: a weight and its gradient in float32."""
+
+def _parse_parameters(text: str) -> int:
+    count = model_size.parse_parameters(text)
+    if count > MAX_VECTOR_LENGTH:
+        raise ConfigError(
+            f"a model of {4 * count / 1e9:,.0f} GB is too large, because every rank "
+            "keeps several copies in its memory: give at most "
+            f"{model_size.format_parameters(MAX_VECTOR_LENGTH)} parameters, or use "
+            "dsgd-bench recommend, which shards large models"
+        )
+    return count
 
 
 class Shorthand(NamedTuple):
@@ -36,7 +45,7 @@ class Shorthand(NamedTuple):
 OPTIONS = {
     "--parameters": Shorthand(
         "problem.dimension",
-        model_size.parse_parameters,
+        _parse_parameters,
         "N",
         "parameters of your model, such as 124M or 1.5B (default: the model of --size)",
         sweeps=True,
@@ -158,23 +167,7 @@ def check_benchmark_options(arguments: argparse.Namespace) -> None:
             f"{flag} applies only to the standard benchmark, not to {arguments.study}: "
             f"name the study standard, or {remedy}"
         )
-    if parameters := given.get("--parameters"):
-        if "--workload" in given:
-            raise ConfigError(
-                "--workload and --parameters both give the model: remove one of them"
-            )
-        if arguments.nodes_of == "network":
-            _check_simulated_memory(
-                max(parameters), arguments.profile or DEFAULT_PRESET
-            )
-
-
-def _check_simulated_memory(parameters: int, profile: str) -> None:
-    gpu, needed = model_size.assumed_gpu(profile), REPLICA_BYTES * parameters
-    if profile in PRESETS and needed > gpu.memory:
+    if "--parameters" in given and "--workload" in given:
         raise ConfigError(
-            f"--parameters {model_size.format_parameters(parameters)} needs "
-            f"{needed / 1e9:,.0f} GB of memory on every rank for the model and its "
-            f"gradient, but a simulated {gpu.name} has {gpu.memory / 1e9:.0f} GB: use "
-            "dsgd-bench recommend, which shards large models"
+            "--workload and --parameters both give the model: remove one of them"
         )

@@ -142,11 +142,14 @@ def given_device(tables: Table) -> Any:
 def table_keys() -> schema.Keys:
     """Return the keys of the ``[benchmark]`` table."""
     keys = schema.keys_of(BenchmarkSpec).items()
-    return {name: key for name, key in keys if name != "modified"}
+    added: schema.Keys = {"add": (tuple[str, ...], ())}  # see `config.alternatives`
+    return {name: key for name, key in keys if name != "modified"} | added
 
 
 def _read_spec(table: Any) -> BenchmarkSpec:
-    spec = BenchmarkSpec(**schema.read_table(table, table_keys(), BENCHMARK))
+    values = schema.read_table(table, table_keys(), BENCHMARK)
+    del values["add"]
+    spec = BenchmarkSpec(**values)
     if not spec.marks_gradients:
         report_settings.reject_without_hours(report_settings.of_benchmark(spec))
     return spec

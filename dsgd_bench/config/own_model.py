@@ -6,6 +6,8 @@ All functions take the dotted settings of `Trial.flat` or `TrialInfo.factors`.
 from collections.abc import Mapping
 from typing import Any
 
+from dsgd_bench.spec.schema import format_value
+
 Settings = Mapping[str, Any]
 
 MODEL_KEYS = ("benchmark.model", "problem.kind", "problem.model", "problem.workload")
@@ -14,7 +16,7 @@ MODEL_KEYS = ("benchmark.model", "problem.kind", "problem.model", "problem.workl
 STEP_KEYS = ("problem.batch", "compute.seconds", "compute.mode")
 """The keys that describe a step of any model on the user's hardware."""
 
-MAX_STAND_IN_BYTES = 4_000_000
+MAX_STAND_IN_PARAMETERS = 1_000_000
 """Size below which an unnamed vector stands in for the size's model in a quick test."""
 
 
@@ -24,17 +26,30 @@ def list_changed_keys(settings: Settings) -> list[str]:
     return [change.partition(" = ")[0] for change in changes]
 
 
+def count_parameters(settings: Settings) -> int:
+    """Return ``problem.dimension`` as it was before a simulation shortened it."""
+    itemsize = 8 if settings.get("problem.dtype") == "float64" else 4
+    simulated: int = settings.get("network.wire_bytes", 0) // itemsize
+    return simulated or settings.get("problem.dimension", 0)
+
+
+def resolve_sweeps(settings: Settings) -> list[str]:
+    """Return the changes to the definition, with this trial's value of a swept key."""
+    values = {**settings, "problem.dimension": count_parameters(settings)}
+    changes = (change.partition(" = ") for change in settings["benchmark.modified"])
+    return [
+        f"{key} = {format_value(values[key]) if x[:1] == '[' and key in values else x}"
+        for key, _, x in changes
+    ]
+
+
 def is_own(settings: Settings) -> bool:
     """Return whether the model is not its size's, whose target then does not apply."""
     changed = list_changed_keys(settings)
     if "problem" in changed or any(key in changed for key in MODEL_KEYS):
         return True
-    if "problem.dimension" not in changed:
-        return False
-    nbytes: int = settings.get("network.wire_bytes") or 4 * settings.get(
-        "problem.dimension", 0
-    )
-    return nbytes >= MAX_STAND_IN_BYTES
+    is_resized = "problem.dimension" in changed
+    return is_resized and count_parameters(settings) >= MAX_STAND_IN_PARAMETERS
 
 
 def identify(settings: Settings) -> tuple[str, ...]:

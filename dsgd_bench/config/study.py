@@ -365,7 +365,8 @@ def _expand_trials(
     exclusions = _read_exclusions(table.pop("exclude", []))
     for name in table:
         tables = (*SECTIONS, NETWORK, "exclude", tuned.TUNE)
-        schema.check_choice(name, tables, f"the table {name}", locate_key(name))
+        if name not in tables:  # locating a key imports all algorithms and problems
+            schema.check_choice(name, tables, f"the table {name}", locate_key(name))
     for name in ("study", "problem", "algorithm"):
         if name not in table:
             raise ConfigError(f"the table {name} is missing: add [{name}]")
@@ -446,9 +447,7 @@ def _read_exclusions(tables: Any) -> list[Exclusion]:
     """Read [[exclude]], turning each value of `when` into a tuple of alternatives."""
     if not isinstance(tables, list):
         raise ConfigError("exclude must be a list of tables: write [[exclude]]")
-    known = study_keys.all_keys() | former_settings.switch_keys()
-    for old, new in renamed_settings.ALGORITHM_SETTINGS.items():
-        known[f"algorithm.{old}"] = known[f"algorithm.{new}"]
+    known = study_keys.all_keys(with_settings=False)
     exclusions = []
     for table in tables:
         fields = schema.read_table(table, schema.keys_of(Exclusion), "exclude")
@@ -457,6 +456,10 @@ def _read_exclusions(tables: Any) -> list[Exclusion]:
             name = renamed_settings.current_key(".".join(path).removeprefix("study."))
             if torch_optimizers.is_option(name):
                 known[name] = (torch_optimizers.option_type(name), None)
+            if name not in known:
+                known |= study_keys.all_keys() | former_settings.switch_keys()
+                for old, new in renamed_settings.ALGORITHM_SETTINGS.items():
+                    known[f"algorithm.{old}"] = known[f"algorithm.{new}"]
             schema.check_choice(name, known, f"exclude.when: the key {name}")
             type_ = known[name][0]
             is_sweep = sweep.is_swept(value, schema.is_list(type_))

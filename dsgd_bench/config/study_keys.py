@@ -195,8 +195,11 @@ def section_keys(
     return schema
 
 
-def all_keys() -> Keys:
-    """Return the type and default of every trial key, by dotted name."""
+def all_keys(*, with_settings: bool = True) -> Keys:
+    """Return the type and default of every trial key, by dotted name.
+
+    `with_settings` includes those of all algorithms and problems, which imports them.
+    """
     schema: Keys = {"repeat": (NonNegativeInt, 0), "seed": (Seed, 0)}
 
     def add(table: Keys, prefix: str) -> None:
@@ -207,7 +210,7 @@ def all_keys() -> Keys:
                 schema[prefix + key] = (type_, default)
 
     for section in (*SECTIONS, NETWORK):
-        kinds = SECTION_REGISTRIES.get(section, ())
+        kinds = SECTION_REGISTRIES.get(section, ()) if with_settings else ()
         add(section_keys(section, kinds), "" if section == "study" else f"{section}.")
     del schema["algorithm.optimizer"], schema["network.preset"]
     return schema

@@ -62,8 +62,10 @@ def _single_numbers(key: str, text: str) -> list[str]:
 
 def _takes_integers(key: str) -> bool:
     """Return whether a key is known to take integers only, or lists of them."""
-    keys = study_keys.all_keys() | {"repeats": (int, 1), "ranks_per_worker": (int, 1)}
-    type_, _ = keys.get(key.removeprefix("study."), (Any, None))
+    name = key.removeprefix("study.")
+    keys = study_keys.all_keys(with_settings=name.startswith(("algorithm", "problem")))
+    keys |= {"repeats": (int, 1), "ranks_per_worker": (int, 1)}
+    type_, _ = keys.get(name, (Any, None))
     return _is_integer(inspect.type_info(type_))
 
 

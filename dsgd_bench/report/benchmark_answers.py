@@ -27,7 +27,13 @@ COMPETING_KEYS = (
 )
 """Prefixes of the settings that may vary within one answer, although they are set."""
 
-SETUP_KEYS = ("benchmark.gradients", "compute.device", labels.NETWORK_NAME_KEY)
+SETUP_KEYS = (
+    "benchmark.model",
+    "benchmark.gradients",
+    "compute.device",
+    labels.NETWORK_NAME_KEY,
+)
+"""The settings whose values name an answer by themselves."""
 
 
 class SweptValue(NamedTuple):
@@ -135,10 +141,10 @@ def _find_varying(members: Sequence[Settings], prefixes: Iterable[str]) -> list[
 def _describe_model(trial: Trial) -> Settings:
     """Return a trial's settings with the model that a simulated vector stands for."""
     settings = labels.config_settings(trial)
-    is_resized = "problem.dimension" in own_model.list_changed_keys(settings)
-    if is_resized and (nbytes := settings.pop("network.wire_bytes", 0)):
-        itemsize = 8 if trial.problem.dtype == "float64" else 4
-        settings["problem.dimension"] = nbytes // itemsize
+    settings["benchmark.model"] = own_model.name_model(settings)
+    if "problem.dimension" in own_model.list_changed_keys(settings):
+        settings["problem.dimension"] = own_model.count_parameters(settings)
+        settings.pop("network.wire_bytes", None)
     return settings
 
 

@@ -63,7 +63,8 @@ LayerWidths = Annotated[tuple[SmallPositiveInt, ...], Meta(max_length=64)]
 LayerCount = Annotated[int, Meta(ge=1, le=64)]
 """Number of layers in a neural network, or of attention heads in a layer."""
 
-VectorLength = Annotated[int, Meta(ge=1, le=2 * 10**9)]
+MAX_VECTOR_LENGTH = 2 * 10**9
+VectorLength = Annotated[int, Meta(ge=1, le=MAX_VECTOR_LENGTH)]
 """Number of elements in a model."""
 
 LargePositiveInt = Annotated[int, Meta(ge=1, le=10**15)]

@@ -544,7 +544,8 @@ def check_benchmark_fits(
         raise ConfigError(
             f"{study.path}: this size fits no algorithm: the smallest needs "
             f"{format_gib(min(needed))} {place}, where {format_gib(available)} is "
-            "available: choose a smaller --size, or use fewer ranks per node"
+            "available: choose a smaller --size or model, or give each rank more "
+            "memory with fewer ranks per node"
         )
 
 

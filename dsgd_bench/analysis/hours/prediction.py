@@ -61,9 +61,7 @@ class HoursPrediction:
     extrapolation: str = ""
 
     def hours_of(self, run: RunMetrics) -> float | None:
-        """Return the hours at the throughput of one run; None if it has none."""
-        if not find_target(run.trial).has_samples:
-            return None
+        """Return the hours at the throughput of one run; None if it does not count."""
         rate = run.times.samples_per_second
         counts = any(each.trial.id == run.trial.id for each in self.runs)
         if not (counts and rate and self.hours and self.samples_per_second):

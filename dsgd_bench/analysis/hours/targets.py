@@ -21,7 +21,7 @@ class Target(NamedTuple):
 
     The global batch B needs ``least_samples * (1 + B / critical_batch)`` samples.
     `recipe` names the training that these figures assume. Unless it `has_samples`,
-    `least_samples` is arbitrary, and only ratios of hours have a meaning.
+    `least_samples` is a million, and an answer gives only ratios of hours.
     """
 
     description: str

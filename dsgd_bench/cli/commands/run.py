@@ -189,12 +189,16 @@ def _read_inputs_in_job(
 ) -> tuple["Study", Machine]:
     """Read study and machine for the ranks of the enclosing MPI job. Collective."""
     from dsgd_bench.problems import first_rank
-    from dsgd_bench.study import allocation
+    from dsgd_bench.study import allocation, plan
+    from dsgd_bench.trial.snapshot_budget import tightest_node
 
     node_sizes = [*Counter(fabric.nodes()).values()]
     with first_rank.shared_with(fabric.rank, fabric.gather):
         study, machine = _read_inputs(arguments, node_sizes, fabric.rank)
     allocation.check_mpi_job(study, fabric.nodes())
+    if arguments.shorthands and (tightest := tightest_node(fabric)):
+        available, ranks, node = tightest
+        plan.check_benchmark_fits(study, ranks * available, f"on {node}")
     if fabric.rank == 0:
         _note_mismatch(study, arguments, node_sizes)
         print_data_assumptions(study)

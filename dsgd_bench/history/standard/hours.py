@@ -72,7 +72,9 @@ class HoursMethod(ThroughputMethod):
         return [partial(hours, end) for end in range(len(prediction.Hours._fields))]
 
     def figures(self, groups: Sequence[RunGroup]) -> tuple[str, list[Estimate | None]]:
-        return "predicted h", [estimate(x.values(self.time(x))) for x in groups]
+        targets = (prediction.find_target(group.first.trial) for group in groups)
+        unit = "h" if all(x.has_samples for x in targets) else "h per 1M samples"
+        return f"predicted {unit}", [estimate(x.values(self.time(x))) for x in groups]
 
     def overviews(self, before: RunSet, after: RunSet) -> Iterator[TableSection]:
         return leader_sections(before, after)
@@ -104,12 +106,14 @@ class HoursMethod(ThroughputMethod):
         return f"{self.rate(row.change.before)} / {self.rate(row.change.after)}"
 
     def notes(self, rows: Sequence[ChangeRow]) -> Iterator[str]:
-        if target := prediction.find_target(rows[0].change.after.first.trial):
-            yield (
-                f"Hours to {target.description} are predicted, with a critical batch of"
-                f" {target.critical_batch:,.0f}; samples/s are not. A verdict must hold"
-                " at both ends of the prediction's interval."
-            )
+        target = prediction.find_target(rows[0].change.after.first.trial)
+        goal = f"to {target.description or 'your target'}"
+        yield (
+            f"Hours {goal if target.has_samples else 'per million useful samples'} are"
+            f" predicted, with a critical batch of {target.critical_batch:,.0f};"
+            " samples/s are not. A verdict must hold at both ends of the prediction's"
+            " interval."
+        )
         if all(row.change.after.first.trial.accumulation == 1 for row in rows):
             yield "These trials take one micro-batch per step; leaders may accumulate."
         if UPDATE_RATE in self.setting_differences([row.change for row in rows]):

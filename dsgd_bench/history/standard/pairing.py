@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from dsgd_bench.analysis.labels import ENV_PREFIX
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.config import own_model
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history.run_set import RunSet
 
@@ -87,7 +88,7 @@ def describe_definition(run: RunMetrics) -> str:
             f"version {settings['benchmark.version']}",
             f"size {settings['benchmark.size']}",
             f"{settings['benchmark.gradients']} gradients",
-            *settings["benchmark.modified"],
+            *own_model.resolve_sweeps(settings),
         ]
     )
 

@@ -100,7 +100,7 @@ class HoursReport(BenchmarkReport):
         config, marked = self._entries[run.trial.id][0].config, run.marked
         return {
             "hours_to_target": predict_hours(config.group).hours_of(run)
-            if config
+            if config and self.seconds_per_cost
             else None,
             "unseen_gradients": marked.unseen if marked else None,
             "spread": marked.spread if marked else None,
