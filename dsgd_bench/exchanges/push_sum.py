@@ -7,7 +7,7 @@ the model is z_i = x_i / w_i (D. Kempe, A. Dobra and J. Gehrke, FOCS 2003; M. As
 al., arXiv:1811.10792).
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +27,14 @@ from dsgd_bench.graphs import Graph
 
 if TYPE_CHECKING:
     from dsgd_bench.exchanges.sixteen_bit.fabric import SixteenBitFabric
+
+MASS = "mass"
+"""Name under which a `PushSumMass` is saved."""
+
+
+def read_weight(arrays: Mapping[str, Any]) -> float:
+    """Return the push-sum weight among a rank's kept `arrays`, or 1 without one."""
+    return float(arrays[MASS][-1]) if MASS in arrays else 1.0
 
 
 class PushSumMass:
@@ -135,7 +143,7 @@ class PushSumBase(CollectiveResource):
         self._fabric, self._ledger = fabric, fabric.ledger
         self._z, self._weights = z, weights
         self._sum = PushSumMass(z)
-        state.keep_numbered("mass", self._sum.packet)
+        state.keep_numbered(MASS, self._sum.packet)
         self.x = self._sum.x
         buffer_counts = [len(phase.sends) for cycle in cycles for phase in cycle]
         self._packets = [
@@ -343,7 +351,7 @@ class SharedMemoryPushSum(CollectiveResource):
         }
         start = PushSumMass(z).packet
         self._sums = SharedMemorySum(
-            fabric, (state or CheckpointState()).keep_numbered("mass", start)
+            fabric, (state or CheckpointState()).keep_numbered(MASS, start)
         )
 
     @property

@@ -47,6 +47,8 @@ class Behavior:
         Whether a worker's step may wait for another worker's step.
     must_close_to_wait : bool
         Whether a worker must close its generator before it waits for the others.
+    is_weighted : bool
+        Whether a worker's model counts in the average with its push-sum weight.
     """
 
     is_plugin: bool
@@ -61,6 +63,7 @@ class Behavior:
     relays: bool
     can_wait_in_step: bool
     must_close_to_wait: bool
+    is_weighted: bool
 
     @classmethod
     def of(cls, settings: LoopSettings) -> Self:
@@ -91,4 +94,6 @@ class Behavior:
             relays=relays,
             can_wait_in_step=in_lockstep or facts.waits_for not in ("", "none"),
             must_close_to_wait=is_gated and not (in_lockstep or relays),
+            is_weighted="push-sum" in traits
+            and settings.spec.settings.get("weights", True),
         )

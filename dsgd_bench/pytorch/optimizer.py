@@ -757,7 +757,10 @@ class DistributedOptimizer(Optimizer):
         states = {rank: self._up_to_date(state, rank) for rank, state in states.items()}
         names = set(LocalModel(self._module).names)
         mixes = self._settings.buffers in (None, "average")
-        gathered = GatheredState.of(self._layout, states, names, mixes=mixes)
+        is_weighted = Behavior.of(self._settings).is_weighted
+        gathered = GatheredState.of(
+            self._layout, states, names, mixes=mixes, is_weighted=is_weighted
+        )
         saved = gathered.to_dict(self._with_settings(self._method()))
         return self._after_hooks(saved | position)
 

@@ -203,6 +203,27 @@ def ranks_that_have_left_are_gathered():
             assert_holds(model, state["model"], name, 1e-14)
 
 
+def push_sum_averages_hold_every_gradient_once():
+    """Push-sum conserves the sum of the numerators, whatever the timing."""
+    for name, settings in [
+        ("osgp", {}),
+        ("osgp", {"graph": "star", "tau": 2}),
+        ("osgp", {"graph": "star", "weights": False}),
+        ("sgp", {"graph": "star"}),
+    ]:
+        x = torch.nn.Parameter(torch.zeros(1, dtype=torch.float64))
+        model, sgd = torch.nn.ParameterDict({"x": x}), torch.optim.SGD([x], lr=1.0)
+        expected = pytest.approx(-3 * (SIZE + 1) / 2, abs=1e-12)
+        with DistributedOptimizer(model, sgd, name, **settings) as optimizer:
+            for _ in range(3):
+                x.grad = torch.full_like(x, 1.0 + RANK)
+                optimizer.step()
+            with optimizer.averaged():
+                averaged = x.item()
+            gathered = shared_file(optimizer.gather_state_dict())["model"]["x"]
+        assert [averaged, gathered.item(), x.item()] == [expected] * 3, settings
+
+
 def equal_replicas_are_stored_once():
     model = torch.nn.Linear(100, 100)
     with DistributedOptimizer(model, torch.optim.Adam(model.parameters())) as optimizer:

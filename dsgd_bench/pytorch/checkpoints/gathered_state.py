@@ -1,6 +1,6 @@
 """The states of all ranks in one dictionary, and resumption on any number of ranks."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Self
 
@@ -8,6 +8,7 @@ import torch
 
 from dsgd_bench.compat import formats
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.exchanges.push_sum import read_weight
 from dsgd_bench.io.escape import printable
 from dsgd_bench.pytorch.checkpoints import storage, transfer
 from dsgd_bench.pytorch.checkpoints.state import RESET, RankState, check_owner
@@ -76,15 +77,26 @@ class GatheredState:
 
     @classmethod
     def of(
-        cls, layout: Layout, ranks: States, names: Collection[str], *, mixes: bool
+        cls,
+        layout: Layout,
+        ranks: States,
+        names: Collection[str],
+        *,
+        mixes: bool,
+        is_weighted: bool = False,
     ) -> Self:
-        """Average the parameters `names`, and the buffers if it `mixes` them."""
+        """Average the parameters `names`, and the buffers if it `mixes` them.
+
+        If it `is_weighted`, the parameters count with their push-sum weights.
+        """
         leaders = [ranks[r] for r in range(0, layout.workers, layout.ranks_per_worker)]
         server = ranks.get(layout.workers)
+        weights = [read_weight(x.arrays) if is_weighted else 1.0 for x in leaders]
         model = {}
         for name in leaders[0].model:
             if name in names:
-                model[name] = _mean(_parameter(each, server, name) for each in leaders)
+                values = (_parameter(leader, server, name) for leader in leaders)
+                model[name] = _mean(values, weights)
             else:
                 sources = leaders if mixes else leaders[:1]
                 model[name] = _mean(each.model[name] for each in sources)
@@ -220,7 +232,9 @@ def _parameter(state: RankState, server: RankState | None, name: str) -> torch.T
     return state.model[name] if is_own else newer[name]
 
 
-def _mean(values: Iterable[torch.Tensor]) -> torch.Tensor:
+def _mean(
+    values: Iterable[torch.Tensor], weights: Sequence[float] = ()
+) -> torch.Tensor:
     """Return the mean, or the first tensor if they are equal or cannot be averaged."""
     first, *others = values
     is_dense = first.layout == torch.strided and first.is_floating_point()
@@ -231,12 +245,12 @@ def _mean(values: Iterable[torch.Tensor]) -> torch.Tensor:
     mean = storage.allocate(first.shape, first.dtype)
     rows = max(1, MEAN_ELEMENTS * len(torch.atleast_1d(first)) // max(1, first.numel()))
     blocks = (torch.atleast_1d(each).split(rows) for each in (mean, first, *others))
-    are_equal = True
+    are_equal, weights = True, weights or [1.0] * (1 + len(others))
     for out, head, *rest in zip(*blocks, strict=True):
-        total = head.to(torch.float64, copy=True)
-        for each in rest:
-            total += each
-            are_equal = are_equal and torch.equal(each, head)
-        out.copy_(total.div_(1 + len(rest)))
+        total = head.to(torch.float64, copy=True).mul_(weights[0])
+        for block, weight in zip(rest, weights[1:], strict=True):
+            total.add_(block, alpha=weight)
+            are_equal = are_equal and torch.equal(block, head)
+        out.copy_(total.div_(sum(weights)))
         storage.release_pages()
     return first if are_equal else mean

@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import AlgorithmError
+from dsgd_bench.exchanges.push_sum import read_weight
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.io import input_files
 from dsgd_bench.pytorch.behavior import Behavior
@@ -46,6 +47,8 @@ class Segment:
         The model that the algorithm yielded last.
     global_steps : int
         Steps of all workers together, as far as this rank knows.
+    weight : float
+        The weight of `current` in the averaged model; 1 except under push-sum.
     """
 
     def __init__(
@@ -70,6 +73,8 @@ class Segment:
         arguments = input_files.apply_redirects(settings.spec.settings)
         self._algorithm = SteppedAlgorithm(algorithm.start(x, worker, arguments))
         self._accept(self._algorithm.advance(math.nan))
+        self._is_weighted = Behavior.of(settings).is_weighted
+        self.weight = read_weight(worker.state.arrays) if self._is_weighted else 1.0
 
     @property
     def in_step(self) -> bool:
@@ -164,6 +169,8 @@ class Segment:
             name: host_vector_copy(kept.pop(name)) for name in names
         }
         self._worker.fabric.reclaim()
+        if self._is_weighted:
+            self.weight = read_weight(state)
         return state
 
     def _advance(self, loss: float, samples: int) -> None:
@@ -173,6 +180,8 @@ class Segment:
         event = self._algorithm.advance(loss)
         if not isinstance(event, GradientRequest):
             self._accept(event)
+            if self._is_weighted and not math.isnan(self._ledger.weight):
+                self.weight = self._ledger.weight
             self._ledger.close_step(loss=loss, samples=samples)
 
     def _accept(self, event: Array | GradientRequest | None) -> None:

@@ -41,12 +41,14 @@ def _host_bytes(tensor: torch.Tensor) -> NDArray[np.uint8]:
     return np.asarray(host.copy_(tensor.detach()).view(-1).view(torch.uint8))
 
 
-def average_vector(fabric: "MpiFabric", x: Array, workers: int) -> bool:
+def average_vector(
+    fabric: "MpiFabric", x: Array, workers: int, weight: float = 1.0
+) -> bool:
     """Replace a host vector by the mean over the workers; return whether they differed.
 
-    Equal vectors are not summed, which would round them.
+    Each counts with its `weight`. Equal vectors are not summed, which would round them.
     """
-    checksums = fabric.gather(zlib.crc32(x.data))
+    checksums, weights = zip(*fabric.gather((zlib.crc32(x.data), weight)), strict=True)
     if len(set(checksums)) == 1:
         return False
     if len(set(checksums[:workers])) == 1:
@@ -54,9 +56,11 @@ def average_vector(fabric: "MpiFabric", x: Array, workers: int) -> bool:
         return False
     if fabric.rank >= workers:
         x.fill(0.0)
+    elif weight != 1.0:
+        x *= weight
     for start in range(0, x.size, SUM_ELEMENTS):
         fabric.sum(x[start : start + SUM_ELEMENTS])
-    x /= workers
+    x /= sum(weights[:workers])
     return True
 
 

@@ -710,7 +710,9 @@ class DistributedRun:
             self._warn_of_lone_load(writes)
         writes.overwrite(model.parts(mean))
         model.forget_vectors()
-        have_drifted = averaging.average_vector(mpi, mean, self._workers)
+        have_drifted = averaging.average_vector(
+            mpi, mean, self._workers, self._segment.weight
+        )
         is_identical = "identical" in self._settings.algorithm.traits
         if have_drifted and is_identical and mpi.rank == 0:
             world.warn_once(

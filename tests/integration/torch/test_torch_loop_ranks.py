@@ -78,6 +78,7 @@ PROPERTIES = (
     "weights_loaded_last_are_the_result",
     "gathered_states_resume",
     "ranks_that_have_left_are_gathered",
+    "push_sum_averages_hold_every_gradient_once",
     "diloco_keeps_its_outer_momentum_on_other_ranks",
     "equal_replicas_are_stored_once",
     "foreign_states_are_rejected",
