@@ -42,6 +42,7 @@ PAPER_TIMES = PaperTimes("adpsgd", {1.0: 1.22, 2.0: 1.28, 10.0: 1.33, 100.0: 1.3
         paper="arXiv:1710.06952, Algorithm 1",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,
+        pinned_vectors=1.25,
         gpu_vectors=1,
         waits_for="none",
         models_sent=1,

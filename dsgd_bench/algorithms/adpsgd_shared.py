@@ -41,6 +41,7 @@ from dsgd_bench.spec.search_space import SearchSpace
         paper="arXiv:1710.06952",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,
+        pinned_vectors=1.25,
         gpu_vectors=1,
         waits_for="none",
         models_sent=(0.0, 1.0),

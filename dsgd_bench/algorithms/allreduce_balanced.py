@@ -34,6 +34,7 @@ from dsgd_bench.spec.ranges import NonNegativeInt, PositiveInt
         paper="arXiv:1806.02508",
         traits={"synchronous", "mean-preserving", "identical"},
         vectors=3,
+        pinned_vectors=1,
         peer_bytes=440,
         waits_for="all",
         balances=True,

@@ -36,6 +36,7 @@ from dsgd_bench.spec.ranges import LargePositiveInt, NonNegativeInt
         paper="arXiv:2006.15704, section 3.2",
         traits={"synchronous", "mean-preserving", "identical"},
         vectors=3,
+        pinned_vectors=1,
         waits_for="all",
         max_skew=1,
         models_sent=1,

@@ -53,6 +53,7 @@ def models_sent(setup: Setup) -> tuple[float, float]:
             "per-gradient-lr",
         },
         vectors=6,
+        pinned_vectors=1.25,
         gpu_vectors=3,
         peer_bytes=200,
         waits_for="none",

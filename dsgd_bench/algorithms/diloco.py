@@ -163,8 +163,9 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
             worker.gradient(x, out=g)
             worker.update(x, g)
             for fragment in due(k):
+                own = x[fragment]  # CuPy would copy a second view of the output
                 with worker.updating:
-                    np.subtract(z[fragment], x[fragment], out=d[fragment])
+                    np.subtract(z[fragment], own, out=own if d is x else d[fragment])
                 all_reduce.begin(fragment)
             for fragment in due(k - delay):
                 all_reduce.finish(fragment)

@@ -243,6 +243,9 @@ class Facts:
     gpu_vectors : int or callable, optional
         Number of vectors that a training loop holds on a GPU besides the module and its
         optimizer, if `vectors` does not give it; see `dsgd_bench.pytorch.gpu_memory`.
+    pinned_vectors : float or callable, optional
+        Most vectors of pinned host memory with which a rank stages its GPU's transfers.
+        By default, a benchmark reserves one for each of the algorithm's vectors.
     outer_vectors : int
         Number of those that come from `buffers.outer_state`.
     server_vectors : int or callable
@@ -414,6 +417,7 @@ class Facts:
     isolating: Mapping[str, float] = field(default_factory=dict)
     equal_weights: Amount | None = None
     lock_free: bool = False
+    pinned_vectors: Amount | None = None
 
     def __post_init__(self) -> None:
         for name, values, valid in (

@@ -45,10 +45,10 @@ from dsgd_bench.algorithms.own_update import optimizer_use
 from dsgd_bench.algorithms.synchronous_server import create_server, server_vectors
 from dsgd_bench.arrays import Array
 from dsgd_bench.spec.ranges import (
+    ChunkCount,
     FractionBelowOne,
     NonNegativeFloat,
     NonNegativeInt,
-    PositiveInt,
     ServerCount,
 )
 from dsgd_bench.spec.search_space import Linear, Log, SearchSpace
@@ -65,6 +65,7 @@ SEARCH_SPACE = SearchSpace(
         paper="arXiv:2005.06728",
         traits={"synchronous", "center", "clipping-adds-momentum"},
         vectors=7,
+        pinned_vectors=3,
         gpu_vectors=8,
         server_vectors=server_vectors,
         waits_for="all",
@@ -95,7 +96,7 @@ def odsgd(  # noqa: PLR0913 (every setting is an argument)
     strength: NonNegativeFloat = 2.0,
     memory: FractionBelowOne = 0.0,
     local_momentum: bool = False,
-    chunks: PositiveInt = 1,
+    chunks: ChunkCount = 1,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

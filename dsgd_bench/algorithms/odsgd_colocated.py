@@ -31,10 +31,10 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.delay_compensation import CompensationKind
 from dsgd_bench.exchanges.pipelined_allreduce import PipelinedAllReduce
 from dsgd_bench.spec.ranges import (
+    ChunkCount,
     FractionBelowOne,
     NonNegativeFloat,
     NonNegativeInt,
-    PositiveInt,
 )
 
 
@@ -44,6 +44,7 @@ from dsgd_bench.spec.ranges import (
         paper="arXiv:2005.06728, with our placement of the servers",
         traits={"synchronous", "eventually-identical", "sgd"},
         vectors=7,
+        pinned_vectors=2,
         waits_for="all",
         models_sent=1,
         traffic="all-reduce",
@@ -70,7 +71,7 @@ def odsgd_colocated(  # noqa: PLR0913 (every setting is an argument)
     local_lr: NonNegativeFloat = 1.0,
     strength: NonNegativeFloat = 2.0,
     memory: FractionBelowOne = 0.0,
-    chunks: PositiveInt = 4,
+    chunks: ChunkCount = 4,
 ) -> Steps:
     """Yield this worker's local model before the first step and after every step.
 

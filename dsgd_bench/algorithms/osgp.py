@@ -90,6 +90,7 @@ def gpu_vectors(setup: Setup) -> int:
         paper="arXiv:1811.10792",
         traits={"asynchronous", "push-sum"},
         vectors=vectors,
+        pinned_vectors=lambda setup: vectors(setup) - 3,
         gpu_vectors=gpu_vectors,
         waits_for="neighbors, late",
         models_sent=lambda setup: to_neighbors(setup) / max(setup.settings["tau"], 1),

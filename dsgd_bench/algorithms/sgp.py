@@ -77,6 +77,7 @@ def lower_bound(case: BoundInputs) -> Bound | None:
         paper="arXiv:1811.10792, Algorithm 1",
         traits={"synchronous", "push-sum", "mean-preserving"},
         vectors=5,
+        pinned_vectors=lambda setup: gpu_vectors(setup) - 1,
         gpu_vectors=gpu_vectors,
         waits_for="neighbors",
         models_sent=models_sent,

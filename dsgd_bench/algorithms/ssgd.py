@@ -22,7 +22,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.algorithms.synchronous_server import create_server, server_vectors
 from dsgd_bench.arrays import Array
-from dsgd_bench.spec.ranges import PositiveInt, ServerCount
+from dsgd_bench.spec.ranges import ChunkCount, ServerCount
 
 
 @algorithm(
@@ -42,7 +42,7 @@ from dsgd_bench.spec.ranges import PositiveInt, ServerCount
     ),
 )
 def ssgd(
-    x: Array, worker: Worker, *, servers: ServerCount = 1, chunks: PositiveInt = 1
+    x: Array, worker: Worker, *, servers: ServerCount = 1, chunks: ChunkCount = 1
 ) -> Steps:
     """Yield the model before the first step and after every step.
 

@@ -41,7 +41,7 @@ def weighted_sum(
     vectors : sequence of arrays of shape (dim,)
         The vectors v_j; at least one.
     out : array of shape (dim,)
-        The result. It may be the first vector, but no other.
+        The result. It may be the first vector itself, but no other.
     scratch : Scratch
         A scratch block created for `out`.
     z : array of shape (dim - 1,), optional
@@ -53,10 +53,12 @@ def weighted_sum(
     ):
         return
     first_weight, *others = map(float, weights)  # a NumPy scalar could promote the sum
+    in_place = vectors[0] is out  # CuPy would copy a second view
     for part in reversed(blocks(out)):
         total = out[part]
-        if first_weight != 1.0 or vectors[0] is not out:
-            np.multiply(vectors[0][part], first_weight, out=total)
+        if first_weight != 1.0 or not in_place:
+            first = total if in_place else vectors[0][part]
+            np.multiply(first, first_weight, out=total)
         for weight, vector in zip(others, vectors[1:], strict=True):
             axpy(weight, vector[part], total, scratch)
         _debias_block(out, part, z)
@@ -71,8 +73,10 @@ def scaled_sum(
     ):
         return
     first, *others = vectors
+    in_place = first is out  # CuPy would copy a second view
     for part in reversed(blocks(out)):
-        total, partial = out[part], first[part]
+        total = out[part]
+        partial = total if in_place else first[part]
         for vector in others:
             partial = np.add(partial, vector[part], out=total)
         if scale != 1.0 or not others:

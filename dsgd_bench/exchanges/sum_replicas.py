@@ -219,7 +219,8 @@ class SumReplicas(CollectiveResource):
         with self._ledger.updating:
             for part, arrived in self._take_arrivals(streams=3):
                 if arrived is not None:
-                    np.add(x[part], arrived, out=x[part])
+                    view = x[part]  # CuPy would copy a second view of the output
+                    view += arrived
                     finish(x)
 
     def _take_arrivals(self, streams: int = 1) -> Iterator[tuple[slice, Array | None]]:

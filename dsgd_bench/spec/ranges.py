@@ -54,6 +54,9 @@ GraphName = Annotated[str, Meta(title="graph")]
 SmallPositiveInt = Annotated[int, Meta(ge=1, le=10**6)]
 """A count of items that each need memory or a request: threads, jobs, classes."""
 
+ChunkCount = Annotated[int, Meta(ge=1, le=4096)]
+"""Number of parts of a vector, each of which costs a message in every step."""
+
 ClassCount = Annotated[int, Meta(ge=2, le=10_000)]
 """Number of classes in a classification problem."""
 

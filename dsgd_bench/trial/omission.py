@@ -24,6 +24,7 @@ from dsgd_bench.trial.batch_sizes import expected_batch_sizes
 from dsgd_bench.trial.scaled_limits import scale_limits
 from dsgd_bench.trial.snapshot_budget import (
     EVALUATION_VECTORS,
+    count_pinned_vectors,
     free_unused_models,
     memory_demand,
     tightest_node,
@@ -169,7 +170,8 @@ def count_wire_bytes(trial: Trial, problem: Problem) -> int:
 def memory_needed(trial: Trial, model_bytes: int, ranks: int) -> int:
     """Return the host memory that `ranks` ranks of a trial need on one node."""
     if trial.compute.device != "cpu":
-        return ranks * EVALUATION_VECTORS * model_bytes
+        vectors = EVALUATION_VECTORS + count_pinned_vectors(trial)
+        return math.ceil(ranks * vectors * model_bytes)
     return _training_bytes(trial, model_bytes, ranks)
 
 

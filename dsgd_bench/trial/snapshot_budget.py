@@ -66,6 +66,17 @@ def memory_demand(trial: Trial) -> MemoryDemand:
     )
 
 
+def count_pinned_vectors(trial: Trial) -> float:
+    """Return the models of host memory that a GPU's rank pins for staging."""
+    facts = ALGORITHMS[trial.algorithm.kind]
+    setup = facts.setup(trial.algorithm.settings, trial.ranks)
+    if facts.pinned_vectors is not None:
+        return evaluate_amount(facts.pinned_vectors, setup)
+    return max(
+        evaluate_amount(x, setup) for x in (facts.vectors, facts.gpu_vectors or 0)
+    )
+
+
 class RankMemory(Struct, frozen=True):
     """The sizes from which the snapshot budget of a trial is computed.
 

@@ -6,6 +6,7 @@ import pytest
 import dsgd_bench as db
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.support import LoopLayout, why_unsupported
+from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
@@ -123,3 +124,10 @@ def test_chunks_are_rejected_where_the_optimizer_needs_the_whole_model(kind):
         db.read_study(study(kind, 2, 1, 4, optimizer={"clip": 1.0}))
     refusal = why_unsupported(ALGORITHMS[kind], {"chunks": 4}, LoopLayout())
     assert refusal.remedy == "set chunks=1"
+
+
+@pytest.mark.parametrize("kind", ["ssgd", "odsgd", "odsgd-colocated"])
+def test_chunks_that_would_never_finish_are_rejected(kind):
+    changes = {"algorithm": [{"kind": kind, "chunks": 10**9}], "exclude": []}
+    with pytest.raises(ConfigError, match=r"chunks.*4,?096"):
+        read_study("standard", changes)

@@ -62,6 +62,14 @@ def only_the_default_streams_wait_for_each_other():
     )
 
 
+def a_second_view_of_an_output_is_copied():
+    x, _ = ones()
+    x[:4] += x[4:]
+    assert gpus.count_overlapping_inputs() == 0
+    np.add(x[:4], 1, out=x[:4])
+    assert gpus.count_overlapping_inputs() == 1
+
+
 def a_copy_reaches_the_host_only_when_awaited():
     x, tensor = ones()
     host = memory.empty_pinned_like(x)

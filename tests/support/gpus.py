@@ -1,6 +1,7 @@
 """This rank's GPU, real or emulated, for checks that run in a `gpu_job`."""
 
 import gc
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -77,6 +78,12 @@ def take_races() -> list[str]:
     return driver.take_races() if IS_EMULATED else []
 
 
+def count_overlapping_inputs() -> int:
+    """Return how many inputs of ufuncs the emulator has copied since the last call."""
+    arrays = sys.modules.get("tests.support.emulated_cuda.arrays")
+    return arrays.launches.pop("overlapping input", 0) if arrays else 0
+
+
 def main(checks: Mapping[str, rank_checks.Check]) -> None:
     """Run the requested checks on this rank's GPU. A race fails a check."""
     select_device()
@@ -86,5 +93,6 @@ def main(checks: Mapping[str, rank_checks.Check]) -> None:
 
 def _run(check: rank_checks.Check) -> None:
     check()
+    assert not count_overlapping_inputs(), "CuPy copies a second view of an output"
     races = take_races()
     assert not races, "a synchronization is missing:\n" + "\n".join(races)

@@ -11,7 +11,8 @@ import torch
 
 from dsgd_bench import arrays
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.arrays import memory
+from dsgd_bench.arrays import cuda, memory
+from dsgd_bench.config.benchmark_forms import FORMS
 from dsgd_bench.exchanges import sum_receiver, threaded_average
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
@@ -20,8 +21,10 @@ from dsgd_bench.pytorch.driver.segment import Segment
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.harness import ScriptedProblem, make_trial
+from dsgd_bench.trial.snapshot_budget import count_pinned_vectors
 from dsgd_bench.trial.worker import TrialWorker
 from tests.support import gpus, loop_gpu_memory
+from tests.support.emulated_cuda import runtime
 
 WIDTH, STEPS, LR = 128, 8, 0.25
 MAX_BUS_RATIO = 1.1
@@ -67,13 +70,13 @@ class GpuProblem(ScriptedProblem):
         return 0.0
 
 
-def run_trial(kind, settings, steps):
-    """Train with a study's worker and its AdamW, and return the bytes sent."""
+def run_trial(kind, settings, steps, optimizer="adamw"):
+    """Train with a study's worker and its optimizer, and return the bytes sent."""
     mpi, gpu = world.connect().partition(0), arrays.get_device("cuda", get_rank())
     fabric = create_gpu_fabric(mpi, gpu, "auto")
     problem = GpuProblem(mpi.rank, np.ones(WIDTH**2, np.float32), None, gpu.put)
     trial = make_trial(
-        fabric, kind, settings=settings, optimizer=OptimizerSpec(kind="adamw")
+        fabric, kind, settings=settings, optimizer=OptimizerSpec(kind=optimizer)
     )
     worker = TrialWorker(trial, problem, fabric, CheckpointState())
     models = ALGORITHMS[kind].start(problem.initial(), worker, settings)
@@ -134,6 +137,35 @@ def no_update_is_lost():
         expected = -LR * STEPS * (size + 1) / 2 * slope
         np.testing.assert_allclose(final, expected, rtol=1e-12, err_msg=kind)
         assert not usage.mapped_bytes, kind
+
+
+# These limits give this model as many chunks as a large one has.
+@patch("dsgd_bench.arrays.vectors.BLOCK_BYTES", 2**12)
+@patch.object(sum_receiver, "CHUNK_UNIT", 64)
+def trials_pin_no_more_than_is_reserved():
+    """Nor may CuPy copy the input of a ufunc in any algorithm."""
+    cases = [(form.kind, dict(form.settings)) for form in FORMS if form.settings]
+    cases += [(kind, loop_gpu_memory.frequent(kind)) for kind in ALGORITHMS]
+    counts, faults = [], []
+
+    def count_pinned(*arguments, gradient=GpuProblem.gradient, **options):
+        counts.append(runtime.pinned_bytes() - sum(runtime.cached_pinned))
+        return gradient(*arguments, **options)
+
+    for kind, settings in cases:
+        gc.collect()
+        cuda.PINNED_POOL.free_unused()
+        counts.clear()
+        with patch.object(GpuProblem, "gradient", count_pinned):
+            run_trial(kind, settings, 4, "sgd")
+        pinned = max(counts, default=0) / (4 * WIDTH**2)
+        trial = make_trial(world.connect(), kind, settings=settings)
+        copies = gpus.count_overlapping_inputs()
+        if copies or pinned > count_pinned_vectors(trial) + 0.05:
+            faults.append(
+                f"{kind} pins {pinned:.2f} models, and copies {copies} inputs"
+            )
+    assert not faults, faults
 
 
 def memory_table_holds():

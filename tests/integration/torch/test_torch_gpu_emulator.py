@@ -23,6 +23,7 @@ CHECKS = (
     "the_source_of_a_staged_copy_may_change",
     "memory_and_synchronizations_are_counted",
     "freed_blocks_stay_reserved_for_their_stream",
+    "a_second_view_of_an_output_is_copied",
     "bytes_on_the_bus_are_counted",
     "host_and_device_operands_do_not_mix",
 )

@@ -7,7 +7,11 @@ from tests.support.rank_jobs import check_cases
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(660)]
 
-COUNTS = ("bus_bytes_in_a_loop", "bus_bytes_in_a_trial")
+COUNTS = (
+    "bus_bytes_in_a_loop",
+    "bus_bytes_in_a_trial",
+    "trials_pin_no_more_than_is_reserved",
+)
 CHECKS = (*COUNTS, "no_update_is_lost")
 
 
@@ -19,5 +23,5 @@ CHECKS = (*COUNTS, "no_update_is_lost")
 )
 def test_two_nodes(gpu_job, ranks, check):
     if check in COUNTS and emulated_cuda.is_cuda_build():
-        pytest.skip("a real GPU does not count the bytes on its bus")
+        pytest.skip("a real GPU does not count its bus traffic or pinned memory")
     gpu_job(ranks, "loop_gpu_staging").check(check)

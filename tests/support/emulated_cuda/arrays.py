@@ -148,6 +148,8 @@ def call(function: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
     outputs = [options.get("out"), arguments[:1] * (name in WRITE_FIRST_ARGUMENT)]
     if isinstance(function, np.ufunc):
         outputs.append(arguments[function.nin :])
+        inputs = (_copy_if_overlapping(x, outputs) for x in arguments[: function.nin])
+        arguments = (*inputs, *arguments[function.nin :])
     writes = [x.values for x in _device_arrays(outputs)]
     reads = [] if name in READ_NOTHING else [x.values for x in operands]
     options = {key: _to_numpy(value) for key, value in options.items()}
@@ -161,6 +163,20 @@ def call(function: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
     result = to_device(result)
     launch(name, reads, writes + [x.values for x in _device_arrays(result)])
     return result
+
+
+def _copy_if_overlapping(x: Any, outputs: Any) -> Any:
+    """Copy a ufunc's input that overlaps an output, unless both are the same object.
+
+    This is the rule of ``_copy_in_args_if_needed`` in CuPy's ``_core/_kernel.pyx``.
+    """
+    if isinstance(x, ndarray) and any(
+        x is not out and np.may_share_memory(x.values, out.values)
+        for out in _device_arrays(outputs)
+    ):
+        launches["overlapping input"] += 1
+        return x.copy()
+    return x
 
 
 def array(values: Any, dtype: Any = None) -> ndarray:

@@ -26,6 +26,12 @@ def test_a_trial_needs_the_memory_of_all_ranks_of_its_node(gib, fits, monkeypatc
             omission.admit(*arguments)
 
 
+def test_host_memory_includes_the_slots_and_the_send_buffer_that_osgp_pins():
+    changes = "algorithm.kind=osgp", "study.ranks=4", "compute.device=cuda"
+    trial = read_study("standard-1", changes).trials[0]
+    assert omission.memory_needed(trial, 100, 2) == 2 * (3 + 4 + 1) * 100
+
+
 @pytest.fixture
 def admit_with_rates(monkeypatch):
     """Admit OD-SGD, which needs 818 Mbit/s; each measurement takes a pair of rates."""
