@@ -28,7 +28,7 @@ def simulate_with_progress(
 
     plan.check_memory(plan.estimate_costs(study), jobs)
     study = unhashed_results.adopt(study, results)
-    with show_study_progress(study, silent=silent) as display:
+    with show_study_progress(silent=silent) as display:
         return simulation.simulate_study(study, results, display, jobs)
 
 
@@ -37,7 +37,7 @@ def results_of(outcome: StudyOutcome, study: Study) -> Results:
     from dsgd_bench.study import unhashed_results
 
     study = unhashed_results.match(study, outcome.folder)
-    ids = {trial_id(trial) for trial in study.trials}
+    ids = {trial_id(trial) for trial in (*study.trials, *outcome.confirmations)}
     settings = report_settings.of_study(study)
     return Results(
         outcome.folder, ids=ids, former_names=study.former_names, settings=settings

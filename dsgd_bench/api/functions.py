@@ -113,7 +113,7 @@ def run(
     resolved = unhashed_results.adopt(resolved, Path(results))
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))
-    with show_study_progress(resolved, silent=not progress) as display:
+    with show_study_progress(silent=not progress) as display:
         outcome = runner.run_study(resolved, machine_spec, Path(results), display)
     return results_of(outcome, resolved)
 

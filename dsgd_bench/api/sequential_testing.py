@@ -66,6 +66,7 @@ def _merge_outcomes(first: StudyOutcome, later: StudyOutcome) -> StudyOutcome:
         finished=first.finished + later.finished,
         skipped=first.skipped + later.skipped,
         locked=first.locked + later.locked,
+        confirmations=first.confirmations + later.confirmations,
         failed=later.failed,
         stopped=later.stopped,
     )

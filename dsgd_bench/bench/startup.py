@@ -188,6 +188,9 @@ class _TrialTimer:
         self._trials: list[dict[str, float]] = []
         self._started = 0.0
 
+    def expecting(self, _countdown: object) -> None:
+        """Do nothing before the first trial."""
+
     def starting(self, _trial: Trial, number: int, _total: int) -> None:
         """Time the run command and the baseline, then start the trial's timer."""
         self._file.unlink(missing_ok=True)

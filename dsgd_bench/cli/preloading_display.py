@@ -2,6 +2,7 @@
 
 from dsgd_bench.host.garbage import collection_paused
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.outcomes import StudyDisplay
 
 
@@ -14,6 +15,10 @@ class PreloadingDisplay:
 
     def __init__(self, display: StudyDisplay) -> None:
         self._display, self._has_loaded = display, False
+
+    def expecting(self, countdown: Countdown, /) -> None:
+        """Announce a round of trials."""
+        self._display.expecting(countdown)
 
     def starting(self, trial: Trial, number: int, total: int, /) -> None:
         """Announce the next trial."""

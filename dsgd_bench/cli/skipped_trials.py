@@ -19,6 +19,7 @@ from dsgd_bench.io.trial_folder import JOB, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.outcomes import StudyOutcome
+from dsgd_bench.study.stale_omissions import is_dropped
 
 MAX_LISTED = 4
 """Maximum number of hosts or machine-file keys to list; the rest are only counted."""
@@ -36,11 +37,13 @@ def describe_skipped(
     rows : sequence of RunMetrics
         Per-run metrics of the study's trials.
     requested : int
-        Number of trials requested.
+        Number of trials requested, including those that a pilot has dropped.
     """
     skipped = {trial_id(trial): outcome.places.of(trial) for trial in outcome.skipped}
+    skipped = {name: x for name, x in skipped.items() if not is_dropped(x)}
     if not skipped:
         return
+    requested -= sum(is_dropped(outcome.places.of(x)) for x in outcome.planned)
     rows_by_id = {row.trial.id: row for row in rows}
     times, hosts = [], Counter[str]()
     for name, folder in skipped.items():

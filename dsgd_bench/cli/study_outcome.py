@@ -29,7 +29,7 @@ END_OF_FOM_LINES = (
 )
 
 EARLY_REPORT_NOTE = (
-    "The other forms of the failed algorithms run now. If one of them ends this job,"
+    "Further trials of the failed algorithms run now. If one of them ends this job,"
     " the answer above still holds."
 )
 
@@ -48,7 +48,8 @@ def report_outcome(
     from dsgd_bench.config.identity import trial_id
     from dsgd_bench.study import saved_models
 
-    ids = {trial_id(trial) for trial in study.trials}
+    planned = {trial_id(trial) for trial in study.trials}
+    ids = planned | {trial_id(trial) for trial in outcome.confirmations}
     _print_failures(outcome)
     has_results = bool(outcome.finished or outcome.skipped)
     study_report = (
@@ -79,7 +80,7 @@ def report_outcome(
         status = FAILED
     is_valid = status in (0, TARGET_MISSED)
     if output.fom and not (is_valid and outcome.locked):  # those trials may yet fail
-        printing.print_lines([report.sentinel(is_valid, ids)])
+        printing.print_lines([report.sentinel(is_valid, planned)])
     return status
 
 

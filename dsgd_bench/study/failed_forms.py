@@ -2,6 +2,7 @@
 
 A form that crashes or hangs once is likely to do so again, and each hang costs a time
 limit. Its other trials at that size are therefore recorded as failed, and not run.
+A fault of the machine counts against a form only until the next job.
 """
 
 from collections import defaultdict
@@ -12,8 +13,15 @@ from functools import cached_property
 from msgspec import structs
 
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.io import files
-from dsgd_bench.io.trial_folder import KILLS, NOT_RUN, TrialFolder, TrialOutcome
+from dsgd_bench.host import shared_memory
+from dsgd_bench.io import files, machine_faults
+from dsgd_bench.io.trial_folder import (
+    INTERRUPTED,
+    KILLS,
+    NOT_RUN,
+    TrialFolder,
+    TrialOutcome,
+)
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.study import lock
 from dsgd_bench.trace.trials import TrialLocator
@@ -52,7 +60,7 @@ class FailedForms:
             return None
         failures = (
             folder
-            for folder in self._folders.get(_identify_form(trial), ())
+            for folder in self._folders.get(identify_form(trial), ())
             if folder.has_failed_since(self._since)
             and not folder.reason.startswith(NOT_RUN)
         )
@@ -62,7 +70,7 @@ class FailedForms:
     def _folders(self) -> dict[str, list[TrialFolder]]:
         folders = defaultdict(list)
         for trial in filter(_is_guarded, self._planned):
-            folders[_identify_form(trial)].append(self._places.of(trial))
+            folders[identify_form(trial)].append(self._places.of(trial))
         return folders
 
 
@@ -104,11 +112,27 @@ def fail_if_often_killed(folder: TrialFolder) -> None:
         )
 
 
+def find_machine_fault(
+    folder: TrialFolder, before: float
+) -> machine_faults.MachineFault | None:
+    """Return the fault that ended a trial before a time, unless it evidently lasts."""
+    is_earlier = folder.has_failed and not folder.has_failed_since(before)
+    if not is_earlier or shared_memory.is_still_short(folder.reason):
+        return None
+    return machine_faults.find_fault(folder.reason)
+
+
+def excuse(folder: TrialFolder) -> None:
+    """Turn a failure into an interruption, so that the trial and its form run again."""
+    with suppress(OSError):
+        files.write_text(folder.error, f"{INTERRUPTED}: {folder.reason}\n")
+
+
 def _is_guarded(trial: Trial) -> bool:
     return trial.benchmark is not None and trial.network is None
 
 
-def _identify_form(trial: Trial) -> str:
+def identify_form(trial: Trial) -> str:
     """Return a key that all conditions and repeats of a form share at one size."""
     first_seed = trial.seed - trial.repeat
     return trial_id(

@@ -1,15 +1,16 @@
 """Execution of a study inside an existing MPI job, on that job's ranks.
 
 A failure on any rank ends such a job, so the next job must get past it. It runs the
-algorithms that have not failed first, and does not repeat a benchmark's failed forms.
+algorithms that have not failed first, and does not repeat a benchmark's failed forms
+unless the machine was at fault.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from dsgd_bench.config import naming
 from dsgd_bench.errors import ConfigError, LaunchError, TraceError
@@ -33,6 +34,7 @@ from dsgd_bench.study import (
     trial_launch,
     trial_order,
 )
+from dsgd_bench.study.failed_forms import identify_form
 from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed, omitted
 from dsgd_bench.study.runner import Decision, decide
 from dsgd_bench.study.shared_training import SharedTraining
@@ -41,6 +43,8 @@ from dsgd_bench.trial.trial_length import extend_watchdog
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+_Result = TypeVar("_Result")
 
 RESUME_NOTE = (
     "dsgd-bench: if this job is interrupted or an algorithm fails, finished trials are "
@@ -98,74 +102,124 @@ def run_study_in_mpi_job(
     keeps_failures = is_benchmark and not policy.retries
     outcome = runner.begin_study(study, results, machine, keeps_failures=keeps_failures)
     outcome.rank_nodes = fabric.nodes()
+    if fabric.rank:
+        outcome.pilot = None  # it reads traces, and only rank 0 decides
     if is_benchmark and fabric.rank == 0:
         printing.print_stderr(RESUME_NOTE)
-    jobs = runner.build_jobs(study, machine)
     training = SharedTraining(study.trials, outcome.places)
     with (
         rank_process.progress_watchdog(fabric, machine.watchdog) as watchdog,
         job_cache.keep_setup(fabric),
     ):
-        run = _JobRun(fabric, jobs, outcome, training, watchdog, display)
-        run.process_all(policy, keeps_failures=keeps_failures)
+        _JobRun(
+            fabric, study, outcome, training, watchdog, display, policy, keeps_failures
+        ).process_all()
     return outcome
 
 
 @dataclass(frozen=True)
 class _JobRun:
-    """One rank's pass through the trials of a study; all methods are collective.
+    """One rank's pass through the trials of a study; methods are collective by default.
 
     Only rank 0 looks at the files, of which other nodes may have a stale view.
     """
 
     fabric: "MpiFabric"
-    jobs: Sequence[Job]
+    study: Study
     outcome: outcomes.StudyOutcome
     training: SharedTraining
     watchdog: Watchdog
     display: outcomes.StudyDisplay
+    policy: FailurePolicy
+    keeps_failures: bool
 
-    def process_all(self, policy: FailurePolicy, *, keeps_failures: bool) -> None:
-        """Run or skip every trial, those of algorithms that have failed last."""
-        suspects = self._find_suspects(keeps_failures=keeps_failures)
-        others = sorted({*range(len(self.jobs))} - {*suspects})
-        self._process(others, first_number=1)
-        if keeps_failures and suspects and policy.report_early:
-            self._report_early(policy.report_early)
-        self._process(suspects, first_number=len(others) + 1)
+    def process_all(self) -> None:
+        """Run or skip every trial, and last those for which the machine was too small.
 
-    def _find_suspects(self, *, keeps_failures: bool) -> list[int]:
-        trials, found = [job.trial for job in self.jobs], []
-        with self._without_timeout():
-            if self.fabric.rank == 0:
-                for trial in trials if keeps_failures else ():
-                    failed_forms.fail_if_often_killed(self.outcome.places.of(trial))
-                found = trial_order.find_suspects(trials, self.outcome)
-            return list(self.fabric.gather(found)[0])
+        If it still is, they end the job, but only after the answer for all others.
+        """
+        jobs = self._process_rounds(runner.build_jobs(self.study, self.outcome.machine))
+        if retried := self._on_first_rank(partial(self._excuse_last_faults, jobs)):
+            trials = [job.trial for job in retried]
+            self.outcome.failed = [x for x in self.outcome.failed if x[0] not in trials]
+            self._process_rounds(retried)
 
-    def _report_early(self, report: Callable[[Path], None]) -> None:
-        """Call `report` on rank 0 if there are results, while the others wait."""
+    def _process_rounds(self, jobs: list[Job]) -> list[Job]:
+        """Process `jobs` and the confirmations that follow, and return all of them."""
+        processed = []
+        while jobs:
+            suspects = self._on_first_rank(partial(self._prepare_round, jobs))
+            self._process(jobs, sorted({*range(len(jobs))} - {*suspects}))
+            if suspects:
+                self._on_first_rank(self._report_early)
+            self._process(jobs, suspects)
+            processed += jobs
+            add = partial(runner.add_confirmations, self.study, self.outcome)
+            jobs = self._on_first_rank(add)
+        return processed
+
+    def _on_first_rank(self, function: Callable[[], _Result]) -> _Result:
+        """Call `function` on rank 0 without a timeout, and broadcast its result."""
+        seconds = self.outcome.machine.watchdog
+        with rank_process.watch_trial(self.watchdog, self.fabric, None, None, seconds):
+            result = None if self.fabric.rank else function()
+            return cast(_Result, self.fabric.gather(result)[0])
+
+    def _prepare_round(self, jobs: Sequence[Job]) -> list[int]:
+        """On rank 0, review earlier failures; return the jobs that should run last."""
+        trials, outcome = [job.trial for job in jobs], self.outcome
+        for folder in map(outcome.places.of, trials) if self.keeps_failures else ():
+            failed_forms.fail_if_often_killed(folder)
+            fault = failed_forms.find_machine_fault(folder, outcome.began)
+            if fault and not fault.is_selective:
+                failed_forms.excuse(folder)
+        outcome.count_open(trials)
+        self.display.expecting(outcome.countdown)
+        if outcome.confirmations:  # their forms have already finished other trials
+            return []
+        return trial_order.find_suspects(trials, outcome)
+
+    def _excuse_last_faults(self, jobs: Sequence[Job]) -> list[Job]:
+        """On rank 0, return the open jobs of the forms that the machine has failed."""
         outcome = self.outcome
-        with self._without_timeout():
-            has_results = outcome.finished or outcome.skipped
-            if self.fabric.rank == 0 and has_results and not outcome.stopped:
-                report(outcome.folder)
-            self.fabric.barrier()
+        if not self.keeps_failures or outcome.stopped:
+            return []
+        located = [(job, outcome.places.of(job.trial)) for job in jobs]
+        forms = {
+            identify_form(job.trial)
+            for job, folder in located
+            if failed_forms.find_machine_fault(folder, outcome.began)
+        }
+        if forms:
+            self._report_early()
+        retried = []
+        for job, folder in located:
+            if folder.has_failed and identify_form(job.trial) in forms:
+                failed_forms.excuse(folder)
+                retried.append(job)
+        return retried
 
-    def _process(self, indices: Sequence[int], first_number: int) -> None:
-        trials, places = [job.trial for job in self.jobs], self.outcome.places
+    def _report_early(self) -> None:
+        """On rank 0, report the results so far, if there are any."""
+        outcome, report = self.outcome, self.policy.report_early
+        has_results = outcome.finished or outcome.skipped
+        if report and self.keeps_failures and has_results and not outcome.stopped:
+            report(outcome.folder)
+
+    def _process(self, jobs: Sequence[Job], indices: Sequence[int]) -> None:
+        trials, places = [job.trial for job in jobs], self.outcome.places
         order = trial_order.postpone_defeated(trials, indices, self.outcome)
         located = ((index, places.of(trials[index])) for index in order)
-        for number in range(first_number, first_number + len(indices)):
+        for _ in indices:
             chosen = None if self.fabric.rank else next(located)
             index, folder = self.fabric.gather(chosen)[0]
-            self._process_trial(self.jobs[index], folder, number)
+            self._process_trial(jobs[index], folder)
 
-    def _process_trial(self, job: Job, folder: TrialFolder, number: int) -> None:
+    def _process_trial(self, job: Job, folder: TrialFolder) -> None:
         fabric, outcome, display = self.fabric, self.outcome, self.display
         with _lock_and_decide(fabric, job, folder, outcome, self.training) as action:
-            if action is not Decision.ALREADY_FINISHED:
-                display.starting(job.trial, number, len(self.jobs))
+            if action is not Decision.ALREADY_FINISHED and fabric.rank == 0:
+                outcome.announce(job.trial, display)
             if isinstance(action, Job):
                 ready_job = outcome.with_previous_trial(action)
                 result = _run_trial_on_ranks(
@@ -177,10 +231,6 @@ class _JobRun:
             else:
                 outcome.locked += action is Decision.LOCKED
                 runner.record_not_run(action, folder, outcome, job.trial, display)
-
-    def _without_timeout(self) -> AbstractContextManager[None]:
-        seconds = self.outcome.machine.watchdog
-        return rank_process.watch_trial(self.watchdog, self.fabric, None, None, seconds)
 
 
 def _run_trial_on_ranks(

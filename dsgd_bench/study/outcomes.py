@@ -9,10 +9,13 @@ from typing import TYPE_CHECKING, Protocol
 from msgspec import structs
 
 from dsgd_bench.io.trial_folder import TrialOutcome
+from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.failed_forms import FailedForms
+from dsgd_bench.study.stale_omissions import StaleOmissions, is_dropped
 from dsgd_bench.trace.trials import TrialLocator
 
 if TYPE_CHECKING:
@@ -47,6 +50,9 @@ def omitted(reason: str) -> TrialResult:
 
 class StudyDisplay(Protocol):
     """Progress display for a study."""
+
+    def expecting(self, countdown: Countdown, /) -> None:
+        """Announce a round of trials; the runner keeps `countdown` up to date."""
 
     def starting(self, trial: Trial, number: int, total: int, /) -> None:
         """Announce the next trial, which is trial `number` out of `total`."""
@@ -91,7 +97,13 @@ class StudyOutcome:
     pilot : Pilot, optional
         The choice among the forms of a benchmark's algorithms.
     planned : sequence of Trial
-        The trials of this run.
+        The trials of this run, as the study lists them.
+    confirmations : list of Trial
+        The trials that a benchmark has added, in this run or an earlier one.
+    began : float
+        Start time of this run, even if earlier failures are kept.
+    countdown : Countdown
+        The trials that this run has yet to execute.
     """
 
     folder: Path
@@ -107,6 +119,38 @@ class StudyOutcome:
     rank_nodes: Sequence[str] = ()
     pilot: "Pilot | None" = None
     planned: Sequence[Trial] = ()
+    confirmations: list[Trial] = field(default_factory=list)
+    began: float = 0.0
+    countdown: Countdown = field(default_factory=Countdown)
+
+    def is_settled(self, trial: Trial) -> bool:
+        """Return whether a trial is finished, or has an omission that still holds."""
+        return self.places.of(trial).is_settled and trial not in self._stale_omissions
+
+    def count_open(self, trials: Sequence[Trial]) -> None:
+        """Add the trials that have to run to the countdown."""
+        to_run, settled = [], []
+        for trial in trials:
+            folder = self.places.of(trial)
+            if not self.is_settled(trial):
+                to_run.append(trial)
+                self.countdown.has_rechecks |= folder.is_settled
+            elif folder.ready.exists():
+                settled.append(trial)
+        self.countdown.expect(to_run, settled)
+
+    def announce(self, trial: Trial, display: StudyDisplay) -> None:
+        """Display the start of a trial, unless the pilot has dropped its form."""
+        has_lost = self.pilot and self.pilot.has_lost(trial)
+        if not has_lost or self.failed_forms.find_failure(trial):
+            display.starting(trial, *self.countdown.locate(trial))
+
+    def skip(self, trial: Trial, display: StudyDisplay) -> None:
+        """Record a trial that another run has finished or omitted."""
+        self.skipped.append(trial)
+        if trial in self.countdown and not is_dropped(self.places.of(trial)):
+            self.countdown.discard(trial)
+        display.ended(trial, "skipped")
 
     def with_previous_trial(self, job: Job) -> Job:
         """Return `job` with `earlier` set to this run's last trial launched alike."""
@@ -114,6 +158,10 @@ class StudyOutcome:
 
     def record(self, trial: Trial, result: TrialResult, display: StudyDisplay) -> None:
         """Record and display the result of a trial."""
+        if result.reason.startswith(f"{PILOT_CAUSE}:"):
+            self.finished += 1
+            return
+        self.countdown.complete(trial, has_finished=result == FINISHED)
         if result == STOPPED:
             self.stopped.append(trial)
             display.ended(trial, "stopped: the batch job is ending")
@@ -140,6 +188,10 @@ class StudyOutcome:
     def failed_forms(self) -> FailedForms:
         """Lookup of the forms of a benchmark that have failed."""
         return FailedForms(self.planned, self.places, self.since)
+
+    @cached_property
+    def _stale_omissions(self) -> StaleOmissions:
+        return StaleOmissions(self.planned, self.places, self.began, self.pilot)
 
 
 def _launch_key(trial: Trial) -> tuple[object, ...]:

@@ -37,6 +37,9 @@ _Result = TypeVar("_Result")
 class SilentDisplay:
     """A progress display without output, for all processes except the main one."""
 
+    def expecting(self, *_: object) -> None:
+        """Show nothing."""
+
     def starting(self, *_: object) -> None:
         """Show nothing."""
 

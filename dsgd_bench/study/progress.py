@@ -1,6 +1,8 @@
 """Progress display: a progress bar on a terminal, plain log lines otherwise."""
 
 import itertools
+import math
+import textwrap
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -13,21 +15,28 @@ from rich.progress import (
     BarColumn,
     MofNCompleteColumn,
     Progress,
+    Task,
     TextColumn,
     TimeElapsedColumn,
     TimeRemainingColumn,
 )
 from rich.table import Column
+from rich.text import Text
 
-from dsgd_bench.config import naming
+from dsgd_bench.config import naming, own_model
 from dsgd_bench.io import printing
 from dsgd_bench.io.console import PlainConsole
 from dsgd_bench.io.escape import printable
-from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.study import rounds
+from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.process_pool import SilentDisplay
 
 if TYPE_CHECKING:
     from dsgd_bench.study.simulation import SimulationProgress
+
+HEADING_WIDTH = 80
+"""Width in characters at which the announcement of a round is wrapped."""
 
 BAR_WIDTH = 10
 """Width of the progress bar in characters."""
@@ -67,6 +76,13 @@ class LogProgress:
         self._heading = "[-]"
         self._simulated: SimulationProgress | None = None
         self._finished = threading.Event()
+        self._countdown: Countdown | None = None
+
+    def expecting(self, countdown: Countdown) -> None:
+        """Announce a benchmark's trials, whose lines will give the time left."""
+        for line in describe_round(countdown):
+            self._countdown = countdown
+            printing.print_stderr(line)
 
     def starting(self, _: Trial | MeasurementStage, number: int, total: int) -> None:
         """Record the start time; the line is printed when the trial ends."""
@@ -99,20 +115,38 @@ class LogProgress:
         details = [f"{seconds:.1f} s"] if seconds >= MIN_PRINTED_SECONDS else []
         if self._simulated is not None:
             details += [format_speed(self._simulated)]
+        if self._countdown and (left := self._countdown.seconds_left):
+            details += [f"about {format_roughly(left)} left"]
         suffix = f" ({', '.join(details)})" if details else ""
         printing.print_stderr(
             f"{self._heading} {format_label(trial)}: {outcome}{suffix}"
         )
 
 
+class _TimeLeftColumn(TimeRemainingColumn):
+    """Rich's estimate, unless the task has its own in the field ``left``."""
+
+    def render(self, task: Task) -> Text:
+        left = task.fields.get("left")
+        return super().render(task) if left is None else Text(format_roughly(left))
+
+
 class BarProgress:
     """Progress bar with an estimate of the remaining time."""
 
-    def __init__(self, bar: Progress, trials: int) -> None:
+    def __init__(self, bar: Progress, trials: int | None) -> None:
         self._bar = bar
         self._task = bar.add_task("", total=trials)
         self._simulation_finished = threading.Event()
         self._label = ""
+        self._countdown: Countdown | None = None
+
+    def expecting(self, countdown: Countdown) -> None:
+        """Announce a round of trials, and size the bar for them."""
+        self._countdown = countdown
+        for line in describe_round(countdown):
+            self._bar.console.print(Text(line))
+        self._show(countdown)
 
     def starting(self, trial: Trial | MeasurementStage, *_: object) -> None:
         """Show the label of the running trial."""
@@ -145,21 +179,29 @@ class BarProgress:
         self._simulation_finished.set()
         if outcome not in ("finished", "skipped"):
             self._bar.console.print(f"{format_label(trial)}: {outcome}")
-        self._bar.advance(self._task)
+        if self._countdown is None:
+            self._bar.advance(self._task)
+        else:
+            self._show(self._countdown)
+
+    def _show(self, countdown: Countdown) -> None:
+        self._bar.update(self._task, completed=countdown.done, total=countdown.total)
+        if countdown.is_timed:
+            self._bar.update(self._task, left=countdown.seconds_left)
 
 
 @contextmanager
 def show_study_progress(
-    study: Study, *, silent: bool = False
+    *, silent: bool = False
 ) -> Iterator[BarProgress | LogProgress | SilentDisplay]:
     """Show a study's progress: a bar on a terminal, plain lines otherwise."""
-    with _open_display(len(study.trials), silent=silent) as display:
+    with _open_display(None, silent=silent) as display:
         yield display
 
 
 @contextmanager
 def _open_display(
-    count: int, *, silent: bool
+    count: int | None, *, silent: bool
 ) -> Iterator[BarProgress | LogProgress | SilentDisplay]:
     if silent:
         yield SilentDisplay()
@@ -173,7 +215,7 @@ def _open_display(
         MofNCompleteColumn(),
         TimeElapsedColumn(),
         TextColumn("remaining"),
-        TimeRemainingColumn(),
+        _TimeLeftColumn(),
         # Only the label shrinks on a narrow terminal, so the numbers stay readable.
         TextColumn(
             "{task.description}",
@@ -218,6 +260,38 @@ def show_task_progress(count: int, *, silent: bool) -> Iterator[Callable[[str], 
             display.ended(stage, outcome)
 
         yield finished
+
+
+def describe_round(countdown: Countdown) -> list[str]:
+    """Return lines on the model, ranks, trials and duration of a benchmark's round."""
+    trials = countdown.left
+    if not (trials and countdown.is_timed):
+        return []
+    count = "1 trial" if len(trials) == 1 else f"{len(trials)} trials"
+    duration = f"about {format_roughly(countdown.seconds_left)}"
+    if any(map(rounds.may_be_confirmed, trials)):
+        is_planned = any(trial.compute.accumulation == 1 for trial in trials)
+        count += ", then a few" if is_planned else ""
+        count += " to confirm the advice"
+    if countdown.done:
+        return [f"Next: {count}; {duration}."]
+    models = dict.fromkeys(own_model.name_model(trial.flat()) for trial in trials)
+    *smaller, largest = map(str, sorted({trial.mpi_ranks for trial in trials}))
+    sizes = f"{', '.join(smaller)} and {largest}" if smaller else largest
+    ranks = "rank" if sizes == "1" else "ranks"
+    if trials[0].network is not None:
+        ranks, duration = f"simulated {ranks}", f"{duration} of CPU time"
+    text = f"Benchmark of {', '.join(models)} on {sizes} {ranks}: {count}; {duration}."
+    if countdown.has_rechecks:
+        text += " Trials that an earlier job has omitted run only if they fit now."
+    return textwrap.wrap(printable(text), HEADING_WIDTH)
+
+
+def format_roughly(seconds: float) -> str:
+    """Format an estimated duration in a single unit."""
+    if seconds < 90:
+        return f"{math.ceil(seconds)} s"
+    return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"
 
 
 def format_evaluation(done: int, total: int) -> str:

@@ -34,7 +34,7 @@ from dsgd_bench.host import (
     provenance,
     shared_memory,
 )
-from dsgd_bench.io import files, input_files, printing
+from dsgd_bench.io import files, input_files, machine_faults, printing
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import TRACE, TrialFolder
 from dsgd_bench.plugins import loader
@@ -478,12 +478,13 @@ def report_failure(
 
     The traceback of `error` follows the message.
     """
+    message = machine_faults.with_host(message)
     first = folder.fail(message)
     if first:
         printing.print_stderr(f"{MESSAGE_PREFIX}{message}")
         if error is not None:
             printing.print_traceback(error)
-        rank_supervisor.print_continuation()
+        rank_supervisor.print_continuation(message)
     return first
 
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 from dsgd_bench.host import environment, processes
-from dsgd_bench.io import printing
+from dsgd_bench.io import machine_faults, printing
 from dsgd_bench.io.trial_folder import INTERRUPTED, TrialFolder
 from dsgd_bench.study import crash_output
 
@@ -85,14 +85,18 @@ def has_current_trial() -> bool:
     return bool(_shared[0])
 
 
-def print_continuation() -> None:
+def print_continuation(cause: str) -> None:
     """Say how to continue after the current trial has failed, if there is one."""
-    if trial := _read_current_trial():
-        printing.print_stderr(
-            f"dsgd-bench: {trial.description} has failed, which ends this MPI job; run "
-            "the same command again: it keeps the finished trials, and continues past "
-            "the failed algorithm"
-        )
+    if not (trial := _read_current_trial()):
+        return
+    repair, effect = "", "continues past the failed algorithm"
+    if fault := machine_faults.find_fault(cause):
+        repair, effect = f"{fault.remedy}, then ", "runs the missing ones"
+    printing.print_stderr(
+        f"dsgd-bench: {trial.description} has failed, which ends this MPI job; "
+        f"{repair}run the same command again: it keeps the finished trials, "
+        f"and {effect}"
+    )
 
 
 @contextmanager
@@ -143,7 +147,7 @@ class _Supervisor:
         self._name = f"rank {environment.launcher_rank() or 0}"
         self._wakeup, notify = os.pipe()
         self._sources = [output, self._wakeup]
-        self._tail = b""
+        self._tail, self._oom_kills = b"", _count_oom_kills()
         self._received: dict[int, float] = {}
         for descriptor in (*self._sources, notify):
             os.set_blocking(descriptor, False)
@@ -193,12 +197,13 @@ class _Supervisor:
         trial = _read_current_trial() if line else None
         cause = f"the MPI library aborted on {self._name}"
         cause += f": {line}" * (not line.startswith(crash_output.DELAY_NOTICE))
+        cause = machine_faults.with_host(cause)
         is_first = trial is not None and trial.folder.fail(cause)
         with suppress(OSError):
             while data:
                 data = data[os.write(2, data) :]
         if trial and is_first:
-            print_continuation()
+            print_continuation(cause)
             _release_lease(trial._replace(has_lease=True))  # rank 0 is about to die
 
     def _explain_end(self, status: int | None, trial: _CurrentTrial | None) -> int:
@@ -217,10 +222,10 @@ class _Supervisor:
             time.sleep(GRACE_SECONDS)  # the launcher kills all others when one exits
             return EXIT_INTERRUPTED
         status = status or 0
-        cause = self._describe_death(status)
+        cause = machine_faults.with_host(self._describe_death(status))
         if trial is None or trial.folder.fail(cause):
             printing.print_stderr(f"dsgd-bench: {cause}")
-            print_continuation()
+            print_continuation(cause)
         _release_lease(trial)
         return 128 - status if status < 0 else status or 1
 
@@ -244,12 +249,24 @@ class _Supervisor:
             )
 
     def _describe_death(self, status: int) -> str:
+        if status == -signal.SIGKILL and _count_oom_kills() > self._oom_kills:
+            return (
+                f"{self._name} was killed by SIGKILL ({machine_faults.OUT_OF_MEMORY})"
+            )
         if status < 0:
             name = next((x.name for x in signal.Signals if x == -status), "a signal")
             return f"{self._name} was killed by {name} ({signal.strsignal(-status)})"
         if crash_output.TIMEOUT_HEADER.encode() in self._tail:
             return f"{self._name} hung in native code: its stack trace is in the output"
         return f"{self._name} exited with status {status} during the trial"
+
+
+def _count_oom_kills() -> int:
+    """Return how many processes Linux has killed on this host for lack of memory."""
+    with suppress(OSError, ValueError):
+        words = Path("/proc/vmstat").read_bytes().split()
+        return int(words[words.index(b"oom_kill") + 1])
+    return 0
 
 
 def _release_lease(trial: _CurrentTrial | None) -> None:

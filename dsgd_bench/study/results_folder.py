@@ -40,3 +40,11 @@ def current_time(folder: Path) -> float:
     """
     with tempfile.TemporaryFile(dir=folder) as probe:
         return os.fstat(probe.fileno()).st_mtime
+
+
+def modification_time(path: Path) -> float:
+    """Return when a file was written, by the file system's clock; 0 if missing."""
+    try:
+        return path.stat().st_mtime
+    except OSError:
+        return 0.0

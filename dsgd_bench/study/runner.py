@@ -7,13 +7,14 @@
 3. Execute it, with the machine's launcher (`trial_launch`) or in the simulator.
 4. Record its result in the `StudyOutcome`.
 
+A benchmark then repeats these steps for each round of confirming trials (`rounds`).
 If this process is itself a rank of an MPI job, `inside_job` takes the same steps on the
 ranks of that job.
 """
 
 import enum
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 from pathlib import Path
 
@@ -33,6 +34,7 @@ from dsgd_bench.study import (
     lock,
     memory,
     results_folder,
+    rounds,
     saved_models,
     stale_segments,
     stopping,
@@ -122,34 +124,53 @@ def run_study(
         saved_models.set_aside_unsaved(study, results)
         shared_memory.remove_leftovers()  # segments left by a run that was killed
         stale_segments.remove(machine)
-    jobs = build_jobs(study, machine)
     training = SharedTraining(study.trials, outcome.places)
     execute = execute or partial(launch_trial, display=display)
-    planned, numbers = [job.trial for job in jobs], dict[int, int]()
+    process = partial(
+        _process_trial,
+        outcome=outcome,
+        display=display,
+        execute=partial(_reuse_or_execute, training, execute),
+        on_contention=cache(partial(_warn_of_second_command, outcome.folder)),
+    )
+    jobs = build_jobs(study, machine)
+    while jobs:
+        outcome.count_open([job.trial for job in jobs])
+        display.expecting(outcome.countdown)
+        _process_round(jobs, outcome, process, helpers_alive)
+        jobs = add_confirmations(study, outcome)
+    return outcome
+
+
+def _process_round(
+    jobs: Sequence[Job],
+    outcome: StudyOutcome,
+    process: Callable[[Job], bool],
+    helpers_alive: Callable[[], bool] | None,
+) -> None:
+    """Call `process` for each job, and again for those that it finds locked."""
+    planned = [job.trial for job in jobs]
     remaining, retry = list(range(len(jobs))), True
-    warn_once = cache(partial(_warn_of_second_command, outcome.folder))
     while remaining and retry:
         finished_before = outcome.finished
         # Checked before the trials, so that the last helper's results are not missed.
         helpers_busy = helpers_alive is not None and helpers_alive()
-        remaining = [
-            index
-            for index in trial_order.postpone_defeated(planned, remaining, outcome)
-            if not _process_trial(
-                jobs[index],
-                (numbers.setdefault(index, len(numbers) + 1), len(jobs)),
-                outcome,
-                display,
-                partial(_reuse_or_execute, training, execute),
-                warn_once,
-            )
-        ]
+        order = trial_order.postpone_defeated(planned, remaining, outcome)
+        remaining = [index for index in order if not process(jobs[index])]
         # Retry locked trials: if their owner has died, nobody else would run them.
         retry = outcome.finished > finished_before or helpers_busy
         if remaining and helpers_busy:
             time.sleep(POLL_SECONDS)
-    outcome.locked = len(remaining)
-    return outcome
+    outcome.locked += len(remaining)
+
+
+def add_confirmations(study: Study, outcome: StudyOutcome) -> list[Job]:
+    """Add the next round of confirming trials to `outcome`, and return their jobs."""
+    added = rounds.next_round([*study.trials, *outcome.confirmations], outcome.places)
+    outcome.confirmations += added
+    jobs = build_jobs(structs.replace(study, trials=tuple(added)), outcome.machine)
+    # A round may lack the study's largest size, which alone has all hosts.
+    return [structs.replace(job, largest=False) for job in jobs]
 
 
 def _reuse_or_execute(
@@ -182,8 +203,9 @@ def begin_study(
     except OSError as error:
         raise results_folder.unwritable_error(folder, error) from None
     results_folder.check_writable(folder)
-    since = 0.0 if keeps_failures else results_folder.current_time(folder)
-    outcome = StudyOutcome(folder, since, machine, planned=study.trials)
+    began = results_folder.current_time(folder)
+    since = 0.0 if keeps_failures else began
+    outcome = StudyOutcome(folder, since, machine, planned=study.trials, began=began)
     if any(trial.marks_gradients for trial in study.trials):
         from dsgd_bench.study.pilot import Pilot  # other studies do not need it
 
@@ -219,7 +241,6 @@ def _without_swept_variables(machine: Machine, trial: Trial) -> Machine:
 
 def _process_trial(
     job: Job,
-    position: tuple[int, int],
     outcome: StudyOutcome,
     display: StudyDisplay,
     execute: TrialExecutor,
@@ -231,12 +252,12 @@ def _process_trial(
     """
     trial = job.trial
     folder = outcome.places.of(trial)
-    if folder.is_settled:  # no lock is needed to skip it
+    if outcome.is_settled(trial):  # no lock is needed to skip it
         if _finished_by_helper(folder, outcome):
-            display.starting(trial, *position)
+            outcome.announce(trial, display)
         record_not_run(Decision.ALREADY_FINISHED, folder, outcome, trial, display)
         return True
-    display.starting(trial, *position)
+    outcome.announce(trial, display)
     try:
         with lock.lock_folder(folder.path) as acquired:
             decision = decide(job, folder, outcome, acquired=acquired)
@@ -266,7 +287,7 @@ def decide(
     A trial that failed after `outcome.since` is not retried. Otherwise every element
     of a job array would attempt the same failing trial in turn.
     """
-    if folder.is_settled:
+    if outcome.is_settled(job.trial):
         return Decision.ALREADY_FINISHED
     failure, pilot = outcome.failed_forms.find_failure(job.trial), outcome.pilot
     is_left_out = folder.reason.startswith(NOT_RUN)
@@ -334,13 +355,14 @@ def record_not_run(
         result = FINISHED if folder.ready.exists() else omitted(folder.omission)
         outcome.record(trial, result, display)
     elif decision is Decision.ALREADY_FINISHED:
-        outcome.skipped.append(trial)
-        display.ended(trial, "skipped")
+        outcome.skip(trial, display)
     elif decision is Decision.LOCKED:
-        display.ended(trial, LOCKED_MESSAGE)
+        pilot = outcome.pilot
+        if not (pilot and (pilot.is_pending(trial) or pilot.has_lost(trial))):
+            display.ended(trial, LOCKED_MESSAGE)
     elif decision is Decision.ALREADY_FAILED:
         outcome.record(trial, failed(folder.reason), display)
-    else:
+    elif trial in outcome.countdown or not outcome.stopped:  # not its rival forms too
         outcome.record(trial, STOPPED, display)
 
 
@@ -348,13 +370,5 @@ def _finished_by_helper(folder: TrialFolder, outcome: StudyOutcome) -> bool:
     """Return whether a finished trial counts as part of this run."""
     markers = folder.ready, folder.omitted
     return outcome.has_helpers and any(
-        _modified_since(marker, outcome.since) for marker in markers
+        results_folder.modification_time(marker) > outcome.since for marker in markers
     )
-
-
-def _modified_since(marker: Path, since: float) -> bool:
-    """Return whether a marker file was modified after `since` (file system time)."""
-    try:
-        return marker.stat().st_mtime > since
-    except OSError:
-        return False

@@ -21,7 +21,7 @@ from dsgd_bench.io.trial_folder import (
     list_shards,
 )
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import lock, submit, unhashed_results
+from dsgd_bench.study import lock, rounds, submit, unhashed_results
 from dsgd_bench.trace import checkpoint, pending, trials, user_loop
 from dsgd_bench.trace.progress import LatestEpoch
 from dsgd_bench.trace.reader import open_trace, read_fabric
@@ -195,7 +195,21 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
         )
         _add_trial(status, name, description, trial_folder, jobs)
     status.notes += tuple(_describe_pilot_progress(status, index))
+    if not any(states.is_active(state) for _, state in status.jobs):
+        _add_due_confirmations(status, index)
     return status
+
+
+def _add_due_confirmations(status: StatusSummary, index: "TrialIndex") -> None:
+    """Add a note if a benchmark lacks nothing but its next confirming trials."""
+    if not status.counts.keys() <= {"finished", "omitted", "failed"}:
+        return
+    stored = filter(None, (trials.read_trial(folder) for _, folder in index.values()))
+    if due := rounds.find_due([*stored], trials.TrialLocator(status.folder)):
+        status.notes += (
+            f"trials that have yet to confirm the advice: {len(due)}; the same run, "
+            "simulate or submit command starts them",
+        )
 
 
 def _describe_pilot_progress(
@@ -290,6 +304,7 @@ def _index_study_trials(folder: Path, study: Study) -> TrialIndex:
     """Return the trials of a study."""
     places = trials.TrialLocator(folder)
     matched = unhashed_results.match(study, folder).trials
+    matched += tuple(rounds.find_started(matched, places))
     return {
         trial_id(trial): (naming.describe_trial(trial), places.of(trial))
         for trial in _with_removed_inputs(matched, folder)

@@ -18,11 +18,20 @@ from dsgd_bench.config.benchmark_forms import split_alternatives
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.io import files, printing
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import job_snapshot, lock, plan
+from dsgd_bench.study import job_snapshot, lock, plan, rounds
+from dsgd_bench.study.failed_forms import identify_form
 from dsgd_bench.study.gpu_request import check_gpu_request
 from dsgd_bench.study.omission_forecast import forecast_omissions
+from dsgd_bench.study.stale_omissions import did_not_fit
 from dsgd_bench.trace import trials
+
+UNFIT_NOTE = (
+    "earlier jobs have omitted trials for their memory or links: after a repair, "
+    "submit --failed checks them again"
+)
 
 
 @dataclass(frozen=True)
@@ -97,7 +106,7 @@ def plan_submission(
     submission : Submission
         The study and the machine.
     failed : bool
-        Submit only failed trials.
+        Submit only failed trials, and those that did not fit their job.
     resubmit : collection of str
         Ids of trials to submit even if they have finished or have not failed.
 
@@ -115,16 +124,30 @@ def plan_submission(
     counts = dict.fromkeys(("finished", "held", "unknown", "other"), 0)
     to_submit: list[Trial] = []
     places = trials.TrialLocator(submission.folder)
-    for trial in submission.study.trials:
+    planned = submission.study.trials
+    added = rounds.find_started(planned, places)
+    added += rounds.find_due([*planned, *added], places)
+    # An active job goes on to the confirmations of its size, although it lists none.
+    for path, record in job_records.items():
+        if states.is_active(job_states[path]):
+            reserved |= {trial_id(x) for x in added if x.mpi_ranks == record.ranks}
+    unfit = [x for x in (*planned, *added) if did_not_fit(x, places.of(x))]
+    reopened = {
+        identify_form(trial)
+        for trial in unfit
+        if failed or _requests_other_nodes(submission, places.of(trial))
+    }
+    for trial in (*planned, *added):
         folder = places.of(trial)
+        is_reopened = folder.omitted.exists() and identify_form(trial) in reopened
         names = {trial_id(trial), folder.name}  # the folder may have a legacy id
         if trial_id(trial) in resubmit:
             to_submit.append(trial)
-        elif folder.is_settled:
+        elif folder.is_settled and not is_reopened:
             counts["finished"] += 1
         elif names & reserved:
             counts["unknown" if names & uncertain else "held"] += 1
-        elif failed and not folder.has_failed:
+        elif failed and not (folder.has_failed or is_reopened):
             counts["other"] += 1
         else:
             to_submit.append(trial)
@@ -134,8 +157,18 @@ def plan_submission(
         notes=(
             *unknown_state_notes(job_records, job_states),
             *_describe_benchmark(to_submit, submission.folder),
+            *([UNFIT_NOTE] if unfit and not reopened else []),
         ),
     )
+
+
+def _requests_other_nodes(submission: Submission, folder: TrialFolder) -> bool:
+    """Return whether the request to Slurm has changed since a trial's last job."""
+    with suppress(DsgdError):
+        before, now = Job.read(folder.job).machine.slurm, submission.machine.slurm
+        if before and now:  # a job has its own copy of the template
+            return structs.replace(before, template=now.template) != now
+    return False
 
 
 def _describe_benchmark(to_submit: Sequence[Trial], folder: Path) -> Iterator[str]:
@@ -145,6 +178,8 @@ def _describe_benchmark(to_submit: Sequence[Trial], folder: Path) -> Iterator[st
     running = sum(map(len, split_alternatives(to_submit)))
     if running < len(to_submit):
         yield f"about {running} of these trials will run; the others have weaker forms"
+    if any(map(rounds.may_be_confirmed, to_submit)):
+        yield "each job ends with a few trials that confirm the advice"
     stored = map(trials.read_trial, trials.find(folder))
     others = {x.benchmark.size for x in stored if x and x.benchmark}
     if others and others.isdisjoint(sizes):
@@ -216,10 +251,13 @@ def _group_by_size(
         running = set(map(id, main + pilots))
         times = [cost.seconds for cost in members if id(cost.trial) in running]
         estimates = [seconds for seconds in times if seconds is not None]
+        added = rounds.estimate_seconds((cost.trial, cost.seconds) for cost in members)
         groups.append(
             TrialGroup(
                 trials=tuple(cost.trial for cost in members),
-                seconds=sum(estimates) if len(estimates) == len(times) else None,
+                seconds=sum(estimates) + added
+                if len(estimates) == len(times)
+                else None,
                 batch=batch,
                 cores_per_rank=batch.cores_per_rank
                 or submission.machine.threads_per_rank,

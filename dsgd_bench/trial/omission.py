@@ -76,9 +76,9 @@ def admit(
     model_bytes = problem.dimension * problem.dtype.itemsize
     free_unused_models(problem)  # of an earlier trial in the same MPI job
     if tightest := tightest_node(fabric):
-        available, ranks, _ = tightest
+        available, ranks, host = tightest
         needed = memory_needed(trial, model_bytes, ranks)
-        _check_memory(needed, ranks * available, "per node")
+        _check_memory(needed, ranks * available, "per node", host)
     if device.kind != "cpu":
         _check_gpu_memory(fabric, trial, problem, cast("Gpu", device))
     if fabric.size == 1:
@@ -180,11 +180,12 @@ def _training_bytes(trial: Trial, model_bytes: int, ranks: int) -> int:
     return (ranks * demand.vectors + demand.server_vectors) * model_bytes
 
 
-def _check_memory(needed: int, available: int, place: str) -> None:
+def _check_memory(needed: int, available: int, place: str, host: str) -> None:
     if needed > available:
         raise OmittedError(
             f"{MEMORY}: needs {format_gib(needed)} {place} "
-            f"({format_gib(available)} available)"
+            f"({format_gib(available)} available on {host}); with more memory, "
+            "the same command runs what is missing"
         )
 
 
@@ -206,7 +207,8 @@ def _check_gpu_memory(
     fabric.barrier()  # ranks that share a GPU see each other's activations
     available = device.available_memory() + 2 * model_bytes if has_run else 0
     needed = _training_bytes(trial, model_bytes, 1)
-    _check_memory(needed, fabric.agree(available, min), "per GPU")
+    least, host = min(zip(fabric.gather(available), fabric.nodes(), strict=True))
+    _check_memory(needed, least, "per GPU", host)
 
 
 def _check_traffic(trial: Trial, seconds: float, remark: str = "") -> None:

@@ -114,8 +114,17 @@ def law_published() -> str:
             ratios.append(implied / predicted.value)
             covered += predicted.low <= implied <= predicted.high
         sources = len({run["source"] for run in own})
-        table.append((title, f"{len(own)} ({sources})", f"{geometric_mean(ratios):.2f}", str(covered)))
-    return markdown(("class", "runs (sources)", "published / predicted", "in the interval"), table)
+        table.append(
+            (
+                title,
+                f"{len(own)} ({sources})",
+                f"{geometric_mean(ratios):.2f}",
+                str(covered),
+            )
+        )
+    return markdown(
+        ("class", "runs (sources)", "published / predicted", "in the interval"), table
+    )
 
 
 TABLES = law_constants, law_validation, law_published

@@ -35,7 +35,7 @@ from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import plan
+from dsgd_bench.study import plan, rounds
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -134,6 +134,8 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
     costs = plan.estimate_costs(study, machine)
     count = f"{len(main)} trial{'s' * (len(main) != 1)}"
     count += f" and {len(pilots)} of other forms in a pilot" * bool(pilots)
+    if any(map(rounds.may_be_confirmed, main)):
+        count += ", then a few to confirm the advice"
     console = create_console()
     print_unwrapped(console, _plan_table(study, costs))
     for line in _describe_exclusions(study):
@@ -162,8 +164,10 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
         console.print(f"{count}; nothing was simulated")
         return
     known = [cost.seconds for cost in costs if cost.seconds is not None]
-    total = format_duration(sum(known)) if len(known) == len(costs) else "unknown"
-    core_hours = sum((c.seconds or 0) * c.trial.mpi_ranks for c in costs) / 3600
+    seconds = sum(known) + rounds.estimate_seconds((c.trial, c.seconds) for c in costs)
+    total = format_duration(seconds) if len(known) == len(costs) else "unknown"
+    used = [(c.trial, (c.seconds or 0) * c.trial.mpi_ranks) for c in costs]
+    core_hours = (sum(x for _, x in used) + rounds.estimate_seconds(used)) / 3600
     console.print(
         f"{count}, estimated duration {total}, "
         f"{core_hours:.2f} rank-hours; nothing was run"

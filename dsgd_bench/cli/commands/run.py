@@ -131,7 +131,7 @@ def execute(arguments: argparse.Namespace) -> int:
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
-        with _record_pending(study, arguments), show_study_progress(study) as progress:
+        with _record_pending(study, arguments), show_study_progress() as progress:
             display = PreloadingDisplay(progress)
             return runner.run_study(study, machine, arguments.results, display)
 
@@ -259,7 +259,7 @@ def _run_on_ranks(
     )
     with (
         nullcontext() if fabric.rank else _record_pending(study, arguments),
-        show_study_progress(study, silent=fabric.rank > 0) as display,
+        show_study_progress(silent=fabric.rank > 0) as display,
     ):
         return inside_job.run_study_in_mpi_job(
             study, machine, arguments.results, display, fabric, policy

@@ -136,7 +136,7 @@ def execute(arguments: argparse.Namespace) -> int:
         is_part = bool(arguments.ranks or arguments.nodes)
         with (
             pending.recorded(study, arguments.results, is_part=is_part),
-            show_study_progress(study) as display,
+            show_study_progress() as display,
         ):
             return simulation.simulate_study(
                 study, arguments.results, display, arguments.j

@@ -66,7 +66,9 @@ def add_parser(subparsers: Subparsers) -> None:
         help="preview the job scripts and their cost without submitting them",
     )
     command.add_argument(
-        "--failed", action="store_true", help="submit only the trials that failed"
+        "--failed",
+        action="store_true",
+        help="submit only the trials that failed, or did not fit their job",
     )
     add_tune_option(command)
     add_rerun_legacy_option(command)

@@ -9,6 +9,7 @@ from dsgd_bench.analysis.hours.prediction import FAILED
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.benchmark_forms import BASELINE
 from dsgd_bench.host.mpi_bugs import identify_library
+from dsgd_bench.io.machine_faults import find_fault
 from dsgd_bench.io.trial_folder import NOT_RUN
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
@@ -25,13 +26,8 @@ RETRY = (
     " run --retry-failed or submit --failed."
 )
 
-CAUSE_SETTINGS = {
-    r"SIGKILL|: Killed|signal 9\b|out of memory|oom.kill|MemoryError": (
-        "fewer ranks per node or a smaller --size, in case memory ran out"
-    ),
-    r"SIGBUS|Bus error": "a larger /dev/shm, or --transport mpi",
-}
-"""Pattern in the cause of a failure -> the setting to try."""
+KILLED = re.compile(r"SIGKILL|: Killed|signal 9\b")
+"""The launchers' words for a rank that was killed for an unknown reason."""
 
 
 def describe_missing_rows(grid: ResultGrid) -> str:
@@ -68,18 +64,20 @@ def describe_failures(grid: ResultGrid, runs: Sequence[RunMetrics]) -> Iterator[
         first = min(crashes, key=lambda run: run.reason.startswith(NOT_RUN))
         cause = first.reason.partition("\n")[0].rstrip(".")
         setting = suggest_setting(first.trial.algorithm, cause, runs)
+        advice = f"Try {setting}. {RETRY}" if row == rows[-1] else f"Try {setting}."
+        if fault := find_fault(cause):
+            advice = f"The machine is at fault: {fault.remedy}, and repeat the command."
         yield (
             f"{title} failed on {_name_sizes(sizes, grid)}, in {first.trial.id}/:"
             f" {cause}.{_describe_substitute(row, sizes, grid)}"
-            f" Try {setting}." + f" {RETRY}" * (row == rows[-1])
+            f" {advice}"
         )
 
 
 def suggest_setting(kind: str, cause: str, runs: Sequence[RunMetrics]) -> str:
     """Return a setting that takes an algorithm off the path on which it has failed."""
-    for pattern, setting in CAUSE_SETTINGS.items():
-        if re.search(pattern, cause, re.IGNORECASE):
-            return setting
+    if KILLED.search(cause):
+        return "fewer ranks per node or a smaller --size, in case memory ran out"
     largest = max(runs, key=lambda run: run.trial.ranks, default=None)
     if largest is None or largest.fabric == "virtual":
         return "dsgd-bench check" if largest else "dsgd-bench doctor"

@@ -123,6 +123,8 @@ def rank_groups(
 ) -> list[Standing]:
     """Return the standings of one answer's configurations, which need no traces."""
     grid = arrange_results(compare_configs(groups), omitted, _assess)
+    if not grid.situations:
+        return []
     return [*_create_advisor(replace(grid, is_complete=is_complete)).standings.values()]
 
 

@@ -1,6 +1,7 @@
 """An algorithm that fails costs its own row, and an interruption costs nothing."""
 
 import os
+import platform
 import re
 import signal
 import sys
@@ -18,6 +19,7 @@ from tests.support.failing_algorithms import (
     measured_rows,
     unwrap,
 )
+from tests.support.standard_runs import as_options
 
 pytestmark = pytest.mark.slow
 
@@ -110,6 +112,39 @@ def test_the_answer_precedes_the_other_form_of_a_failed_row(dsgd_bench):
     retried = dsgd_bench.in_job(2, *words, "--retry-failed")
     assert retried.returncode == 0, retried.stderr
     assert measured_rows(dsgd_bench.folder) == {"adpsgd", "sgp"}
+
+
+@pytest.mark.parametrize(
+    ("fault", "remedy"), [("full-disk", "free space"), ("no-memory", "more memory")]
+)
+def test_the_same_mpi_job_completes_after_a_repair(dsgd_bench, fault, remedy):
+    words = "run", "standard", *UNDISTURBED, *select("adpsgd-shared,osgp")
+    faults = inject(f"osgp:{fault}:step:1")
+    first = dsgd_bench.in_job(2, *words, **faults)
+    assert f"on {platform.node()}, rank 1" in first.stderr
+    assert remedy in first.stderr
+    unrepaired = dsgd_bench.in_job(2, *words, **faults)
+    if fault == "no-memory":  # the algorithms that need less get their answer
+        assert measured_rows(dsgd_bench.folder) == {"adpsgd"}
+        assert remedy in unwrap(unrepaired.stdout)
+    repaired = dsgd_bench.in_job(2, *words)
+    assert repaired.returncode == 0, repaired.stderr
+    assert "FOM trials_finished 4 count" in repaired.stdout
+
+
+def test_a_failed_confirmation_keeps_the_answer(dsgd_bench):
+    """The update of this model is long enough for accumulation to pay."""
+    changes = "problem.dimension=2000000", "compute.seconds=0.01", "compute.device=cpu"
+    words = "run", "standard", *select("allreduce-bucketed", repeats=1)
+    words += *as_options([*changes, "slowdown.kind=none"]), "--transport=mpi"
+    first = dsgd_bench.in_job(2, *words, **inject("allreduce.*:raise:confirming:1"))
+    assert CONTINUATION in first.stderr
+    second = dsgd_bench.in_job(2, *words)
+    assert "FOM trials_failed 1 count" in second.stdout, second.stderr
+    assert "The ranking lacks" not in unwrap(second.stdout)
+    retried = dsgd_bench.in_job(2, *words, "--retry-failed")
+    assert retried.returncode == 0, retried.stderr
+    assert ": finished" not in dsgd_bench.in_job(2, *words).stderr
 
 
 def test_an_ordinary_study_repeats_its_failed_algorithm_last(dsgd_bench):

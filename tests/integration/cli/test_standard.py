@@ -26,7 +26,7 @@ def test_a_job_runs_the_benchmark_on_all_its_ranks(dsgd_bench):
 
 
 @pytest.mark.parametrize("in_job", [False, True])
-def test_omitted_trials_are_no_failures_and_are_not_repeated(dsgd_bench, in_job):
+def test_omitted_trials_are_no_failures_and_one_is_checked_again(dsgd_bench, in_job):
     changes = "benchmark.round_seconds=1e-9", "algorithm.kind=osgp", "study.ranks=1,2"
     words = "run", "standard", *OPTIONS, *as_options(changes)
     first = dsgd_bench.in_job(2, *words) if in_job else dsgd_bench(*words)
@@ -34,7 +34,7 @@ def test_omitted_trials_are_no_failures_and_are_not_repeated(dsgd_bench, in_job)
     assert "FOM trials_omitted 3 count" in first.stdout
     assert "Omitted for traffic: sgp on 2 ranks needs" in first.stdout
     second = dsgd_bench(*words)
-    assert (second.returncode, "omitted (" in second.stderr) == (0, False)
+    assert (second.returncode, second.stderr.count("omitted (")) == (0, 1)
 
 
 def test_a_benchmark_that_omits_everything_says_why(dsgd_bench):

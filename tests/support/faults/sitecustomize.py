@@ -3,11 +3,13 @@
 Python imports this module at start-up if its folder is on PYTHONPATH. DSGD_TEST_FAULTS
 has words ``KINDS:HOW:WHEN:RANK``, where KINDS is a regular expression and RANK may be
 ``all``. WHEN is ``setup``, ``step`` or ``cleanup`` of the generator, ``slowed`` for a
-step of a trial with a slowdown, or ``after`` for the end of a finished trial.
+step of a trial with a slowdown, ``confirming`` for the set-up of one with accumulation,
+or ``after`` for the end of a finished trial.
 A fault first appends its algorithm and word to ``faults-RANK.txt`` in the work folder.
 """
 
 import ctypes
+import errno
 import importlib.machinery
 import os
 import re
@@ -23,7 +25,13 @@ def raise_error():
     raise OSError("the NIC is on fire")
 
 
+def raise_errno(number):
+    raise OSError(number, os.strerror(number))
+
+
 FAULTS = {
+    "full-disk": lambda: raise_errno(errno.ENOSPC),
+    "no-memory": lambda: raise_errno(errno.ENOMEM),
     "raise": raise_error,
     "exit": lambda: sys.exit(0),
     "abort": os.abort,
@@ -58,6 +66,8 @@ def patch(rank_process):
     def start_faulty(*arguments):
         is_slowed = current["trial"].slowdown.kind != "none"
         reach("setup")
+        if current["trial"].compute.accumulation > 1:
+            reach("confirming")
         with closing(start(*arguments)) as steps:
             for model in steps:
                 try:

@@ -204,6 +204,8 @@ class RecordingObserver:
     def __init__(self) -> None:
         self.ended_as: list[str] = []
 
+    def expecting(self, *_: object) -> None: ...
+
     def starting(self, trial: Trial, number: int, of: int, /) -> None:
         raise AssertionError(f"{trial} is run again")
 
@@ -232,6 +234,8 @@ def test_trial_stopped_by_an_earlier_version_resumes_in_its_folder(tmp_path):
         return FINISHED
 
     class Quiet(RecordingObserver):
+        def expecting(self, *_: object) -> None: ...
+
         def starting(self, trial: Trial, number: int, of: int, /) -> None: ...
 
     runner.run_study(tiny_study(tmp_path), Machine(), tmp_path, Quiet(), start)

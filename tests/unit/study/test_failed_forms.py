@@ -25,7 +25,9 @@ from tests.support.tiny_trial import STUDY, TRIAL, QuietDisplay
 def run_sgp(tmp_path, monkeypatch):
     """Return a function that runs SGP's row, whose stronger form is osgp."""
     hours = {"osgp": 1.0, "sgp": 2.0}
-    monkeypatch.setattr(Pilot, "_predict_hours", lambda _, x: hours[x.algorithm.kind])
+    monkeypatch.setattr(
+        Pilot, "_predict_hours", lambda _, x, __: hours[x.algorithm.kind]
+    )
 
     def run(fails, ranks="2"):
         changes = ["algorithm.kind=sgp", f"study.ranks={ranks}", "compute.device=cpu"]

@@ -1,0 +1,62 @@
+"""Faults of the machine among the reasons of failed trials, and their remedies.
+
+They are recognized by their text, because many come from libraries and launchers.
+"""
+
+import platform
+import re
+from typing import NamedTuple
+
+OUT_OF_MEMORY = "out of memory"
+
+
+class MachineFault(NamedTuple):
+    """A cause of failures that a repair of the machine removes.
+
+    One that `is_selective` may spare algorithms that need less of the machine.
+    """
+
+    pattern: str
+    remedy: str
+    is_selective: bool = True
+
+
+FAULTS = (
+    MachineFault(
+        r"of shared memory, but|space for /dev/shm|allocate shared memory|Bus error",
+        "enlarge /dev/shm, or use fewer ranks per node",
+    ),
+    MachineFault(r"Too many open files", "raise the limit on open files (ulimit -n)"),
+    MachineFault(
+        r"free some space|Disk quota exceeded|Read-only file system|Stale file handle",
+        "make sure that the results folder is writable and has free space",
+        is_selective=False,
+    ),
+    MachineFault(r"No space left on device", "free space on the full file system"),
+    MachineFault(
+        r"device is 'cuda', but|CuPy cannot compile|PyTorch is built for|HIP runtimes",
+        "repair that host's GPU software (see dsgd-bench doctor), or exclude the host",
+        is_selective=False,
+    ),
+    MachineFault(
+        rf"{OUT_OF_MEMORY}|oom.kill|MemoryError|Cannot allocate memory|page-lock ",
+        "give the job more memory, or use fewer ranks per node",
+    ),
+    MachineFault(
+        r"No route to host|(Network|Host) is (down|unreachable)|Connection timed out"
+        r"|retry count(er)? exceeded",
+        "have the network link repaired, or exclude the host",
+    ),
+)
+"""The first fault whose pattern occurs in a reason applies."""
+
+
+def find_fault(reason: str) -> MachineFault | None:
+    """Return the fault of the machine that a failure reason shows, if any."""
+    found = (x for x in FAULTS if re.search(x.pattern, reason, re.IGNORECASE))
+    return next(found, None)
+
+
+def with_host(reason: str) -> str:
+    """Return a reason with the name of this host, if the machine is at fault."""
+    return f"on {platform.node()}, {reason}" if find_fault(reason) else reason

@@ -1,0 +1,108 @@
+"""The number and the expected duration of the trials that a run has yet to execute."""
+
+import time
+from collections.abc import Hashable, Iterable
+
+from dsgd_bench.config.benchmark_forms import contest_of, form_of, is_pilot
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.study import rounds
+
+SIMULATED_SETUP_SECONDS, SIMULATED_STEP_SECONDS = 0.2, 1e-3
+"""Rough CPU time of a benchmark's simulated trial, and of each step of each rank."""
+
+
+class Countdown:
+    """The trials that will run.
+
+    Outside its pilot, a benchmark runs one form of each row, so the trials of rival
+    forms count as one even before the pilot has chosen.
+
+    Attributes
+    ----------
+    done : int
+        Number of trials that have run.
+    is_timed : bool
+        Whether they are a benchmark's, so that their duration is known.
+    has_rechecks : bool
+        Whether some were omitted earlier, and run only if they fit now.
+    """
+
+    def __init__(self) -> None:
+        self.done, self.is_timed, self.has_rechecks = 0, False, False
+        self._left: dict[Hashable, tuple[Trial, float]] = {}
+        self._confirmation_seconds = self._done_seconds = 0.0
+        self._began = time.monotonic()
+
+    def __contains__(self, trial: Trial) -> bool:
+        return _identify_turn(trial) in self._left
+
+    @property
+    def left(self) -> list[Trial]:
+        """The trials that have yet to end."""
+        return [trial for trial, _ in self._left.values()]
+
+    @property
+    def total(self) -> int:
+        """Number of trials that have run, or are known to follow."""
+        return self.done + len(self._left)
+
+    @property
+    def seconds_left(self) -> float:
+        """Planned time of the remaining trials, corrected by the pace so far."""
+        planned = sum(seconds for _, seconds in self._left.values())
+        elapsed = time.monotonic() - self._began
+        pace = elapsed / self._done_seconds if self._done_seconds else 1.0
+        return pace * (planned + self._confirmation_seconds)
+
+    def expect(self, trials: Iterable[Trial], settled: Iterable[Trial] = ()) -> None:
+        """Add `trials`, except those whose rival is among the `settled` ones."""
+        taken = set(map(_identify_turn, settled))
+        for trial in trials:
+            self.is_timed |= trial.benchmark is not None
+            if (turn := _identify_turn(trial)) not in taken:
+                self._left.setdefault(turn, (trial, _estimate_seconds(trial)))
+        self._confirmation_seconds = rounds.estimate_seconds(self._left.values())
+
+    def locate(self, trial: Trial) -> tuple[int, int]:
+        """Return the number of a trial that starts now, and the total with it."""
+        return self.done + 1, self.total + (trial not in self)
+
+    def complete(self, trial: Trial, *, has_finished: bool) -> None:
+        """Count a trial that has ended; only a finished one shows the pace."""
+        self.discard(trial)
+        self.done += 1
+        if has_finished:
+            self._done_seconds += _estimate_seconds(trial)
+
+    def discard(self, trial: Trial) -> None:
+        """Stop expecting a trial."""
+        self._left.pop(_identify_turn(trial), None)
+
+
+def _identify_turn(trial: Trial) -> Hashable:
+    """Return a key that the trials share of which a pilot chooses one."""
+    if form_of(trial) is None or is_pilot(trial) or trial.compute.accumulation > 1:
+        return trial_id(trial)
+    return contest_of(trial), trial.slowdown, trial.repeat
+
+
+def _estimate_seconds(trial: Trial) -> float:
+    """Return the wall-clock time of a benchmark's trial; 0 for any other."""
+    if trial.benchmark is None:
+        return 0.0
+    # Other studies do not need these modules.
+    from dsgd_bench.study.plan import TRIAL_OVERHEAD_SECONDS
+    from dsgd_bench.trial import scaled_limits, trial_length
+
+    gradient = trial.compute.seconds
+    trial = scaled_limits.scale_limits(trial, 0, gradient)
+    step = gradient * trial.compute.accumulation
+    seconds = trial.budget.seconds or (trial.budget.steps or 0) * step
+    if trial.network is not None:
+        least = trial_length.count_rounds(trial) if trial.is_lengthened else 0
+        steps = trial.mpi_ranks * max(least, seconds / step if step else 0)
+        return SIMULATED_SETUP_SECONDS + steps * SIMULATED_STEP_SECONDS
+    if trial.is_lengthened:
+        return trial_length.longest_seconds(trial, seconds, TRIAL_OVERHEAD_SECONDS)
+    return seconds + TRIAL_OVERHEAD_SECONDS
