@@ -9,7 +9,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.report.overview import Note, Overview
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import verification
-from dsgd_bench.report.tables.renderers import wrap_cells, wrap_paragraph
+from dsgd_bench.report.tables.renderers import table_width, wrap_cells, wrap_paragraph
 from dsgd_bench.report.tables.table import ReportTable
 from dsgd_bench.report.warnings import FAILURE_KINDS, OMITTED_KINDS
 
@@ -25,9 +25,9 @@ def format_answer(overview: Overview, width: int) -> list[str]:
     width = min(width, MAX_COLUMNS)
     parts = [wrap_paragraph(overview.lead, width, indent=0)]
     for table in overview.grids:
-        parts += _format_table(
-            table if table.has_units else wrap_cells(table, width), width
-        )
+        wrapped = wrap_cells(table, width)
+        fits = not table.has_units and table_width(wrapped) <= width
+        parts += _format_table(wrapped if fits else table, width)
     return [*parts, *(_format_note(note, width) for note in overview.notes)]
 
 

@@ -69,15 +69,14 @@ def explain_advice(standing: Standing) -> str:
     rival = min(others, key=lambda x: (x.row != BASELINE, x is standing.withheld))
     ratio, is_tie = rival.cost.value / winner.cost.value, standing.leads(rival.row)
     text = f"It ties with {rival.row}" if is_tie else f"It is ahead of {rival.row}"
-    doubt = ""
     if winner.is_estimate and rival.is_estimate and ratio >= MIN_LEAD:
         mark = DERIVED if winner.is_derived or rival.is_derived else ""
-        text = f"It is {mark}{format_number(ratio)} times as fast as {rival.row}"
-        doubt = " The lead is uncertain." if is_tie else ""
+        verb = "may be" if is_tie else "is"
+        text = f"It {verb} {mark}{format_number(ratio)} times as fast as {rival.row}"
     elif rival is standing.withheld:
         return ""
     why = explain_gap(winner, rival)
-    return f"{text}, which {why}.{doubt}" if why else f"{text}.{doubt}"
+    return f"{text}, which {why}." if why else f"{text}."
 
 
 def explain_gap(winner: GridEntry, other: GridEntry) -> str:

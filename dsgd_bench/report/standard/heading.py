@@ -1,7 +1,6 @@
 """The heading of the answer: what was run, and on which machine."""
 
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections.abc import Sequence
 
 from dsgd_bench.analysis.hours.prediction import has_hours
 from dsgd_bench.analysis.hours.targets import Target
@@ -26,20 +25,15 @@ def describe_benchmark(
         f"Standard benchmark, version {settings['benchmark.version']}, size"
         f" {settings['benchmark.size']}: {_describe_model(runs[0], target)} per rank,"
         f" {_describe_gradients(runs[0], names_source=True)}."
-        f" {'; '.join(_describe_machine(runs, sizes))}."
+        f" {describe_machine(runs, sizes, is_full=True)}"
     )
 
 
 def summarize_model(run: RunMetrics, target: Target | None) -> str:
     """Return the model, the training that its hours assume, and its gradients."""
     gradients = _describe_gradients(run, names_source=False)
-    return f"{_describe_model(run, target)}, {gradients}."
-
-
-def summarize_machine(runs: Sequence[RunMetrics], sizes: Sequence[JobSize]) -> str:
-    """Return the network or hosts, the ranks per node, and the GPUs."""
-    count = 2 if runs[0].fabric == "virtual" else 3
-    return f"{'; '.join(islice(_describe_machine(runs, sizes), count))}."
+    version = run.trial.factors["benchmark.version"]
+    return f"{_describe_model(run, target)}, {gradients}; benchmark {version}."
 
 
 def _describe_model(run: RunMetrics, target: Target | None) -> str:
@@ -54,26 +48,25 @@ def _describe_model(run: RunMetrics, target: Target | None) -> str:
     return f"{text}, batch {settings['problem.batch']}"
 
 
-def _describe_machine(
-    runs: Sequence[RunMetrics], sizes: Sequence[JobSize]
-) -> Iterator[str]:
-    settings, is_simulated = runs[0].trial.factors, runs[0].fabric == "virtual"
-    if is_simulated:
-        yield f"Simulated on {settings.get('network.name') or 'its own network'}"
-    else:
-        yield _name_hosts(runs)
+def describe_machine(
+    runs: Sequence[RunMetrics], sizes: Sequence[JobSize], *, is_full: bool = False
+) -> str:
+    """Return a sentence on the machine; a full one has the hosts and the link rate."""
+    settings = runs[0].trial.factors
+    parts = [f"Simulated on {settings.get('network.name') or 'its own network'}"]
+    if runs[0].fabric != "virtual":
+        parts = [_name_hosts(runs)] if is_full else []
+        parts += describe_platform(runs, names_gpu_paths=not has_hours(runs[0].trial))
+        parts.append(_name_gpus(runs))
     per_node = sorted({x.ranks_per_node for x in sizes if x.nodes}) or [1]
-    yield f"{' or '.join(map(str, per_node))} rank{'s' * (per_node != [1])} per node"
-    if not is_simulated:
-        yield _name_gpus(runs)
-        has_note_on_paths = has_hours(runs[0].trial)
-        yield from describe_platform(runs, names_gpu_paths=not has_note_on_paths)
-    if links := measure_links(runs_of(runs, sizes[-1])):
-        rate = format_si(find_usual_rate(links), "bit/s")
-        yield f"measured {rate} per rank"
+    ranks = "rank" if per_node == [1] else "ranks"
+    parts.append(f"{' or '.join(map(str, per_node))} {ranks} per node")
+    if is_full and (links := measure_links(runs_of(runs, sizes[-1]))):
+        parts.append(f"measured {format_si(find_usual_rate(links), 'bit/s')} per rank")
     for key, value in settings.items():
         if key.startswith(ENV_PREFIX):
-            yield f"{key.removeprefix(ENV_PREFIX)} = {value}"
+            parts.append(f"{key.removeprefix(ENV_PREFIX)} = {value}")
+    return f"{'; '.join(parts)}."
 
 
 def _describe_gradients(run: RunMetrics, *, names_source: bool) -> str:

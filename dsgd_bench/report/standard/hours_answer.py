@@ -104,7 +104,7 @@ class HoursAnswer(HoursReport):
         machine = self.findings
         if runs := self.finished_runs:
             yield Note("Model", heading.summarize_model(runs[0], self.target))
-            machine.insert(0, heading.summarize_machine(runs, self.grid.sizes))
+            machine.insert(0, heading.describe_machine(runs, self.grid.sizes))
         yield Note("Machine", " ".join([*machine, gpu_paths.describe_paths(self.grid)]))
         yield Note("Train", self._format_call(main), is_code=True)
 
