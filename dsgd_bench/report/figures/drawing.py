@@ -215,7 +215,7 @@ def label_log_axis(axis: Axis) -> None:
 
 
 def create_panels(
-    titles: Sequence[str], columns: int, **sharing: Any
+    titles: Sequence[str], columns: int, *, sharey: bool = False
 ) -> tuple[Figure, list[Axes]]:
     """Return a figure with a titled panel each, in rows of at most `columns`."""
     rows = -(-len(titles) // columns)
@@ -223,13 +223,11 @@ def create_panels(
     figure = Figure(
         figsize=(1.0 + 3.5 * columns, 0.3 + 3.0 * rows), layout="constrained"
     )
-    for axes in figure.subplots(rows, columns, squeeze=False, **sharing).flat[
-        len(titles) :
-    ]:
+    grid = figure.subplots(rows, columns, squeeze=False, sharey=sharey)
+    for axes in grid.flat[len(titles) :]:
         axes.remove()
     for axes, title in zip(figure.axes, titles, strict=True):
         axes.set_title(title, wrap=True)
-        axes.tick_params(labelbottom=True)
     return figure, figure.axes
 
 

@@ -33,7 +33,7 @@ def select_standings(study: HoursAnswer) -> dict[str, Standing]:
 def plot_hours(study: HoursAnswer, columns: int = 3) -> Figure:
     """Draw one panel per condition, with one bar per row and the fastest on top."""
     standings, styles = select_standings(study), style.assign_styles(study.grid.rows)
-    figure, panels = create_panels(list(standings), columns, sharex=True)
+    figure, panels = create_panels(list(standings), columns)
     for axes, standing in zip(panels, standings.values(), strict=True):
         # One node alone would dwarf the bars of a large job.
         *entries, last = standing.ranked

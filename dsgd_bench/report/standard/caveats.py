@@ -72,7 +72,7 @@ def describe_omissions(grid: ResultGrid) -> Iterator[str]:
     """Yield one sentence per cause, with each row's smallest such size."""
     by_cause: dict[str, dict[str, str]] = defaultdict(dict)
     for situation, form, reason, _ in grid.omitted:
-        if form.row not in grid.cells(situation):
+        if form.row not in grid.fixed_batch_cells(situation):
             cause, _, detail = reason.partition(": ")
             where = places.name_size(situation.size, grid.sizes)
             by_cause[cause].setdefault(form.row, f"on {where} {detail}")
@@ -87,7 +87,7 @@ def describe_lost_repeats(grid: ResultGrid) -> Iterator[str]:
     """Yield the ranked rows of which some trials were omitted or invalid."""
     omitted, invalid = defaultdict(list), defaultdict(list)
     for situation in grid.situations:
-        for row, entry in grid.cells(situation).items():
+        for row, entry in grid.fixed_batch_cells(situation).items():
             if any(each[:2] == (situation, entry.form) for each in grid.omitted):
                 omitted[row].append(situation)
             runs = entry.config.group.rows if entry.config and entry.is_ranked else ()

@@ -53,14 +53,15 @@ def describe_machine(
 ) -> str:
     """Return a sentence on the machine; a full one has the hosts and the link rate."""
     settings = runs[0].trial.factors
-    parts = [f"Simulated on {settings.get('network.name') or 'its own network'}"]
-    if runs[0].fabric != "virtual":
-        parts = [_name_hosts(runs)] if is_full else []
-        parts += describe_platform(runs, names_gpu_paths=not has_hours(runs[0].trial))
-        parts.append(_name_gpus(runs))
     per_node = sorted({x.ranks_per_node for x in sizes if x.nodes}) or [1]
     ranks = "rank" if per_node == [1] else "ranks"
-    parts.append(f"{' or '.join(map(str, per_node))} {ranks} per node")
+    parts = [f"{' or '.join(map(str, per_node))} {ranks} per node"]
+    if runs[0].fabric == "virtual":
+        network = settings.get("network.name") or "its own network"
+        parts.insert(0, f"Simulated on {network}")
+    else:
+        parts = [*([_name_hosts(runs)] if is_full else []), *parts, _name_gpus(runs)]
+        parts += describe_platform(runs, names_gpu_paths=not has_hours(runs[0].trial))
     if is_full and (links := measure_links(runs_of(runs, sizes[-1]))):
         parts.append(f"measured {format_si(find_usual_rate(links), 'bit/s')} per rank")
     for key, value in settings.items():

@@ -11,6 +11,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.places import name_size
 from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables.numbers import TIMES
 
 
 def relabel(
@@ -23,6 +24,8 @@ def relabel(
         for entry in entries:
             if config := entry.config:
                 name = entry.form.title
+                if entry.accumulation > 1:
+                    name += f" {TIMES}{entry.accumulation}"
                 runs = (
                     replace(
                         run, trial=replace(run.trial, label=name, slowdown=condition)

@@ -13,12 +13,12 @@ def test_a_job_runs_the_benchmark_on_all_its_ranks(dsgd_bench):
     process = dsgd_bench.in_job(2, "run", "standard", *OPTIONS)
     assert process.returncode == 0, process.stderr
     assert "FOM trials_finished 21 count" in process.stdout
-    answer = " ".join(process.stdout.rpartition("Standard benchmark,")[2].split())
+    answer = " ".join(process.stdout.rpartition("FOM ")[2].split())
     for words in (
         "2 ranks per node",
         "no GPUs",
         "transport:",
-        "heavy tail",
+        "stress test",
         "data intact",
     ):
         assert words in answer

@@ -83,7 +83,7 @@ def test_an_omitted_trial_keeps_its_reason(capsys):
     assert dispatch.main(["report", FOLDERS["simulated"]]) == 0
     answer = " ".join(capsys.readouterr().out.split())
     assert "FOM trials_omitted 1 count" in answer
-    assert "odsgd on 32 nodes needs" in answer
+    assert "odsgd on 32 nodes needs" in " ".join(answer.split())
 
 
 @pytest.mark.parametrize(
