@@ -53,6 +53,7 @@ ADAPTERS = {
     "greenlet": {
         "fabric/virtual/message_matching.py",
         "fabric/virtual/scheduler.py",
+        "fabric/virtual/unflushed.py",
         "pytorch/driver/coroutine.py",
     },
     "accelerate": {
