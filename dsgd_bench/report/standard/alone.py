@@ -58,15 +58,14 @@ def list_alone(
 def _time_local_all_reduce(grid: ResultGrid, situation: Situation, ranks: int) -> float:
     """Return the seconds for which the ranks of one node exchange their gradients.
 
-    A worker per node measures that time. Otherwise, a simulation has the bandwidth.
+    A simulation has their bandwidth. On MPI, a worker per node measures that time.
     """
-    if ranks == 1:
-        return 0.0
+    settings = find_trial(grid, situation).factors
+    bandwidth = settings.get("network.intra_node.bandwidth")
+    if bandwidth and (bits := 8 * settings["network.wire_bytes"]):
+        return float(2 * (1 - 1 / ranks) * bits / bandwidth)
     for entry in grid.entries.get(Situation(UNDISTURBED, situation.size), ()):
         if entry.config and entry.rate and entry.ranks_per_worker == ranks:
             share = entry.config.group.shares.get("group", 0.0)
             return share * entry.global_batch / entry.rate
-    settings = find_trial(grid, situation).factors
-    if bandwidth := settings.get("network.intra_node.bandwidth"):
-        return float(16 * settings["network.wire_bytes"] * (1 - 1 / ranks) / bandwidth)
     return 0.0
