@@ -1,11 +1,11 @@
-"""Evidence for sample factors: the four sources, and the order in which they count.
+"""Evidence for sample factors: the sources, and the order in which they count.
 
 ``docs/explanation/sample-factors.md`` states the rules.
 """
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -83,7 +83,12 @@ class Evidence:
         )
 
     def factor(
-        self, kind: str, settings: Mapping[str, Any], workers: int, regime: Regime
+        self,
+        kind: str,
+        settings: Mapping[str, Any],
+        workers: int,
+        regime: Regime,
+        predicted: Factor | Unknown | None = None,
     ) -> Factor | Unknown:
         """Return the sample factor from the first source that covers a run.
 
@@ -95,6 +100,9 @@ class Evidence:
             Number of workers, without servers.
         regime : Regime
             The regime that a timing run of the real model shows.
+        predicted : Factor or Unknown, optional
+            The result of the benchmark's law, which replaces the shipped tables. It
+            does not count if the user has measured more in a milder regime.
         """
         if self.is_exact(kind, settings):
             return EXACT
@@ -103,6 +111,9 @@ class Evidence:
         own = self._user.factor(kind, settings, point)
         if isinstance(own, Factor) or (own and own.at_least):
             return own
+        if predicted:
+            value = predicted.value if isinstance(predicted, Factor) else math.inf
+            return own if own and own.milder > value else predicted
         fitted = _published_factor(kind, settings, point)
         if isinstance(fitted, Factor):
             return fitted
@@ -116,7 +127,11 @@ class Evidence:
         return own or fitted or listed or Unknown("never measured")
 
     def settings_for(
-        self, kind: str, workers: int, rank_one_ratio: float | None = None
+        self,
+        kind: str,
+        workers: int,
+        rank_one_ratio: float | None = None,
+        predicted: Sequence[dict[str, Any]] = (),
     ) -> list[dict[str, Any]]:
         """Return the settings, without defaults, that have evidence for `workers`.
 
@@ -130,12 +145,14 @@ class Evidence:
             The real model's parameters, divided by the sum of the rows and columns of
             its matrices. If given, each measured rank is replaced by the rank that
             compresses the real model as much as it compressed the measured one.
+        predicted : sequence of dict
+            Settings that the benchmark's law covers, in place of the shipped tables'.
         """
         algorithm = ALGORITHMS[kind]
         found: list[dict[str, Any]] = [{}] if self.is_exact(kind, {}) else []
         found += _offered(self._user.entries(kind), workers, rank_one_ratio)
-        found += _offered(gossip_table().entries(kind), workers, None)
-        listed = self._reference.table.entries(kind)
+        found += predicted or _offered(gossip_table().entries(kind), workers, None)
+        listed = [] if predicted else self._reference.table.entries(kind)
         if kind == published.ALGORITHM:
             found += published.published_settings(workers)
             listed = [entry for entry in listed if not _is_published(entry, workers)]

@@ -9,6 +9,7 @@ class Source(StrEnum):
 
     EXACT = "exact"
     USER_FILE = "your file"
+    LAW = "benchmark's law"
     PUBLISHED = "published runs"
     REFERENCE = "reference table"
 
@@ -25,6 +26,8 @@ class Factor:
         One clause that names the entries used, and any interpolation.
     is_bound : bool
         Whether `value` is an upper bound and not an estimate, as from a harsher regime.
+    cautious : float or None
+        The value by which to choose among plans, if that is not `high`.
     """
 
     value: float
@@ -33,6 +36,7 @@ class Factor:
     source: Source
     description: str
     is_bound: bool = False
+    cautious: float | None = None
 
 
 @dataclass(frozen=True)

@@ -81,7 +81,6 @@ NAME_TABLES = {
     "report/export/records.py",
     "report/standard/failed_rows.py",
     "report/tables/losers.py",
-    "recommender/prediction/candidates.py",
     "sample_factors/published_gossip.py",
 }
 """Files that list built-in algorithms: the core ones, those with known settings, or

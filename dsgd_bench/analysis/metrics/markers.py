@@ -68,6 +68,16 @@ class MarkerMetrics:
     spread: float | None = None
     rounds: int = 0
 
+    def scaled(self, workers: int, to: int, gradients: float = 1.0) -> "MarkerMetrics":
+        """Return the statistics of `workers`, converted `to` another number of them.
+
+        That is exact if every worker hears directly from all others. Each marked
+        gradient stands for `gradients` consecutive ones.
+        """
+        factor = gradients * (to - 1) / max(workers - 1, 1)
+        unseen, spread = self.unseen or 0.0, (self.spread or 0.0) * workers / to
+        return replace(self, unseen=factor * unseen, spread=factor * spread)
+
 
 def marker_metrics(trace: "Trace") -> MarkerMetrics | None:
     """Return the statistics of a finished trial whose benchmark marks its gradients."""
@@ -80,7 +90,9 @@ def marker_metrics(trace: "Trace") -> MarkerMetrics | None:
     is_worker = trace["serves"] == 0.0
     if np.isnan(trace["marker_sum"][is_worker]).all() and trace["steps_done"].any():
         return MarkerMetrics("uncovered", "it does not compute one gradient per step")
-    return judge_series(*_series(trace), workers=int(is_worker.sum()))
+    names = "start", "marker_sum", "marker_spread"
+    series = order_readings(*(trace[name][is_worker] for name in names))
+    return judge_series(*series, workers=int(is_worker.sum()))
 
 
 def judge_series(unseen: Floats, spread: Floats, *, workers: int) -> MarkerMetrics:
@@ -108,12 +120,13 @@ def judge_series(unseen: Floats, spread: Floats, *, workers: int) -> MarkerMetri
     return replace(found, status="drifting", reason=reason)
 
 
-def _series(trace: "Trace") -> tuple[Floats, Floats]:
-    """Return both statistics of each gradient, until a worker ran out of markers."""
-    is_worker = trace["serves"] == 0.0
-    starts, totals, spreads = (
-        trace[name][is_worker] for name in ("start", "marker_sum", "marker_spread")
-    )
+def order_readings(
+    starts: Floats, totals: Floats, spreads: Floats
+) -> tuple[Floats, Floats]:
+    """Return both statistics of each gradient, until a worker ran out of markers.
+
+    The arguments have the shape (workers, steps), and are padded with NaN.
+    """
     is_unmarked = np.isfinite(starts) & ~np.isfinite(totals + spreads)
     is_kept = starts < starts[is_unmarked].min(initial=np.inf)
     order = np.argsort(starts[is_kept], kind="stable")

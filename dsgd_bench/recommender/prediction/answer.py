@@ -8,7 +8,7 @@ from dsgd_bench.recommender.prediction.formats import (
     format_interval,
     format_ratio,
 )
-from dsgd_bench.recommender.prediction.prediction import Prediction
+from dsgd_bench.recommender.prediction.prediction import Prediction, is_benchmark_row
 from dsgd_bench.recommender.prediction.predictor import Forecast
 from dsgd_bench.recommender.prediction.search import MIN_GAIN
 from dsgd_bench.report.tables.numbers import (
@@ -34,7 +34,8 @@ def _describe_risks(forecast: Forecast) -> Iterator[str]:
     Without them, a better machine that gets a safer plan would seem to be slower.
     """
     best, fastest = forecast.recommended, forecast.fastest
-    if best is not forecast.baseline and (cautious := best.cautious_seconds):
+    is_cautious = not is_benchmark_row(best.plan.method, best.factor)
+    if is_cautious and forecast.winner and (cautious := best.cautious_seconds):
         yield (
             f"With cautious assumptions it takes {format_duration(cautious)}, and plans"
             " are ranked by that time."

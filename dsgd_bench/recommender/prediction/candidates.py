@@ -8,6 +8,7 @@ from typing import Any
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
 from dsgd_bench.algorithms.support import is_supported
 from dsgd_bench.config import naming
+from dsgd_bench.config.benchmark_forms import BASELINE, FORMS
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
@@ -16,7 +17,10 @@ from dsgd_bench.sample_factors.evidence import Evidence
 from dsgd_bench.spec import model_size
 from dsgd_bench.spec.trial import AlgorithmSpec
 
-CORE_ALGORITHMS = ("adpsgd", "dasgd", "sgp", "odsgd")
+CORE_ROWS = {form.kind: form.row for form in FORMS if form.row != BASELINE}
+"""The core algorithm of which each kind is a form in the standard benchmark."""
+
+CORE_ALGORITHMS = tuple(dict.fromkeys(CORE_ROWS.values()))
 """The algorithms that every answer gives a row, or a reason."""
 
 
@@ -68,7 +72,13 @@ def with_evidence(
 ) -> list[AlgorithmChoice]:
     """Return an algorithm with each of its settings that has evidence on `ranks`."""
     workers = max(1, ranks - ALGORITHMS[kind].servers({}, ranks))
-    offered = evidence.settings_for(kind, workers, _rank_one_ratio(parameters))
+    forms = [
+        # A training loop cannot update a model in chunks.
+        {key: value for key, value in form.settings.items() if key != "chunks"}
+        for form in FORMS
+        if form.kind == kind and kind in CORE_ROWS
+    ]
+    offered = evidence.settings_for(kind, workers, _rank_one_ratio(parameters), forms)
     return [
         each
         for each in (AlgorithmChoice(kind, settings) for settings in offered)

@@ -34,7 +34,8 @@ METHOD = (
     "sample factor k, times the simulated time per token. An interval combines the "
     f"errors of the first two factors with {100 * (MARGIN - 1):.0f} % in the step "
     "times. Plans are chosen by the upper end of k, and win only if the whole interval "
-    "of the speedup is above 1."
+    "of the speedup is above 1. The core algorithms are chosen as in the standard "
+    "benchmark: by their expected k, with a cautious weight of delay."
 )
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import cache
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.recommender.prediction import candidates
+from dsgd_bench.recommender.prediction import candidates, law_factor
 from dsgd_bench.recommender.prediction.candidates import AlgorithmChoice
 from dsgd_bench.recommender.prediction.cluster import Cluster
 from dsgd_bench.recommender.prediction.estimate import Traffic, traffic_of
@@ -89,7 +89,11 @@ class Options:
             is_enlarged = layout.ranks_per_worker > cluster.group
             return TOO_LITTLE_MEMORY if is_enlarged else TOO_FEW_WORKERS
         is_requested_anyway = cluster.conditions.settings and method.why_only_in_studies
-        if (reason := method.why_unsupported()) and not is_requested_anyway:
+        lowest, reason = law_factor.lowest_factor(method), method.why_unsupported()
+        needs_sgd = method.algorithm.optimizers != "any"
+        if lowest and needs_sgd and not cluster.conditions.settings:
+            reason = "it cannot train with AdamW"
+        if reason and not is_requested_anyway:
             return reason
         if cluster.model.gpus_needed(method.state_bytes) > layout.shards:
             return "its state does not fit the GPUs"
@@ -99,9 +103,8 @@ class Options:
         traffic = traffic_of(method, payload)
         regime = Regime(traffic.period, 1 / traffic.period, math.nan, payload.ratio)
         kind, settings = candidate.kind, candidate.settings
-        return Option(
-            method, traffic, self._evidence.factor(kind, settings, workers, regime)
-        )
+        factor = self._evidence.factor(kind, settings, workers, regime, lowest)
+        return Option(method, traffic, factor)
 
 
 def _list_methods(

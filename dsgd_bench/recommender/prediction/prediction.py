@@ -6,11 +6,13 @@ from typing import NamedTuple
 
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.recommender.prediction.candidates import AlgorithmChoice
+from dsgd_bench.recommender.prediction.law_factor import predict_factor
 from dsgd_bench.recommender.prediction.plan import Plan, PlanMethod
 from dsgd_bench.recommender.prediction.run_length import RunLength
 from dsgd_bench.recommender.timing.compression import codec_of
 from dsgd_bench.recommender.timing.steady_state import SteadyState
 from dsgd_bench.report.short_runs import MIN_PERIODS
+from dsgd_bench.report.standard.ranking import MIN_LEAD
 from dsgd_bench.sample_factors import published
 from dsgd_bench.sample_factors.batch_law import critical_batch_error
 from dsgd_bench.sample_factors.evidence import Evidence
@@ -38,6 +40,12 @@ def _combine_errors(*factors: float) -> float:
     return math.exp(math.hypot(*map(math.log, factors)))
 
 
+def is_benchmark_row(method: PlanMethod, factor: Factor | Unknown) -> bool:
+    """Return whether a plan is chosen by the rule of the standard benchmark."""
+    is_predicted = isinstance(factor, Factor) and factor.source is Source.LAW
+    return is_predicted or method.balances
+
+
 def cautious_factor(method: PlanMethod, factor: Factor | Unknown) -> float:
     """Return the sample factor by which plans are chosen: its upper end, with margins.
 
@@ -45,6 +53,8 @@ def cautious_factor(method: PlanMethod, factor: Factor | Unknown) -> float:
     """
     if method.is_baseline or isinstance(factor, Unknown):
         return 1.0
+    if is_benchmark_row(method, factor):
+        return (factor.cautious or factor.value) * MIN_LEAD
     streams = evaluate_amount(method.algorithm.fragments, method.setup) > 1
     features = streams + (codec_of(method.exchange.spec) != "none")
     error = _combine_errors(factor.high / factor.value, MARGIN)
@@ -94,7 +104,7 @@ class Prediction:
 
     @property
     def cost(self) -> float:
-        """The quantity that the search minimizes: the pace at the cautious factor."""
+        """The quantity that ranks the plans: the pace at the cautious factor."""
         return self.pace() * cautious_factor(self.plan.method, self.factor)
 
     @property
@@ -156,7 +166,8 @@ def assess(
     """Combine a plan's step time with the sample factor of its regime."""
     method, regime = plan.method, state.regime
     kind, settings = method.candidate.kind, method.candidate.settings
-    factor = evidence.factor(kind, settings, method.setup.workers, regime)
+    predicted = predict_factor(plan, state.marked, length)
+    factor = evidence.factor(kind, settings, method.setup.workers, regime, predicted)
     if isinstance(factor, Unknown) or factor.source is Source.EXACT:
         return Prediction(plan, state, factor, length)
     steps = length.steps(plan.global_batch)

@@ -9,14 +9,16 @@ batch ranges from 2,048 tokens per GPU to four times the critical batch size.
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
 import numpy as np
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.recommender.prediction.cluster import Cluster
 from dsgd_bench.recommender.prediction.estimate import Estimator, StepTimeEstimate
+from dsgd_bench.recommender.prediction.law_factor import predict_factor
 from dsgd_bench.recommender.prediction.options import Option
-from dsgd_bench.recommender.prediction.plan import Plan
+from dsgd_bench.recommender.prediction.plan import Plan, PlanMethod
 from dsgd_bench.recommender.prediction.prediction import (
     Prediction,
     assess,
@@ -25,6 +27,7 @@ from dsgd_bench.recommender.prediction.prediction import (
 from dsgd_bench.recommender.prediction.step_time import Timer
 from dsgd_bench.report.short_runs import MIN_PERIODS
 from dsgd_bench.sample_factors.evidence import Evidence
+from dsgd_bench.sample_factors.factor import Factor, Source, Unknown
 
 MAX_TIMINGS = 6
 """Most plans that one search simulates."""
@@ -34,6 +37,20 @@ MIN_GAIN = 1.01
 
 SHORT_RUN_PENALTY = 1e6
 """Factor on the cost of a run with too few exchanges to have a sample factor."""
+
+
+def _search_factor(method: PlanMethod, factor: Factor | Unknown) -> float:
+    """Return the sample factor by which the plans of one algorithm are compared.
+
+    As in the benchmark, the cautious weight of delay decides only between algorithms.
+    """
+    if isinstance(factor, Factor):
+        factor = replace(factor, cautious=None)
+    return cautious_factor(method, factor)
+
+
+def _search_cost(prediction: Prediction) -> float:
+    return prediction.pace() * _search_factor(prediction.plan.method, prediction.factor)
 
 
 class _Branch:
@@ -50,7 +67,10 @@ class _Branch:
             cluster.nodes(layout) > 1,
             cluster.slow_groups(layout),
         )
-        self._weights = estimate.steps * cautious_factor(method, option.factor)
+        factor = option.factor
+        self._follows_law = isinstance(factor, Factor) and factor.source is Source.LAW
+        self._factors = np.full(len(estimate.steps), _search_factor(method, factor))
+        self._weights = estimate.steps.copy()
         steps = estimate.steps * (cluster.length.tokens or math.inf)
         if not method.is_all_reduce:
             is_short = steps < MIN_PERIODS * option.traffic.period
@@ -61,9 +81,27 @@ class _Branch:
         """Find the best batch if communication takes `correction` times as long."""
         self._correction = correction
         self._seconds = self.estimate.seconds(correction)
-        costs = self._seconds * self._weights
+        costs = self._seconds * self._weights * self._factors
         self.index = int(costs.argmin())
         self.cost = float(costs[self.index])
+
+    def adopt_markers(self, timed: Prediction) -> None:
+        """Estimate each batch's sample factor from the markers of a similar plan.
+
+        A shorter step never mixes better. A longer one skips fewer exchanges.
+        """
+        method, marked, other = self.method, timed.state.marked, timed.plan.method
+        is_similar = self._follows_law and method.candidate == other.candidate
+        if not (is_similar and marked and timed.is_ranked):
+            return
+        workers = other.setup.workers, method.setup.workers
+        regime = timed.state.regime
+        least = min(1.0, regime.period * regime.exchanges_per_gradient)
+        for index, batch in enumerate(self.estimate.batches):
+            gain = min(1.0, max(least, timed.plan.batch.tokens / batch.tokens))
+            scaled = marked.scaled(*workers, gain)
+            if factor := predict_factor(Plan(method, batch), scaled, timed.length):
+                self._factors[index] = _search_factor(method, factor)
 
     def close(self, prediction: Prediction) -> float:
         """Remove the simulated batch; return the correction that its time suggests."""
@@ -116,12 +154,15 @@ class PlanSearch:
                     raise
                 continue
             if found[-1].is_ranked:
-                to_beat = min(to_beat, found[-1].cost)
+                to_beat = min(to_beat, _search_cost(found[-1]))
             correction = branch.close(found[-1])
             for each in branches:
                 if each.family == branch.family:
+                    each.adopt_markers(found[-1])
                     each.correct(correction)
-        return min(found, key=lambda p: (not p.is_ranked, p.cost), default=None)
+        return min(
+            found, key=lambda p: (not p.is_ranked, _search_cost(p)), default=None
+        )
 
     def predict(self, plan: Plan) -> Prediction:
         """Simulate one plan, and look up its sample factor."""

@@ -11,6 +11,7 @@ from msgspec import structs
 from dsgd_bench.config.condition_studies import with_algorithm
 from dsgd_bench.fabric.virtual.ports import per_byte
 from dsgd_bench.recommender.prediction.cluster import Cluster
+from dsgd_bench.recommender.prediction.law_factor import lowest_factor
 from dsgd_bench.recommender.prediction.layout import WorkerLayout
 from dsgd_bench.recommender.prediction.plan import Plan, PlanMethod
 from dsgd_bench.recommender.timing import compression, steady_state
@@ -21,6 +22,7 @@ from dsgd_bench.recommender.timing.merged_steps import (
     GradientSamples,
 )
 from dsgd_bench.recommender.timing.steady_state import SteadyState, Work
+from dsgd_bench.sample_factors.factor import Factor
 from dsgd_bench.spec.model_size import DEFAULT_GPU, PRECISION_BYTES
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
@@ -52,7 +54,9 @@ class Timer:
             x / passes for x in cluster.seconds_within(layout, plan.batch)
         )
         overheads = np.full(layout.workers, added)
-        work = Work(payload_of(cluster, method), samples, overheads, on_nics)
+        marks = isinstance(lowest_factor(method), Factor)
+        payload = payload_of(cluster, method)
+        work = Work(payload, samples, overheads, on_nics, marks=marks)
         state = self._measure(_trial(cluster, plan), work)
         last = state.step_seconds * method.setup.workers / layout.workers
         computing = last * (1 - state.communication_share)

@@ -2,7 +2,7 @@
 
 from collections.abc import Container, Iterator, Sequence
 
-from dsgd_bench.recommender.prediction.candidates import CORE_ALGORITHMS
+from dsgd_bench.recommender.prediction.candidates import CORE_ALGORITHMS, CORE_ROWS
 from dsgd_bench.recommender.prediction.contenders import undecided
 from dsgd_bench.recommender.prediction.formats import (
     AT_LEAST,
@@ -38,8 +38,8 @@ def short_table(forecast: Forecast) -> str:
     rows = [each for each in forecast.ranked if forecast.gain(each) > 1]
     rows = [*rows[:MAX_RANKED_ROWS], *undecided(forecast)]
     for each in forecast.predictions:
-        is_missing = each.kind in {*CORE_ALGORITHMS} - {row.kind for row in rows}
-        if is_missing or forecast.conditions.settings:
+        missing = {*CORE_ALGORITHMS} - {CORE_ROWS.get(row.kind) for row in rows}
+        if CORE_ROWS.get(each.kind) in missing or forecast.conditions.settings:
             rows.append(each)
     table, width = _build_table(forecast, rows), renderers.terminal_width()
     for count in range(len(OPTIONAL_COLUMNS) + 1):

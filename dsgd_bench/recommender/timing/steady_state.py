@@ -18,6 +18,7 @@ from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.comparison import REFERENCE
+from dsgd_bench.analysis.metrics.markers import MarkerMetrics
 from dsgd_bench.config.checks import check_trial
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.batch_shares import divide_batch
@@ -33,8 +34,9 @@ from dsgd_bench.recommender.timing.merged_steps import (
     GradientSamples,
     period_of,
 )
-from dsgd_bench.recommender.timing.timing_run import PROBLEM, TimingRun
+from dsgd_bench.recommender.timing.timing_run import MARKED_PROBLEM, PROBLEM, TimingRun
 from dsgd_bench.sample_factors.regime import VARIABLES, Regime, measure_regime
+from dsgd_bench.spec.benchmark import rounds_to_settle
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -61,15 +63,13 @@ SYNCHRONOUS_STEPS = 12
 """The most steps at which a run aims if its exchanges repeat in a fixed order."""
 
 REAL_MODEL_STEPS = 24
-"""The most steps at which an asynchronous run aims if it computes real gradients."""
+"""The most steps at which an asynchronous run aims with real or marked gradients."""
 
 REPRESENTATIVES = 2
 """Workers that are simulated if workers meet only in all-reduces."""
 
 CONGESTED_STEPS = 4
 """Factor by which a run is prolonged to sample the traffic of other jobs."""
-
-VECTOR_BYTES = PROBLEM.dimension * PROBLEM.dtype.itemsize
 
 
 @dataclass(frozen=True)
@@ -92,6 +92,8 @@ class SteadyState:
         Bytes that a worker sends to others per gradient.
     time_shares : dict
         Fraction of the workers' time in each time category, with a `Work.problem`.
+    marked : MarkerMetrics or None
+        The statistics of the marked gradients, with `Work.marks`.
     """
 
     step_seconds: float
@@ -100,6 +102,7 @@ class SteadyState:
     backlog_grows: bool
     sent_bytes: float
     time_shares: dict[str, float]
+    marked: MarkerMetrics | None = None
 
 
 @dataclass(frozen=True)
@@ -117,6 +120,8 @@ class Work:
     problem : Problem, optional
         The real model, which the algorithm compresses itself. Its gradients take CPU
         time, so the run is shorter.
+    marks : bool
+        Whether the gradients carry markers.
     """
 
     payload: Payload
@@ -124,6 +129,7 @@ class Work:
     overheads: Floats
     nic_seconds: float = 0.0
     problem: Problem | None = None
+    marks: bool = False
 
 
 def measure_trial(trial: Trial) -> SteadyState:
@@ -183,11 +189,12 @@ def measure(trial: Trial, work: Work) -> SteadyState:
         check_trial(trial)
     if work.problem or not _sends_to_many(trial):
         return _Experiment(trial, work).result()
-    regime = _with_fewer_peers(trial, work)
+    regime, marked = _with_fewer_peers(trial, work)
     control = AlgorithmSpec(next(k for k in ALGORITHMS if ALGORITHMS[k].control))
     alone = structs.replace(trial, algorithm=control)  # it never waits either
     sent = work.payload.wire_bytes * (trial.ranks - 1) * regime.exchanges_per_gradient
-    return replace(_Experiment(alone, work).result(), regime=regime, sent_bytes=sent)
+    state = _Experiment(alone, replace(work, marks=False)).result()
+    return replace(state, regime=regime, sent_bytes=sent, marked=marked)
 
 
 def _sends_to_many(trial: Trial) -> bool:
@@ -199,8 +206,8 @@ def _sends_to_many(trial: Trial) -> bool:
     return algorithm.loses_messages and is_to_all and peers > MAX_PEERS
 
 
-def _with_fewer_peers(trial: Trial, work: Work) -> Regime:
-    """Return the regime of a run whose messages are fewer and as large together."""
+def _with_fewer_peers(trial: Trial, work: Work) -> tuple[Regime, MarkerMetrics | None]:
+    """Return the regime and the markers, from a run with fewer and larger messages."""
     network, ranks = cast(NetworkSpec, trial.network), MAX_PEERS + 1
     algorithm, settings = ALGORITHMS[trial.algorithm.kind], trial.algorithm.settings
     period = period_of(algorithm, algorithm.setup(settings, trial.ranks))
@@ -219,8 +226,9 @@ def _with_fewer_peers(trial: Trial, work: Work) -> Regime:
     )
     nbytes = work.payload.wire_bytes * factor * max(sharing, 1)
     larger = replace(work, payload=replace(work.payload, wire_bytes=nbytes))
-    regime = _Experiment(small, larger).result().regime
-    return structs.replace(regime, staleness=regime.staleness * factor)
+    state = _Experiment(small, larger).result()
+    regime = structs.replace(state.regime, staleness=state.regime.staleness * factor)
+    return regime, state.marked.scaled(ranks, trial.ranks) if state.marked else None
 
 
 def _without_idle_flows(trial: Trial) -> Trial:
@@ -246,7 +254,7 @@ class _Experiment:
 
     def __init__(self, trial: Trial, work: Work) -> None:
         self._work, self._payload = work, (payload := work.payload)
-        self._problem = work.problem or PROBLEM
+        self._problem = work.problem or (MARKED_PROBLEM if work.marks else PROBLEM)
         spec = trial.algorithm if work.problem else uncompressed(trial.algorithm)
         self._algorithm = algorithm = ALGORITHMS[spec.kind]
         self._setup = setup = algorithm.setup(spec.settings, trial.ranks)
@@ -257,7 +265,8 @@ class _Experiment:
         self._world = build_world(trial, self._problem)
         self._network = network = cast(Interconnect, self._world.network)
         if not work.problem:
-            network.scale = payload.wire_bytes / VECTOR_BYTES
+            nbytes = self._problem.dimension * self._problem.dtype.itemsize
+            network.scale = payload.wire_bytes / nbytes
         link = (
             network.spec.inter_node if any(network.nodes) else network.spec.intra_node
         )
@@ -309,6 +318,8 @@ class _Experiment:
             world = World(REPRESENTATIVES, self._network, self._network.spec.seed)
         if self._network.spec.background.probability:
             aim *= CONGESTED_STEPS
+        if self._work.marks:
+            aim = max(min(aim, REAL_MODEL_STEPS), rounds_to_settle(len(durations)))
         unit = plan.depth * plan.cycle
         measured = max(aim - self._warm_up, MIN_EXCHANGES * plan.cycle)
         steps = self._warm_up + unit * math.ceil(measured / unit)
@@ -332,6 +343,10 @@ class _Experiment:
         sustained = 0.0 if self._work.problem else self._link_seconds()
         seconds = max(measured - noise, sustained + self._work.nic_seconds, computing)
         sent = np.nanmean(variables["bytes_out"][:, self._warm_up :])
+        marked = None
+        if self._work.marks:
+            simulated = len(run.rows)
+            marked = run.judge_markers().scaled(simulated, workers, plan.mean_gradients)
         return SteadyState(
             seconds * self._trial.ranks / workers,
             self._regime(variables),
@@ -339,6 +354,7 @@ class _Experiment:
             sustained > BACKLOG_TOLERANCE * measured,
             float(sent) / plan.mean_gradients,
             self._time_shares(variables) if self._work.problem else {},
+            marked,
         )
 
     def _time_shares(self, variables: dict[str, Floats]) -> dict[str, float]:

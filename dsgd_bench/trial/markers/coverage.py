@@ -25,7 +25,7 @@ def explain_exclusion(trial: Trial, dimension: int) -> str:
         return "its workers fail"
     if not _is_plain_sgd(trial.optimizer):
         return "its optimizer changes the weights of the gradients"
-    return _explain_algorithm(algorithm, setup)
+    return explain_algorithm(algorithm, setup)
 
 
 def reads_whole_models(trial: Trial) -> bool:
@@ -48,7 +48,8 @@ def _is_plain_sgd(optimizer: OptimizerSpec) -> bool:
     )
 
 
-def _explain_algorithm(algorithm: Algorithm, setup: Setup) -> str:
+def explain_algorithm(algorithm: Algorithm, setup: Setup) -> str:
+    """Return a clause on why markers cannot describe an algorithm; else ``""``."""
     has_codec = setup.settings.get("codec", "none") != "none"
     is_rounded = communication.sixteen_bit_dtype(setup.settings)
     if algorithm.compression or has_codec or is_rounded:

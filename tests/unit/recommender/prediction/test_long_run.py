@@ -62,7 +62,7 @@ def workplace(tmp_path, monkeypatch):
 @pytest.fixture
 def few_entrants(monkeypatch):
     """Search the algorithms that fill the short answer, instead of all."""
-    kinds = *CORE_ALGORITHMS, "diloco", "noloco", "dpsgd", "localsgd"
+    kinds = *CORE_ALGORITHMS, "adpsgd-waitfree", "diloco", "noloco", "dpsgd", "localsgd"
     monkeypatch.setattr(
         candidates, "list_entrants", lambda _: [*map(AlgorithmChoice, kinds)]
     )
@@ -136,11 +136,13 @@ def test_what_the_loop_rejects_gets_a_reason_and_no_plan():
 
 @pytest.mark.parametrize(("milder", "could_win"), [(2, True), (500, False)])
 def test_contender_is_plausible_and_its_study_has_ten_exchanges(milder, could_win):
-    rows = FACTORS.replace("1.5,1.3,1.7", f"{milder},1.3,1000")
+    rows = f"{FACTORS}adpsgd-waitfree,4,{milder},1.3,1000,1,1,4\n"
     Path("k.csv").write_text(rows)
-    found = only('kind=["dasgd","qgm"]', gradient_time=0.1, bandwidth=1e9, **SMALL)
+    found = only(
+        'kind=["adpsgd-waitfree","qgm"]', gradient_time=0.1, bandwidth=1e9, **SMALL
+    )
     undecided = contenders.undecided(found)
-    assert [each.kind for each in undecided] == ["dasgd"] * could_win
+    assert [each.kind for each in undecided] == ["adpsgd-waitfree"] * could_win
     for each in undecided:
         assert "a milder run needed 2.0" in contenders.describe_undecided(found, each)
         path = follow_up.write_efficiency_study(found, undecided, Path(), None)
