@@ -1,5 +1,6 @@
 """The tables of the page on the standard benchmark's results."""
 
+from advised_loops import advised_loops_table
 from fixed_costs import duration_estimate_table, fixed_costs_table
 from limits import limits_table
 from marker_cost import marker_cost_table
@@ -64,4 +65,5 @@ TABLES = (
     fixed_costs_table,
     duration_estimate_table,
     limits_table,
+    advised_loops_table,
 )
