@@ -76,6 +76,17 @@ def test_a_described_model_is_emulated_on_gpus(monkeypatch):
     assert (trial.problem.kind, trial.compute.mode) == ("message", "emulated")
 
 
+@pytest.mark.parametrize("size", ["small", "medium", "large"])
+def test_a_workload_replaces_the_problem_of_any_size(size):
+    Path("a.py").write_text("def make(width: int = 1): ...\n", encoding="utf-8")
+    changes = f"benchmark.size={size}", "problem.workload=a.py:make", "problem.width=2"
+    trial = read_trial(*changes)
+    assert (trial.problem.kind, trial.compute.mode) == ("torch", "measured")
+    assert not find_target(trial_info(trial, "")).has_samples
+    assert own_model.list_departures(trial.flat()) == []
+    assert read_trial(*changes, "compute.seconds=1").compute.mode == "emulated"
+
+
 @pytest.mark.slow
 def test_an_own_model_has_hours_only_with_its_own_samples(capsys):
     model = "--parameters 124M --gradient-time 250ms --batch 12"
