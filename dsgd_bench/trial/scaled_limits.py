@@ -6,6 +6,7 @@ only then is the time of a computed gradient known.
 
 from msgspec import structs
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import own_model
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.trial import Trial
@@ -19,7 +20,7 @@ REFERENCE_LIMITS = {"round_seconds": 2.0, "config_seconds": 33.0}
 
 MAX_TRAFFIC_SCALE = 5.5
 """Most that a larger model adds to the scale of its gradient time, as in the size
-large. It bounds the steps of workers that do not wait for their messages."""
+large. It bounds a job's duration, and the steps of workers that never wait."""
 
 MAX_BUDGET_STEPS = 200
 """Steps after which a model with short gradients need not use up the size's budget."""
@@ -42,7 +43,9 @@ def scale_limits(
         gradient_seconds = gradient_seconds or gradient_time.mean_seconds(trial.compute)
         size = model_bytes / REFERENCE_BYTES
         time = gradient_seconds / trial.compute.accumulation / REFERENCE_SECONDS or size
-        scale = max(time, min(size, MAX_TRAFFIC_SCALE * time))
+        waits = ALGORITHMS[trial.algorithm.kind].waits_for not in ("", "none")
+        is_free = trial.network and waits  # simulated waiting takes no time
+        scale = max(time, size if is_free else min(size, MAX_TRAFFIC_SCALE * time))
         limits = {k: max(limits[k], scale * x) for k, x in REFERENCE_LIMITS.items()}
         enough = MAX_BUDGET_STEPS * gradient_seconds
         if 0 < enough < (budget.seconds or 0):

@@ -129,6 +129,12 @@ def test_each_swept_value_has_its_own_answer(options, labels):
 
 
 @pytest.mark.slow
+def test_a_simulated_model_with_much_traffic_is_ranked():
+    (answer,) = simulate("--parameters 2B --gradient-time 1ms")
+    assert "allreduce" in ranking_of(answer)
+
+
+@pytest.mark.slow
 def test_an_older_version_comes_last_and_is_named():
     simulate(study="standard-1")
     Path("results/standard-1").rename(RESULTS)
