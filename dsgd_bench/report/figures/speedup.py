@@ -85,7 +85,7 @@ def _sweep_slowdowns(study: StudyReport) -> Iterator[Position]:
     answer = cast(HoursAnswer, study)
     for (condition, size), standing in answer.standings.items():
         family, factor = rows.split_condition(condition)
-        name = family.replace(places.HEAVY_TAIL, places.STRESS_TEST)
+        name = places.label_condition(family)
         if factor:
             title = f"{places.name_size(size, answer.grid.sizes)}, {name}"
             yield title, "slowdown factor", factor, standing

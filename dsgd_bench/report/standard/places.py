@@ -51,6 +51,11 @@ def name_condition(condition: str) -> str:
     return f"with the {condition}" if condition in CONDITIONS else f"with {condition}"
 
 
+def label_condition(condition: str) -> str:
+    """Return the short name under which the answer shows a condition."""
+    return condition.replace(HEAVY_TAIL, STRESS_TEST)
+
+
 def title_condition(condition: str) -> str:
     """Return a condition as a header that explains it."""
     family, factor = split_condition(condition)
@@ -61,8 +66,7 @@ def title_condition(condition: str) -> str:
 
 def title_situation(situation: Situation, sizes: Sequence[JobSize]) -> str:
     """Return the title of a panel: "4 nodes, stress test"."""
-    condition = situation.condition.replace(HEAVY_TAIL, STRESS_TEST)
-    return f"{name_size(situation.size, sizes)}, {condition}"
+    return f"{name_size(situation.size, sizes)}, {label_condition(situation.condition)}"
 
 
 def join_names(names: Sequence[str], conjunction: str = "and") -> str:

@@ -78,7 +78,7 @@ class AnswerTables:
         columns = [ReportColumn(size, "", str, left=True)]
         cells: list[Sequence[str]] = [rows]
         for situation in situations:
-            name = situation.condition.replace(places.HEAVY_TAIL, places.STRESS_TEST)
+            name = places.label_condition(situation.condition)
             columns.append(ReportColumn(name, self.quantity, str, left=True))
             parts = [self._format_cell(row, situation) for row in rows]
             widths = [max(map(len, part)) for part in zip(*parts, strict=True)]
@@ -109,7 +109,8 @@ class AnswerTables:
         for situation, standing in self.standings.items():
             for entry in standing.ranked if situation.size == size else ():
                 value, count, span = self._format_cell(entry.row, situation)
-                labels = situation.condition, f"{entry.form.title} {count}".strip()
+                condition = places.label_condition(situation.condition)
+                labels = condition, f"{entry.form.title} {count}".strip()
                 cost = f"{value.strip()} {span}".strip()
                 work = format_rate(entry, situation), str(entry.global_batch or MISSING)
                 cause = "".join(explain_gap(x, entry) for x in standing.leaders[:1])

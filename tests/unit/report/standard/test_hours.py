@@ -196,10 +196,9 @@ def test_every_file_has_the_verdict_and_the_figures_of_the_table(report, files):
     )
     assert len(study["winners"]) == 6
     for each in study["winners"]:
+        name = each["condition"].replace("heavy tail", "stress test")
         table = sections[each["nodes"] > 4].table
-        cells = {
-            x[1].split()[0]: x[2] for x in table.cells if x[0] == each["condition"]
-        }
+        cells = {x[1].split()[0]: x[2] for x in table.cells if x[0] == name}
         leaders = {each["row"], *each["tied_rows"]}
         assert ({row for row in cells if "*" in cells[row]} or {each["row"]}) == leaders
         place = each["condition"], str(each["nodes"])
