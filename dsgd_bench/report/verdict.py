@@ -110,7 +110,7 @@ class Verdict:
     def tuned(self) -> bool:
         """Whether a search chose the settings of every ranked algorithm."""
         contenders = _contenders(self.configs) or self.configs
-        return all(config.group.tuning for config in contenders)
+        return bool(contenders) and all(config.group.tuning for config in contenders)
 
     @property
     def text(self) -> str:
@@ -134,9 +134,10 @@ class Verdict:
 
     def record(self) -> dict[str, object]:
         """Return the verdict as JSON values."""
+        first = next(iter(self.configs), None)
         return {
-            "case": self.configs[0].case,
-            "slowdown": self.configs[0].group.first.trial.slowdown,
+            "case": first.case if first else "",
+            "slowdown": first.group.first.trial.slowdown if first else "",
             "measure": self.measure,
             "winner": self.winner.algorithm if self.winner else None,
             "seconds": self.seconds,

@@ -32,6 +32,7 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.reader import open_trace
 from dsgd_bench.trace.trials import TrialLocator
+from dsgd_bench.trial.scaled_limits import scale_limits
 
 MAX_ATTEMPTS = 2
 """Accumulations at which one form is measured under one condition."""
@@ -67,6 +68,9 @@ def _plan_job(stored: StoredTrials) -> list[Trial]:
     for trial, _ in sorted(stored, key=lambda pair: pair[0].repeat):
         info = trial_info(trial, "")
         by_form[find_situation(info, 0).condition, find_form(info).title].append(trial)
+    titles = {title for _, title in by_form}
+    if len(titles) == 1 and not titles.pop().startswith(BASELINE):
+        return []  # a single form without the baseline is a measurement, not advice
     wanted = [
         trial
         for standing in _rank(stored)
@@ -105,6 +109,15 @@ def _choose_entries(standing: Standing) -> list[GridEntry]:
     return [entry for entry in by_cost if entry.row in rows and entry.is_derived]
 
 
+def _fits_time_limit(entry: GridEntry, trial: Trial) -> bool:
+    """Return whether one step is shorter than all repeats of a planned trial."""
+    seconds = entry.global_batch / entry.rate
+    spec = scale_limits(
+        trial, 0, trial.compute.seconds or seconds / entry.accumulation
+    ).benchmark
+    return spec is not None and seconds <= spec.config_seconds
+
+
 def _create_trials(entry: GridEntry, earlier: Sequence[Trial]) -> Iterator[Trial]:
     """Yield the trials of an entry, given those of its form under its condition."""
     counts = {trial.compute.accumulation for trial in earlier}
@@ -116,6 +129,7 @@ def _create_trials(entry: GridEntry, earlier: Sequence[Trial]) -> Iterator[Trial
             is_useful = is_random or not trial.repeat
         else:  # the few long steps of an all-reduce would miss the rare delays
             is_useful = not trial.repeat and not (is_random and entry.row == BASELINE)
+            is_useful = is_useful and _fits_time_limit(entry, trial)
         if is_useful and trial.compute.accumulation == 1:
             compute = structs.replace(trial.compute, accumulation=entry.accumulation)
             yield structs.replace(trial, compute=compute)

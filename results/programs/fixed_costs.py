@@ -16,6 +16,7 @@ from tempfile import TemporaryDirectory
 from result_files import DATA, markdown, read_rows
 
 from dsgd_bench import report
+from dsgd_bench.study import rounds
 from dsgd_bench.config import read_study
 from dsgd_bench.config.benchmark_forms import split_alternatives
 from dsgd_bench.spec.machine import Machine
@@ -111,11 +112,13 @@ def estimate_minutes() -> dict[str, float]:
     main, pilots = split_alternatives(study.trials)
     trials = main + pilots
     limits = sum(longest_seconds(trial, 0.0, 0.0) for trial in trials)
+    confirming = rounds.estimate_seconds((x, longest_seconds(x, 0.0, 0.0)) for x in main)
     scale = sum(LARGE_JOB) / RANKS[-1]
     fixed = len(trials) * scale * (read_medians(CPU)[-1] + read_medians(REPORT)[-1])
     seconds = {
         f"time limits of {len(main)} trials and {len(pilots)} further pilots": limits,
         f"their CPU time, at {scale:g} times that on {RANKS[-1]} ranks": fixed,
+        "confirming trials": confirming,
         "start of PyTorch, MPI and NCCL (assumed)": ASSUMED_SETUP_SECONDS,
     }
     return {name: x / 60 for name, x in seconds.items()}

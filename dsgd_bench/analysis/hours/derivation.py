@@ -46,9 +46,9 @@ def fit_curve(group: RunGroup) -> BatchCurve:
     work = work or time_spans("compute", "loading") or seconds
     if slowdown is None:
         work += time_spans("injected")
-    # Under a slowdown, the time within a worker's group includes waiting.
-    own = ("update", "other", "group") if slowdown == SlowdownSpec() else ("update",)
-    model = _create_model(trial, work / accumulation, time_spans(*own))
+    model = _create_model(trial, work / accumulation, time_spans("update", "other"))
+    if slowdown == SlowdownSpec():  # otherwise this time includes waiting
+        model = model._replace(group=time_spans("group"))
     slowdown = slowdown or SlowdownSpec()
     curve = _create_curve(trial, model.fit(slowdown, accumulation, seconds), slowdown)
     return replace(pass_through(curve, [group]), residuals={})

@@ -43,6 +43,8 @@ class StepModel(NamedTuple):
         Whether a transfer proceeds during the gradients of the next step.
     balances : bool
         Whether slow workers get fewer samples.
+    group : float
+        Time per step for the transfers among the ranks of a worker.
     """
 
     workers: int
@@ -53,6 +55,7 @@ class StepModel(NamedTuple):
     overlaps: bool = False
     balances: bool = False
     ranks_per_worker: int = 1
+    group: float = 0.0
 
     def fit(self, slowdown: SlowdownSpec, accumulation: int, seconds: float) -> Self:
         """Return the model with the least transfer that explains a measured step."""
@@ -76,7 +79,8 @@ def time_step(model: StepModel, slowdown: SlowdownSpec, accumulation: int) -> fl
             return _time_coupled_steps(model, work)
         work = work.max(axis=2, keepdims=True)
     combine = np.maximum if model.overlaps else np.add
-    seconds = combine(work, model.transfer).mean(axis=(0, 1)) + model.update
+    seconds = combine(work, model.transfer).mean(axis=(0, 1))
+    seconds += model.update + model.group
     return float(1 / (1 / seconds).mean())
 
 
@@ -92,8 +96,8 @@ def _time_coupled_steps(model: StepModel, work: Floats) -> float:
             sent = sent.max(axis=1, keepdims=True)
         else:
             sent = sent[:, senders[step % len(senders)]]
-        ends = np.maximum(ends + seconds, sent + model.transfer) + model.update
-    return float(ends.mean() / len(work))
+        ends = np.maximum(ends + seconds, sent + model.transfer)
+    return float(ends.mean() / len(work)) + model.update + model.group
 
 
 def _draw_work(model: StepModel, slowdown: SlowdownSpec, accumulation: int) -> Floats:

@@ -33,6 +33,11 @@ class Target(NamedTuple):
     assumes_critical_batch: bool = False
 
     @property
+    def uses_adam(self) -> bool:
+        """Whether the model is trained with Adam."""
+        return "Adam" in self.recipe
+
+    @property
     def batch_limit(self) -> float:
         """The largest global batch that accumulation may reach."""
         return self.max_batch or MAX_CRITICAL_BATCHES * self.critical_batch

@@ -9,7 +9,7 @@ from dsgd_bench.analysis.hours.batch_curve import CurvePoint
 from dsgd_bench.analysis.hours.targets import Target
 from dsgd_bench.config.benchmark_forms import BASELINE
 from dsgd_bench.report.standard.alone import list_alone
-from dsgd_bench.report.standard.candidates import Candidate, find_trial, list_candidates
+from dsgd_bench.report.standard.candidates import FormCurve, find_trial, list_candidates
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
 from dsgd_bench.report.standard.ranking import MIN_LEAD, Standing, decide_standing
 from dsgd_bench.report.standard.rows import UNDISTURBED, Situation
@@ -130,7 +130,7 @@ class Advisor:
         return extend(0.5), extend(2.0)
 
     @cached_property
-    def _candidates(self) -> dict[Situation, list[Candidate]]:
+    def _candidates(self) -> dict[Situation, list[FormCurve]]:
         grid = self.measured
         forms = {x: list_candidates(grid, x) for x in grid.situations}
         found = {x: [*forms[x], *list_alone(grid, x, forms)] for x in forms}
@@ -152,8 +152,8 @@ class Advisor:
         }
 
     def _choose(
-        self, situation: Situation, candidates: Sequence[Candidate], target: Target
-    ) -> list[tuple[Candidate, CurvePoint]]:
+        self, situation: Situation, candidates: Sequence[FormCurve], target: Target
+    ) -> list[tuple[FormCurve, CurvePoint]]:
         """Return the best form of each row; a lucky pilot does not suffice."""
         chosen, fewest = {}, dict[str, float]()
         for candidate in candidates:
@@ -172,7 +172,7 @@ class Advisor:
         return max(rates) / min(rates) if rates else 1.0
 
     def _assess(
-        self, situation: Situation, candidates: Sequence[Candidate], target: Target
+        self, situation: Situation, candidates: Sequence[FormCurve], target: Target
     ) -> dict[str, GridEntry]:
         chosen = self._choose(situation, candidates, target)
         return {x.form.row: x.assess(point, target) for x, point in chosen}
@@ -180,7 +180,7 @@ class Advisor:
     def _find_upset(
         self,
         situation: Situation,
-        candidates: Sequence[Candidate],
+        candidates: Sequence[FormCurve],
         target: Target,
         margin: float,
     ) -> GridEntry | None:

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dsgd_bench.analysis.hours.batch_curve import BatchCurve
 from dsgd_bench.analysis.hours.step_model import StepModel
 from dsgd_bench.config.benchmark_forms import BASELINE, AlgorithmForm
-from dsgd_bench.report.standard.candidates import Candidate, find_trial
+from dsgd_bench.report.standard.candidates import FormCurve, find_trial
 from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.rows import UNDISTURBED, JobSize, Situation
 from dsgd_bench.spec.trial import SlowdownSpec
@@ -16,8 +16,8 @@ MEASURED, DERIVED = "from allreduce's trials", "derived from the gradient time"
 def list_alone(
     grid: ResultGrid,
     situation: Situation,
-    candidates: Mapping[Situation, Sequence[Candidate]],
-) -> list[Candidate]:
+    candidates: Mapping[Situation, Sequence[FormCurve]],
+) -> list[FormCurve]:
     """Return the forms of one node, or of one rank if no job has several nodes.
 
     It avoids a slowdown of particular ranks. Without trials of its own, it is an
@@ -52,7 +52,7 @@ def list_alone(
     model = StepModel(single.ranks, like.model.gradient, like.model.update, transfer)
     slowdown = SlowdownSpec() if is_avoidable else like.slowdown
     curve = BatchCurve(model, slowdown, settings["problem.batch"])
-    return [Candidate(AlgorithmForm(row, DERIVED, ""), curve)]
+    return [FormCurve(AlgorithmForm(row, DERIVED, ""), curve)]
 
 
 def _time_local_all_reduce(grid: ResultGrid, situation: Situation, ranks: int) -> float:

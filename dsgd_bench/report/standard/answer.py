@@ -27,6 +27,7 @@ from dsgd_bench.report.standard import (
     verdicts,
     vocabulary,
 )
+from dsgd_bench.report.standard.candidates import find_trial
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid, arrange_results
 from dsgd_bench.report.standard.heading import describe_benchmark
 from dsgd_bench.report.standard.places import name_size
@@ -301,15 +302,17 @@ class BenchmarkReport(StudyReport, ABC):
             *(f"{DO_NOT_RELY}: {doubt}." for doubt in doubts),
         )
         leaders = [x.config if x.form.kind else None for x in standing.leaders]
+        by_accumulation = sorted(grid.entries[situation], key=lambda x: x.accumulation)
         return verdicts.BenchmarkVerdict(
             f"{name_size(situation.size, grid.sizes)}, {situation.condition}",
-            tuple(x.config for x in grid.entries[situation] if x.config),
+            tuple(x.config for x in by_accumulation if x.config),
             " ".join(filter(None, sentences)),
             leaders[0] if leaders else None,
             verdicts.assess_certainty(standing, doubts),
             tuple(filter(None, leaders[1:])),
             doubts,
             standing=standing,
+            slowdown=find_trial(grid, situation).slowdown,
             quantity=self.QUANTITY,
             seconds_per_cost=self.seconds_per_cost,
             figures={x.row: self.describe_entry(x, situation) for x in standing.ranked},

@@ -13,6 +13,7 @@ from dsgd_bench.analysis.hours.prediction import DAMAGED, DRIFTING, SHORT, VALID
 from dsgd_bench.analysis.hours.targets import Target
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config.benchmark_forms import FORMS, AlgorithmForm
+from dsgd_bench.config.training_call import accepts_adam
 from dsgd_bench.report.standard.grid import CostRange, GridEntry, ResultGrid
 from dsgd_bench.report.standard.rows import UNDISTURBED, JobSize, Situation
 
@@ -25,7 +26,7 @@ Curves = dict[str, tuple[AlgorithmForm, BatchCurve]]
 """Forms with their curves, by title."""
 
 
-class Candidate(NamedTuple):
+class FormCurve(NamedTuple):
     """A form under one condition, and its measured entries there."""
 
     form: AlgorithmForm
@@ -61,10 +62,11 @@ class Candidate(NamedTuple):
             unseen=point.unseen,
             spread=point.spread,
             delay_risk=cautious.value / point.factor.value if is_delayed else 1.0,
+            is_usable=not target.uses_adam or accepts_adam(self.form),
         )
 
 
-def list_candidates(grid: ResultGrid, situation: Situation) -> list[Candidate]:
+def list_candidates(grid: ResultGrid, situation: Situation) -> list[FormCurve]:
     """Return every form that can be ranked in a situation, whether or not it ran there.
 
     The costs of a form come from its undisturbed trials, if it has any.
@@ -88,7 +90,7 @@ def list_candidates(grid: ResultGrid, situation: Situation) -> list[Candidate]:
             slowed = replace(curve, slowdown=slowdown or curve.slowdown)
             groups = [entry.config.group for entry in measured if entry.config]
             fitted = derivation.pass_through(slowed, groups)
-            candidates.append(Candidate(form, fitted, measured))
+            candidates.append(FormCurve(form, fitted, measured))
     return candidates
 
 

@@ -58,6 +58,8 @@ class GridEntry:
         The statistics of marked gradients on which `factor` rests.
     delay_risk : float
         For DASGD, the factor by which `law.CAUTIOUS_CALIBRATION` raises its cost.
+    is_usable : bool
+        Whether the form supports the optimizer of the model.
     """
 
     form: AlgorithmForm
@@ -77,11 +79,12 @@ class GridEntry:
     unseen: float | None = None
     spread: float | None = None
     delay_risk: float = 1.0
+    is_usable: bool = True
 
     @property
     def cautious_cost(self) -> float:
         """The cost by which it is advised."""
-        return self.cost.value * self.delay_risk
+        return self.cost.value * self.delay_risk if self.is_usable else inf
 
     @property
     def row(self) -> str:

@@ -155,9 +155,12 @@ class HoursAnswer(HoursReport):
             yield f"The winner holds for critical batches of {span}."
             if rival := self.advisor.find_gpu_update_winner(main.situation):
                 yield f"CPU updates decide the ranking: on GPUs, {rival.row} would win."
-        if withheld := {x.withheld.row for x in standings if x.withheld}:
-            names = places.join_names(sorted(withheld))
-            yield f"Not advised: {names} where it leads only at a low cost of delay."
+        withheld = {x.withheld.row: x.withheld for x in standings if x.withheld}
+        for row, entry in sorted(withheld.items()):
+            if entry.is_usable:
+                yield f"Not advised: {row} where it leads only at a low cost of delay."
+            else:
+                yield f"Not advised: {entry.form.title}, which cannot train with Adam."
         outside = [
             (x.situation, e.row) for x in standings for e in x.ranked if e.remark
         ]
@@ -177,7 +180,7 @@ class HoursAnswer(HoursReport):
             trial.factors["problem.batch"],
             entry.accumulation,
             ranks_per_worker=entry.ranks_per_worker,
-            uses_adam=bool(self.target and "Adam" in self.target.recipe),
+            uses_adam=bool(self.target and self.target.uses_adam),
             facts=trial.facts,
         )
         return "\n".join(lines)

@@ -39,7 +39,8 @@ class Standing(NamedTuple):
     obstacle : str
         The reason why there is no leader, as a clause.
     withheld : GridEntry or None
-        The row with the fewest hours, if its lead depends on a low weight of delay.
+        The row with the fewest hours, if its lead depends on a low weight of delay,
+        or if it is not usable.
     """
 
     situation: Situation
@@ -87,7 +88,7 @@ def decide_standing(
     first = min(
         close, key=lambda x: (x is not alone, x.row != BASELINE, x.cautious_cost)
     )
-    is_withheld = ranked[0].delay_risk > 1.0 and ranked[0].cautious_cost > least
+    is_withheld = ranked[0].cautious_cost > max(least, ranked[0].cost.value)
     return Standing(
         situation,
         ranked,

@@ -25,6 +25,8 @@ class BenchmarkVerdict(Verdict):
 
     Attributes
     ----------
+    slowdown : str
+        Label of the slowdown. There are no `configs` if every row is derived.
     quantity : str
         Name of the ranked quantity.
     seconds_per_cost : float
@@ -34,6 +36,7 @@ class BenchmarkVerdict(Verdict):
     """
 
     standing: Standing
+    slowdown: str
     quantity: str
     seconds_per_cost: float
     figures: dict[str, dict[str, Any]]
@@ -56,6 +59,7 @@ class BenchmarkVerdict(Verdict):
         (condition, size), leaders = self.standing.situation, self.standing.leaders
         names = [_name_algorithm(entry) for entry in leaders]
         return super().record() | {
+            "slowdown": self.slowdown,
             "winner": names[0] if names else None,
             "tied": names[1:],
             "condition": condition,
@@ -71,7 +75,7 @@ class BenchmarkVerdict(Verdict):
         """Return a line for each leader: its hours, or else its useful throughput."""
         condition, size = self.standing.situation
         if condition not in CONDITIONS:  # these names have the slowdown's full label
-            condition = self.configs[0].group.first.trial.slowdown
+            condition = self.slowdown
         where = f"nodes={size.nodes},ranks={size.ranks},condition={token(condition)}"
         lines = []
         for entry in self.standing.leaders:
