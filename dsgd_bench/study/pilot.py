@@ -127,7 +127,7 @@ class Pilot:
             return math.inf
         # The stored target, because the study's may change before it resumes.
         group, target = RunGroup((run,)), prediction.find_target(run.trial)
-        if not (target and prediction.predict_hours(group).hours):
+        if not prediction.predict_hours(group).hours:
             return math.inf
         curve = derivation.pass_through(derivation.fit_curve(group), [group])
         if slowdown.kind in step_model.MODELED_SLOWDOWNS:
