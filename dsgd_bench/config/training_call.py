@@ -38,11 +38,7 @@ def format_training_call(
         form = next((x for x in FORMS if x.row == form.row and accepts_adam(x)), form)
     kind, settings = form.kind, dict(form.settings)
     if kind == BALANCED:
-        arguments = ["dataset", str(batch), f"accumulation_steps={accumulation}"]
-        if limit := settings.pop("max_batch", None):
-            arguments.append(f"max_batch_size={limit}")
-        lines += _wrap_call("sampler = BalancedSampler", arguments)
-        lines.append("loader = DataLoader(dataset, batch_sampler=sampler)")
+        lines += _format_loader(batch, accumulation, settings.pop("max_batch", None))
         options.append("sampler=sampler")
         kind = OVERLAPPED_BASELINE
         if not settings.get("buckets"):
@@ -69,15 +65,26 @@ def format_training_call(
     keywords = [f"{key}={_format_value(value)}" for key, value in settings.items()]
     arguments = ["model", "optimizer", name, *keywords, *options]
     lines += _wrap_call("with DistributedOptimizer", arguments, " as optimizer:")
-    batches = f"batch of {batch}"
-    if accumulation > 1:
-        batches = f"{accumulation} batches of {batch}, with loss / {accumulation}"
-    loop = f"{INDENT}...  # step() every {batches}"
+    loop = f"{INDENT}...  # step() every {_describe_batches(batch, accumulation)}"
     if facts and facts.servers(settings, 2):
         lines.append(f"{INDENT}if not optimizer.serves:")
         loop = INDENT + loop
     comments = (line for note in notes for line in textwrap.wrap(note, LINE_WIDTH - 2))
     return [*(f"# {comment}" for comment in comments), *lines, loop]
+
+
+def _format_loader(batch: int, accumulation: int, max_batch: int | None) -> list[str]:
+    arguments = ["dataset", str(batch), f"accumulation_steps={accumulation}"]
+    if max_batch:
+        arguments.append(f"max_batch_size={max_batch}")
+    sampler = _wrap_call("sampler = BalancedSampler", arguments)
+    return [*sampler, "loader = DataLoader(dataset, batch_sampler=sampler)"]
+
+
+def _describe_batches(batch: int, accumulation: int) -> str:
+    if accumulation == 1:
+        return f"batch of {batch}"
+    return f"{accumulation} batches of {batch}, with loss / {accumulation}"
 
 
 def _format_value(value: object) -> str:
