@@ -119,6 +119,9 @@ RAISED_PROBLEM_RULES = {
 FIRST_PROBLEM_RULE = {"cf87a62", "fbbef06", "a1bab741"}
 """The releases in which those studies had that rule."""
 
+INCLUDED_UPDATE = {*FIRST_PROBLEM_RULE, "7fa615a9", "32a2772e", "15304ff8"}
+"""The releases in which ``network.update.rate`` did not imply the rule ``added``."""
+
 CORRECTED_PRESETS = {"nvlink-efa", "nvlink-infiniband"}
 """Network presets whose values have changed, which makes their trials new ones."""
 

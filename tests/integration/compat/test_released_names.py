@@ -16,6 +16,7 @@ from tests.integration.compat import released_names
 from tests.integration.compat.released_data import (
     CORRECTED_PRESETS,
     FIRST_PROBLEM_RULE,
+    INCLUDED_UPDATE,
     LATEST,
     NAMES,
     RAISED_PROBLEM_RULES,
@@ -65,7 +66,7 @@ def released_id(trial, release):
     if rule == 1 and settings.get("by_layer", False) is None:  # only this changed
         settings["by_layer"] = False
     algorithm = replace(trial.algorithm, rule=rule, settings=settings)
-    if trial.network and trial.network.update.rate:  # now implies another rule
+    if trial.network and trial.network.update.rate and release in INCLUDED_UPDATE:
         trial = replace(trial, compute=replace(trial.compute, update="partly-included"))
     return trial_id(replace(trial, algorithm=algorithm))
 
