@@ -16,6 +16,7 @@ A. Douillard et al., "DiLoCo", Algorithm 1 (arXiv:2311.08105); J. Wang et al., "
 ICLR 2020 (arXiv:1910.00643); K. Chen and Q. Huo, "Scalable training of deep learning
 machines by incremental block training", ICASSP 2016. SlowMo divides d by the learning
 rate and multiplies u by it, which is equivalent for a constant rate.
+
 Streaming DiLoCo (A. Douillard et al., arXiv:2501.18512, Algorithm 2) splits the model
 into `fragments` whose outer steps are staggered, and completes each all-reduce `tau`
 steps after starting it. A worker then keeps a fraction `alpha` of its local model, as

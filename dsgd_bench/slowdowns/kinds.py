@@ -213,7 +213,8 @@ class HeavyTailed(SlowdownKind):
         """Return the `factor` of each element."""
         with np.errstate(over="ignore"):
             tail = np.fmin((1.0 - u) ** (-1.0 / self.spec.alpha), sys.float_info.max)
-            return np.fmin(1.0 + (self.spec.factor - 1.0) * (tail - 1), MAX_TAIL_FACTOR)
+            factors: NDArray[np.float64] = 1.0 + (self.spec.factor - 1.0) * (tail - 1)
+        return factors.clip(max=MAX_TAIL_FACTOR)
 
 
 def _adapt_plugin(name: str, plugin: Any) -> type[SlowdownKind]:

@@ -16,11 +16,10 @@ from tempfile import TemporaryDirectory
 from result_files import DATA, markdown, read_rows
 
 from dsgd_bench import report
-from dsgd_bench.study import rounds
 from dsgd_bench.config import read_study
 from dsgd_bench.config.benchmark_forms import split_alternatives
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study import launch, rounds
 from dsgd_bench.trial.trial_length import longest_seconds
 
 FILE = "reference/fixed-costs.csv"
@@ -112,7 +111,9 @@ def estimate_minutes() -> dict[str, float]:
     main, pilots = split_alternatives(study.trials)
     trials = main + pilots
     limits = sum(longest_seconds(trial, 0.0, 0.0) for trial in trials)
-    confirming = rounds.estimate_seconds((x, longest_seconds(x, 0.0, 0.0)) for x in main)
+    confirming = rounds.estimate_seconds(
+        (x, longest_seconds(x, 0.0, 0.0)) for x in main
+    )
     scale = sum(LARGE_JOB) / RANKS[-1]
     fixed = len(trials) * scale * (read_medians(CPU)[-1] + read_medians(REPORT)[-1])
     seconds = {

@@ -125,7 +125,7 @@ def _draw_quantiles(ranks: int) -> NDArray[np.int64]:
 def _sum_factors(slowdown: SlowdownSpec, count: int) -> Floats:
     """Return the `QUANTILES` of the sum of `count` independent slowdown factors."""
     if count == 1:
-        kind = kind_of(slowdown)
-        return np.sort([kind.factor((i + 0.5) / QUANTILES) for i in range(QUANTILES)])
+        midpoints = (np.arange(QUANTILES) + 0.5) / QUANTILES
+        return np.sort(kind_of(slowdown).factors(midpoints))
     half, rest = (_sum_factors(slowdown, x) for x in (count // 2, count - count // 2))
     return np.sort(half + np.random.default_rng(count).permutation(rest))

@@ -10,6 +10,7 @@ from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from matplotlib.axes import Axes
 from matplotlib.axis import Axis
 from matplotlib.figure import Figure
+from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullLocator
 
 from dsgd_bench.analysis.comparison import ConfigSummary
@@ -233,7 +234,7 @@ def create_panels(
 
 def label_log_panels(figure: Figure, xlabel: str, ylabel: str) -> None:
     """Give all panels logarithmic axes, and the figure a legend of their lines."""
-    lines = {}
+    lines: dict[str, Line2D] = {}
     for axes in figure.axes:
         axes.set(xscale="log", yscale="log", xlabel=xlabel)
         axes.xaxis.set_major_formatter("{x:,.0f}")
