@@ -126,6 +126,6 @@ def _sum_factors(slowdown: SlowdownSpec, count: int) -> Floats:
     """Return the `QUANTILES` of the sum of `count` independent slowdown factors."""
     if count == 1:
         midpoints = (np.arange(QUANTILES) + 0.5) / QUANTILES
-        return np.sort(kind_of(slowdown).factors(midpoints))
+        return np.sort(list(map(kind_of(slowdown).factor, midpoints.tolist())))
     half, rest = (_sum_factors(slowdown, x) for x in (count // 2, count - count // 2))
     return np.sort(half + np.random.default_rng(count).permutation(rest))
