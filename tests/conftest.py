@@ -217,7 +217,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     with_mpi = config.getoption("--with-mpi", default=False)
     if with_mpi and collection_path.match("test_*.py"):
         return None if may_run_on_ranks(collection_path) else True
-    if collection_path not in ON_REQUEST:
+    if collection_path not in ON_REQUEST or (
+        with_mpi and collection_path.name == "mpi"
+    ):
         return None
     named = any(path.is_relative_to(collection_path) for path in named_paths(config))
     return None if named else True

@@ -24,7 +24,7 @@ def format_answer(overview: Overview, width: int) -> list[str]:
     """Return the paragraphs of the answer, which are the same in any wide terminal."""
     width = min(width, MAX_COLUMNS)
     parts = [wrap_paragraph(overview.lead, width, indent=0)]
-    for table in overview.grids:
+    for table in overview.answer_tables:
         wrapped = wrap_cells(table, width)
         fits = not table.has_units and table_width(wrapped) <= width
         parts += _format_table(wrapped if fits else table, width)

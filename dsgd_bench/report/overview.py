@@ -12,6 +12,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.report import verdict
 from dsgd_bench.report.conditions import describe_conditions
 from dsgd_bench.report.tables import goodput, losers, sweep_results, throughput, winners
+from dsgd_bench.report.tables.grouped import GroupedTable
 from dsgd_bench.report.tables.table import ReportTable, TableSection
 from dsgd_bench.report.verdict import Verdict
 
@@ -33,7 +34,7 @@ class Overview:
 
     Attributes
     ----------
-    lead, grids, notes
+    lead, answer_tables, notes
         A benchmark's advice, tables and notes. Its short report adds only the caveats.
     tables : tuple of TableSection
         The tables that give the answer; the first one has an empty title.
@@ -47,10 +48,12 @@ class Overview:
         A table with which the short report continues instead.
     caveats : tuple of str
         Limits of the answer, other than the study's warnings.
+    grids, max_lines
+        For programs of 0.5.0: the figures of all sizes in one table, and no limit.
     """
 
     lead: str = ""
-    grids: tuple[ReportTable, ...] = ()
+    answer_tables: tuple[ReportTable, ...] = ()
     notes: tuple[Note, ...] = ()
     tables: tuple[TableSection, ...] = ()
     sentences: tuple[str, ...] = ()
@@ -58,6 +61,8 @@ class Overview:
     lists_configs: bool = True
     brief_table: TableSection | None = None
     caveats: tuple[str, ...] = ()
+    grids: tuple[GroupedTable, ...] = ()
+    max_lines: int | None = None
 
 
 def build_overview(

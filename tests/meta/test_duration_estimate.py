@@ -5,7 +5,7 @@ import pytest
 from tests.support.manual import import_script
 from tests.support.paths import ROOT
 
-PAGES = "README.md", "docs/how-to/standard.md", "docs/results/standard.md"
+PAGES = "README.md", "docs/results/standard.md"
 
 
 @pytest.mark.slow

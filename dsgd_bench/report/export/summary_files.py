@@ -104,7 +104,7 @@ def _markdown_opening(study: StudyReport) -> list[str]:
         parts = [
             f"## {safe(study.name)}",
             f"**{safe(overview.lead)}**",
-            *map(renderers.render_markdown, overview.grids),
+            *map(renderers.render_markdown, overview.answer_tables),
             *map(_markdown_note, overview.notes),
             safe(study.heading),
         ]

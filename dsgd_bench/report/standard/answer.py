@@ -195,6 +195,7 @@ class BenchmarkReport(StudyReport, ABC):
             notes,
             sections=tuple(sections),
             caveats=tuple(self.list_caveats()),
+            grids=(tables.build_grouped(),),
         )
 
     @cached_property

@@ -8,6 +8,12 @@ from dsgd_bench.report.standard.advice import DERIVED, explain_gap
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
 from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import JobSize, Situation
+from dsgd_bench.report.tables.grouped import (
+    GroupedCell,
+    GroupedRow,
+    GroupedTable,
+    RowBlock,
+)
 from dsgd_bench.report.tables.numbers import (
     DASH,
     MISSING,
@@ -117,6 +123,23 @@ class AnswerTables:
                 cells.append((*labels, cost, *work, cause))
         starts = (i for i in range(1, len(cells)) if cells[i][0] != cells[i - 1][0])
         return ReportTable(columns, tuple(cells), tuple(starts))
+
+    def build_grouped(self) -> GroupedTable:
+        """Return all sizes side by side, with a block of rows for each condition."""
+        sizes, blocks = self.grid.sizes, []
+        for condition in self.grid.conditions:
+            situations = [Situation(condition, size) for size in sizes]
+            rows = (
+                GroupedRow(
+                    row,
+                    tuple(GroupedCell(self._format_cell(row, x)) for x in situations),
+                )
+                for row in self.grid.rows
+            )
+            advice = tuple([self._advise(x)] for x in situations)
+            blocks.append(RowBlock(condition, advice, tuple(rows)))
+        names = tuple(places.name_size(size, sizes) for size in sizes)
+        return GroupedTable(names, (self.quantity, "accumulation", "range"), (*blocks,))
 
     def _find_entries(self, situation: Situation) -> dict[str, GridEntry]:
         """Return the entries by row, beginning with the ranked ones in their order."""

@@ -108,7 +108,7 @@ def test_every_condition_names_the_form_that_wins_there():
     ).studies
     assert study.lead == "On 4 nodes, undisturbed, use allreduce (bucketed)."
     forms = (f"allreduce {form} {TIMES}1" for form in ("bucketed", "balanced"))
-    assert study.overview.grids[0].cells == (("4", *forms),)
+    assert study.overview.answer_tables[0].cells == (("4", *forms),)
 
 
 def test_the_stress_test_never_gives_the_advice():
@@ -123,7 +123,7 @@ def test_derived_figures_are_marked_and_the_measured_ones_stay():
     (study,) = report_of(runs).studies
     count = study.main_standing.leaders[0].accumulation
     assert study.lead.endswith(f"with accumulation {count}.")
-    _, best, hours, rate = study.overview.grids[-1].cells[0]
+    _, best, hours, rate = study.overview.answer_tables[-1].cells[0]
     assert re.match(rf"~[\d.]+ +{TIMES}{count}", best)
     assert (hours, rate) == ("123", "100")  # 44.4 million samples at 100 per second
     assert f"every {count} batches" in notes_of(runs)["Train"]

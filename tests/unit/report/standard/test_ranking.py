@@ -108,7 +108,7 @@ def test_no_leader_is_named_from_noise(rates, options, reason):
     report = report_of(marked_runs("allreduce", rates, **options), faster)
     assert report.studies[0].verdicts[0].record()["winner"] is None
     assert reason in report.studies[0].overview.lead
-    assert "*" not in str(report.studies[0].overview.grids[0].cells)
+    assert "*" not in str(report.studies[0].overview.answer_tables[0].cells)
 
 
 @pytest.mark.parametrize(("lost", "winner"), [(0.15, "sgp"), (0.4, None)])
@@ -164,3 +164,10 @@ def test_other_settings_get_their_own_row_and_condition():
     grid = report_of(marked_runs("adpsgd", RATES), ring).studies[0].grid
     assert grid.rows == ["adpsgd", "adpsgd, ring"]
     assert grid.conditions == ["undisturbed", "slow rank 4x"]
+
+
+def test_programs_get_all_sizes_in_one_grouped_table():
+    report = report_of(*(marked_runs("allreduce", RATES, nodes=x) for x in (4, 8)))
+    (table,) = report.studies[0].overview.grids
+    assert [part.groups for part in table.split(1)] == [("4 nodes",), ("8 nodes",)]
+    assert table.render_lines()[-1].split()[:2] == ["allreduce", "12.3"]

@@ -102,7 +102,7 @@ def test_a_cell_is_the_throughput_divided_by_the_factor(
 
 def test_the_table_and_the_summary_have_one_verdict(report, tmp_path):
     summary = json.loads(render_text_files(report, [], tmp_path)["summary.json"])
-    table = report.studies[0].overview.grids[0]
+    table = report.studies[0].overview.answer_tables[0]
     for each in summary["studies"][0]["winners"]:
         column = 1 + report.studies[0].grid.conditions.index(each["condition"])
         cell = table.cells[[1, 4, 32].index(each["nodes"])][column]
