@@ -8,6 +8,7 @@ from dsgd_bench.analysis.hours.prediction import DRIFTING, SHORT, UNCOVERED
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.benchmark_forms import BALANCED
 from dsgd_bench.config.own_model import list_departures
+from dsgd_bench.exchanges.batch_shares import GROSS_FACTOR
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.ranking import ONE_RANK, Standing
@@ -114,7 +115,10 @@ def describe_few_steps(grid: ResultGrid) -> Iterator[str]:
     for entry in (entry for each in grid.entries.values() for entry in each):
         for run in (run for run in entry.runs if run.trial.workers > 1):
             steps = run.times.gradients // run.trial.workers
-            is_unbalanced |= entry.form.kind == BALANCED and steps < MIN_BALANCING_STEPS
+            if entry.form.kind == BALANCED and steps < MIN_BALANCING_STEPS:
+                # A confirming trial has the two steps that a gross straggler needs.
+                is_gross = (run.trial.slow_factor or 1.0) > GROSS_FACTOR
+                is_unbalanced |= not (is_gross and entry.accumulation > 1)
             if steps < MIN_STEPS:
                 short[entry.row] = None
     if is_unbalanced:
