@@ -18,6 +18,9 @@ from dsgd_bench.spec.trial import SlowdownSpec
 DELIVERY_ROUNDS = 1.5
 """Mean rounds of traffic until a gradient arrives: it waits for the sum in flight."""
 
+JUST_VISIBLE = 1.0001
+"""Ratio by which the longest transfer that counts as hidden lengthens a step."""
+
 
 def find_slowdown(trial: TrialInfo) -> SlowdownSpec | None:
     """Return a trial's slowdown; None if a `StepModel` cannot describe it."""
@@ -34,7 +37,8 @@ def find_slowdown(trial: TrialInfo) -> SlowdownSpec | None:
 def fit_curve(group: RunGroup) -> BatchCurve:
     """Return the curve whose model explains one configuration with a throughput.
 
-    A slowdown that is not modeled becomes part of the gradient time.
+    A slowdown that is not modeled becomes part of the gradient time. A transfer that
+    accumulation hides is assumed to last the whole step, since shorter steps expose it.
     """
     trial, seconds, shares = group.first.trial, _time_measured_step(group), group.shares
     accumulation, slowdown = trial.accumulation, find_slowdown(trial)
@@ -50,6 +54,8 @@ def fit_curve(group: RunGroup) -> BatchCurve:
     if slowdown == SlowdownSpec():  # otherwise this time includes waiting
         model = model._replace(group=time_spans("group"))
     slowdown = slowdown or SlowdownSpec()
+    if model.overlaps and accumulation > 1:
+        seconds = max(seconds, JUST_VISIBLE * time_step(model, slowdown, accumulation))
     curve = _create_curve(trial, model.fit(slowdown, accumulation, seconds), slowdown)
     return replace(pass_through(curve, [group]), residuals={})
 

@@ -98,12 +98,14 @@ def decide_standing(
 
 
 def _find_unbeaten(ranked: Sequence[GridEntry], *, if_quiet: bool) -> list[GridEntry]:
+    usable = [entry for entry in ranked if entry.is_usable] or ranked
+
     def is_beaten(entry: GridEntry) -> bool:
         fractions = [undisturbed_fraction(run) for run in entry.runs if if_quiet]
         least = entry.cost.low * median(fractions or [1.0])
-        return any(_beats(other, entry, least) for other in ranked)
+        return any(_beats(other, entry, least) for other in usable)
 
-    return [entry for entry in ranked if not is_beaten(entry)]
+    return [entry for entry in usable if not is_beaten(entry)]
 
 
 def _beats(first: GridEntry, second: GridEntry, least: float) -> bool:

@@ -10,6 +10,7 @@ from dsgd_bench.errors import ConfigError
 from tests.support.marked_runs import BATCH, RANK_RATE, marked_runs, report_of
 
 TARGET = TARGETS["medium"]
+COLOCATED = '{kind="odsgd-colocated", warmup=0}'
 
 
 def runs(algorithm, rate, **options):
@@ -57,6 +58,22 @@ def test_a_measurement_replaces_the_derivation(status):
     assert (derived.is_derived, leader.is_derived) == (True, False)
     assert leader.cost.value == pytest.approx(derived.cost.value / 0.95)
     assert advisor.grid.fixed_batch_cells(standing.situation)["allreduce"].rate == 100
+
+
+@pytest.mark.parametrize("kind", ["osgp", "adpsgd-shared", COLOCATED])
+@pytest.mark.parametrize("speed", [0.999, 1.0, 1.001])
+def test_a_transfer_that_accumulation_hides_is_not_free_without_it(kind, speed):
+    _, standing = advise(accumulated(runs(kind, speed * 4 * RANK_RATE), 40))
+    assert standing.ranked[0].accumulation == 40
+
+
+@pytest.mark.parametrize("rate", [750, 1400])
+def test_a_form_without_adam_is_not_advised_however_far_it_leads(rate):
+    configs = runs("allreduce", 700, max_batch=1), runs(COLOCATED, rate, max_batch=1)
+    advisor, _ = advise(*configs)
+    with_adam = replace(advisor, target=advisor.target._replace(recipe="Adam"))
+    (standing,) = with_adam.standings.values()
+    assert (standing.winner, standing.withheld.row) == ("allreduce", "odsgd")
 
 
 def test_damage_in_a_confirming_trial_unranks_its_row():
