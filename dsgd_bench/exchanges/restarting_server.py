@@ -132,6 +132,9 @@ class RestartingParameterServer(ParameterServer):
     def serve(self) -> Iterator[Array]:
         """Serve until the last worker has left; yield the model after each gradient."""
         reply_buffer = np.empty_like(self.part)
+        if version := self._versions.item(0):  # a worker may have paused before it
+            for worker in range(self.workers):
+                self._notifications.send(version, worker)
         yield self._x
         while (sender := self._next_sender()) is not None:
             if self._incoming[sender, REQUEST] == FETCH:

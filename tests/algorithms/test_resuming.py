@@ -186,7 +186,7 @@ def test_adam_survives_pauses_and_a_stop(kind, optimizer, tmp_path):
     parts = run_with_stops(paused, tmp_path / "parts", 3)
     if ALGORITHMS[kind].synchronous:
         np.testing.assert_array_equal(parts["loss"], whole["loss"])
-    assert parts["loss_of_mean"][-1] == pytest.approx(whole["loss_of_mean"][-1], 0.15)
+    assert parts["loss_of_mean"][-1] == pytest.approx(whole["loss_of_mean"][-1], 0.03)
 
 
 def test_random_slowdowns_continue_after_resume(tmp_path: Path) -> None:
