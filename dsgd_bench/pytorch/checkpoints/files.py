@@ -2,16 +2,19 @@
 
 import argparse
 import datetime
+import decimal
 import errno
 import io
 import mmap
 import os
 import pickle
 import re
+import uuid
 import zipfile
+from collections import defaultdict, deque
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path, PosixPath
+from pathlib import Path, PosixPath, PurePosixPath
 from types import SimpleNamespace
 from typing import Any
 
@@ -41,12 +44,28 @@ ZIP_MAGIC = b"PK\x03\x04"
 PLAIN_TYPES = (
     np.ndarray,
     np.dtype,
-    *{type(np.dtype(code)) for code in "?SU" + np.typecodes["AllInteger"] + "efdFD"},
+    *{type(np.dtype(code)) for code in "?SUMm" + np.typecodes["AllInteger"] + "efdFD"},
     *(value.__reduce__()[0] for value in (np.float64(), np.empty(0))),
     *(datetime.date, datetime.datetime, datetime.timedelta, datetime.timezone),
     *(argparse.Namespace, SimpleNamespace, PosixPath, bytes, range, frozenset),
+    *(defaultdict, deque, list, dict, int, float, slice, PurePosixPath),
+    *(datetime.time, decimal.Decimal, uuid.UUID, type(torch.__version__)),
 )
 """Constructors of plain data loaded besides PyTorch's ``weights_only`` types."""
+
+
+class _Pickler(pickle.Pickler):
+    """A pickler for the containers that ``weights_only`` can construct but not fill."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        if type(obj) is defaultdict:
+            return defaultdict, (obj.default_factory, dict(obj))
+        if type(obj) is deque:
+            return deque, (list(obj), obj.maxlen)
+        return NotImplemented
+
+
+_PICKLE_MODULE = SimpleNamespace(__name__="pickle", Pickler=_Pickler)
 
 
 class _ReleasingWriter(io.BufferedWriter):
@@ -78,7 +97,7 @@ def save_checkpoint(state: object, path: FilePath) -> None:
     with reporting_write_errors(path), suppress(_NotReplacedError):
         if not claim.is_granted():
             return
-        with _replacing(state, Path(path)) as scratch:
+        with _replacing(state, Path(path), _PICKLE_MODULE) as scratch:
             _warn_unless_loadable(scratch)
             if claim.is_partial and (_create(scratch, path) or not claim.is_granted()):
                 raise _NotReplacedError
@@ -95,7 +114,9 @@ class _NotReplacedError(Exception):
 
 
 @contextmanager
-def _replacing(state: object, path: Path) -> Iterator[Path]:
+def _replacing(
+    state: object, path: Path, pickle_module: Any = pickle
+) -> Iterator[Path]:
     """Provide a complete scratch file, which replaces `path` after the block."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with (
@@ -106,7 +127,7 @@ def _replacing(state: object, path: Path) -> Iterator[Path]:
         locked = until_replaced.enter_context(io.FileIO(scratch, "w"))
         lock_scratch(locked)
         with _ReleasingWriter(io.FileIO(os.dup(locked.fileno()), "w")) as file:
-            torch.save(state, file)
+            torch.save(state, file, pickle_module)
             ownership.sign(file)
             file.flush()
             os.fsync(file.fileno())

@@ -3,9 +3,11 @@
 import argparse
 import collections
 import datetime
+import decimal
 import fractions
 import pickle
 import random
+import uuid
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -29,6 +31,9 @@ def test_plain_data_comes_back(warned, tmp_path):
     values = [
         *(np.mean([0.5, 0.7]), np.float32(1), np.int64(2), np.True_, np.str_("a")),
         *(np.eye(2), np.zeros(0), np.array(["a"]), {1}, range(3), b"", 1j),
+        *(torch.__version__, np.datetime64("2020"), datetime.time(1), slice(2)),
+        *(decimal.Decimal(1), uuid.UUID(int=1), collections.deque([0.5], maxlen=9)),
+        *(collections.defaultdict(kind, a=kind()) for kind in (list, dict, int, float)),
         random.Random(0).getstate(),
         np.random.RandomState(0).get_state(),
         np.random.default_rng(0).bit_generator.state,
@@ -42,6 +47,7 @@ def test_plain_data_comes_back(warned, tmp_path):
         assert set(torch.serialization.get_safe_globals()) == allowed
     np.testing.assert_equal(loaded, values)
     assert list(map(type, loaded)) == list(map(type, values))
+    assert repr(loaded) == repr(values)
     assert not warned
 
 
@@ -49,7 +55,7 @@ def test_plain_data_comes_back(warned, tmp_path):
     ("value", "name"),
     [
         (fractions.Fraction(1, 2), "fractions.Fraction"),
-        (collections.defaultdict(list, a=[1]), "collections.defaultdict"),
+        (collections.ChainMap({"a": 1}), "collections.ChainMap"),
         (np.array([None]), "ObjectDType"),
     ],
 )
