@@ -27,6 +27,12 @@ FAULTS = (
         "enlarge /dev/shm, or use fewer ranks per node",
     ),
     MachineFault(r"Too many open files", "raise the limit on open files (ulimit -n)"),
+    MachineFault(r"max locked memory", "raise the limit on locked memory (ulimit -l)"),
+    MachineFault(r"File too large", "raise the limit on the size of files (ulimit -f)"),
+    MachineFault(r"can't start new thread", "raise the limit on processes (ulimit -u)"),
+    MachineFault(
+        r"uncorrectable (ECC|NVLink)", "have the GPU repaired, or exclude the host"
+    ),
     MachineFault(
         r"free some space|Disk quota exceeded|Read-only file system|Stale file handle",
         "make sure that the results folder is writable and has free space",
@@ -44,8 +50,12 @@ FAULTS = (
     ),
     MachineFault(
         r"No route to host|(Network|Host) is (down|unreachable)|Connection timed out"
-        r"|retry count(er)? exceeded",
+        r"|retry count(er)? exceeded|Endpoint timeout",
         "have the network link repaired, or exclude the host",
+    ),
+    MachineFault(  # MPI libraries use the same words without a number for any failure
+        r"\[Errno \d+\].*(Input/output error|transport endpoint)",
+        "have the file system repaired, or exclude the host",
     ),
 )
 """The first fault whose pattern occurs in a reason applies."""
