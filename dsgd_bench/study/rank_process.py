@@ -57,7 +57,7 @@ from dsgd_bench.trace.merging import mark_finished
 from dsgd_bench.trial.evaluation import ProgressCallback
 from dsgd_bench.trial.omission import OmittedError
 from dsgd_bench.trial.run import TrialRun
-from dsgd_bench.trial.trial_length import extend_watchdog
+from dsgd_bench.trial.trial_length import extend_nccl_timeout, extend_watchdog
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -284,7 +284,7 @@ def run_trial(
             description,
             stop_monitor if stopping.may_be_stopped() else None,
             machine.when_stopped == "resume" and job.trial.trains,
-            machine.resolved_gpu,
+            extend_nccl_timeout(job.trial, machine),
             machine.transport,
             folder.path.parent / job.earlier / TRACE if job.earlier else None,
             on_evaluation_progress=evaluating,

@@ -7,10 +7,13 @@ until it has used its share of ``benchmark.config_seconds``.
 import math
 from typing import NamedTuple, cast
 
+from msgspec import structs
+
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.benchmark import BenchmarkSpec, rounds_to_settle
+from dsgd_bench.spec.machine import GpuSpec, Machine
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial.gradient_time import mean_seconds
 
@@ -127,6 +130,13 @@ def extend_watchdog(trial: Trial, seconds: float) -> float:
     if trial.benchmark is None or trial.compute.accumulation == 1:
         return seconds
     return seconds + 2 * _estimate_slowed_seconds(trial)
+
+
+def extend_nccl_timeout(trial: Trial, machine: Machine) -> GpuSpec:
+    """Return the GPU settings, with NCCL's timeout extended like the watchdog's."""
+    gpu = machine.resolved_gpu
+    seconds = extend_watchdog(trial, cast(float, gpu.nccl_timeout))
+    return structs.replace(gpu, nccl_timeout=seconds)
 
 
 def _estimate_slowed_seconds(trial: Trial) -> float:

@@ -12,6 +12,7 @@ from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config import networks, read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.slowdowns import Slowdown
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ComputeSpec
 from dsgd_bench.study.simulation import build_world
 from dsgd_bench.trial import benchmark_setup, gradient_time, omission, trial_length
@@ -189,6 +190,8 @@ def test_the_limits_of_a_benchmark_allow_for_a_long_step():
     assert omission.needed_rate(trial, 10**8, 2) == 0
     assert 0 < omission.needed_rate(on_mpi, 10**8, 2) < 8e8 / step
     assert trial_length.extend_watchdog(on_mpi, 120) > 120 + 3 * step
+    gpu = trial_length.extend_nccl_timeout(on_mpi, Machine(watchdog=120))
+    assert 3 * step < gpu.nccl_timeout < trial_length.extend_watchdog(on_mpi, 120)
 
 
 def test_time_shares_cover_the_steps_of_the_throughput(simulate):
