@@ -15,8 +15,8 @@
 #SBATCH --time=00:30:00
 # Other jobs on the same nodes would disturb the timings.
 #SBATCH --exclusive
-# All memory of the nodes, which --exclusive does not include. Remove it if your site refuses it.
-#SBATCH --mem=0
+# --exclusive does not include the nodes' memory. If your site limits it by default, pass
+# --mem=0 to sbatch. Other sites refuse every memory option.
 
 # module load YOUR_MPI    # if dsgd-bench was installed for the site's library
 

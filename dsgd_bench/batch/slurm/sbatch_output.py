@@ -22,7 +22,9 @@ SUBMITTED_MESSAGE = re.compile(
 """Output of sbatch without ``--parsable``, which some wrappers print regardless."""
 
 REJECTION_PHRASES = re.compile(
-    r"\berror\b|unrecognized option|invalid|denied|not (allowed|permitted)", re.I
+    r"\berror\b|unrecognized option|invalid|denied|not (allowed|permitted|supported)"
+    r"|mutually exclusive",
+    re.I,
 )
 """Phrases of which one must occur for a failure to count as a rejection."""
 
@@ -68,6 +70,7 @@ REMEDIES = {
         "a limit on the number, size or time of your jobs applies: see "
         "`sacctmgr show qos`, and wait or change the machine file"
     ),
+    r"\bmemory\b|--mem\b": "check the memory request in slurm.options",
     r"\baccount\b": "check slurm.account, and that it may use the partition",
     r"partition": "check slurm.partition and slurm.partitions",
     r"qos": "check slurm.qos",
@@ -76,7 +79,6 @@ REMEDIES = {
     r"array": "lower slurm.array",
     r"gres|\bgpus?\b": "check slurm.gpus_per_node",
     r"exclusive|oversubscri": "set slurm.exclusive = false if the site shares nodes",
-    r"memory": "check the memory request in slurm.options",
     r"node configuration": f"check {CORE_KEYS}, or {BY_SIZE}",
     r"cpu count": f"lower {CORE_KEYS}",
     r"connect": "the batch system may be down; try again later",

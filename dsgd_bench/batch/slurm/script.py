@@ -35,7 +35,11 @@ def render(submission: Submission, group: TrialGroup, folder: Path) -> str:
     template = Path(spec.template)
     variables = _template_variables(submission, group, folder)
     text = script.render_template(template, variables | {"whole_memory": False})
-    may_request = group.may_add_memory and memory.takes_whole_memory(spec)
+    may_request = (
+        group.may_add_memory
+        and memory.takes_whole_memory(spec)
+        and memory.find_request(text) is None  # the template may have its own
+    )
     if may_request and partitions.SlurmCluster().limits_memory(text):
         text = script.render_template(template, variables | {"whole_memory": True})
     options.check_script(text, template.name, group.jobs)

@@ -90,8 +90,32 @@ def test_the_users_own_memory_request_is_never_dropped(site):
     assert (slurm.submit(), slurm.sbatch_calls(), slurm.records()) == (2, 1, {})
 
 
-def test_the_plain_script_requests_all_memory():
-    assert "\n#SBATCH --mem=0\n" in (ROOT / "jobs" / "plain.sbatch").read_text()
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        "sbatch: fatal: --mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive",
+        "Requesting memory by node is not supported. Use --mem-per-cpu.",
+        "sbatch: error: memory limit must be provided; Invalid feature specification",
+    ],
+)
+def test_other_refusals_lead_to_a_retry_or_name_the_memory(site, capsys, refusal):
+    slurm = site(cluster="DefMemPerCPU = 2000")
+    slurm.set_sbatch_script(f"echo '{refusal}' >&2; exit 1")
+    assert (slurm.submit(), slurm.sbatch_calls(), slurm.records()) == (2, 2, {})
+    assert "check the memory request" in capsys.readouterr().err
+
+
+def test_a_request_in_the_template_gets_no_second_one(site, capsys):
+    site(cluster="DefMemPerCPU = 2000")
+    template, line = Path("base.sbatch.j2"), "#SBATCH --exclusive\n"
+    request = "#SBATCH --mem-per-cpu=2G\n"
+    template.write_text(template.read_text().replace(line, line + request))
+    script = preview(capsys, "study.toml", "--machine=machine.toml").out
+    assert re.findall(r"#SBATCH --mem.*\n", script) == [request]
+
+
+def test_the_plain_script_suits_a_site_that_refuses_memory_options():
+    assert "#SBATCH --mem" not in (ROOT / "jobs" / "plain.sbatch").read_text()
 
 
 @pytest.mark.parametrize(
