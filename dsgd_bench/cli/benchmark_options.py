@@ -19,6 +19,9 @@ For the study standard. Several values, as in --gradient-time 0.1,0.4, get one
 answer each; --set 'slowdown.factor=[2,10]' varies the stragglers. For PDF
 figures, then run: dsgd-bench report results/standard --figure-format pdf"""
 
+WIDER_TEMPLATE = "problem.width=256"
+"""The setting that gives the workload template enough parameters to be ranked."""
+
 
 def _parse_parameters(text: str) -> int:
     count = model_size.parse_parameters(text)
@@ -30,6 +33,16 @@ def _parse_parameters(text: str) -> int:
             "dsgd-bench recommend, which shards large models"
         )
     return count
+
+
+def _parse_algorithm(text: str) -> str:
+    file, _, name = text.rpartition(":")
+    if text.endswith(".py") or (file and not name.isidentifier()):
+        raise ConfigError(
+            f"{text!r:.80} names no function: write FILE:NAME with the name that "
+            "follows def, as in mine.py:my_sgd"
+        )
+    return text
 
 
 class Shorthand(NamedTuple):
@@ -88,7 +101,7 @@ OPTIONS = {
     ),
     "--add": Shorthand(
         "benchmark.add",
-        str,
+        _parse_algorithm,
         "FILE:NAME",
         "also rank this algorithm, which may be built in; repeatable; see dsgd-bench "
         "new algorithm (default: none)",

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from dsgd_bench.cli.benchmark_options import check_benchmark_options
+from dsgd_bench.cli.benchmark_options import WIDER_TEMPLATE, check_benchmark_options
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
@@ -120,12 +120,20 @@ def _describe_uncovered(costs: "Sequence[TrialCost]") -> Iterator[str]:
     """Yield the algorithms of a benchmark for which no time can be predicted."""
     from dsgd_bench.algorithms import ALGORITHMS
     from dsgd_bench.trial.markers.coverage import explain_exclusion
+    from dsgd_bench.trial.markers.layout import MIN_DIMENSION
 
     names: dict[str, set[str]] = {}
     for cost in costs:
         trial = cost.trial
         dimension = cost.model_bytes // (8 if trial.problem.dtype == "float64" else 4)
-        if trial.marks_gradients and (reason := explain_exclusion(trial, dimension)):
+        if trial.marks_gradients and dimension < MIN_DIMENSION:
+            example = f" (for the unedited template, add --set {WIDER_TEMPLATE})"
+            yield (
+                f"no algorithm will be ranked, because the model has only {dimension} "
+                f"parameters: use one with at least {MIN_DIMENSION:,}"
+                f"{example if trial.problem.kind == 'torch' else ''}"
+            )
+        elif trial.marks_gradients and (reason := explain_exclusion(trial, dimension)):
             algorithm = ALGORITHMS[trial.algorithm.kind]
             names.setdefault(reason, set()).add(
                 algorithm.declared_name or algorithm.name

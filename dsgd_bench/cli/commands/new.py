@@ -9,6 +9,7 @@ from pathlib import Path
 from dsgd_bench import config
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
+from dsgd_bench.cli.benchmark_options import WIDER_TEMPLATE
 from dsgd_bench.config import shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, printing, user_text
@@ -132,7 +133,7 @@ def write_workload(arguments: argparse.Namespace) -> int:
     settings = ("problem.kind=torch", f"problem.workload={file}:make")
     options = (word for setting in settings for word in ("--set", setting))
     _print_next_step(file, "plan", "smoke", *options)
-    _print_benchmark_step("run", "--workload", f"{file}:make")
+    _print_benchmark_step("run", "--workload", f"{file}:make", "--set", WIDER_TEMPLATE)
     return 0
 
 

@@ -369,6 +369,18 @@ def test_simulated_targets_on_the_validation_loss_and_the_metric(source, tmp_pat
 
 
 @pytest.mark.slow
+def test_the_printed_command_ranks_the_template(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert dispatch.main(["new", "workload", "mine.py"]) == 0
+    options = capsys.readouterr().out.partition("dsgd-bench run")[2].split()
+    command = ["plan", "--set=algorithm.kind=sgp", "--set=study.repeats=1", *options]
+    assert dispatch.main(command) == 0
+    assert "will be ranked" not in capsys.readouterr().out
+    assert dispatch.main(command[:-2]) == 0
+    assert capsys.readouterr().out.count(f"add --set {options[-1]}") == 1
+
+
+@pytest.mark.slow
 def test_the_template_reaches_a_metric_on_mpi(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert dispatch.main(["new", "workload", "mine.py"]) == 0

@@ -216,6 +216,8 @@ def test_limits_follow_the_model_and_the_straggler(changes, limits):
         ("standard --batch 1,024", "commas separate"),
         ("standard --samples nan", "whole number"),
         ("standard --critical-batch 0", "whole number"),
+        ("standard --add mine.py", "names no function"),
+        ("standard --add mine.py:my-sgd", "names no function"),
         ("standard --add missing.py:f", "missing.py"),
         ("standard --workload missing.py:f", "missing.py"),
         ("standard --workload a.py:f --parameters 1M", "remove one"),
