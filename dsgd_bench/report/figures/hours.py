@@ -20,6 +20,9 @@ from dsgd_bench.report.standard.table import format_amount
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import TIMES
 
+MAX_LINE_RATIO = 1.5
+"""Multiple of the longest bar at which a range is cut, to keep the bars legible."""
+
 
 def select_standings(study: HoursAnswer) -> dict[str, Standing]:
     """Return the standings of the size on which the answer opens, by panel title."""
@@ -38,8 +41,13 @@ def plot_hours(study: HoursAnswer, columns: int = 3) -> Figure:
         # One node alone would dwarf the bars of a large job.
         *entries, last = standing.ranked
         entries += [last] if last.form.kind else []
+        costs = [study.scale_cost(entry, standing.situation) for entry in entries]
+        limit = MAX_LINE_RATIO * max((cost.value for cost in costs), default=0)
         for index, entry in enumerate(entries):
-            value, low, high = study.scale_cost(entry, standing.situation)
+            value, low, high = costs[index]
+            label = format_amount(value)
+            if high > limit:
+                label, high = f"{label}\n(to {format_amount(high)})", limit
             bars = axes.barh(
                 index,
                 value,
@@ -49,11 +57,12 @@ def plot_hours(study: HoursAnswer, columns: int = 3) -> Figure:
                 edgecolor=style.BACKGROUND,
                 hatch="//" if entry.is_derived else None,
             )
-            axes.bar_label(bars, [format_amount(value)], padding=3)
+            axes.bar_label(bars, [label], padding=3)
         labels = [f"{entry.row} {TIMES}{entry.accumulation}" for entry in entries]
         axes.set_yticks(range(len(entries)), labels)
         axes.invert_yaxis()
-        axes.set(xlabel=study.quantity, xmargin=0.2)
+        is_cut = any(cost.high > limit for cost in costs)
+        axes.set(xlabel=study.quantity, xmargin=0.4 if is_cut else 0.2)
         axes.grid(axis="y", visible=False)
     return figure
 
@@ -64,7 +73,8 @@ def plot_batches(study: HoursAnswer, columns: int = 3) -> Figure:
     figure, panels = create_panels(list(standings), columns, sharey=True)
     for axes, standing in zip(panels, standings.values(), strict=True):
         unit = study.find_unit_cost(standing.situation)
-        for entry in (entry for entry in standing.ranked if entry.form.kind):
+        # The leader is drawn last, so that an equal curve does not hide it.
+        for entry in reversed([entry for entry in standing.ranked if entry.form.kind]):
             color, marker, dash = styles[entry.row]
             curve = study.advisor.curve(standing.situation, entry.row)
             plot = partial(axes.plot, color=color, ls=dash)

@@ -1,5 +1,6 @@
 """The report of a benchmark study: what its versions have in common."""
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -33,15 +34,31 @@ from dsgd_bench.report.standard.heading import describe_benchmark
 from dsgd_bench.report.standard.places import name_size
 from dsgd_bench.report.standard.ranking import Standing, decide_standing
 from dsgd_bench.report.standard.rows import Situation
-from dsgd_bench.report.standard.table import AnswerTables
+from dsgd_bench.report.standard.table import TIED, AnswerTables
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
+from dsgd_bench.report.tables.numbers import DASH, TIMES
 from dsgd_bench.report.tables.table import ReportTable, TableSection
 from dsgd_bench.report.verdict import DO_NOT_RELY
 
 SETTLED_WARNINGS = ("no-balanced-baseline", "few-repeats")
 """Kinds of warning whose advice the definition has settled. Its short runs without
 training do not test the papers' expectations either."""
+
+MARK_PATTERNS = {
+    f"{TIMES}k accumulation": rf"{TIMES}\d",
+    f"{TIED} tie": re.escape(TIED),
+    f"{advice.DERIVED} derived": advice.DERIVED,
+    "(range)": rf"{DASH}\S+\)",
+}
+
+
+def explain_marks(tables: Sequence[ReportTable], notes: str = "") -> tuple[str, ...]:
+    """Return a line with the key to the marks that occur, or no line."""
+    cells = (cell for table in tables for row in table.cells for cell in row[1:])
+    text = " ".join([*cells, notes])
+    used = [name for name, pattern in MARK_PATTERNS.items() if re.search(pattern, text)]
+    return (", ".join(used),) if used else ()
 
 
 def _collect_warnings(
@@ -172,6 +189,14 @@ class BenchmarkReport(StudyReport, ABC):
         return " ".join(filter(None, sentences))
 
     @cached_property
+    def main_tables(self) -> tuple[ReportTable, ...]:
+        """The advice if there are several situations, and the main size's figures."""
+        grid, tables = self.grid, self.create_tables()
+        has_leaders = any(standing.leaders for standing in self.standings.values())
+        summary = [tables.build_advice()] if has_leaders and grid.situations[1:] else []
+        return *summary, tables.build_figures(self.main_standing.situation)
+
+    @cached_property
     def overview(self) -> Overview:
         """The answer, followed by the figures of every size and the causes."""
         if not self.standings:
@@ -179,19 +204,14 @@ class BenchmarkReport(StudyReport, ABC):
             return Overview("No trial has a result.", caveats=limits)
         grid, tables, main = self.grid, self.create_tables(), self.main_standing
         notes = tuple(note for note in self.list_notes(main) if note.text)
-        sections = [
-            TableSection(
-                f"Ranking on {name_size(size, grid.sizes)}",
-                tables.build_details(size),
-                (),
-            )
-            for size in sorted({x.size for x, y in self.standings.items() if y.ranked})
-        ]
-        has_leaders = any(standing.leaders for standing in self.standings.values())
-        summary = [tables.build_advice()] if has_leaders and grid.situations[1:] else []
+        sections = []
+        for size in sorted({x.size for x, y in self.standings.items() if y.ranked}):
+            title = f"Ranking on {name_size(size, grid.sizes)}"
+            table = tables.build_details(size)
+            sections.append(TableSection(title, table, explain_marks([table])))
         return Overview(
             self.lead,
-            (*summary, tables.build_figures(main.situation)),
+            self.main_tables,
             notes,
             sections=tuple(sections),
             caveats=tuple(self.list_caveats()),

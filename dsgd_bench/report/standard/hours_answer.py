@@ -7,12 +7,12 @@ from dsgd_bench.config.training_call import format_training_call
 from dsgd_bench.report.overview import Note
 from dsgd_bench.report.standard import advice, gpu_paths, heading, health, places
 from dsgd_bench.report.standard.advice import DERIVED
+from dsgd_bench.report.standard.answer import explain_marks
 from dsgd_bench.report.standard.grid import CostRange, GridEntry
 from dsgd_bench.report.standard.hours import HoursReport
 from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import Situation
 from dsgd_bench.report.standard.table import (
-    TIED,
     AnswerTables,
     format_amount,
     format_interval,
@@ -96,10 +96,12 @@ class HoursAnswer(HoursReport):
     def list_notes(self, main: Standing) -> Iterator[Note]:
         """Yield the key, the cause, the limits, the set-up and the code to train."""
         origin = "simulated" if self.simulated else "measured"
-        marks = f"{TIMES}k accumulation, {TIED} tie, {DERIVED} derived, (range)"
-        yield Note("", f"{marks}; samples/s are {origin}")
-        yield Note("Why", advice.explain_advice(main))
-        yield Note("Faster", " ".join(self._describe_alternatives(main)))
+        why = advice.explain_advice(main)
+        faster = " ".join(self._describe_alternatives(main))
+        key = explain_marks(self.main_tables, why + faster)
+        yield Note("", "; ".join([*key, f"samples/s are {origin}"]))
+        yield Note("Why", why)
+        yield Note("Faster", faster)
         yield Note("Trust", " ".join(self._describe_limits(main)))
         machine = self.findings
         if runs := self.finished_runs:

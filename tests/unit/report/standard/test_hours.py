@@ -100,6 +100,18 @@ def test_the_answer_gives_the_leader_the_margin_and_the_cause():
     assert "1.50 times as fast as allreduce, which waited 50 % of the time" in text
 
 
+@pytest.mark.parametrize("max_batch", [4 * BATCH, None])
+@pytest.mark.parametrize("rate", [900, 1400])
+def test_the_key_explains_exactly_the_marks_that_occur(rate, max_batch):
+    report = report_of(
+        marked_runs("allreduce", [1400] * 3, max_batch=max_batch),
+        marked_runs("adpsgd", [rate] * 3, max_batch=max_batch),
+    )
+    key = report.studies[0].overview.notes[0].text
+    rest = words(report.brief()).replace(key, "")
+    assert [mark in key for mark in "*~"] == [mark in rest for mark in "*~"]
+
+
 def test_every_condition_names_the_form_that_wins_there():
     (study,) = report_of(
         marked_runs("allreduce", [1400] * 3),
@@ -243,6 +255,22 @@ def test_the_bars_are_the_sorted_hours_of_the_table(report):
     cells = study.grid.cells(rows.Situation("slow rank", study.grid.sizes[-1]))
     bars = [bar.get_width() for bar in figure.plot_hours(study).axes[1].patches]
     assert bars == sorted(entry.cost.value for entry in cells.values())
+
+
+def test_a_wide_range_does_not_dwarf_the_bars(report, monkeypatch):
+    (study,) = report.studies
+    monkeypatch.setattr(
+        type(study), "scale_cost", lambda _, entry, __: entry.cost._replace(high=9000)
+    )
+    axes = figure.plot_hours(study).axes[0]
+    assert axes.get_xlim()[1] < 3 * max(bar.get_width() for bar in axes.patches)
+    assert all("(to 9000)" in label.get_text() for label in axes.texts)
+
+
+def test_the_curve_of_the_leader_is_on_top(report):
+    (study,) = report.studies
+    top = figure.plot_batches(study).axes[0].lines[-1]
+    assert top.get_label() == study.main_standing.ranked[0].row
 
 
 def test_the_curve_of_the_batch_joins_the_measured_and_the_best_hours():
