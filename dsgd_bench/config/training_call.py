@@ -67,6 +67,7 @@ def format_training_call(
     lines += _wrap_call("with DistributedOptimizer", arguments, " as optimizer:")
     loop = f"{INDENT}...  # step() every {_describe_batches(batch, accumulation)}"
     if facts and facts.servers(settings, 2):
+        notes.append("a server reads no data: divide it among optimizer.workers ranks")
         lines.append(f"{INDENT}if not optimizer.serves:")
         loop = INDENT + loop
     comments = (line for note in notes for line in textwrap.wrap(note, LINE_WIDTH - 2))
