@@ -76,6 +76,9 @@ def execute(arguments: argparse.Namespace) -> int:
             out, arguments.figure_format, every_figure=arguments.all_figures
         )
     printing.print_lines(output.lines(written))
+    figures = [x for x in written.files if x.suffix[1:] in arguments.figure_format]
+    patterns = sorted({path.with_stem("*") for path in figures})
+    printing.print_lines([f"figures: {pattern}" for pattern in patterns])
     if output.fom:
         printing.print_lines([study_status.sentinel(is_written=written.complete)])
     return 0 if written.complete else FAILED

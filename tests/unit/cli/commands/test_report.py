@@ -182,3 +182,10 @@ def test_removes_only_the_temporary_files_of_a_killed_report(toy_study, tmp_path
     in_use.touch()
     write_report(toy_study, out=out)
     assert set(out.rglob(f"{files.SCRATCH_PREFIX}*")) == {users, in_use}
+
+
+@pytest.mark.slow
+def test_says_where_the_requested_figures_are(toy_study, tmp_path, capsys):
+    options = f"--out={tmp_path}", "--figure-format=pdf"
+    assert dispatch.main(["report", str(toy_study), *options]) == 0
+    assert f"figures: {tmp_path}/figures/*.pdf\n" in capsys.readouterr().out
