@@ -80,7 +80,8 @@ def report_outcome(
         status = FAILED
     is_valid = status in (0, TARGET_MISSED)
     if output.fom and not (is_valid and outcome.locked):  # those trials may yet fail
-        printing.print_lines([report.sentinel(is_valid, planned)])
+        hashed = study_status.without_confirmations(planned)
+        printing.print_lines([report.sentinel(is_valid, hashed)])
     return status
 
 

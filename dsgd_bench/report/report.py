@@ -14,6 +14,7 @@ from dsgd_bench.analysis.hours.critical_batch import (
     check_applicable,
     with_critical_batch,
 )
+from dsgd_bench.analysis.hours.prediction import has_hours
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.obsolete_runs import with_original_labels
 from dsgd_bench.analysis.verification.results import TrialVerification
@@ -335,8 +336,14 @@ class StudyStatus:
 
     def sentinel(self, *, is_written: bool = True) -> str:
         """Return the last line: FAIL for a crashed or invalid trial, or no report."""
-        ids = [trial for trial, _ in self.states]
+        ids = self.without_confirmations([trial for trial, _ in self.states])
         return sentinel(is_written and not (self.crashed or self.invalid), ids)
+
+    def without_confirmations(self, ids: Collection[str]) -> list[str]:
+        """Return the ids without the accumulating trials beside a benchmark's own."""
+        trials = (run.trial for run in self.rows)
+        confirming = {x.id for x in trials if has_hours(x) and x.accumulation > 1}
+        return [name for name in ids if name not in confirming] or list(ids)
 
 
 @np.errstate(all="ignore")  # damaged traces can contain infinities

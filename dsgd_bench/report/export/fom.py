@@ -133,7 +133,7 @@ def trial_names(
     an outdated rule version is omitted, as it was while that version was current,
     unless the trials include several versions of the same algorithm.
     """
-    varying = _varying_settings(rows)
+    varying = dict.fromkeys([*_varying_settings(rows), labels.ACCUMULATION_KEY])
     several_studies = len({row.trial.study for row in rows}) > 1
     present = {(row.trial.algorithm, row.trial.factors.get(RULE_KEY)) for row in rows}
     rule_counts = Counter(kind for kind, _ in present)

@@ -39,7 +39,9 @@ def names_by_release(rows: Iterable[RunMetrics]) -> dict[str, list[str]]:
             name for name in dict.fromkeys(names) if "." in name and name not in earlier
         ]
     # The other latest settings were released before this one.
-    columns[LATEST].sort(key=lambda name: name == labels.ACCUMULATION_KEY)
+    columns[LATEST] = [x for x in columns[LATEST] if x != labels.ACCUMULATION_KEY]
+    if any(row.trial.accumulation > 1 for row in rows):
+        columns[LATEST].append(labels.ACCUMULATION_KEY)
     return columns
 
 

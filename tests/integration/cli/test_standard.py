@@ -25,6 +25,17 @@ def test_a_job_runs_the_benchmark_on_all_its_ranks(dsgd_bench):
     assert "Not comparable with other results: compute.seconds = 0.01" in answer
 
 
+def test_a_lone_confirming_trial_is_named_and_keeps_the_result_id(dsgd_bench):
+    changes = (
+        *("algorithm.kind=allreduce-bucketed", "slowdown.kind=none", "study.nodes=2"),
+        *("network.preset=ethernet-10", "network.inter_node.bandwidth=2e8"),
+    )
+    first = dsgd_bench("simulate", "standard", *as_options(changes)).stdout
+    second = dsgd_bench("report", "results/standard").stdout
+    assert ",compute.accumulation=" in first
+    assert first.splitlines()[-1] == second.splitlines()[-1]
+
+
 @pytest.mark.parametrize("in_job", [False, True])
 def test_omitted_trials_are_no_failures_and_one_is_checked_again(dsgd_bench, in_job):
     changes = "benchmark.round_seconds=1e-9", "algorithm.kind=osgp", "study.ranks=1,2"
