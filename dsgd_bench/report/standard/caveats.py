@@ -81,7 +81,8 @@ def describe_omissions(grid: ResultGrid) -> Iterator[str]:
         parts = [f"{name} {text}".split("; ") for name, text in details.items()]
         remarks = dict.fromkeys(remark for each in parts for remark in each[1:])
         listed = "; ".join([*(each[0] for each in parts), *remarks])
-        yield f"Omitted for {cause}: {listed}."
+        label = "Omitted" if cause == "size" else f"Omitted for {cause}"
+        yield f"{label}: {listed}."
 
 
 def describe_lost_repeats(grid: ResultGrid) -> Iterator[str]:
