@@ -66,6 +66,7 @@ from dsgd_bench.exchanges.sixteen_bit.model_average import model_average
 from dsgd_bench.exchanges.staged_replicas import create_replicas
 from dsgd_bench.exchanges.sum_replicas import SumReplicas, create_sum_replicas
 from dsgd_bench.spec.ranges import (
+    ChunkCount,
     Fraction,
     FractionBelowOne,
     GraphName,
@@ -83,6 +84,7 @@ __all__ = [
     "Array",
     "Bound",
     "BoundInputs",
+    "ChunkCount",
     "CodecName",
     "CompressedAllReduce",
     "CompressedGossip",

@@ -370,5 +370,9 @@ def _finished_by_helper(folder: TrialFolder, outcome: StudyOutcome) -> bool:
     """Return whether a finished trial counts as part of this run."""
     markers = folder.ready, folder.omitted
     return outcome.has_helpers and any(
-        results_folder.modification_time(marker) > outcome.since for marker in markers
+        _modified_since(marker, outcome.since) for marker in markers
     )
+
+
+def _modified_since(marker: Path, since: float) -> bool:
+    return results_folder.modification_time(marker) > since

@@ -221,7 +221,8 @@ def test_every_form_is_paired_and_ranked_as_in_the_report(tmp_path):
     folder = simulate_standard(tmp_path, *changes, profile=None, name="standard")
     (study,) = read_report(folder).studies
     comparison = RunComparison.of(*[read_runs(folder)] * 2)
-    assert len(comparison.changes) == len(study.configs)
+    planned = [x for x in study.groups if x.first.trial.accumulation == 1]
+    assert len(comparison.changes) == len(planned)
     assert "a worker per node" in words_of(comparison)
     assert "run again" not in words_of(comparison)
     groups = list(group_by_config(comparison.after.rows).values())

@@ -54,7 +54,7 @@ def test_lists_passed_and_inapplicable_contracts(check):
     assert status == 0
     passed = re.findall(r"^passed +([\w-]+)", output, re.MULTILINE)
     assert {"runs", "one-worker", "mean-preserving", "one-batch"} <= set(passed)
-    assert "not applicable to its traits: consensus" in output
+    assert "not applicable to its traits: fair, consensus" in output
     assert "failed" not in output
 
 
