@@ -159,7 +159,7 @@ class Advisor:
         for candidate in candidates:
             point, form = candidate.curve.find_best(target), candidate.form
             hours = point.weighted_hours
-            if (situation, form.title) in self.measured.defeated:
+            if candidate.measured and (situation, form.title) in self.measured.defeated:
                 hours *= MIN_LEAD * self._measure_scatter(situation, form.row)
             if hours < fewest.get(form.row, inf):
                 chosen[form.row], fewest[form.row] = (candidate, point), hours
