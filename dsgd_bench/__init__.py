@@ -8,7 +8,7 @@ the best settings of its algorithms, and `efficiency` measures the samples that 
 need. `recommend` ranks algorithms for a machine and a workload by simulation. `load`
 reads existing results, `read_study` reads a study from a file or dictionary, and
 `open_trace` opens the trace of one trial. These names are imported on first use, from
-`dsgd_bench.api` and `dsgd_bench.recommender`.
+`dsgd_bench.api` and `dsgd_bench.tools`.
 """
 
 from dsgd_bench.compat import imports as _old_imports
@@ -19,7 +19,6 @@ TYPE_CHECKING = False  # type checkers recognize this name; `typing` is slow to 
 
 if TYPE_CHECKING:
     from dsgd_bench.api.functions import (
-        Conditions,
         ConfigError,
         DsgdError,
         LaunchError,
@@ -32,9 +31,10 @@ if TYPE_CHECKING:
         run,
         simulate,
     )
-    from dsgd_bench.api.sample_factors import efficiency
-    from dsgd_bench.api.tuning import tune
-    from dsgd_bench.recommender.api import Recommendation, recommend
+    from dsgd_bench.tools.api.sample_factors import efficiency
+    from dsgd_bench.tools.api.tuning import tune
+    from dsgd_bench.tools.recommender.api import Recommendation, recommend
+    from dsgd_bench.tools.recommender.conditions import Conditions
 
 __version__ = "0.5.0"
 
@@ -62,15 +62,19 @@ if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled names
 
     def __getattr__(name: str) -> object:
         if name in ("Recommendation", "recommend"):
-            from dsgd_bench.recommender import api
+            from dsgd_bench.tools.recommender import api
 
             return getattr(api, name)
+        if name == "Conditions":
+            from dsgd_bench.tools.recommender import conditions
+
+            return conditions.Conditions
         if name == "efficiency":
-            from dsgd_bench.api import sample_factors
+            from dsgd_bench.tools.api import sample_factors
 
             return sample_factors.efficiency
         if name == "tune":
-            from dsgd_bench.api import tuning
+            from dsgd_bench.tools.api import tuning
 
             return tuning.tune
         if name in __all__:

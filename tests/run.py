@@ -78,7 +78,7 @@ def summary(total: Counter[str]) -> str:
 def command(launch: Launch, reports: Path) -> list[str]:
     """Return the command line of a launch."""
     from dsgd_bench.spec.machine import Machine
-    from dsgd_bench.study.launch import launcher_command
+    from dsgd_bench.study.ranks.launch import launcher_command
 
     if launch.ranks:
         words = launcher_command(launch.ranks, Machine(), sys.executable)
@@ -126,7 +126,7 @@ def run(name: str, launch: Launch, options: list[str]) -> Counter[str]:
 def environment(launch: Launch) -> dict[str, str]:
     """Return the environment of a launch, which its tests' processes inherit."""
     from dsgd_bench.spec.machine import Machine
-    from dsgd_bench.study.launch import YIELD_VARIABLES, launcher_environment
+    from dsgd_bench.study.ranks.launch import YIELD_VARIABLES, launcher_environment
 
     env = launcher_environment(launch.ranks or 1, Machine(), sys.executable)
     env.setdefault("MPIEXEC_TIMEOUT", str(LAUNCH_SECONDS))

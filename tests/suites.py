@@ -74,15 +74,15 @@ WITH_MPI = ("unit", "algorithms", MPI)
 ON_DEVICE = (CONTRACTS, "algorithms/test_device.py")
 STAGED = (
     *ON_DEVICE,
-    "algorithms/test_choco.py",
-    "algorithms/test_diloco.py",
-    "algorithms/test_allreduce_compressed.py",
-    "algorithms/test_sgp_compressed.py",
-    "algorithms/test_parameter_servers.py",
-    "algorithms/test_pipelined_servers.py",
+    "algorithms/compressed/test_choco.py",
+    "algorithms/local_steps/test_diloco.py",
+    "algorithms/compressed/test_allreduce_compressed.py",
+    "algorithms/compressed/test_sgp_compressed.py",
+    "algorithms/servers/test_parameter_servers.py",
+    "algorithms/servers/test_pipelined_servers.py",
 )
-IPC = (*ON_DEVICE, "algorithms/test_dasgd.py", "algorithms/test_swift.py")
-GOSSIP = (CONTRACTS, "algorithms/test_dpsgd.py", "algorithms/test_sgp.py")
+IPC = (*ON_DEVICE, "algorithms/test_dasgd.py", "algorithms/gossip/test_swift.py")
+GOSSIP = (CONTRACTS, "algorithms/gossip/test_dpsgd.py", "algorithms/test_sgp.py")
 
 # The path of a trial from the command to its trace and its time to target. CI runs all
 # other files, so a new one needs no entry here.
@@ -94,7 +94,7 @@ QUICK = Launch(
         "unit/analysis/metrics",
         "unit/analysis/stats",
         "unit/analysis/test_winners.py",
-        "unit/config/test_checks.py",
+        "unit/config/validation/test_checks.py",
         *(f"{CLI}/test_{name}.py" for name in ("failures", "list", "plan", "run")),
         f"{CLI}/test_simulate.py",
     ),
@@ -104,13 +104,13 @@ QUICK = Launch(
         "algorithms/test_reforming.py",
         "algorithms/test_sixteen_bit.py",
         "algorithms/test_time_to_target.py",
-        "unit/exchanges/test_staged_replicas.py",
-        "unit/exchanges/test_sum_replicas.py",
+        "unit/exchanges/pairwise/test_staged_replicas.py",
+        "unit/exchanges/sums/test_sum_replicas.py",
         "unit/fabric/gpu",
-        "unit/trial/test_model_saver.py",
-        "unit/trial/test_omission.py",
-        "unit/trial/test_simulated_group.py",
-        "unit/trial/test_snapshot_budget.py",
+        "unit/trial/scoring/test_model_saver.py",
+        "unit/trial/standard/test_omission.py",
+        "unit/trial/groups/test_simulated_group.py",
+        "unit/trial/scoring/test_snapshot_budget.py",
     ),
     spare_workers=0,
 )
@@ -147,7 +147,7 @@ LIBRARY = (
 # These need CuPy on the PYTHONPATH; see `make test-nccl`.
 NCCL = "integration/nccl"
 ON_NCCL = Launch(
-    (NCCL, *ON_DEVICE, "algorithms/test_allreduce_compressed.py"),
+    (NCCL, *ON_DEVICE, "algorithms/compressed/test_allreduce_compressed.py"),
     SEVERAL_RANKS,
     ranks=3,
     device="stand-in:nccl",

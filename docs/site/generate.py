@@ -25,8 +25,8 @@ from dsgd_bench.algorithms.facts import STALENESS, BoundInputs
 from dsgd_bench.analysis.metrics.servers import LOAD_METRICS, ServerLoad
 from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.commands import listing
-from dsgd_bench.config import benchmark, shipped, study_keys, tuned
-from dsgd_bench.history import archive
+from dsgd_bench.config import shipped, study_keys, tuned
+from dsgd_bench.config.standard import benchmark
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.problems import PROBLEMS, catalog
 from dsgd_bench.report import warnings
@@ -40,6 +40,7 @@ from dsgd_bench.spec.ranges import RankCount
 from dsgd_bench.spec.trial import MeasureSpec, ProblemSpec
 from dsgd_bench.spec.tuning import TuneSpec
 from dsgd_bench.testing.contracts import CONTRACTS
+from dsgd_bench.tools.history import archive
 from dsgd_bench.trace.variables import VARIABLES
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -685,10 +686,12 @@ def contract_table() -> str:
 
 PACKAGE_GROUPS = {
     "engine": "algorithms exchanges graphs fabric arrays",
-    "workloads": "problems pytorch slowdowns plugins",
-    "running": "spec config study trial batch host tuning",
-    "analysis": "trace analysis report history sample_factors recommender replay",
-    "tools": "cli api papers bench probe testing io compat",
+    "workloads": "problems slowdowns plugins",
+    "running": "spec config study trial batch host",
+    "analysis": "trace analysis report",
+    "support": "io compat",
+    "extensions": "tools pytorch",
+    "entry points": "cli api testing",
 }
 
 

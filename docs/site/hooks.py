@@ -29,8 +29,8 @@ from dsgd_bench.algorithms.facts import (
 )
 from dsgd_bench.config import read_study
 from dsgd_bench.host.links import HostLinks
-from dsgd_bench.tuning.ranges import declared_space
-from dsgd_bench.tuning.search import LR
+from dsgd_bench.tools.tuning.ranges import declared_space
+from dsgd_bench.tools.tuning.search import LR
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -42,6 +42,7 @@ SITE_FILE_PATTERNS = (
     "contrib/**/*",
     "docs/**/*.md",
     "docs/**/*.png",
+    "docs/programs/peers/*.py",
     "docs/site/style.css",
     "examples/**/*.py",
     "jobs/**/*",

@@ -15,7 +15,7 @@ and does not involve the partner. It is deadlock-free on any graph, whereas the 
 two-sided exchange needs a bipartite graph.
 
 With ``partner = "matching"``, j comes from a schedule of matchings instead. This is not
-in the paper; see `dsgd_bench.exchanges.matching_schedule`.
+in the paper; see `dsgd_bench.exchanges.pairwise.matching_schedule`.
 
 Traffic      one model in each direction per gradient, both transferred by the initiator
 Memory       three vectors (replica, model copy, gradient)
@@ -29,7 +29,7 @@ from dsgd_bench.algorithms.buffers import gradient_buffer
 from dsgd_bench.algorithms.facts import Facts, PaperTimes
 from dsgd_bench.algorithms.partners import PartnerChoice, choose_partners
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.staged_replicas import create_replicas
+from dsgd_bench.exchanges.pairwise.staged_replicas import create_replicas
 from dsgd_bench.spec.ranges import GraphName
 from dsgd_bench.spec.search_space import SearchSpace
 

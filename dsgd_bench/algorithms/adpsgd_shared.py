@@ -29,8 +29,8 @@ from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.algorithms.partners import PartnerChoice, choose_partners
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.fused_update import create_fused_update
-from dsgd_bench.exchanges.sharing_locks import SharingLocks
-from dsgd_bench.exchanges.staged_replicas import create_replicas
+from dsgd_bench.exchanges.pairwise.sharing_locks import SharingLocks
+from dsgd_bench.exchanges.pairwise.staged_replicas import create_replicas
 from dsgd_bench.spec.ranges import GraphName
 from dsgd_bench.spec.search_space import SearchSpace
 

@@ -9,9 +9,10 @@ the gradient g_i of b_i of the B samples in the global batch:
 
 These are the steps of `allreduce` on the same global batches, up to rounding, if the
 loss is a mean over samples. Batch normalization and random layers see other batches.
-The shares b_i follow the measured gradient times; see `exchanges.batch_shares`. This is
-the baseline that an asynchronous algorithm has to beat under a lasting straggler.
-Combining it with `buckets`, which changes only the timing, is our extension.
+The shares b_i follow the measured gradient times; see
+`exchanges.collective.batch_shares`. This is the baseline that an asynchronous algorithm
+has to beat under a lasting straggler. Combining it with `buckets`, which changes only
+the timing, is our extension.
 
 Traffic      one all-reduce of the gradient in every step, and one of the workers'
              gradient times every 1 to 8 steps
@@ -24,7 +25,7 @@ from dsgd_bench.algorithms.allreduce_bucketed import apply_mean, create_buckets
 from dsgd_bench.algorithms.base import BalancingWorker, Steps, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.measured_shares import MeasuredShares
+from dsgd_bench.exchanges.collective.measured_shares import MeasuredShares
 from dsgd_bench.spec.ranges import NonNegativeInt, PositiveInt
 
 

@@ -26,7 +26,7 @@ from dsgd_bench.algorithms.allreduce import PAPER_TIMES
 from dsgd_bench.algorithms.base import PartUpdatingWorker, Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.bucketed_allreduce import BucketedAllReduce
+from dsgd_bench.exchanges.collective.bucketed_allreduce import BucketedAllReduce
 from dsgd_bench.spec.ranges import LargePositiveInt, NonNegativeInt
 
 

@@ -59,7 +59,7 @@ def model_fragments(worker: Worker, x: Array, count: int) -> list[slice]:
 
     In a loop `x` may be one shard of the model, of which a fragment may have no part.
     """
-    from dsgd_bench.exchanges.fragments import split_model
+    from dsgd_bench.exchanges.collective.fragments import split_model
 
     split: Callable[[int, int], list[slice]] = getattr(worker, "split", split_model)
     return split(x.size, count)

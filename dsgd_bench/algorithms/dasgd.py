@@ -27,7 +27,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.buffers import gradient_buffer, is_memory_scarce
 from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.sum_replicas import SumReplicas
+from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas
 from dsgd_bench.spec.ranges import NonNegativeInt
 from dsgd_bench.spec.search_space import Log, SearchSpace
 

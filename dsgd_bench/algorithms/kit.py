@@ -39,32 +39,41 @@ from dsgd_bench.exchanges.codecs import (
     codec_settings,
     compressed_fraction,
 )
-from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
-from dsgd_bench.exchanges.compressed_buckets import compressed_buckets
-from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
-from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
-from dsgd_bench.exchanges.fragments import fragment_all_reduce, fragment_schedule
+from dsgd_bench.exchanges.collective.compressed_allreduce import CompressedAllReduce
+from dsgd_bench.exchanges.collective.compressed_buckets import compressed_buckets
+from dsgd_bench.exchanges.collective.deferred_allreduce import DeferredAllReduce
+from dsgd_bench.exchanges.collective.fragments import (
+    fragment_all_reduce,
+    fragment_schedule,
+)
+from dsgd_bench.exchanges.collective.low_rank_allreduce import (
+    LowRankAllReduce,
+    LowRankFactors,
+)
+from dsgd_bench.exchanges.collective.low_rank_buckets import low_rank_buckets
 from dsgd_bench.exchanges.fused_update import create_fused_update
-from dsgd_bench.exchanges.gated_server import GatedParameterServer
-from dsgd_bench.exchanges.gradient_table import GradientTable
-from dsgd_bench.exchanges.inbox import Inbox
-from dsgd_bench.exchanges.latest_mailbox import LatestMailbox
-from dsgd_bench.exchanges.low_rank_allreduce import LowRankAllReduce, LowRankFactors
-from dsgd_bench.exchanges.low_rank_buckets import low_rank_buckets
-from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
-from dsgd_bench.exchanges.mixer import create_mixer
-from dsgd_bench.exchanges.overlapped_push_sum import OverlappedPushSum
-from dsgd_bench.exchanges.parameter_server import (
+from dsgd_bench.exchanges.gossip.compressed_gossip import CompressedGossip
+from dsgd_bench.exchanges.gossip.inbox import Inbox
+from dsgd_bench.exchanges.gossip.latest_mailbox import LatestMailbox
+from dsgd_bench.exchanges.gossip.mixer import create_mixer
+from dsgd_bench.exchanges.gossip.overlapped_push_sum import OverlappedPushSum
+from dsgd_bench.exchanges.gossip.push_sum import count_buffers, push_sum
+from dsgd_bench.exchanges.gossip.scheduled_push_sum import (
+    ScheduledPushSum,
+    count_osgp_buffers,
+)
+from dsgd_bench.exchanges.pairwise.replicas import Replicas
+from dsgd_bench.exchanges.pairwise.staged_replicas import create_replicas
+from dsgd_bench.exchanges.servers.gated_server import GatedParameterServer
+from dsgd_bench.exchanges.servers.gradient_table import GradientTable
+from dsgd_bench.exchanges.servers.minibatch import MinibatchAccumulator
+from dsgd_bench.exchanges.servers.parameter_server import (
     ParameterServer,
     SynchronousParameterServer,
 )
-from dsgd_bench.exchanges.push_sum import count_buffers, push_sum
-from dsgd_bench.exchanges.replicas import Replicas
-from dsgd_bench.exchanges.restarting_server import RestartingParameterServer
-from dsgd_bench.exchanges.scheduled_push_sum import ScheduledPushSum, count_osgp_buffers
+from dsgd_bench.exchanges.servers.restarting_server import RestartingParameterServer
 from dsgd_bench.exchanges.sixteen_bit.model_average import model_average
-from dsgd_bench.exchanges.staged_replicas import create_replicas
-from dsgd_bench.exchanges.sum_replicas import SumReplicas, create_sum_replicas
+from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas, create_sum_replicas
 from dsgd_bench.spec.ranges import (
     ChunkCount,
     Fraction,

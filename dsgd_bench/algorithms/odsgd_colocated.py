@@ -28,8 +28,8 @@ from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.algorithms.odsgd import SEARCH_SPACE
 from dsgd_bench.algorithms.odsgd_updates import ColocatedUpdates, LocalSettings
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.delay_compensation import CompensationKind
-from dsgd_bench.exchanges.pipelined_allreduce import PipelinedAllReduce
+from dsgd_bench.exchanges.collective.pipelined_allreduce import PipelinedAllReduce
+from dsgd_bench.exchanges.servers.delay_compensation import CompensationKind
 from dsgd_bench.spec.ranges import (
     ChunkCount,
     FractionBelowOne,

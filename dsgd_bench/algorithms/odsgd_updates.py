@@ -15,8 +15,11 @@ from dsgd_bench.algorithms.own_update import own_update
 from dsgd_bench.arrays import Array, SgdRule, finish, one_step_delay
 from dsgd_bench.arrays.local_rule import LocalRule
 from dsgd_bench.arrays.updates import ScratchPair
-from dsgd_bench.exchanges.delay_compensation import CompensationKind, DelayCompensation
-from dsgd_bench.exchanges.pipelined_allreduce import PipelinedAllReduce
+from dsgd_bench.exchanges.collective.pipelined_allreduce import PipelinedAllReduce
+from dsgd_bench.exchanges.servers.delay_compensation import (
+    CompensationKind,
+    DelayCompensation,
+)
 
 UNFUSED_STREAMS = 10
 """Streams of two copies and the compensation, which precede an unfused local step."""

@@ -56,8 +56,11 @@ from dsgd_bench.algorithms.facts import (
 )
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.fused_update import create_fused_update
-from dsgd_bench.exchanges.overlapped_push_sum import OverlappedPushSum
-from dsgd_bench.exchanges.scheduled_push_sum import ScheduledPushSum, count_osgp_buffers
+from dsgd_bench.exchanges.gossip.overlapped_push_sum import OverlappedPushSum
+from dsgd_bench.exchanges.gossip.scheduled_push_sum import (
+    ScheduledPushSum,
+    count_osgp_buffers,
+)
 from dsgd_bench.spec.ranges import GraphName, NonNegativeInt
 from dsgd_bench.spec.search_space import Linear, SearchSpace
 

@@ -4,7 +4,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Literal
 
 from dsgd_bench.algorithms.base import NeighborSampler, Worker
-from dsgd_bench.exchanges.matching_schedule import MatchingSchedule
+from dsgd_bench.exchanges.pairwise.matching_schedule import MatchingSchedule
 from dsgd_bench.graphs.matchings import partners_by_round
 
 PartnerChoice = Literal["uniform", "matching"]

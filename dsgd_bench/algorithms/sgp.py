@@ -38,7 +38,7 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.push_sum import count_buffers, push_sum
+from dsgd_bench.exchanges.gossip.push_sum import count_buffers, push_sum
 from dsgd_bench.spec.ranges import GraphName, NonNegativeFloat
 
 

@@ -5,11 +5,11 @@ from typing import cast
 from dsgd_bench.algorithms.base import PartUpdatingWorker, Worker
 from dsgd_bench.algorithms.facts import Setup
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.parameter_server import (
+from dsgd_bench.exchanges.servers.parameter_server import (
     ParameterServer,
     SynchronousParameterServer,
 )
-from dsgd_bench.exchanges.pipelined_server import (
+from dsgd_bench.exchanges.servers.pipelined_server import (
     RECEIVES_AHEAD,
     PipelinedParameterServer,
 )

@@ -19,7 +19,6 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.failure_runs import with_failures
 from dsgd_bench.analysis.metrics import goodput, step_time, trace_metrics
-from dsgd_bench.analysis.metrics.markers import marker_metrics
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import (
     Metric,
@@ -30,6 +29,7 @@ from dsgd_bench.analysis.metrics.run_record import (
     span_fractions,
 )
 from dsgd_bench.analysis.metrics.user_loop import LoopMetrics
+from dsgd_bench.analysis.standard.markers import marker_metrics
 from dsgd_bench.analysis.stats.medians import (
     Estimate,
     censored_estimate,

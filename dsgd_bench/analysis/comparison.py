@@ -26,9 +26,9 @@ from dsgd_bench.analysis.aggregation import (
     censored_time_to_target,
     seconds_per_epoch,
 )
-from dsgd_bench.analysis.hours.prediction import has_hours
 from dsgd_bench.analysis.mechanism import InitialPhase, unfinished_phase
 from dsgd_bench.analysis.metrics import straggler
+from dsgd_bench.analysis.standard.hours.prediction import has_hours
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import (
     PairedComparison,

@@ -23,8 +23,9 @@ def simulate_with_progress(
     TraceError
         If the results folder cannot be written.
     """
-    from dsgd_bench.study import plan, simulation, unhashed_results
+    from dsgd_bench.study import plan, simulation
     from dsgd_bench.study.progress import show_study_progress
+    from dsgd_bench.study.reuse import unhashed_results
 
     plan.check_memory(plan.estimate_costs(study), jobs)
     study = unhashed_results.adopt(study, results)
@@ -34,7 +35,7 @@ def simulate_with_progress(
 
 def results_of(outcome: StudyOutcome, study: Study) -> Results:
     """Return the available results of a study's trials."""
-    from dsgd_bench.study import unhashed_results
+    from dsgd_bench.study.reuse import unhashed_results
 
     study = unhashed_results.match(study, outcome.folder)
     ids = {trial_id(trial) for trial in (*study.trials, *outcome.confirmations)}

@@ -15,26 +15,18 @@ from threadpoolctl import threadpool_limits
 from dsgd_bench import config
 from dsgd_bench.api.execution import positive_int, results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
-from dsgd_bench.config import (
-    benchmark_targets,
-    env_sweep,
-    groups,
-    networks,
-    nodes,
-    report_settings,
-)
-from dsgd_bench.config.conditions import Conditions
+from dsgd_bench.config import env_sweep, groups, networks, nodes, report_settings
 from dsgd_bench.config.inputs import with_inputs
+from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import legacy_trials
 from dsgd_bench.study.loader import AnyStudy, read_study
+from dsgd_bench.study.reuse import legacy_trials
 from dsgd_bench.trace.reader import open_trace
 
 __all__ = [
-    "Conditions",
     "ConfigError",
     "DsgdError",
     "LaunchError",
@@ -92,8 +84,9 @@ def run(
     >>> import dsgd_bench as db
     >>> results = db.run("smoke", ranks=2)  # doctest: +SKIP
     """
-    from dsgd_bench.study import allocation, plan, runner, unhashed_results
+    from dsgd_bench.study import allocation, plan, runner
     from dsgd_bench.study.progress import show_study_progress
+    from dsgd_bench.study.reuse import unhashed_results
 
     environment.check_integer_variables()
     environment.check_working_directory()

@@ -2,7 +2,7 @@
 
 from dsgd_bench.analysis.mechanism import phase_after
 from dsgd_bench.config import naming
-from dsgd_bench.config.failure_checks import schedule_of
+from dsgd_bench.config.validation.failure_checks import schedule_of
 from dsgd_bench.slowdowns.failures import FailureSchedule
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import gradient_time

@@ -20,6 +20,6 @@ def add_rerun_legacy_option(command: argparse.ArgumentParser) -> None:
 def set_aside_legacy(study: "Study", arguments: argparse.Namespace) -> None:
     """Move the study's legacy trials aside if the option is given."""
     if arguments.rerun_legacy:
-        from dsgd_bench.study import legacy_trials
+        from dsgd_bench.study.reuse import legacy_trials
 
         legacy_trials.move_to_superseded(study, arguments.results)

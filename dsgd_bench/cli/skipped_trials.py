@@ -19,7 +19,7 @@ from dsgd_bench.io.trial_folder import JOB, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.outcomes import StudyOutcome
-from dsgd_bench.study.stale_omissions import is_dropped
+from dsgd_bench.study.standard.stale_omissions import is_dropped
 
 MAX_LISTED = 4
 """Maximum number of hosts or machine-file keys to list; the rest are only counted."""

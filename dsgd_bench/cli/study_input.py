@@ -66,7 +66,8 @@ def read_named_study(
     These are the nodes of the enclosing MPI job if `node_sizes` gives their ranks, and
     otherwise those of the simulated network, the batch job or the machine file.
     """
-    from dsgd_bench.config import benchmark_targets, networks
+    from dsgd_bench.config import networks
+    from dsgd_bench.config.standard import benchmark_targets
     from dsgd_bench.study import allocation, loader
 
     check_benchmark_options(arguments)
@@ -119,8 +120,8 @@ def short_budget_warnings(costs: "Sequence[TrialCost]") -> list[str]:
 def _describe_uncovered(costs: "Sequence[TrialCost]") -> Iterator[str]:
     """Yield the algorithms of a benchmark for which no time can be predicted."""
     from dsgd_bench.algorithms import ALGORITHMS
-    from dsgd_bench.trial.markers.coverage import explain_exclusion
-    from dsgd_bench.trial.markers.layout import MIN_DIMENSION
+    from dsgd_bench.trial.standard.markers.coverage import explain_exclusion
+    from dsgd_bench.trial.standard.markers.layout import MIN_DIMENSION
 
     names: dict[str, set[str]] = {}
     for cost in costs:
@@ -154,7 +155,7 @@ def warn_about_short_budgets(costs: "Sequence[TrialCost]") -> None:
 def warn_about_mpi_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
     """Warn about known bugs of the installed MPI library that the study may hit."""
     from dsgd_bench.host import mpi_bugs
-    from dsgd_bench.study import launch
+    from dsgd_bench.study.ranks import launch
 
     ranks = max(trial.mpi_ranks for trial in study.trials)
     settings = {tuple(trial.env.items()): trial.env for trial in study.trials}

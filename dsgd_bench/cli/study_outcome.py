@@ -46,7 +46,7 @@ def report_outcome(
     from dsgd_bench.cli import skipped_trials
     from dsgd_bench.config import report_settings
     from dsgd_bench.config.identity import trial_id
-    from dsgd_bench.study import saved_models
+    from dsgd_bench.study.reuse import saved_models
 
     planned = {trial_id(trial) for trial in study.trials}
     ids = planned | {trial_id(trial) for trial in outcome.confirmations}
@@ -135,7 +135,7 @@ def _print_failures(outcome: "StudyOutcome") -> None:
     """Print each cause of failures once, with the rest of one trial's last output."""
     from dsgd_bench.config import naming
     from dsgd_bench.io.trial_folder import NOT_RUN
-    from dsgd_bench.study import trial_launch
+    from dsgd_bench.study.ranks import trial_launch
 
     for reason in dict.fromkeys(reason for _, reason in outcome.failed):
         if reason.startswith(NOT_RUN):

@@ -13,7 +13,7 @@ from dsgd_bench.spec.network import DEFAULT_PRESET
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
-    from dsgd_bench.tuning.study_tuning import TunedStudy, TuningSetup
+    from dsgd_bench.tools.tuning.study_tuning import TunedStudy, TuningSetup
 
 DRY_RUN_NOTE = (
     "--dry-run does not tune, so this is the untuned study: for the tuned one, run "
@@ -54,9 +54,9 @@ def search_setup(
     study: "Study", arguments: argparse.Namespace, profile: str | None, jobs: int | None
 ) -> "TuningSetup":
     """Return the setup of a command's searches."""
-    from dsgd_bench.api.tuning import search_profile
     from dsgd_bench.host import provenance
-    from dsgd_bench.tuning.study_tuning import TuningSetup
+    from dsgd_bench.tools.api.tuning import search_profile
+    from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 
     return TuningSetup(
         arguments.results,
@@ -99,7 +99,7 @@ def tune_and_print(
     """Tune a study, write the tuned study file, and print the chosen settings."""
     from threadpoolctl import threadpool_limits
 
-    from dsgd_bench.api.tuning import tune_to_file
+    from dsgd_bench.tools.api.tuning import tune_to_file
 
     setup = search_setup(study, arguments, profile, jobs)
     with threadpool_limits(1):

@@ -81,16 +81,18 @@ FORMER_NAMES = {
     "arrays.vectors": {
         "Device": "divide=limit_memory guard=catch_out_of_memory place=identifier"
     },
-    "config.conditions": {
+    "tools.recommender.conditions": {
         "Conditions": f"{_RATE} gradient=gradient_time link_rate=link_bandwidth"
     },
     "exchanges.codecs": {
         "compressed_fraction": _SHARE,
         **{f"{name}.decode": _CODED for name in _CODECS},
     },
-    "exchanges.compressed_allreduce": {"CompressedAllReduce.__init__": _SHARE},
-    "exchanges.compressed_gossip": {"CompressedGossip.__init__": _SHARE},
-    "exchanges.compressed_push_sum": {"CompressedPushSum.__init__": _SHARE},
+    "exchanges.collective.compressed_allreduce": {
+        "CompressedAllReduce.__init__": _SHARE
+    },
+    "exchanges.gossip.compressed_gossip": {"CompressedGossip.__init__": _SHARE},
+    "exchanges.gossip.compressed_push_sum": {"CompressedPushSum.__init__": _SHARE},
     "fabric.mpi.communicator": {
         "Communicator": "beats=heartbeats claims_gpu=reports_cuda_support "
         "crowded=oversubscribed"

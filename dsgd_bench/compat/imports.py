@@ -9,7 +9,7 @@ import or an attribute lookup would otherwise fail. The hook also adds the
 import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from types import ModuleType
+from types import CodeType, ModuleType
 
 from dsgd_bench.compat import former_members
 
@@ -121,6 +121,12 @@ class _ProxyLoader:
 
     def exec_module(self, module: ModuleType) -> None:
         _add_fallback(module)
+
+    def get_code(self, name: str) -> CodeType:
+        """Return the code that ``python -m`` runs for a released module path."""
+        current = PREFIX + moved_names()[0][name.removeprefix(PREFIX)]
+        source = f"import runpy; runpy.run_module({current!r}, None, '__main__', True)"
+        return compile(source, name, "exec")
 
 
 class _Finder:

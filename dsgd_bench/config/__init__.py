@@ -6,7 +6,6 @@ The functions are imported on first use, because a rank only needs trial ids and
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from dsgd_bench.config.checks import check_trial
     from dsgd_bench.config.machine import read_machine
     from dsgd_bench.config.study import (
         check_measured,
@@ -14,10 +13,11 @@ if TYPE_CHECKING:
         select_listed,
         select_ranks,
     )
+    from dsgd_bench.config.validation.checks import check_trial
 
 _LAZY_NAMES = {
     "check_measured": "study",
-    "check_trial": "checks",
+    "check_trial": "validation.checks",
     "read_machine": "machine",
     "read_study": "study",
     "select_listed": "study",

@@ -6,9 +6,10 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config import benchmark_targets, from_dict, groups, nodes
-from dsgd_bench.config.checks import check_trial
+from dsgd_bench.config import from_dict, groups, nodes
+from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.study import read_study
+from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
 from dsgd_bench.spec.network import DEFAULT_PRESET, PRESETS, NetworkSpec

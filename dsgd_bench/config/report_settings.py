@@ -3,7 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dsgd_bench.config import own_model, sweep
+from dsgd_bench.config import sweep
+from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.benchmark import REPORT_FIELDS, BenchmarkSpec

@@ -19,11 +19,6 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import rng
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import (
-    alternatives,
-    benchmark,
-    benchmark_forms,
-    budgets,
-    failure_checks,
     failures,
     former_names,
     former_settings,
@@ -31,20 +26,20 @@ from dsgd_bench.config import (
     groups,
     nodes,
     problem_rule,
-    replaced_settings,
     study_keys,
     sweep,
     torch_optimizers,
     tuned,
 )
-from dsgd_bench.config.checks import check_trial, find_layout_conflict
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.config.nodes import NodeLayout
+from dsgd_bench.config.overrides import alternatives, budgets, replaced_settings
+from dsgd_bench.config.overrides.selected_slowdowns import select_slowdowns
 from dsgd_bench.config.pinning import pin_references
 from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
-from dsgd_bench.config.selected_slowdowns import select_slowdowns
 from dsgd_bench.config.shipped import is_shipped_study, study_file
+from dsgd_bench.config.standard import benchmark, benchmark_forms
 from dsgd_bench.config.study_keys import (
     NETWORK,
     PER_TRIAL_KEYS,
@@ -53,6 +48,8 @@ from dsgd_bench.config.study_keys import (
     locate_key,
 )
 from dsgd_bench.config.sweep import Table
+from dsgd_bench.config.validation import failure_checks
+from dsgd_bench.config.validation.checks import check_trial, find_layout_conflict
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import input_files, printing, user_text

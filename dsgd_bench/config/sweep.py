@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import reduce
 from typing import Any
 
-from dsgd_bench.config import from_dict, value_lists
+from dsgd_bench.config import from_dict
+from dsgd_bench.config.overrides import value_lists
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
 from dsgd_bench.spec.ranges import MAX_TRIALS

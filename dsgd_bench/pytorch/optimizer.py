@@ -74,9 +74,9 @@ from dsgd_bench.pytorch.settings import (
     Transport,
     read_with_options,
 )
+from dsgd_bench.pytorch.torchrun import placement
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.ranges import NonNegativeFloat, NonNegativeInt
-from dsgd_bench.study.torchrun import placement
 from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 
 

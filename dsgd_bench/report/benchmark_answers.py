@@ -13,8 +13,8 @@ from msgspec import structs
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.config import own_model
-from dsgd_bench.config.own_model import Settings
+from dsgd_bench.config.standard import own_model
+from dsgd_bench.config.standard.own_model import Settings
 from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.spec.model_size import format_parameters
 from dsgd_bench.spec.trial import Trial

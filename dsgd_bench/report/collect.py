@@ -15,8 +15,8 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.results import TrialVerification
-from dsgd_bench.config import own_model
 from dsgd_bench.config.identity import has_earlier_rule, trial_id
+from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import AccessError, DsgdError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd_bench.analysis.hours.critical_batch import (
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.obsolete_runs import with_original_labels
+from dsgd_bench.analysis.standard.hours.critical_batch import (
     check_applicable,
     with_critical_batch,
 )
-from dsgd_bench.analysis.hours.prediction import has_hours
-from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.obsolete_runs import with_original_labels
+from dsgd_bench.analysis.standard.hours.prediction import has_hours
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config.report_settings import ReportSettings
 from dsgd_bench.errors import TraceError

@@ -651,8 +651,9 @@ class Trial(
     of the environment variables that the machine file sweeps. `problem_rule` is the
     version of the way it computes gradients and losses (`config.problem_rule`). A trial
     with a `benchmark` is a short measurement of speed under a fixed definition.
-    `aliases` keep the id of a trial whose data have moved (`study.moved_data`), and
-    `has_corrected_update` that of one with a GPU's update (`study.update_costs`).
+    `aliases` keep the id of a trial whose data have moved (`study.reuse.moved_data`),
+    and `has_corrected_update` that of one with a GPU's update
+    (`study.standard.update_costs`).
 
     A trial describes the run as its algorithm sees it, with a group of
     `ranks_per_worker` MPI ranks as one participant: `ranks` counts workers and servers,

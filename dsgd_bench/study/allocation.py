@@ -13,7 +13,7 @@ from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import environment, provenance
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 
 MIN_LOCAL_RANKS, MAX_LOCAL_RANKS = 2, 4
 """Range of the ranks that this host gets if neither a job nor a machine file says."""

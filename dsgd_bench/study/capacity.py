@@ -6,7 +6,7 @@ from pathlib import Path
 from dsgd_bench.host import provenance, shared_memory
 from dsgd_bench.host.shared_memory import MIB, SHM
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 
 SHARED_BYTES_PER_RANK = 8 * MIB
 """Shared memory per rank that the MPICH 5 wheel needs in addition to RMA windows.

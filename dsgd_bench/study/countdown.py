@@ -3,10 +3,10 @@
 import time
 from collections.abc import Hashable, Iterable
 
-from dsgd_bench.config.benchmark_forms import contest_of, form_of, is_pilot
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.standard.benchmark_forms import contest_of, form_of, is_pilot
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.study import rounds
+from dsgd_bench.study.standard import rounds
 
 SIMULATED_SETUP_SECONDS, SIMULATED_STEP_SECONDS = 0.2, 1e-3
 """Rough CPU time of a benchmark's simulated trial, and of each step of each rank."""
@@ -93,7 +93,7 @@ def _estimate_seconds(trial: Trial) -> float:
         return 0.0
     # Other studies do not need these modules.
     from dsgd_bench.study.plan import TRIAL_OVERHEAD_SECONDS
-    from dsgd_bench.trial import scaled_limits, trial_length
+    from dsgd_bench.trial.standard import scaled_limits, trial_length
 
     gradient = trial.compute.seconds
     trial = scaled_limits.scale_limits(trial, 0, gradient)

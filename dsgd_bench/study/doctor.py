@@ -31,7 +31,8 @@ from dsgd_bench.host import (
 from dsgd_bench.host.placement import RankPlacement
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import capacity, launch, rank_process
+from dsgd_bench.study import capacity
+from dsgd_bench.study.ranks import launch, rank_process
 
 OK, NOTE, BAD = "ok", "note", "bad"
 RESULT_PREFIX = "DSGD_BENCH_DOCTOR "

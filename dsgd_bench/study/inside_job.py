@@ -20,26 +20,21 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import (
-    allocation,
-    failed_forms,
-    lock,
-    outcomes,
+from dsgd_bench.study import allocation, lock, outcomes, results_folder, runner
+from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed, omitted
+from dsgd_bench.study.ranks import (
     rank_process,
     rank_supervisor,
-    results_folder,
-    runner,
     shared_folder,
     stopping,
     trial_launch,
-    trial_order,
 )
-from dsgd_bench.study.failed_forms import identify_form
-from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed, omitted
+from dsgd_bench.study.ranks.watchdog import Watchdog
+from dsgd_bench.study.reuse.shared_training import SharedTraining
 from dsgd_bench.study.runner import Decision, decide
-from dsgd_bench.study.shared_training import SharedTraining
-from dsgd_bench.study.watchdog import Watchdog
-from dsgd_bench.trial.trial_length import extend_watchdog
+from dsgd_bench.study.standard import failed_forms, trial_order
+from dsgd_bench.study.standard.failed_forms import identify_form
+from dsgd_bench.trial.standard.trial_length import extend_watchdog
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

@@ -8,8 +8,8 @@ from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.memory import MemoryDemand
 from dsgd_bench.spec.trial import BudgetSpec, Trial
-from dsgd_bench.study import launch
-from dsgd_bench.trial.snapshot_budget import memory_demand
+from dsgd_bench.study.ranks import launch
+from dsgd_bench.trial.scoring.snapshot_budget import memory_demand
 
 
 def shared_demands(trials: Sequence[Trial]) -> list[MemoryDemand | None]:

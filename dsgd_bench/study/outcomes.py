@@ -14,12 +14,12 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.countdown import Countdown
-from dsgd_bench.study.failed_forms import FailedForms
-from dsgd_bench.study.stale_omissions import StaleOmissions, is_dropped
+from dsgd_bench.study.standard.failed_forms import FailedForms
+from dsgd_bench.study.standard.stale_omissions import StaleOmissions, is_dropped
 from dsgd_bench.trace.trials import TrialLocator
 
 if TYPE_CHECKING:
-    from dsgd_bench.study.pilot import Pilot
+    from dsgd_bench.study.standard.pilot import Pilot
 
 
 @dataclass(frozen=True)

@@ -30,15 +30,16 @@ from dsgd_bench.spec.memory import MemoryDemand, SnapshotBudget, format_gib
 from dsgd_bench.spec.trial import ProblemSpec, Study, Trial
 from dsgd_bench.study import capacity, memory
 from dsgd_bench.study.plugin_checks import check_plugins
-from dsgd_bench.trial import gradient_time, omission, trial_length
+from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.budget import step_limits, total_samples
-from dsgd_bench.trial.evaluation_limits import EvaluationLimits, choose_limits
-from dsgd_bench.trial.live_evaluation import frame_capacity
 from dsgd_bench.trial.pauses import check_pausable
-from dsgd_bench.trial.scaled_limits import scale_limits
-from dsgd_bench.trial.snapshot_budget import RankMemory, memory_demand
-from dsgd_bench.trial.targets import prepare_for_target
-from dsgd_bench.trial.trial_length import extend_watchdog
+from dsgd_bench.trial.scoring.evaluation_limits import EvaluationLimits, choose_limits
+from dsgd_bench.trial.scoring.live_evaluation import frame_capacity
+from dsgd_bench.trial.scoring.snapshot_budget import RankMemory, memory_demand
+from dsgd_bench.trial.scoring.targets import prepare_for_target
+from dsgd_bench.trial.standard import omission, trial_length
+from dsgd_bench.trial.standard.scaled_limits import scale_limits
+from dsgd_bench.trial.standard.trial_length import extend_watchdog
 
 TRIAL_OVERHEAD_SECONDS = 2.0
 """Approximate time for the start-up, warm-up, evaluation and merging of one trial."""

@@ -23,14 +23,15 @@ from rich.progress import (
 from rich.table import Column
 from rich.text import Text
 
-from dsgd_bench.config import naming, own_model
+from dsgd_bench.config import naming
+from dsgd_bench.config.standard import own_model
 from dsgd_bench.io import printing
 from dsgd_bench.io.console import PlainConsole
 from dsgd_bench.io.escape import printable
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.study import rounds
 from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.study.standard import rounds
 
 if TYPE_CHECKING:
     from dsgd_bench.study.simulation import SimulationProgress

@@ -21,7 +21,7 @@ from pathlib import Path
 from msgspec import structs
 
 from dsgd_bench.config import inputs
-from dsgd_bench.config.benchmark_forms import is_pilot
+from dsgd_bench.config.standard.benchmark_forms import is_pilot
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.host import shared_memory
 from dsgd_bench.io import input_files, printing
@@ -29,18 +29,7 @@ from dsgd_bench.io.trial_folder import NOT_RUN, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import (
-    job_snapshot,
-    lock,
-    memory,
-    results_folder,
-    rounds,
-    saved_models,
-    stale_segments,
-    stopping,
-    trial_order,
-)
-from dsgd_bench.study.failed_forms import describe_left_out
+from dsgd_bench.study import lock, memory, results_folder
 from dsgd_bench.study.outcomes import (
     FINISHED,
     REUSED,
@@ -51,8 +40,13 @@ from dsgd_bench.study.outcomes import (
     failed,
     omitted,
 )
-from dsgd_bench.study.shared_training import SharedTraining
-from dsgd_bench.study.trial_launch import launch_trial
+from dsgd_bench.study.ranks import stale_segments, stopping
+from dsgd_bench.study.ranks.trial_launch import launch_trial
+from dsgd_bench.study.reuse import saved_models
+from dsgd_bench.study.reuse.shared_training import SharedTraining
+from dsgd_bench.study.standard import rounds, trial_order
+from dsgd_bench.study.standard.failed_forms import describe_left_out
+from dsgd_bench.study.submission import job_snapshot
 from dsgd_bench.trace import trials
 
 LOCKED_MESSAGE = "is being run by another dsgd-bench process"
@@ -207,7 +201,9 @@ def begin_study(
     since = 0.0 if keeps_failures else began
     outcome = StudyOutcome(folder, since, machine, planned=study.trials, began=began)
     if any(trial.marks_gradients for trial in study.trials):
-        from dsgd_bench.study.pilot import Pilot  # other studies do not need it
+        from dsgd_bench.study.standard.pilot import (
+            Pilot,  # other studies do not need it
+        )
 
         outcome.pilot = Pilot(study.trials, outcome.places, outcome.failed_forms)
     return outcome

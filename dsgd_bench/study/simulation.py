@@ -29,7 +29,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import outcomes, runner, saved_models
+from dsgd_bench.study import outcomes, runner
 from dsgd_bench.study.outcomes import (
     FINISHED,
     StudyOutcome,
@@ -38,14 +38,17 @@ from dsgd_bench.study.outcomes import (
     omitted,
 )
 from dsgd_bench.study.process_pool import helper_processes
+from dsgd_bench.study.reuse import saved_models
 from dsgd_bench.trace import trials
-from dsgd_bench.trial import final_all_reduce, gradient_batching, omission
+from dsgd_bench.trial import gradient_batching
 from dsgd_bench.trial.budget import step_limits
-from dsgd_bench.trial.live_evaluation import LiveEvaluation
-from dsgd_bench.trial.model_saver import ModelSaver
 from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.scoring import final_all_reduce
+from dsgd_bench.trial.scoring.live_evaluation import LiveEvaluation
+from dsgd_bench.trial.scoring.model_saver import ModelSaver
 from dsgd_bench.trial.shared_state import SharedState
-from dsgd_bench.trial.trial_length import count_rounds
+from dsgd_bench.trial.standard import omission
+from dsgd_bench.trial.standard.trial_length import count_rounds
 
 
 class SimulationProgress:

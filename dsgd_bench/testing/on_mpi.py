@@ -16,8 +16,8 @@ from dsgd_bench import arrays
 from dsgd_bench.io import printing
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import rank_process
-from dsgd_bench.study.watchdog import Watchdog
+from dsgd_bench.study.ranks import rank_process
+from dsgd_bench.study.ranks.watchdog import Watchdog
 from dsgd_bench.testing.case import Case, resolve_algorithm
 from dsgd_bench.testing.contracts import CONTRACTS, Contract
 from dsgd_bench.testing.ranks import RankFunction

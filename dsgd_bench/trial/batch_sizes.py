@@ -6,7 +6,7 @@ from typing import Protocol, cast
 import numpy as np
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.exchanges.batch_shares import MAX_FIXED_BATCHES, divide_batch
+from dsgd_bench.exchanges.collective.batch_shares import MAX_FIXED_BATCHES, divide_batch
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems import Problem
 from dsgd_bench.slowdowns import Slowdown

@@ -13,7 +13,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
 from dsgd_bench.trace.progress import RowLog
-from dsgd_bench.trial.snapshots import Snapshots
+from dsgd_bench.trial.scoring.snapshots import Snapshots
 
 ClockOffsets = tuple[tuple[float, float], tuple[float, float]]
 """`Fabric.clock_offset` before and after a run segment."""

@@ -29,9 +29,9 @@ from dsgd_bench.spec.trial import BudgetSpec, Trial
 from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
 from dsgd_bench.trial.budget import gradient_limit
 from dsgd_bench.trial.checkpoint_saver import CheckpointSaver, SegmentEnd
-from dsgd_bench.trial.epoch_evaluation import EpochEvaluation
-from dsgd_bench.trial.evaluation import TimedModel
-from dsgd_bench.trial.snapshot_budget import free_unused_models
+from dsgd_bench.trial.scoring.epoch_evaluation import EpochEvaluation
+from dsgd_bench.trial.scoring.evaluation import TimedModel
+from dsgd_bench.trial.scoring.snapshot_budget import free_unused_models
 
 if TYPE_CHECKING:
     from dsgd_bench.trial.segments import TimedPhaseResult

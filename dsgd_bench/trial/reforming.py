@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
-from dsgd_bench.config.failure_checks import schedule_of
+from dsgd_bench.config.validation.failure_checks import schedule_of
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.checkpoint_state import INCOMPLETE, CheckpointState
 from dsgd_bench.exchanges.event_stop import EventStop
@@ -32,9 +32,9 @@ from dsgd_bench.slowdowns.failures import Change
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace.segments import SegmentRow
 from dsgd_bench.trial.budget import Budget, ServerBudget, StepBudget, gradient_limit
-from dsgd_bench.trial.evaluation import TimedModel
+from dsgd_bench.trial.scoring.evaluation import TimedModel
+from dsgd_bench.trial.scoring.snapshot_budget import free_unused_models
 from dsgd_bench.trial.shared_state import SharedState
-from dsgd_bench.trial.snapshot_budget import free_unused_models
 from dsgd_bench.trial.worker import Membership, Recorder, TrialWorker
 
 ROWS = "segments"

@@ -34,33 +34,29 @@ from dsgd_bench.trace.checkpoint import Checkpoint
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.gathered_shard import GatheredShardWriter
 from dsgd_bench.trace.progress import EvaluationLog
-from dsgd_bench.trial import (
-    devices,
-    final_all_reduce,
-    mpi_baseline,
-    preflight_reuse,
-)
+from dsgd_bench.trial import devices, mpi_baseline, preflight_reuse
 from dsgd_bench.trial.budget import total_samples
 from dsgd_bench.trial.checkpoint_saver import CheckpointSaver, SegmentEnd
 from dsgd_bench.trial.checkpoint_upgrade import upgrade_optimizer_arrays
-from dsgd_bench.trial.evaluation import (
+from dsgd_bench.trial.loading import loader_processes
+from dsgd_bench.trial.scoring import final_all_reduce
+from dsgd_bench.trial.scoring.evaluation import (
     EvaluationSettings,
     ProgressCallback,
     evaluate,
 )
-from dsgd_bench.trial.evaluation_limits import choose_limits, evaluated_held_out
-from dsgd_bench.trial.evaluation_team import RankTeam, StopCheck
-from dsgd_bench.trial.loading import loader_processes
+from dsgd_bench.trial.scoring.evaluation_limits import choose_limits, evaluated_held_out
+from dsgd_bench.trial.scoring.evaluation_team import RankTeam, StopCheck
+from dsgd_bench.trial.scoring.snapshot_budget import agree_on_budget, free_unused_models
+from dsgd_bench.trial.scoring.targets import prepare_for_target
 from dsgd_bench.trial.segments import Recording, TimedPhase, TimedPhaseResult
 from dsgd_bench.trial.shared_state import SharedState
-from dsgd_bench.trial.snapshot_budget import agree_on_budget, free_unused_models
-from dsgd_bench.trial.targets import prepare_for_target
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
-    from dsgd_bench.trial.group_worker import GroupGradient
-    from dsgd_bench.trial.model_saver import ModelSaver
-    from dsgd_bench.trial.trial_length import TrialLength
+    from dsgd_bench.trial.groups.group_worker import GroupGradient
+    from dsgd_bench.trial.scoring.model_saver import ModelSaver
+    from dsgd_bench.trial.standard.trial_length import TrialLength
 
 LONG_TRAINING_SECONDS = 60.0
 """Training time from which a checkpoint is written before the evaluation."""
@@ -186,7 +182,7 @@ class TrialRun(Struct, frozen=True):
 
             batch_sizes.enable_autotuning(problem, self.trial, fabric.rank)
         if self.trial.may_be_omitted:
-            from dsgd_bench.trial import benchmark_setup  # other trials do not need it
+            from dsgd_bench.trial.standard import benchmark_setup  # on demand
 
             found, length = benchmark_setup.prepare(fabric, self.trial, problem, device)
             provenance = self.provenance | found
@@ -202,7 +198,7 @@ class TrialRun(Struct, frozen=True):
     ) -> bool:
         """Run the trial on the groups' leaders, for which the other ranks compute."""
         from dsgd_bench.fabric.mpi.group import RankGroup
-        from dsgd_bench.trial.group_worker import GroupGradient
+        from dsgd_bench.trial.groups.group_worker import GroupGradient
 
         group = RankGroup(world, self.trial.ranks_per_worker)
         everyone = world.describe()
@@ -302,8 +298,8 @@ class TrialRun(Struct, frozen=True):
     def _run_from_pause(self, run: _OpenRun, checkpoint: Checkpoint | None) -> bool:
         """Train with pauses, unless that is done, and evaluate; see `_run_at_once`."""
         # Short trials do not need these modules.
-        from dsgd_bench.trial.epoch_evaluation import EpochEvaluation
         from dsgd_bench.trial.pauses import PausedTraining
+        from dsgd_bench.trial.scoring.epoch_evaluation import EpochEvaluation
 
         trial, problem, fabric, epochs = self.trial, run.problem, run.fabric, None
         if checkpoint is not None:  # discard the counters of the warm-up
@@ -377,7 +373,9 @@ class TrialRun(Struct, frozen=True):
         """Return this rank's saver, if any; a simulation has one for all ranks."""
         if not self.trial.measure.save_models or self.shared is not None:
             return None
-        from dsgd_bench.trial.model_saver import ModelSaver  # others do not need it
+        from dsgd_bench.trial.scoring.model_saver import (
+            ModelSaver,  # others do not need it
+        )
 
         lasting = bool(self.trial.measure.evaluate_every)
         return ModelSaver(problem, self.folder, lasting=lasting)
@@ -409,7 +407,7 @@ class TrialRun(Struct, frozen=True):
         if self.length is None:
             fabric = connect(self.gpu)
         else:
-            from dsgd_bench.trial.benchmark_setup import (
+            from dsgd_bench.trial.standard.benchmark_setup import (
                 has_collectives,
                 time_all_reduce,
             )

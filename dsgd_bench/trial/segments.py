@@ -27,19 +27,19 @@ from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, SlowdownSpec, Trial
 from dsgd_bench.trace.checkpoint import Checkpoint
 from dsgd_bench.trial.budget import Budget, LengthenedBudget, ServerBudget, StepBudget
-from dsgd_bench.trial.evaluation import TimedModel
 from dsgd_bench.trial.final_model import FinalModel
+from dsgd_bench.trial.scoring.evaluation import TimedModel
+from dsgd_bench.trial.scoring.snapshots import Snapshots
 from dsgd_bench.trial.shared_state import SharedState
-from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.worker import Membership, Recorder, TrialWorker, run_steps
 
 if TYPE_CHECKING:
     from dsgd_bench.trace.segments import Segments
-    from dsgd_bench.trial.group_worker import GroupGradient
-    from dsgd_bench.trial.markers.final_check import FinalMarkers
-    from dsgd_bench.trial.markers.marking import Marking
+    from dsgd_bench.trial.groups.group_worker import GroupGradient
     from dsgd_bench.trial.reforming import MemberSegment
-    from dsgd_bench.trial.trial_length import TrialLength
+    from dsgd_bench.trial.standard.markers.final_check import FinalMarkers
+    from dsgd_bench.trial.standard.markers.marking import Marking
+    from dsgd_bench.trial.standard.trial_length import TrialLength
 
 WARM_UP_BUDGET = BudgetSpec(steps=3)
 """Budget of the untimed warm-up, which runs the same trial without slowdowns."""
@@ -229,7 +229,9 @@ class TimedPhase(Struct, frozen=True):
     def _start_marking(self, worker: TrialWorker, x: arrays.Array) -> "Marking | None":
         if not (self.length and self.length.marked_steps):
             return None
-        from dsgd_bench.trial.markers.marking import Marking  # only benchmarks need it
+        from dsgd_bench.trial.standard.markers.marking import (
+            Marking,  # only benchmarks need it
+        )
 
         return Marking(self.trial, self.length.marked_steps, worker, x)
 
@@ -255,11 +257,11 @@ class TimedPhase(Struct, frozen=True):
     ) -> TrialWorker:
         problem = self.problem
         if self.group_gradient is not None:
-            from dsgd_bench.trial.group_worker import GroupWorker
+            from dsgd_bench.trial.groups.group_worker import GroupWorker
 
             return GroupWorker(trial, problem, fabric, state, self.group_gradient)
         if trial.ranks_per_worker > 1:
-            from dsgd_bench.trial.simulated_group import SimulatedGroupWorker
+            from dsgd_bench.trial.groups.simulated_group import SimulatedGroupWorker
 
             return SimulatedGroupWorker(trial, problem, fabric, state, self.shared)
         return TrialWorker(

@@ -11,8 +11,8 @@ from dsgd_bench.trial.gradient_batching import GradientBatcher
 from dsgd_bench.trial.gradient_time import GradientTimes
 
 if TYPE_CHECKING:
-    from dsgd_bench.trial.live_evaluation import LiveEvaluation
-    from dsgd_bench.trial.model_saver import ModelSaver
+    from dsgd_bench.trial.scoring.live_evaluation import LiveEvaluation
+    from dsgd_bench.trial.scoring.model_saver import ModelSaver
 
 
 class SharedState(Struct, frozen=True):

@@ -31,8 +31,8 @@ from dsgd_bench.trial.schedule import fit_to_budget
 from dsgd_bench.trial.shared_state import SharedState
 
 if TYPE_CHECKING:
+    from dsgd_bench.trial.groups.slowest_member import SlowestMember
     from dsgd_bench.trial.pytorch.trial_optimizer import TorchOptimizer
-    from dsgd_bench.trial.slowest_member import SlowestMember
 
 STAGGER_FRACTION = 0.8
 """Fraction of the emulated time over which the ranks' real gradients are staggered."""
@@ -183,7 +183,7 @@ class TrialWorker:
         self._slowdown: Slowdown | SlowestMember
         times: gradient_time.GradientTimes
         if trial.ranks_per_worker > 1:
-            from dsgd_bench.trial import slowest_member
+            from dsgd_bench.trial.groups import slowest_member
 
             times = self._slowdown = slowest_member.SlowestMember(trial, self.rank)
         else:

@@ -15,8 +15,9 @@ from dsgd_bench.slowdowns import Slowdown
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ComputeSpec
 from dsgd_bench.study.simulation import build_world
-from dsgd_bench.trial import benchmark_setup, gradient_time, omission, trial_length
-from dsgd_bench.trial.snapshot_budget import memory_demand
+from dsgd_bench.trial import gradient_time
+from dsgd_bench.trial.scoring.snapshot_budget import memory_demand
+from dsgd_bench.trial.standard import benchmark_setup, omission, trial_length
 from tests.algorithms import test_resuming as resuming
 from tests.support.grouped_studies import grouped_study
 from tests.support.simulated import simulated

@@ -16,9 +16,9 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Steps
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError
-from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
-from dsgd_bench.exchanges.mixer import MessageMixer
-from dsgd_bench.exchanges.parameter_server import (
+from dsgd_bench.exchanges.collective.compressed_allreduce import CompressedAllReduce
+from dsgd_bench.exchanges.gossip.mixer import MessageMixer
+from dsgd_bench.exchanges.servers.parameter_server import (
     ParameterServer,
     SynchronousParameterServer,
 )
@@ -30,14 +30,11 @@ from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.testing.harness import run_rank
 from dsgd_bench.testing.violations import ContractError
-from tests.algorithms import (
-    test_dpsgd,
-    test_easgd,
-    test_ef21,
-    test_localsgd,
-    test_odsgd,
-    test_parameter_servers,
-)
+from tests.algorithms import test_odsgd
+from tests.algorithms.compressed import test_ef21
+from tests.algorithms.gossip import test_dpsgd
+from tests.algorithms.local_steps import test_localsgd
+from tests.algorithms.servers import test_easgd, test_parameter_servers
 from tests.support.worlds import VirtualRanks
 
 FAILURES = (AssertionError, ContractError, FabricError)
@@ -199,7 +196,7 @@ def test_detects_synchronous_server_that_does_not_wait(
 
 def test_detects_overlapping_shards(monkeypatch: pytest.MonkeyPatch) -> None:
     """The last part is one element too long, as in a published server."""
-    from dsgd_bench.exchanges import parameter_server
+    from dsgd_bench.exchanges.servers import parameter_server
 
     def overlapping(length: int, servers: range) -> dict[int, slice]:
         each = -(-length // max(1, len(servers)))

@@ -7,9 +7,9 @@ import dsgd_bench as db
 from dsgd_bench import problems
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.replay.recorded_run import RecordedRun
 from dsgd_bench.spec.trial import OptimizerSpec, ProblemSpec, SlowdownSpec
 from dsgd_bench.testing.harness import run_rank
+from dsgd_bench.tools.replay.recorded_run import RecordedRun
 from dsgd_bench.trace.reader import open_trace
 
 KIND, SECONDS, BATCH = "allreduce-balanced", 0.01, 13

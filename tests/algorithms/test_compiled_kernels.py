@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays.compiled import host_kernels
-from dsgd_bench.config.checks import check_trial
+from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, OptimizerSpec
 from tests.support.kernel_paths import COMPILED_PATHS, using_path

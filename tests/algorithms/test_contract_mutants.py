@@ -19,8 +19,8 @@ from dsgd_bench.algorithms.base import Steps, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError
-from dsgd_bench.exchanges.replicas import Replicas
-from dsgd_bench.exchanges.wait_free_replicas import WaitFreeReplicas
+from dsgd_bench.exchanges.pairwise.replicas import Replicas
+from dsgd_bench.exchanges.pairwise.wait_free_replicas import WaitFreeReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.strict_window import StrictWindow, StrictWordWindow
 from dsgd_bench.spec.ranges import GraphName
@@ -29,7 +29,7 @@ from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.testing.violations import ContractError
 from tests.support import replicas
 from tests.support.adversarial import SCHEDULE_COUNT
-from tests.unit.exchanges import test_replicas as replica_contracts
+from tests.unit.exchanges.pairwise import test_replicas as replica_contracts
 
 FAILURES = (AssertionError, ContractError, FabricError)
 

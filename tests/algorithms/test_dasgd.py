@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.sum_receiver import SumReceiver
-from dsgd_bench.exchanges.sum_replicas import SumReplicas
+from dsgd_bench.exchanges.sums.sum_receiver import SumReceiver
+from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec

@@ -5,7 +5,7 @@ import math
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.exchanges import replicas
+from dsgd_bench.exchanges.pairwise import replicas
 from dsgd_bench.testing import CONTRACTS, Case, ContractError
 
 ASYNCHRONOUS = [name for name, entry in ALGORITHMS.items() if not entry.synchronous]

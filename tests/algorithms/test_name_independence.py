@@ -77,11 +77,11 @@ algorithms.
 NAME_TABLES = {
     "compat/released_settings.py",
     "pytorch/elastic/restarts.py",
-    "config/benchmark_forms.py",
+    "config/standard/benchmark_forms.py",
     "report/export/records.py",
     "report/standard/failed_rows.py",
     "report/tables/losers.py",
-    "sample_factors/published_gossip.py",
+    "tools/sample_factors/published_gossip.py",
 }
 """Files that list built-in algorithms: the core ones, those with known settings, or
 those whose state is known to survive an elastic restart."""

@@ -4,8 +4,11 @@ import numpy as np
 import pytest
 
 from dsgd_bench.arrays import one_step_delay, updates
-from dsgd_bench.exchanges import pipelined_allreduce
-from dsgd_bench.exchanges.pipelined_allreduce import MIN_PIECE_BYTES, PipelinedAllReduce
+from dsgd_bench.exchanges.collective import pipelined_allreduce
+from dsgd_bench.exchanges.collective.pipelined_allreduce import (
+    MIN_PIECE_BYTES,
+    PipelinedAllReduce,
+)
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ScheduleSpec
 from dsgd_bench.testing.harness import SAMPLES, initial_model, run_rank

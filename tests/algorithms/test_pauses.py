@@ -20,8 +20,8 @@ from dsgd_bench.problems.softmax import Softmax
 from dsgd_bench.spec.trial import BudgetSpec, MeasureSpec, SlowdownSpec, Trial
 from dsgd_bench.trace import reader, trials
 from dsgd_bench.trace.progress import LatestEpoch
-from dsgd_bench.trial import evaluation_team
 from dsgd_bench.trial import run as trial_run
+from dsgd_bench.trial.scoring import evaluation_team
 from tests.algorithms.test_resuming import (
     StopAt,
     for_each_algorithm,

@@ -32,8 +32,8 @@ from dsgd_bench.study.simulation import build_world
 from dsgd_bench.testing.harness import ScriptedProblem, zero_gradient
 from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trace.segments import Segments
-from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.scoring.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.segments import TimedPhase
 from dsgd_bench.trial.shared_state import SharedState
 from tests.algorithms import test_resuming as resuming

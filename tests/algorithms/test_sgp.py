@@ -19,7 +19,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.exchanges.overlapped_push_sum import OverlappedPushSum
+from dsgd_bench.exchanges.gossip.overlapped_push_sum import OverlappedPushSum
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.graphs import Graph

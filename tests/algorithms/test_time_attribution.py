@@ -10,7 +10,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.exchanges import fused_update
 from dsgd_bench.exchanges.fused_update import FusedUpdate
-from dsgd_bench.exchanges.sum_replicas import SumReplicas
+from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.fabric.virtual.fabric import World, _VirtualAllReduce

@@ -16,9 +16,9 @@ from dsgd_bench.fabric.virtual.fabric import VirtualFabric
 from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.study import simulation
 from dsgd_bench.trace import grid, reader
-from dsgd_bench.trial.live_evaluation import LiveEvaluation
-from dsgd_bench.trial.outdated_copies import shares_replicas
 from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.scoring.live_evaluation import LiveEvaluation
+from dsgd_bench.trial.scoring.outdated_copies import shares_replicas
 from dsgd_bench.trial.shared_state import SharedState
 
 STEP = 0.01

@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
-from dsgd_bench.history.archive import COLUMNS
+from dsgd_bench.tools.history.archive import COLUMNS
 from dsgd_bench.trace import safe_read
 from tests.fuzz import mutate
 from tests.fuzz.cases import command, plain, stream

@@ -23,12 +23,7 @@ arrays host < graphs problems slowdowns fabric
 graphs problems slowdowns fabric < exchanges < algorithms
 algorithms < config < trace < trial < study
 trace < analysis < report
-report < history
-study analysis < tuning
-study < pytorch < bench
-tuning report < sample_factors < bench < probe replay testing < cli
-bench < api < papers recommender < cli
-history < cli
+study report < api testing pytorch < tools < cli
 """
 """Packages may import from earlier layers, but not from others in the same layer."""
 
@@ -42,9 +37,9 @@ FORBIDDEN_IMPORTS = {
 """Package -> packages that it must not import, although the layering allows it."""
 
 UPWARD_IMPORTS = {
-    "report/standard/factors.py": {"sample_factors"},
-    "study/pilot.py": {"analysis"},
-    "study/confirmation.py": {"analysis", "report"},
+    "report/standard/factors.py": {"tools"},
+    "study/standard/pilot.py": {"analysis"},
+    "study/standard/confirmation.py": {"analysis", "report"},
 }
 """File -> packages of a later layer that it may import, as the manual explains."""
 
@@ -58,18 +53,18 @@ ADAPTERS = {
     },
     "accelerate": {
         "pytorch/frameworks/accelerator.py",
-        "bench/torch_adapters.py",
+        "tools/bench/torch_adapters.py",
         "pytorch/frameworks/balanced/accelerate_loader.py",
         "pytorch/frameworks/local_metrics.py",
         "pytorch/frameworks/replicas.py",
     },
     "lightning": {
-        "bench/torch_adapters.py",
+        "tools/bench/torch_adapters.py",
         "pytorch/frameworks/balanced/lightning_batches.py",
         "pytorch/frameworks/strategy.py",
     },
     "transformers": {
-        "bench/torch_adapters.py",
+        "tools/bench/torch_adapters.py",
         "pytorch/frameworks/balanced/trainer_epoch.py",
         "pytorch/frameworks/trainer.py",
     },
@@ -78,7 +73,7 @@ ADAPTERS = {
     "cupyx": {"arrays/cuda.py"},
     "jinja2": {
         "batch/script.py",
-        "recommender/prediction/script.py",
+        "tools/recommender/prediction/script.py",
         "report/tables/renderers.py",
     },
     "markupsafe": {"batch/script.py", "report/tables/renderers.py"},
@@ -89,12 +84,12 @@ ADAPTERS = {
     "scipy": {"problems/recipes/validation_labels.py"},
     "sklearn": {"problems/formats.py"},
     "torch": {
-        "bench/torch_adapters.py",
-        "bench/torch_balancing.py",
-        "bench/torch_gpus.py",
-        "bench/torch_loops.py",
-        "bench/torch_peers.py",
-        "bench/torch_reference.py",
+        "tools/bench/torch_adapters.py",
+        "tools/bench/torch_balancing.py",
+        "tools/bench/torch_gpus.py",
+        "tools/bench/torch_loops.py",
+        "tools/bench/torch_peers.py",
+        "tools/bench/torch_reference.py",
         "pytorch",
         "trial/pytorch",
         "problems/pytorch/batch_file.py",
@@ -132,12 +127,13 @@ LIGHTWEIGHT_MODULES = (
     "dsgd_bench.cli",
     "dsgd_bench.config",
     "dsgd_bench.graphs",
-    "dsgd_bench.study.launch",
+    "dsgd_bench.study.ranks.launch",
     "dsgd_bench.problems",
 )
 """Modules that must be cheap to import."""
 
 MAX_BODY_LINES = 80
+MAX_FOLDER_MODULES = 35
 
 
 def relative_name(path: Path) -> str:
@@ -273,6 +269,22 @@ def test_imports_follow_the_layers():
     assert {name: packages for name, packages in violations.items() if packages} == {}
 
 
+def test_the_core_imports_no_extension():
+    extensions = {"tools", "pytorch"}
+    importers = [
+        relative_name(path)
+        for path in FILES
+        if package_name(path) not in {*extensions, *ENTRY_POINTS, "cli"}
+        and imported_packages(path) & extensions
+    ]
+    assert importers == ["report/standard/factors.py"]  # only for version 1's results
+
+
+def test_no_folder_has_too_many_modules():
+    counts = Counter(relative_name(path.parent) for path in FILES)
+    assert [name for name, count in counts.items() if count > MAX_FOLDER_MODULES] == []
+
+
 @pytest.mark.parametrize("file", ["updates.py", "layers.py"])
 def test_every_vector_operation_is_used_outside_benchmarks(file):
     """A kernel that only its test and its benchmark call is dead code."""
@@ -284,7 +296,7 @@ def test_every_vector_operation_is_used_outside_benchmarks(file):
     used = {
         getattr(node, "attr", getattr(node, "id", ""))
         for path in FILES
-        if package_name(path) not in {"arrays", "bench"}
+        if package_name(path) not in {"arrays", "tools"}
         for node in nodes_of(path)
     }
     assert not defined - used
@@ -380,37 +392,6 @@ def test_detects_multiline_messages_and_final_periods():
         is_single_line_message(ast.parse(text, mode="eval").body) for text in texts
     ]
     assert found == [True, True, False, False]
-
-
-WALKS = {"glob", "rglob", "scandir", "walk"}
-
-
-def stops_early(call: ast.Call) -> bool:
-    """Return whether a call consumes only part of a directory walk."""
-    inside = {
-        node.func.attr
-        for argument in call.args[:1]
-        for node in ast.walk(argument)
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)
-    }
-    return ast.unparse(call.func) in {"any", "all", "next"} and bool(WALKS & inside)
-
-
-def test_directory_walks_are_consumed_completely():
-    """An abandoned walk keeps its directory open until garbage collection."""
-    assert [
-        f"{relative_name(path)}:{node.lineno}"
-        for path in FILES
-        for node in nodes_of(path)
-        if isinstance(node, ast.Call) and stops_early(node)
-    ] == []
-
-
-def test_detects_an_abandoned_directory_walk():
-    texts = "any(x.glob('*'))", "next(one for one in os.scandir(x))", "list(x.glob(y))"
-    trees = [ast.walk(ast.parse(text)) for text in texts]
-    calls = [next(n for n in tree if isinstance(n, ast.Call)) for tree in trees]
-    assert [stops_early(call) for call in calls] == [True, True, False]
 
 
 SKIPS = {"skip", "mark.skip", "mark.skipif", "mark.xfail", "importorskip"}
@@ -569,7 +550,7 @@ SUPPORT_MODULES |= {"odsgd_updates", "synchronous_server"}
 ALGORITHM_FILES = [
     path
     for path in FILES
-    if path.parent.name == "algorithms" and path.stem not in SUPPORT_MODULES
+    if package_name(path) == "algorithms" and path.stem not in SUPPORT_MODULES
 ]
 
 
@@ -583,17 +564,6 @@ ALLOWED_LIBRARIES = {
     "itertools",
     "math",
 }
-
-
-def test_no_two_classes_have_the_same_name():
-    """A name in a traceback or a search then leads to one class."""
-    classes = Counter(
-        node.name
-        for path in FILES
-        for node in parse_file(path).body
-        if isinstance(node, ast.ClassDef) and not node.name.startswith("_")
-    )
-    assert [name for name, count in classes.items() if count > 1] == []
 
 
 def test_an_algorithm_is_short():

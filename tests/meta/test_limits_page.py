@@ -9,8 +9,8 @@ import pytest
 
 from dsgd_bench.spec.memory import MIN_SNAPSHOTS
 from dsgd_bench.study import plan
-from dsgd_bench.trial.snapshot_budget import USABLE_FRACTION
-from dsgd_bench.trial.snapshots import Snapshots
+from dsgd_bench.trial.scoring.snapshot_budget import USABLE_FRACTION
+from dsgd_bench.trial.scoring.snapshots import Snapshots
 from tests.support.paths import ROOT
 
 PAGE = (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")

@@ -29,9 +29,9 @@ ALLOWED = {
     # flushes what user code has printed, so that forked loaders do not repeat it
     "problems/pytorch/loader_process.py": {"stdout"},
     # flushes both streams, so that the forked rank does not repeat their output
-    "study/rank_supervisor.py": {"stdout", "stderr"},
+    "study/ranks/rank_supervisor.py": {"stdout", "stderr"},
     # faulthandler writes function names from C, when Python may be stuck
-    "study/watchdog.py": {"stderr"},
+    "study/ranks/watchdog.py": {"stderr"},
 }
 """File -> printing names that it is allowed to use."""
 

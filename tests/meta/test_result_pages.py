@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.claims.catalog import read_catalog
-from dsgd_bench.papers.experiments import read_reference_table
-from dsgd_bench.papers.tables import claims_csv
+from dsgd_bench.tools.papers.experiments import read_reference_table
+from dsgd_bench.tools.papers.tables import claims_csv
 from tests.support.manual import import_script
 from tests.support.paths import ROOT
 
@@ -62,7 +62,7 @@ def test_a_changed_sample_factor_makes_the_parts_that_read_it_stale(
         (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / file, tmp_path / file)
     monkeypatch.setattr(script, "ROOT", tmp_path)
-    table = tmp_path / "dsgd_bench/sample_factors/data/reference.csv"
+    table = tmp_path / "dsgd_bench/tools/sample_factors/data/reference.csv"
     table.write_text(table.read_text().replace("sgp,8,1.", "sgp,8,2."))
     changed = {name for name in before if script.sources(name) != before[name]}
     assert changed == {"papers", "recommend"}

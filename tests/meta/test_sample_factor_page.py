@@ -3,8 +3,8 @@
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.sample_factors import published
-from dsgd_bench.sample_factors.reference import ReferenceTable
+from dsgd_bench.tools.sample_factors import published
+from dsgd_bench.tools.sample_factors.reference import ReferenceTable
 from tests.support.manual import import_script
 
 script = import_script("sample_factors")

@@ -4,12 +4,12 @@ from pathlib import Path
 from typing import Any
 
 from dsgd_bench.config import read_study
-from dsgd_bench.sample_factors.configurations import configurations_of
-from dsgd_bench.sample_factors.results import Efficiency
-from dsgd_bench.sample_factors.study_factors import EfficiencyStudy
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.spec.tuning import TuneSpec
-from dsgd_bench.tuning.study_tuning import TuningSetup
+from dsgd_bench.tools.sample_factors.configurations import configurations_of
+from dsgd_bench.tools.sample_factors.results import Efficiency
+from dsgd_bench.tools.sample_factors.study_factors import EfficiencyStudy
+from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 
 PLUGINS = """\
 from dsgd_bench.algorithms.kit import Facts, algorithm

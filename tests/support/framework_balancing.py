@@ -23,13 +23,13 @@ from lightning.pytorch.utilities.exceptions import SIGTERMException
 from mpi4py import MPI
 from torch.utils.data import ChainDataset, DataLoader, WeightedRandomSampler
 
-from dsgd_bench.bench import torch_adapters, torch_balancing
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.pytorch import BalancedSampler, get_rank
 from dsgd_bench.pytorch.frameworks.accelerator import DistributedAccelerator
 from dsgd_bench.pytorch.frameworks.strategy import DistributedStrategy
 from dsgd_bench.pytorch.frameworks.trainer import DistributedTrainer
 from dsgd_bench.pytorch.job import world
+from dsgd_bench.tools.bench import torch_adapters, torch_balancing
 from tests.support.framework_cases import assert_close, is_common
 from tests.support.framework_runs import weights
 

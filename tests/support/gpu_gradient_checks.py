@@ -17,11 +17,11 @@ from dsgd_bench.problems.pytorch.synthetic import SyntheticProblem
 from dsgd_bench.pytorch import get_rank
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.spec.trial import ProblemSpec
-from dsgd_bench.trial import omission
 from dsgd_bench.trial.accumulation import Accumulator
 from dsgd_bench.trial.batch_sizes import expected_batch_sizes
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.segments import TimedPhase
+from dsgd_bench.trial.standard import omission
 from tests.support import gpus
 from tests.support.emulated_cuda import cupy_modules, driver, torch_cuda
 from tests.support.image_folders import write_image_folder

@@ -18,7 +18,7 @@ from pathlib import Path
 import torch
 
 from dsgd_bench.arrays import memory
-from dsgd_bench.exchanges import sum_receiver
+from dsgd_bench.exchanges.sums import sum_receiver
 from dsgd_bench.fabric.step_timers import StepTimers
 from dsgd_bench.trial.segments import TimedPhase
 from tests.support.emulated_cuda import arrays, build, driver, runtime, streams

@@ -5,9 +5,9 @@ from unittest import mock
 import torch
 from torch.utils.data import DataLoader
 
-from dsgd_bench.config.benchmark_forms import FORMS, AlgorithmForm
-from dsgd_bench.config.training_call import accepts_adam, format_training_call
-from dsgd_bench.exchanges.bucketed_allreduce import BucketedAllReduce
+from dsgd_bench.config.standard.benchmark_forms import FORMS, AlgorithmForm
+from dsgd_bench.config.standard.training_call import accepts_adam, format_training_call
+from dsgd_bench.exchanges.collective.bucketed_allreduce import BucketedAllReduce
 from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer
 from tests.support.loop_cases import RANK, SIZE, flat
 from tests.support.loop_plugin import averaged_models

@@ -8,12 +8,12 @@ from unittest import mock
 import pytest
 import torch
 
-from dsgd_bench.bench.loop import LoopOptions, benchmark_loop
-from dsgd_bench.bench.loop_gpus import VARIANTS
 from dsgd_bench.errors import ConfigError, GpuError
 from dsgd_bench.fabric.gpu.nccl_collectives import NcclCollectives
 from dsgd_bench.pytorch.job import world
-from dsgd_bench.recommender.prediction.single_step import predict_step
+from dsgd_bench.tools.bench.loop import LoopOptions, benchmark_loop
+from dsgd_bench.tools.bench.loop_gpus import VARIANTS
+from dsgd_bench.tools.recommender.prediction.single_step import predict_step
 from tests.support import gpus
 
 

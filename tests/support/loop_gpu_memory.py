@@ -141,7 +141,7 @@ def check_pinned(expected, kind, **options):
 
 # These limits give this model as many chunks as a large one has.
 @mock.patch("dsgd_bench.arrays.vectors.BLOCK_BYTES", 2**12)
-@mock.patch("dsgd_bench.exchanges.sum_receiver.CHUNK_UNIT", 64)
+@mock.patch("dsgd_bench.exchanges.sums.sum_receiver.CHUNK_UNIT", 64)
 def pinned_memory_is_what_the_manual_says():
     rows = {"allreduce": 0, "localsgd": 0, "diloco": 0, "sgp": 8}
     for kind, expected in (rows | {"adpsgd": 4.5, "dasgd": 4.5}).items():

@@ -12,16 +12,17 @@ import torch
 from dsgd_bench import arrays
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import cuda, memory
-from dsgd_bench.config.benchmark_forms import FORMS
-from dsgd_bench.exchanges import sum_receiver, threaded_average
+from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.pairwise import threaded_average
+from dsgd_bench.exchanges.sums import sum_receiver
 from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 from dsgd_bench.pytorch import DistributedOptimizer, get_rank
 from dsgd_bench.pytorch.driver.segment import Segment
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.harness import ScriptedProblem, make_trial
-from dsgd_bench.trial.snapshot_budget import count_pinned_vectors
+from dsgd_bench.trial.scoring.snapshot_budget import count_pinned_vectors
 from dsgd_bench.trial.worker import TrialWorker
 from tests.support import gpus, loop_gpu_memory
 from tests.support.emulated_cuda import runtime

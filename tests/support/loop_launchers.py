@@ -14,7 +14,7 @@ from dsgd_bench.pytorch import (
     init_process_group,
 )
 from dsgd_bench.pytorch.job import world
-from dsgd_bench.study.torchrun import startup
+from dsgd_bench.pytorch.torchrun import startup
 from tests.support.loop_cases import (
     RANK,
     SIZE,

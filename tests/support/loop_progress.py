@@ -20,8 +20,8 @@ import torch
 from torch.optim import lr_scheduler as schedulers
 from torch.utils.data import DataLoader
 
-from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer
+from dsgd_bench.tools.recommender.conditions import Conditions
 from tests.support import loop_scripts
 from tests.support.loop_balancing import RANK, SIZE, Prefetching, gather
 from tests.support.sweeps import sweep

@@ -6,16 +6,19 @@ from unittest import mock
 
 import torch
 
-from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.pytorch import average_metric, get_world_size, init_process_group
-from dsgd_bench.recommender.prediction import script
-from dsgd_bench.recommender.prediction.candidates import AlgorithmChoice, list_entrants
-from dsgd_bench.recommender.prediction.cluster import Cluster
-from dsgd_bench.recommender.prediction.layout import WorkerLayout
-from dsgd_bench.recommender.prediction.options import Options
-from dsgd_bench.recommender.prediction.plan import Plan, PlanMethod
-from dsgd_bench.recommender.prediction.run_length import RankBatch
-from dsgd_bench.sample_factors.evidence import Evidence
+from dsgd_bench.tools.recommender.conditions import Conditions
+from dsgd_bench.tools.recommender.prediction import script
+from dsgd_bench.tools.recommender.prediction.candidates import (
+    AlgorithmChoice,
+    list_entrants,
+)
+from dsgd_bench.tools.recommender.prediction.cluster import Cluster
+from dsgd_bench.tools.recommender.prediction.layout import WorkerLayout
+from dsgd_bench.tools.recommender.prediction.options import Options
+from dsgd_bench.tools.recommender.prediction.plan import Plan, PlanMethod
+from dsgd_bench.tools.recommender.prediction.run_length import RankBatch
+from dsgd_bench.tools.sample_factors.evidence import Evidence
 from tests.support.sweeps import sweep
 
 BATCH = RankBatch(8, 2, 2)

@@ -10,12 +10,12 @@ from msgspec import structs
 
 import dsgd_bench as db
 from dsgd_bench.analysis.aggregation import trial_info
-from dsgd_bench.analysis.metrics.markers import MarkerMetrics
 from dsgd_bench.analysis.metrics.run_record import (
     RunMetrics,
     TimingMetrics,
     TrafficMetrics,
 )
+from dsgd_bench.analysis.standard.markers import MarkerMetrics
 from dsgd_bench.report import Report
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.standard.versions import analyze_benchmark

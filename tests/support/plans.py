@@ -1,15 +1,15 @@
 """Plans of `recommend` that a test chooses itself, in place of the search."""
 
-from dsgd_bench.config.conditions import Conditions
-from dsgd_bench.recommender.prediction.candidates import AlgorithmChoice
-from dsgd_bench.recommender.prediction.cluster import Cluster
-from dsgd_bench.recommender.prediction.layout import WorkerLayout
-from dsgd_bench.recommender.prediction.plan import Plan, PlanMethod
-from dsgd_bench.recommender.prediction.predictor import Predictor
-from dsgd_bench.recommender.prediction.run_length import RankBatch
-from dsgd_bench.recommender.prediction.search import PlanSearch
-from dsgd_bench.recommender.prediction.step_time import Timer
-from dsgd_bench.sample_factors.evidence import Evidence
+from dsgd_bench.tools.recommender.conditions import Conditions
+from dsgd_bench.tools.recommender.prediction.candidates import AlgorithmChoice
+from dsgd_bench.tools.recommender.prediction.cluster import Cluster
+from dsgd_bench.tools.recommender.prediction.layout import WorkerLayout
+from dsgd_bench.tools.recommender.prediction.plan import Plan, PlanMethod
+from dsgd_bench.tools.recommender.prediction.predictor import Predictor
+from dsgd_bench.tools.recommender.prediction.run_length import RankBatch
+from dsgd_bench.tools.recommender.prediction.search import PlanSearch
+from dsgd_bench.tools.recommender.prediction.step_time import Timer
+from dsgd_bench.tools.sample_factors.evidence import Evidence
 
 ONE_GRADIENT = RankBatch(1024, 8, 1)
 """The batch to which `Conditions.gradient_time` refers by default."""

@@ -5,8 +5,8 @@ from typing import Any
 
 import numpy as np
 
-from dsgd_bench.bench.options import parse_size_range
-from dsgd_bench.probe.sampling import ProbeOptions
+from dsgd_bench.tools.bench.options import parse_size_range
+from dsgd_bench.tools.probe.sampling import ProbeOptions
 
 SIZES = parse_size_range("8:64M")
 

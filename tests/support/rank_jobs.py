@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.support import warm_ranks
 from tests.support.paths import ROOT
 from tests.support.user_scripts import shared_core_environment

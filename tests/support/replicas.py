@@ -11,11 +11,11 @@ import numpy as np
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.accelerated_replicas import AcceleratedReplicas
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas
-from dsgd_bench.exchanges.staged_replicas import create_replicas
-from dsgd_bench.exchanges.wait_free_replicas import WaitFreeReplicas
+from dsgd_bench.exchanges.pairwise.accelerated_replicas import AcceleratedReplicas
+from dsgd_bench.exchanges.pairwise.quantized_replicas import QuantizedReplicas
+from dsgd_bench.exchanges.pairwise.staged_replicas import create_replicas
+from dsgd_bench.exchanges.pairwise.wait_free_replicas import WaitFreeReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.testing.harness import GradientFunction

@@ -9,8 +9,8 @@ from dsgd_bench.problems import make
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import reader
 from dsgd_bench.trial import gradient_batching
-from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.scoring.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.shared_state import SharedState
 
 

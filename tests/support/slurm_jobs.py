@@ -15,7 +15,7 @@ from dsgd_bench.batch.slurm import script
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.study import submit
+from dsgd_bench.study.submission import submit
 from tests.support.paths import ROOT
 
 TEMPLATES_FOLDER = ROOT / "jobs"

@@ -10,9 +10,9 @@ import pytest
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.tuning.backends import SimulatorBackend
-from dsgd_bench.tuning.search import RunResult
-from dsgd_bench.tuning.study_tuning import TunedStudy, TuningSetup, tune_study
+from dsgd_bench.tools.tuning.backends import SimulatorBackend
+from dsgd_bench.tools.tuning.search import RunResult
+from dsgd_bench.tools.tuning.study_tuning import TunedStudy, TuningSetup, tune_study
 
 BEST_LR = 0.4
 """The best learning rate of `synthetic_run` without a straggler."""

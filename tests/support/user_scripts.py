@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.support import warm_ranks
 
 TIMEOUT_SECONDS = 550

@@ -17,9 +17,9 @@ from tests.support.paths import ROOT
 
 PACKAGE = ROOT / "dsgd_bench"
 OFFERED = [
-    f"dsgd_bench.{path.parent.name}.{path.stem}"
-    for path in PACKAGE.glob("*/[a-z]*.py")
-    if path.parent.name in ("algorithms", "cli", "problems")
+    ".".join(path.relative_to(ROOT).with_suffix("").parts)
+    for folder in ("algorithms/**", "cli", "problems")
+    for path in PACKAGE.glob(f"{folder}/[a-z]*.py")
     if "torch" not in path.stem
 ]
 """Modules that commands import lazily."""

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 
 INTERRUPTED_IMPORT = """
 import sys

@@ -15,9 +15,9 @@ from dsgd_bench.algorithms.facts import Bound
 from dsgd_bench.analysis.metrics.blocked_time import BlockedMap
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.analysis.metrics.goodput import FailureMetrics
-from dsgd_bench.analysis.metrics.markers import MarkerMetrics
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.user_loop import LoopMetrics
+from dsgd_bench.analysis.standard.markers import MarkerMetrics
 from dsgd_bench.spec.tuning import SearchRecord
 
 SPANS = (

@@ -19,8 +19,8 @@ from dsgd_bench.algorithms.facts import Floats
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.metrics import trace_metrics
-from dsgd_bench.analysis.metrics.marker_damage import describe_damage
 from dsgd_bench.analysis.metrics.run_record import SPANS
+from dsgd_bench.analysis.standard.marker_damage import describe_damage
 from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.analysis.verification.results import (
     SUM_TOLERANCE,

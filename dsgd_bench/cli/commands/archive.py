@@ -39,8 +39,8 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Add the runs in results folders to an archive and print how many are new."""
-    from dsgd_bench.history import archive, run_set
-    from dsgd_bench.report.export.publishing import PublishingPolicy
+    from dsgd_bench.tools.bundles.publishing import PublishingPolicy
+    from dsgd_bench.tools.history import archive, run_set
 
     policy = PublishingPolicy(names=arguments.include_names)
     for folder in arguments.results:

@@ -59,8 +59,8 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Run one microbenchmark, launching MPI ranks if it needs them."""
     from dsgd_bench import config
-    from dsgd_bench.bench.registry import BENCHMARKS
-    from dsgd_bench.study import rank_process
+    from dsgd_bench.study.ranks import rank_process
+    from dsgd_bench.tools.bench.registry import BENCHMARKS
 
     benchmark = BENCHMARKS[arguments.name]
     options = benchmark.options.from_argv(arguments.argv)

@@ -27,14 +27,14 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of a benchmark."""
-    from dsgd_bench.bench.registry import BENCHMARKS
-    from dsgd_bench.study import rank_process
+    from dsgd_bench.study.ranks import rank_process
+    from dsgd_bench.tools.bench.registry import BENCHMARKS
 
     rank_process.prepare_process()
     benchmark = BENCHMARKS[arguments.name]
     options = benchmark.options.from_argv(arguments.argv)
     if getattr(options, "case", "") == "gpu":  # benchmarks are below the recommender
-        from dsgd_bench.recommender.prediction.single_step import predict_step
+        from dsgd_bench.tools.recommender.prediction.single_step import predict_step
 
         options = replace(options, predict=predict_step)
     fabric = rank_process.connect_with_watchdog(options.ranks)

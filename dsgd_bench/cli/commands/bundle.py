@@ -50,8 +50,8 @@ def execute(arguments: argparse.Namespace) -> int:
     """Write a bundle and print its contents."""
     out = arguments.out or Path(f"{arguments.results[0].resolve().name}.tar.gz")
     check_output_file("--out", out, create_parent=True)
-    from dsgd_bench.report.export import bundle as bundles
-    from dsgd_bench.report.export.publishing import PublishingPolicy
+    from dsgd_bench.tools.bundles import bundle as bundles
+    from dsgd_bench.tools.bundles.publishing import PublishingPolicy
 
     policy = PublishingPolicy(
         names=arguments.include_names, errors=arguments.include_errors

@@ -12,7 +12,7 @@ from dsgd_bench.io import printing
 from dsgd_bench.spec.argument_types import MAX_QUOTED_CHARS
 
 if TYPE_CHECKING:
-    from dsgd_bench.history.run_set import RunSet
+    from dsgd_bench.tools.history.run_set import RunSet
 
 PERCENT_PATTERN = re.compile(r"(\d{1,6}(?:\.\d{1,6})?)\s*%")
 
@@ -63,7 +63,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def _read_runs(text: str) -> "RunSet":
     """Return the runs in a results folder, or the selected runs of an archive."""
-    from dsgd_bench.history import archive, run_set
+    from dsgd_bench.tools.history import archive, run_set
 
     path, filters = archive.split_selectors(text)
     if path.is_file():
@@ -78,7 +78,7 @@ def _read_runs(text: str) -> "RunSet":
 def execute(arguments: argparse.Namespace) -> int:
     """Print the changes; with ``--fail-above``, return non-zero on a regression."""
     from dsgd_bench.config import report_settings
-    from dsgd_bench.history.regression_report import RunComparison
+    from dsgd_bench.tools.history.regression_report import RunComparison
 
     settings = report_settings.read_changes(arguments.set)
     before, after = (

@@ -18,7 +18,7 @@ from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 
 if TYPE_CHECKING:
-    from dsgd_bench.sample_factors.results import Efficiency
+    from dsgd_bench.tools.sample_factors.results import Efficiency
 
 DESCRIPTION = """\
 Measure each algorithm's sample factor: the samples that it needs for a
@@ -63,12 +63,12 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Measure the sample factors of a study, print them, and name the files."""
     environment.limit_threads()
-    from dsgd_bench.api.sample_factors import (
+    from dsgd_bench.tools.api.sample_factors import (
         check_figure,
         default_file,
         measure_to_file,
     )
-    from dsgd_bench.sample_factors.study_factors import EfficiencyStudy
+    from dsgd_bench.tools.sample_factors.study_factors import EfficiencyStudy
 
     study = read_named_study(arguments)
     setup = tune_option.search_setup(study, arguments, arguments.profile, arguments.j)
@@ -90,7 +90,7 @@ def execute(arguments: argparse.Namespace) -> int:
 
 def _write_figure(result: "Efficiency", requested: Path | None, table: Path) -> str:
     """Write the figure and return a line on it; only a `requested` one must succeed."""
-    from dsgd_bench.api.sample_factors import write_figure
+    from dsgd_bench.tools.api.sample_factors import write_figure
 
     if requested is None and not importlib.util.find_spec("matplotlib"):
         return "figure: none, as matplotlib is not installed"

@@ -44,9 +44,9 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Print one table per configuration, with a row for each time it was measured."""
     check_output_file("--figure", arguments.figure, create_parent=True)
-    from dsgd_bench.history import archive, trend_chart, trends
     from dsgd_bench.report.figures import output_file
     from dsgd_bench.report.tables import renderers
+    from dsgd_bench.tools.history import archive, trend_chart, trends
 
     if arguments.figure is not None:
         output_file.check_extension(arguments.figure)

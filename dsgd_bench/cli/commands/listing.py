@@ -15,7 +15,7 @@ from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.cli.console import create_console, create_table
 from dsgd_bench.config import shipped
-from dsgd_bench.config.checks import EFFECTIVE_KEYS
+from dsgd_bench.config.validation.checks import EFFECTIVE_KEYS
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.graphs import EXAMPLES, GRAPHS, make, usage

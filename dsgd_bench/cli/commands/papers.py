@@ -68,8 +68,8 @@ def execute(arguments: argparse.Namespace) -> int:
     environment.limit_threads()
     from dsgd_bench.analysis.claims.catalog import read_catalog
     from dsgd_bench.host import provenance
-    from dsgd_bench.papers import experiments, output, tables
-    from dsgd_bench.tuning.study_tuning import TuningSetup
+    from dsgd_bench.tools.papers import experiments, output, tables
+    from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 
     known, chosen = read_catalog().papers, {}
     for name in arguments.papers or known:
@@ -98,7 +98,7 @@ def _judge_measured(chosen: "dict[str, Paper]", arguments: argparse.Namespace) -
     from msgspec import structs
 
     from dsgd_bench.io import files
-    from dsgd_bench.papers import recipe_runs, tables
+    from dsgd_bench.tools.papers import recipe_runs, tables
 
     lacking = [paper.name for paper in chosen.values() if not paper.recipe_claims]
     if lacking and arguments.papers:

@@ -30,12 +30,13 @@ from dsgd_bench.cli.study_input import (
     warn_about_mpi_bugs,
 )
 from dsgd_bench.config import naming
-from dsgd_bench.config.benchmark_forms import split_alternatives
+from dsgd_bench.config.standard.benchmark_forms import split_alternatives
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import plan, rounds
+from dsgd_bench.study import plan
+from dsgd_bench.study.standard import rounds
 
 if TYPE_CHECKING:
     from rich.table import Table

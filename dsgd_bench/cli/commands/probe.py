@@ -6,12 +6,12 @@ import shlex
 import sys
 from pathlib import Path
 
-from dsgd_bench.bench import options
 from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.spec import argument_types
+from dsgd_bench.tools.bench import options
 
 DESCRIPTION = """\
 Measure the communication and computation costs of this machine, and write a
@@ -75,10 +75,10 @@ def execute(arguments: argparse.Namespace) -> int:
             "--ranks and --nodes describe the files given with --from: to measure, "
             "start the ranks with mpiexec or srun"
         )
-    from dsgd_bench.probe.runner import Probe
-    from dsgd_bench.probe.sampling import ProbeOptions
-    from dsgd_bench.study import rank_process
     from dsgd_bench.study.progress import show_stage_progress
+    from dsgd_bench.study.ranks import rank_process
+    from dsgd_bench.tools.probe.runner import Probe
+    from dsgd_bench.tools.probe.sampling import ProbeOptions
 
     rank_process.prepare_process()
     fabric = rank_process.connect_with_watchdog()
@@ -106,8 +106,8 @@ def execute(arguments: argparse.Namespace) -> int:
 
 def _import_profile(arguments: argparse.Namespace) -> int:
     """Fit a profile to benchmark logs, print the fits and write it."""
-    from dsgd_bench.probe.import_tables import format_import
-    from dsgd_bench.probe.imported_profile import ProfileImport
+    from dsgd_bench.tools.probe.import_tables import format_import
+    from dsgd_bench.tools.probe.imported_profile import ProfileImport
 
     ranks, nodes, output = arguments.ranks, arguments.nodes, arguments.output
     if (ranks or nodes) and not (ranks and nodes and ranks > 1 and ranks % nodes == 0):

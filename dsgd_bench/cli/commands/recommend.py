@@ -32,14 +32,14 @@ from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.schema import did_you_mean
 
 if TYPE_CHECKING:
-    from dsgd_bench.config.conditions import Conditions
-    from dsgd_bench.recommender.recommendation import Recommendation
-    from dsgd_bench.recommender.simulations import Simulator
-    from dsgd_bench.recommender.workload import Scenario
     from dsgd_bench.report import Report
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.outcomes import StudyOutcome
-    from dsgd_bench.tuning.study_tuning import TuningSetup
+    from dsgd_bench.tools.recommender.conditions import Conditions
+    from dsgd_bench.tools.recommender.recommendation import Recommendation
+    from dsgd_bench.tools.recommender.simulations import Simulator
+    from dsgd_bench.tools.recommender.workload import Scenario
+    from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 
 Axes: TypeAlias = dict[str, tuple[float, ...]]
 """Axes of a winner map: each condition's name and values (empty for the defaults)."""
@@ -477,8 +477,8 @@ def execute(arguments: argparse.Namespace) -> int:
     """Simulate the algorithms, and print which reaches the target first and why."""
     environment.limit_threads()
     from dsgd_bench.api import execution
-    from dsgd_bench.recommender import workload
-    from dsgd_bench.tuning.study_tuning import TuningSetup
+    from dsgd_bench.tools.recommender import workload
+    from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 
     if arguments.map and arguments.trials is not None:
         raise ConfigError("a map is not tuned: remove --trials or --map")
@@ -512,7 +512,7 @@ def execute(arguments: argparse.Namespace) -> int:
 
 def _check_outputs(arguments: argparse.Namespace, scenario: "Scenario") -> None:
     """Reject output files that cannot be written, before the search."""
-    from dsgd_bench.recommender.prediction import script
+    from dsgd_bench.tools.recommender.prediction import script
 
     paths = arguments.script, arguments.baseline_script, arguments.json
     given = {flag: path for flag, path in zip(OUTPUTS, paths, strict=True) if path}
@@ -535,7 +535,7 @@ def _write_outputs(
     result: "Recommendation", arguments: argparse.Namespace
 ) -> list[str]:
     """Write the requested files, and return a line for each script."""
-    from dsgd_bench.recommender.prediction import script
+    from dsgd_bench.tools.recommender.prediction import script
 
     lines = []
     for name in ("script", "baseline_script"):
@@ -560,7 +560,7 @@ def _predict(
     setup: "TuningSetup",
 ) -> int:
     """Print the prediction for a long run, or its map."""
-    from dsgd_bench.recommender.prediction import long_run
+    from dsgd_bench.tools.recommender.prediction import long_run
 
     if arguments.map:
         text = long_run.describe_map(scenario, arguments.map, setup)
@@ -578,8 +578,8 @@ def _rank_short_runs(
     setup: "TuningSetup",
 ) -> int:
     """Train the algorithms in the simulator, and print their ranking."""
-    from dsgd_bench.recommender import description, recommendation
-    from dsgd_bench.recommender.short_runs import engine
+    from dsgd_bench.tools.recommender import description, recommendation
+    from dsgd_bench.tools.recommender.short_runs import engine
 
     asked, repeats = scenario.conditions, arguments.repeats or engine.REPEATS
     if arguments.no_tune:
@@ -610,9 +610,13 @@ def _draw_map(
 ) -> int:
     """Simulate the algorithms on a grid of two conditions and plot the winners."""
     from dsgd_bench.api import execution
-    from dsgd_bench.config import condition_studies
-    from dsgd_bench.recommender import description, recommendation, simulations
-    from dsgd_bench.recommender.short_runs import engine, notes, run_time
+    from dsgd_bench.tools.recommender import (
+        condition_studies,
+        description,
+        recommendation,
+        simulations,
+    )
+    from dsgd_bench.tools.recommender.short_runs import engine, notes, run_time
 
     scenario = condition_studies.with_model_size(scenario, arguments.map)
     study = condition_studies.build_map_study(
@@ -663,7 +667,7 @@ def _format_map(report: "Report", requested: Mapping[str, Any]) -> list[str]:
 
 def _build_conditions(arguments: argparse.Namespace) -> "Conditions":
     """Build the machine and workload description from the arguments."""
-    from dsgd_bench.config.conditions import Conditions
+    from dsgd_bench.tools.recommender.conditions import Conditions
 
     slow_ranks, slow, speeds = arguments.slow
     slow_links, link_bandwidth = arguments.links

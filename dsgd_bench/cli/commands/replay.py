@@ -86,8 +86,8 @@ def execute(arguments: argparse.Namespace) -> int:
     check_output_file("--json", arguments.json, create_parent=True)
     check_output_file("--figure", arguments.figure, create_parent=True)
     from dsgd_bench.config import networks
-    from dsgd_bench.replay import figure, tables, whatif
     from dsgd_bench.report.figures import output_file
+    from dsgd_bench.tools.replay import figure, tables, whatif
     from dsgd_bench.trace.reader import open_trace
 
     if arguments.figure is not None:

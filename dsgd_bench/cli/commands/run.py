@@ -115,8 +115,9 @@ def execute(arguments: argparse.Namespace) -> int:
         return _run_in_job(arguments)
     with collection_paused():
         from dsgd_bench.cli.preloading_display import PreloadingDisplay
-        from dsgd_bench.study import allocation, runner, unhashed_results
+        from dsgd_bench.study import allocation, runner
         from dsgd_bench.study.progress import show_study_progress
+        from dsgd_bench.study.reuse import unhashed_results
 
     if arguments.tune:
         # A study that cannot run should fail before the search, not after it.
@@ -156,7 +157,7 @@ def _record_pending(
 ) -> AbstractContextManager[None]:
     """Record the trials that are to run, unless ``submit`` has listed them."""
     from dsgd_bench.config import nodes
-    from dsgd_bench.study import stopping
+    from dsgd_bench.study.ranks import stopping
     from dsgd_bench.trace import pending
 
     if arguments.trials:
@@ -171,7 +172,8 @@ def _read_inputs(
 ) -> tuple["Study", Machine]:
     """Read study and machine; a submitted job takes its trials from its snapshot."""
     from dsgd_bench import config
-    from dsgd_bench.study import job_snapshot, plan
+    from dsgd_bench.study import plan
+    from dsgd_bench.study.submission import job_snapshot
 
     study = job_snapshot.read(arguments.study, arguments.trials)
     if study is None:
@@ -190,7 +192,7 @@ def _read_inputs_in_job(
     """Read study and machine for the ranks of the enclosing MPI job. Collective."""
     from dsgd_bench.problems import first_rank
     from dsgd_bench.study import allocation, plan
-    from dsgd_bench.trial.snapshot_budget import tightest_node
+    from dsgd_bench.trial.scoring.snapshot_budget import tightest_node
 
     node_sizes = [*Counter(fabric.nodes()).values()]
     with first_rank.shared_with(fabric.rank, fabric.gather):
@@ -207,10 +209,10 @@ def _read_inputs_in_job(
 
 def _run_in_job(arguments: argparse.Namespace) -> int:
     """Run the study on the ranks of the enclosing MPI job. Collective."""
-    from dsgd_bench.study import rank_supervisor
+    from dsgd_bench.study.ranks import rank_supervisor
 
     rank_supervisor.fork_rank()  # before any library starts threads
-    from dsgd_bench.study import rank_process
+    from dsgd_bench.study.ranks import rank_process
 
     rank_process.prepare_process()
     with rank_supervisor.announced_aborts():
@@ -270,7 +272,8 @@ def _adopt_unhashed_results(
     study: "Study", results: Path, fabric: "MpiFabric"
 ) -> "Study":
     """Call `unhashed_results.adopt` on rank 0 and broadcast the study. Collective."""
-    from dsgd_bench.study import moved_data, rank_process, unhashed_results
+    from dsgd_bench.study.ranks import rank_process
+    from dsgd_bench.study.reuse import moved_data, unhashed_results
 
     if any(t.sources or moved_data.may_read_data(t) for t in study.trials):
         with rank_process.heartbeat_only_watchdog(fabric):
@@ -284,7 +287,8 @@ def _set_aside_in_job(
     study: "Study", arguments: argparse.Namespace, fabric: "MpiFabric"
 ) -> None:
     """Move aside the finished trials that must run again, on rank 0. Collective."""
-    from dsgd_bench.study import rank_process, saved_models
+    from dsgd_bench.study.ranks import rank_process
+    from dsgd_bench.study.reuse import saved_models
 
     if arguments.rerun_legacy or saved_models.are_requested(study):
         with rank_process.heartbeat_only_watchdog(fabric):

@@ -117,8 +117,9 @@ def execute(arguments: argparse.Namespace) -> int:
         print_data_assumptions,
         warn_about_short_budgets,
     )
-    from dsgd_bench.study import plan, simulation, unhashed_results
+    from dsgd_bench.study import plan, simulation
     from dsgd_bench.study.progress import show_study_progress
+    from dsgd_bench.study.reuse import unhashed_results
     from dsgd_bench.trace import pending
 
     study = _read_study(arguments)

@@ -20,7 +20,7 @@ from dsgd_bench.cli.console import create_console, create_table
 
 if TYPE_CHECKING:
     from dsgd_bench.batch.records import JobRecord
-    from dsgd_bench.study.status import StatusSummary
+    from dsgd_bench.study.submission.status import StatusSummary
     from dsgd_bench.trace.progress import LatestEpoch
 
 DESCRIPTION = """\
@@ -45,7 +45,7 @@ def execute(arguments: argparse.Namespace) -> int:
     """Print how many trials are finished, failed, running, queued or missing."""
     from dsgd_bench.cli.study_input import read_machine, read_named_study
     from dsgd_bench.config import env_sweep, nodes
-    from dsgd_bench.study.status import read_status
+    from dsgd_bench.study.submission.status import read_status
 
     if arguments.study.is_dir():
         print_status(read_status(arguments.study))

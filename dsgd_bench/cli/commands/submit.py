@@ -28,7 +28,7 @@ from dsgd_bench.io import printing
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.machine import Machine
-    from dsgd_bench.study import submit
+    from dsgd_bench.study.submission import submit
 
 DESCRIPTION = """\
 Submit the unfinished trials of a study to Slurm or to a local queue, as
@@ -79,7 +79,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
-    from dsgd_bench.study import unhashed_results
+    from dsgd_bench.study.reuse import unhashed_results
     from dsgd_bench.trace import pending
 
     submission = _read_submission(arguments, warn=True)  # before the tuning
@@ -102,7 +102,7 @@ def execute(arguments: argparse.Namespace) -> int:
 def _read_submission(arguments: argparse.Namespace, *, warn: bool) -> Submission:
     """Read the study and the machine file, and check the sizes of the jobs."""
     from dsgd_bench.config import shipped
-    from dsgd_bench.study import submit
+    from dsgd_bench.study.submission import submit
 
     study, machine = read_study_for_mpi(arguments, warn=warn)
     machine_file, results = shipped.machine_file(arguments.machine), arguments.results
@@ -126,7 +126,7 @@ def submit_jobs(
         If another submission to the same folder is in progress, or the batch system
         rejects a job.
     """
-    from dsgd_bench.study import submit
+    from dsgd_bench.study.submission import submit
 
     with submit.lock_jobs_folder(submission.folder / JOBS_FOLDER):
         rerun_ids = _set_aside_trials(submission, legacy=rerun_legacy, dry_run=False)
@@ -165,7 +165,7 @@ def print_dry_run(
     submission: Submission, *, failed: bool, rerun_legacy: bool = False
 ) -> None:
     """Print the scripts that `submit_jobs` would submit, and their estimated cost."""
-    from dsgd_bench.study import submit
+    from dsgd_bench.study.submission import submit
 
     rerun_ids = _set_aside_trials(submission, legacy=rerun_legacy, dry_run=True)
     plan = submit.plan_submission(submission, failed=failed, resubmit=rerun_ids)
@@ -182,7 +182,7 @@ def _set_aside_trials(
     submission: Submission, *, legacy: bool, dry_run: bool
 ) -> set[str]:
     """Set aside the finished trials that must run again, and return their ids."""
-    from dsgd_bench.study import legacy_trials, saved_models
+    from dsgd_bench.study.reuse import legacy_trials, saved_models
 
     study, results = submission.study, submission.folder.parent
     ids = saved_models.set_aside_unsaved(study, results, dry_run=dry_run)

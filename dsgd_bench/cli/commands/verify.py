@@ -31,7 +31,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Check a bundle and print the tables recomputed from its traces."""
-    from dsgd_bench.report.export import bundle as bundles
+    from dsgd_bench.tools.bundles import bundle as bundles
 
     checked = bundles.check_bundle(arguments.bundle, arguments.max_size)
     printing.print_lines(checked.report.summary().split("\n"))

@@ -27,6 +27,6 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of a trial."""
     gc.disable()  # until the imports are done; see `rank_process.main`
-    from dsgd_bench.study import rank_process
+    from dsgd_bench.study.ranks import rank_process
 
     return rank_process.main(arguments.job, arguments.probe)

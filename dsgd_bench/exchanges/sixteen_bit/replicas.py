@@ -13,7 +13,7 @@ import numpy as np
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.exchanges.replicas import Replicas, Update, fetch_blocks
+from dsgd_bench.exchanges.pairwise.replicas import Replicas, Update, fetch_blocks
 from dsgd_bench.exchanges.sixteen_bit.fabric import SixteenBitFabric
 from dsgd_bench.exchanges.sixteen_bit.host_link import HostLink, add_from_host
 from dsgd_bench.fabric.base import VectorWindow

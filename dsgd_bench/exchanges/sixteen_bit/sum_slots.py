@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import Array, finish
 from dsgd_bench.exchanges.sixteen_bit.fabric import CONVERSION_PASSES, SixteenBitFabric
 from dsgd_bench.exchanges.sixteen_bit.host_link import HostLink
-from dsgd_bench.exchanges.sum_slots import SumSlots
+from dsgd_bench.exchanges.sums.sum_slots import SumSlots
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.step_timers import STREAMS_PER_PASS
 

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd_bench.exchanges.batch_shares import Balancer, Shares, divide_batch
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.exchanges.measured_shares import ShareExchange
+from dsgd_bench.exchanges.collective.batch_shares import Balancer, Shares, divide_batch
+from dsgd_bench.exchanges.collective.measured_shares import ShareExchange
 from dsgd_bench.pytorch.balancing.epochs import (
     Batching,
     Draw,

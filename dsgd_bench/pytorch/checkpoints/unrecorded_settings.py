@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import torch
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.fragments import fragment_schedule
+from dsgd_bench.exchanges.collective.fragments import fragment_schedule
 from dsgd_bench.pytorch.checkpoints.state import RankState
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.settings import LoopSettings

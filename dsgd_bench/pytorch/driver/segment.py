@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import AlgorithmError
-from dsgd_bench.exchanges.push_sum import read_weight
+from dsgd_bench.exchanges.gossip.push_sum import read_weight
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.io import input_files
 from dsgd_bench.pytorch.behavior import Behavior

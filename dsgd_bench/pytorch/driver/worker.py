@@ -13,8 +13,8 @@ from dsgd_bench import graphs
 from dsgd_bench.algorithms.optimizers import OptimizerUse
 from dsgd_bench.arrays import Array, finish, on_gpu, rng
 from dsgd_bench.errors import AlgorithmError, LoopError
-from dsgd_bench.exchanges.bucketed_allreduce import GradientBuckets
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.collective.bucketed_allreduce import GradientBuckets
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.pytorch.behavior import Behavior
 from dsgd_bench.pytorch.driver.control import RATE_SLOTS, ServerRates

@@ -10,7 +10,7 @@ import torch
 
 from dsgd_bench.pytorch.balancing.journal import Journal
 from dsgd_bench.pytorch.checkpoints.state import RankState
-from dsgd_bench.study.torchrun import keeper
+from dsgd_bench.pytorch.torchrun import keeper
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

@@ -35,8 +35,8 @@ from dsgd_bench.pytorch.parameters import shards
 from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.runs.protocol import RescuableRun
 from dsgd_bench.pytorch.settings import LoopSettings
-from dsgd_bench.study.rank_process import MESSAGE_PREFIX
-from dsgd_bench.study.torchrun import keeper, placement
+from dsgd_bench.pytorch.torchrun import keeper, placement
+from dsgd_bench.study.ranks.rank_process import MESSAGE_PREFIX
 
 ORIGIN_KEY = "origin"
 """Key of `Summary.origin` in the state of a `DistributedOptimizer`."""

@@ -21,7 +21,7 @@ import torch
 
 from dsgd_bench.host import environment
 from dsgd_bench.io.escape import printable
-from dsgd_bench.study.torchrun import keeper, placement
+from dsgd_bench.pytorch.torchrun import keeper, placement
 
 STEPS = struct.Struct("q")
 """The start of the file: the steps of the last run. One line of JSON follows."""

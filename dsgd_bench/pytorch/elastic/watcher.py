@@ -15,7 +15,7 @@ from collections.abc import Callable
 from types import FrameType
 
 from dsgd_bench.pytorch.job import world
-from dsgd_bench.study.torchrun import startup
+from dsgd_bench.pytorch.torchrun import startup
 
 POLL_SECONDS = 0.25
 

@@ -31,7 +31,7 @@ from dsgd_bench.pytorch.job.failure import PeerError, PeerInterrupt
 from dsgd_bench.pytorch.job.process_group import init_process_group
 from dsgd_bench.pytorch.parameters.guards import is_wrapped_optimizer
 from dsgd_bench.pytorch.settings import AlgorithmArgument
-from dsgd_bench.study.rank_process import MESSAGE_PREFIX
+from dsgd_bench.study.ranks.rank_process import MESSAGE_PREFIX
 
 PARALLELISM = {
     "deepspeed_plugin": unsupported.DEEPSPEED,

@@ -40,7 +40,7 @@ from dsgd_bench.pytorch.frameworks.precision import upcast_trainable
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.job.process_group import init_process_group
 from dsgd_bench.pytorch.settings import AlgorithmArgument
-from dsgd_bench.study.rank_process import MESSAGE_PREFIX
+from dsgd_bench.study.ranks.rank_process import MESSAGE_PREFIX
 
 REMEDY = "do it in a validation hook, or call trainer.save_checkpoint() on all ranks"
 

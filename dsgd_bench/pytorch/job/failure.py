@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.errors import LoopError
 from dsgd_bench.io import printing
-from dsgd_bench.study.rank_process import EXIT_FAILED, MESSAGE_PREFIX
+from dsgd_bench.study.ranks.rank_process import EXIT_FAILED, MESSAGE_PREFIX
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

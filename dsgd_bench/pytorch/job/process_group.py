@@ -13,7 +13,7 @@ import torch.distributed as dist
 from dsgd_bench.errors import LaunchError, LoopError
 from dsgd_bench.host import environment
 from dsgd_bench.pytorch.job import world
-from dsgd_bench.study.torchrun import placement
+from dsgd_bench.pytorch.torchrun import placement
 
 CALL = "called init_process_group()"
 LOOPBACK = "127.0.0.1"

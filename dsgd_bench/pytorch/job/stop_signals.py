@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.pytorch.job import child_signals, world
-from dsgd_bench.study.torchrun import placement
+from dsgd_bench.pytorch.torchrun import placement
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.window import MpiWordWindow

@@ -9,7 +9,7 @@ import ctypes
 import torch.distributed as dist
 
 from dsgd_bench.errors import LaunchError
-from dsgd_bench.study.torchrun.placement import Placement
+from dsgd_bench.pytorch.torchrun.placement import Placement
 
 
 def serve_store(place: Placement) -> None:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dsgd_bench.errors import DsgdError, LaunchError, LoopError
 from dsgd_bench.io import printing
+from dsgd_bench.pytorch.job import user_loop
 from dsgd_bench.pytorch.job.calls import (
     BlockWatch,
     Call,
@@ -23,9 +24,8 @@ from dsgd_bench.pytorch.job.calls import (
     encode_call,
 )
 from dsgd_bench.pytorch.job.failure import FailureNotices, PeerError, PeerInterrupt
-from dsgd_bench.study import user_loop
-from dsgd_bench.study.rank_process import MESSAGE_PREFIX
-from dsgd_bench.study.torchrun import placement
+from dsgd_bench.pytorch.torchrun import placement
+from dsgd_bench.study.ranks.rank_process import MESSAGE_PREFIX
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.bucketed_allreduce import GradientBuckets
+from dsgd_bench.exchanges.collective.bucketed_allreduce import GradientBuckets
 from dsgd_bench.pytorch.driver.coroutine import GradientRequest
 from dsgd_bench.pytorch.overlap.bucket_choice import MAX_BUCKETS, MIN_BUCKET_BYTES
 from dsgd_bench.pytorch.overlap.staging import BackOff, StagedGradient

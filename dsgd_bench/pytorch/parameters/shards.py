@@ -14,7 +14,7 @@ from typing import Any
 import torch
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.fragments import split_model
+from dsgd_bench.exchanges.collective.fragments import split_model
 from dsgd_bench.pytorch import internals
 from dsgd_bench.pytorch.internals import tree_leaves, tree_map
 

@@ -10,7 +10,7 @@ from dsgd_bench.pytorch.settings import LoopSettings
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
-    from dsgd_bench.study.loop_trace import LoopTrace
+    from dsgd_bench.pytorch.job.loop_trace import LoopTrace
 
 
 def create_trace(
@@ -22,7 +22,7 @@ def create_trace(
     """Create the folder of the run's trace, if the settings ask for one; collective."""
     if settings.trace is None:
         return None
-    from dsgd_bench.study.loop_trace import LoopSetup, LoopTrace
+    from dsgd_bench.pytorch.job.loop_trace import LoopSetup, LoopTrace
 
     parameters, group = model.values, optimizers[0].param_groups[0]
     is_double = any(each.dtype == torch.float64 for each in parameters)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from math import isfinite
 
-from dsgd_bench.config.benchmark_forms import BASELINE
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.report.standard import places, ranking
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
 from dsgd_bench.report.standard.ranking import MIN_LEAD, Standing

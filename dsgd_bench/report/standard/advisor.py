@@ -5,9 +5,9 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from math import inf
 
-from dsgd_bench.analysis.hours.batch_curve import CurvePoint
-from dsgd_bench.analysis.hours.targets import Target
-from dsgd_bench.config.benchmark_forms import BASELINE
+from dsgd_bench.analysis.standard.hours.batch_curve import CurvePoint
+from dsgd_bench.analysis.standard.hours.targets import Target
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.report.standard.alone import list_alone
 from dsgd_bench.report.standard.candidates import FormCurve, find_trial, list_candidates
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid

@@ -2,9 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 
-from dsgd_bench.analysis.hours.batch_curve import BatchCurve
-from dsgd_bench.analysis.hours.step_model import StepModel
-from dsgd_bench.config.benchmark_forms import BASELINE, AlgorithmForm
+from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve
+from dsgd_bench.analysis.standard.hours.step_model import StepModel
+from dsgd_bench.config.standard.benchmark_forms import BASELINE, AlgorithmForm
 from dsgd_bench.report.standard.candidates import FormCurve, find_trial
 from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.rows import UNDISTURBED, JobSize, Situation

@@ -7,13 +7,18 @@ from dataclasses import replace
 from statistics import median
 from typing import NamedTuple
 
-from dsgd_bench.analysis.hours import derivation, law
-from dsgd_bench.analysis.hours.batch_curve import BatchCurve, CurvePoint
-from dsgd_bench.analysis.hours.prediction import DAMAGED, DRIFTING, SHORT, VALID
-from dsgd_bench.analysis.hours.targets import Target
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.config.benchmark_forms import FORMS, AlgorithmForm
-from dsgd_bench.config.training_call import accepts_adam
+from dsgd_bench.analysis.standard.hours import derivation, law
+from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve, CurvePoint
+from dsgd_bench.analysis.standard.hours.prediction import (
+    DAMAGED,
+    DRIFTING,
+    SHORT,
+    VALID,
+)
+from dsgd_bench.analysis.standard.hours.targets import Target
+from dsgd_bench.config.standard.benchmark_forms import FORMS, AlgorithmForm
+from dsgd_bench.config.standard.training_call import accepts_adam
 from dsgd_bench.report.standard.grid import CostRange, GridEntry, ResultGrid
 from dsgd_bench.report.standard.rows import UNDISTURBED, JobSize, Situation
 

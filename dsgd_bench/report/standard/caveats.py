@@ -4,11 +4,11 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
-from dsgd_bench.analysis.hours.prediction import DRIFTING, SHORT, UNCOVERED
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.config.benchmark_forms import BALANCED
-from dsgd_bench.config.own_model import list_departures
-from dsgd_bench.exchanges.batch_shares import GROSS_FACTOR
+from dsgd_bench.analysis.standard.hours.prediction import DRIFTING, SHORT, UNCOVERED
+from dsgd_bench.config.standard.benchmark_forms import BALANCED
+from dsgd_bench.config.standard.own_model import list_departures
+from dsgd_bench.exchanges.collective.batch_shares import GROSS_FACTOR
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.ranking import ONE_RANK, Standing

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.hours.law import PredictedFactor
-from dsgd_bench.analysis.hours.prediction import FAILED
+from dsgd_bench.analysis.standard.hours.law import PredictedFactor
+from dsgd_bench.analysis.standard.hours.prediction import FAILED
 from dsgd_bench.report.standard.grid import CostRange, GridEntry, median_throughput
 from dsgd_bench.report.standard.rows import find_form
 from dsgd_bench.trace.reader import open_trace
 
 if TYPE_CHECKING:
-    from dsgd_bench.sample_factors.factor import Factor, Unknown
+    from dsgd_bench.tools.sample_factors.factor import Factor, Unknown
 
 CONTROL = "control"
 
@@ -27,14 +27,16 @@ class FactorLookup:
     """The assessment of configurations by their throughput and a measured factor."""
 
     def __init__(self, traces: Mapping[str, Path]) -> None:
-        from dsgd_bench.sample_factors.evidence import Evidence  # other reports omit it
+        from dsgd_bench.tools.sample_factors.evidence import (
+            Evidence,  # other reports omit it
+        )
 
         self._evidence: Evidence = Evidence()
         self._traces = traces
 
     def assess(self, config: ConfigSummary) -> GridEntry:
         """Return a configuration's entry, whose cost is seconds per useful sample."""
-        from dsgd_bench.sample_factors.factor import Factor
+        from dsgd_bench.tools.sample_factors.factor import Factor
 
         group, trial = config.group, config.group.first.trial
         runs = tuple(run for run in group.rows if run.times.samples_per_second)
@@ -60,7 +62,7 @@ class FactorLookup:
         return _with_factor(entry, PredictedFactor(found.value, found.low, found.high))
 
     def _look_up(self, group: RunGroup) -> "Factor | Unknown":
-        from dsgd_bench.sample_factors import regime
+        from dsgd_bench.tools.sample_factors import regime
 
         trial = group.first.trial
         ids = (run.trial.id for run in group.rows if run.trial.id in self._traces)

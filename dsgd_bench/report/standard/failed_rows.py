@@ -5,9 +5,9 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from dsgd_bench.analysis.hours.prediction import FAILED
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.config.benchmark_forms import BASELINE
+from dsgd_bench.analysis.standard.hours.prediction import FAILED
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.host.mpi_bugs import identify_library
 from dsgd_bench.io.machine_faults import find_fault
 from dsgd_bench.io.trial_folder import NOT_RUN

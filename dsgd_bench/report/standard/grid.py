@@ -8,10 +8,15 @@ from typing import NamedTuple
 
 from dsgd_bench.analysis.aggregation import RunGroup, trial_info
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.hours.law import PredictedFactor
-from dsgd_bench.analysis.hours.prediction import DAMAGED, FAILED, VALID, has_hours
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
-from dsgd_bench.config.benchmark_forms import FORMS, AlgorithmForm
+from dsgd_bench.analysis.standard.hours.law import PredictedFactor
+from dsgd_bench.analysis.standard.hours.prediction import (
+    DAMAGED,
+    FAILED,
+    VALID,
+    has_hours,
+)
+from dsgd_bench.config.standard.benchmark_forms import FORMS, AlgorithmForm
 from dsgd_bench.report.standard.rows import (
     UNDISTURBED,
     JobSize,

@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from dsgd_bench.analysis.hours.prediction import has_hours
-from dsgd_bench.analysis.hours.targets import Target
 from dsgd_bench.analysis.labels import ENV_PREFIX
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.config import own_model
+from dsgd_bench.analysis.standard.hours.prediction import has_hours
+from dsgd_bench.analysis.standard.hours.targets import Target
+from dsgd_bench.config.standard import own_model
 from dsgd_bench.report.platform import describe_platform
 from dsgd_bench.report.standard.outliers import find_usual_rate, measure_links, runs_of
 from dsgd_bench.report.standard.rows import JobSize

@@ -8,9 +8,9 @@ that of a blocking all-reduce before the trial, since overlap hides it in the st
 from collections.abc import Sequence
 from statistics import median
 
-from dsgd_bench.analysis.hours.prediction import DAMAGED, UNCOVERED
-from dsgd_bench.analysis.metrics.marker_damage import NOT_FINITE
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.standard.hours.prediction import DAMAGED, UNCOVERED
+from dsgd_bench.analysis.standard.marker_damage import NOT_FINITE
 from dsgd_bench.plugins.loader import is_pinned
 from dsgd_bench.report.standard import outliers
 from dsgd_bench.report.standard.grid import ResultGrid

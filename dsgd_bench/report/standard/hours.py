@@ -7,10 +7,10 @@ from typing import Any
 
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
-from dsgd_bench.analysis.hours import prediction
-from dsgd_bench.analysis.hours.prediction import predict_hours
-from dsgd_bench.analysis.hours.targets import Target
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.standard.hours import prediction
+from dsgd_bench.analysis.standard.hours.prediction import predict_hours
+from dsgd_bench.analysis.standard.hours.targets import Target
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.export.fields import FigureOfMerit
 from dsgd_bench.report.standard.advisor import Advisor

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from dsgd_bench.config.benchmark_forms import BASELINE
-from dsgd_bench.config.training_call import format_training_call
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
+from dsgd_bench.config.standard.training_call import format_training_call
 from dsgd_bench.report.overview import Note
 from dsgd_bench.report.standard import advice, gpu_paths, heading, health, places
 from dsgd_bench.report.standard.advice import DERIVED

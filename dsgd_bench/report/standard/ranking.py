@@ -9,7 +9,7 @@ from statistics import median
 from typing import NamedTuple
 
 from dsgd_bench.analysis.stats.paired import CensoredTime, compare_pairs
-from dsgd_bench.config.benchmark_forms import BASELINE, FORMS
+from dsgd_bench.config.standard.benchmark_forms import BASELINE, FORMS
 from dsgd_bench.report.disturbance import undisturbed_fraction
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
 from dsgd_bench.report.standard.rows import Situation

@@ -11,9 +11,9 @@ from typing import NamedTuple
 from msgspec import structs
 
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.hours.prediction import has_hours
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.config.benchmark_forms import (
+from dsgd_bench.analysis.standard.hours.prediction import has_hours
+from dsgd_bench.config.standard.benchmark_forms import (
     FIRST_VERSION_FORMS,
     FORMS,
     AlgorithmForm,

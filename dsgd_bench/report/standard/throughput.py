@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from math import isfinite
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.config.benchmark_forms import BASELINE
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.overview import Note
 from dsgd_bench.report.standard.advice import explain_advice

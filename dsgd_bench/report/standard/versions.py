@@ -1,6 +1,6 @@
 """The choice of the report for a version of the benchmark."""
 
-from dsgd_bench.analysis.hours.prediction import has_hours
+from dsgd_bench.analysis.standard.hours.prediction import has_hours
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.standard.answer import BenchmarkReport
 from dsgd_bench.report.standard.hours_answer import HoursAnswer

@@ -7,7 +7,7 @@ all-reduce is no slower, so this never overrates it.
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from dsgd_bench.config.benchmark_forms import BASELINE
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.report.standard.candidates import FormCurve
 from dsgd_bench.report.standard.rows import JobSize
 

@@ -15,7 +15,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import processes
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.support import process_table, warm_command
 from tests.support.small_study import small_study
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd_bench.bench.startup import PHASES
+from dsgd_bench.tools.bench.startup import PHASES
 from tests.integration.cli.command_line import CommandRunner
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.analysis.hours.targets import TARGETS
+from dsgd_bench.analysis.standard.hours.targets import TARGETS
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import environment

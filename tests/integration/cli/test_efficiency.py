@@ -6,11 +6,11 @@ import signal
 import pytest
 
 from dsgd_bench.config import read_study
-from dsgd_bench.sample_factors.configurations import configurations_of
-from dsgd_bench.sample_factors.runs import run_to_end
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.tuning import TuneSpec
-from dsgd_bench.tuning.backends import MpiBackend, SimulatorBackend
+from dsgd_bench.tools.sample_factors.configurations import configurations_of
+from dsgd_bench.tools.sample_factors.runs import run_to_end
+from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend
 from tests.integration.cli.command_line import CommandRunner, wait_until
 from tests.support.efficiency_studies import simulated_trial, study_tables
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from dsgd_bench.trace import trials
 from tests.integration.cli.command_line import wait_until
 from tests.support.failing_algorithms import (

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.io.trial_folder import ERROR
-from dsgd_bench.study import stopping
+from dsgd_bench.study.ranks import stopping
 from dsgd_bench.trace import reader
 from tests.integration.cli.command_line import TIMEOUT_SECONDS, wait_until
 from tests.integration.cli.test_stopped_runs import has_started

@@ -13,7 +13,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.integration.cli.command_line import launched_by, wait_until
 from tests.support import process_table
 

@@ -11,14 +11,14 @@ from typing import get_args, get_type_hints
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.bench import options
-from dsgd_bench.bench.registry import BENCHMARKS
 from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.commands import bench, listing
 from dsgd_bench.config import shipped
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.spec.trial import OptimizerSpec
+from dsgd_bench.tools.bench import options
+from dsgd_bench.tools.bench.registry import BENCHMARKS
 
 INTERNAL = {"worker", "check-rank", "doctor-rank", "bench-rank"}
 
@@ -93,7 +93,7 @@ def test_invalid_command_error_lists_only_public_commands(capsys):
 def test_help_imports_neither_rich_nor_the_benchmarks():
     code = "import sys, dsgd_bench.cli as cli; cli.parser(); print(*sys.modules)"
     imported = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    assert not {"rich", "matplotlib", "dsgd_bench.bench.registry"} & set(imported)
+    assert not {"rich", "matplotlib", "dsgd_bench.tools.bench.registry"} & set(imported)
 
 
 @pytest.mark.parametrize("command", [[], ["run"], ["simulate"], ["submit"]])

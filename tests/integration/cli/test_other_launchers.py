@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.integration.cli.command_line import TIMEOUT_SECONDS
 
 FAMILY = launch.mpi_family(launch.find_launcher("mpiexec", sys.executable))

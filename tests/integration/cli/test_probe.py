@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench.spec import machine_profile
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.integration.cli.command_line import TIMEOUT_SECONDS
 
 SHORT = ("-m", "8:4K", "-i", "5", "-x", "1")

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
-from dsgd_bench.study.shared_folder import NOT_SHARED
+from dsgd_bench.study.ranks import launch
+from dsgd_bench.study.ranks.shared_folder import NOT_SHARED
 
 pytestmark = pytest.mark.slow
 

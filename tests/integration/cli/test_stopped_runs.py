@@ -12,7 +12,7 @@ import pytest
 from dsgd_bench import trace
 from dsgd_bench.batch.slurm import VARIABLES
 from dsgd_bench.io.trial_folder import READY, STOPPED
-from dsgd_bench.study import stopping
+from dsgd_bench.study.ranks import stopping
 from dsgd_bench.trace import reader
 from tests.integration.cli.command_line import TIMEOUT_SECONDS, launched_by, wait_until
 from tests.support import process_table

@@ -250,7 +250,7 @@ def test_killed_processes_leave_nothing_in_shared_memory(dsgd_bench, small_shm, 
 # reliably, limit the file size: the kernel kills the rank when MPI enlarges the file.
 ALLOCATING = """
 import resource, signal, sys
-from dsgd_bench.study import rank_process
+from dsgd_bench.study.ranks import rank_process
 fabric = rank_process.connect(2)
 from mpi4py import MPI
 fabric.comm.Barrier()
@@ -265,7 +265,7 @@ import os, sys
 from pathlib import Path
 from dsgd_bench.host import processes, shared_memory
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 two = 2, Machine(), sys.executable
 sweep = shared_memory.remove_leftovers
 shared_memory.remove_leftovers = list  # keep the files until they have been listed

@@ -39,7 +39,7 @@ def exported():
 
 def imported():
     paths = [path for pattern in SHOWN for path in TREE.glob(pattern)]
-    algorithms = TREE.glob("dsgd_bench/algorithms/*.py")  # `new --from` copies them
+    algorithms = TREE.glob("dsgd_bench/algorithms/**/*.py")  # `new` copies them
     paths += [path for path in algorithms if "\n@algorithm(" in path.read_text()]
     for path in paths:
         for text in IMPORT.findall(path.read_text()):

@@ -10,7 +10,7 @@ from dsgd_bench import report
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import tuned
 from dsgd_bench.host import environment
-from dsgd_bench.study.status import read_status
+from dsgd_bench.study.submission.status import read_status
 from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import csv_rows, figures_of_merit
 from tests.integration.compat.test_released_names import write_data

@@ -20,12 +20,16 @@ from dsgd_bench.compat import formats
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import environment
 from dsgd_bench.io import input_files
-from dsgd_bench.report.export import bundle
-from dsgd_bench.sample_factors.efficiency_file import read_efficiency_file
-from dsgd_bench.sample_factors.results import HEADER_START, Efficiency, SampleFactor
 from dsgd_bench.spec import machine_profile
-from dsgd_bench.study import job_snapshot
-from dsgd_bench.tuning.run_log import RunLog
+from dsgd_bench.study.submission import job_snapshot
+from dsgd_bench.tools.bundles import bundle
+from dsgd_bench.tools.sample_factors.efficiency_file import read_efficiency_file
+from dsgd_bench.tools.sample_factors.results import (
+    HEADER_START,
+    Efficiency,
+    SampleFactor,
+)
+from dsgd_bench.tools.tuning.run_log import RunLog
 from tests.integration.compat import additions
 from tests.integration.compat.layouts import CURRENT_VERSIONS
 from tests.integration.compat.released_data import (

@@ -9,9 +9,9 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.cli import dispatch
-from dsgd_bench.config import condition_studies
 from dsgd_bench.host import environment
-from dsgd_bench.sample_factors.efficiency_file import read_efficiency_file
+from dsgd_bench.tools.recommender import condition_studies
+from dsgd_bench.tools.sample_factors.efficiency_file import read_efficiency_file
 from tests.integration.compat import later_additions
 from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import csv_rows, figures_of_merit

@@ -19,10 +19,12 @@ from dsgd_bench.analysis.metrics import trace_metrics
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import networks
 from dsgd_bench.errors import TraceError
-from dsgd_bench.history import archive, run_set, trends
-from dsgd_bench.history.regression_report import RunComparison
-from dsgd_bench.report.export import bundle, summary_files
-from dsgd_bench.study import legacy_trials, lock
+from dsgd_bench.report.export import summary_files
+from dsgd_bench.study import lock
+from dsgd_bench.study.reuse import legacy_trials
+from dsgd_bench.tools.bundles import bundle
+from dsgd_bench.tools.history import archive, run_set, trends
+from dsgd_bench.tools.history.regression_report import RunComparison
 from dsgd_bench.trace.trials import SUPERSEDED
 from tests.support.bundle_files import read_members, repack
 from tests.support.paths import DATA

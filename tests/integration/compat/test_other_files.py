@@ -11,7 +11,7 @@ from dsgd_bench import report
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host.provenance import built_commit
-from dsgd_bench.report.export import bundle, bundle_revisions
+from dsgd_bench.tools.bundles import bundle, bundle_revisions
 from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import figures_of_merit
 

@@ -12,7 +12,7 @@ from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_machine
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import environment
-from dsgd_bench.recommender.prediction import script
+from dsgd_bench.tools.recommender.prediction import script
 from dsgd_bench.trace import pending
 from tests.integration.compat import later_additions, planning_additions
 from tests.integration.compat.released_data import unpack

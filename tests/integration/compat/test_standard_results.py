@@ -12,10 +12,10 @@ import dsgd_bench as db
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import networks
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.history import archive
 from dsgd_bench.host import environment
 from dsgd_bench.report.provenance import tuning_variables
-from dsgd_bench.study import image_record, unhashed_results
+from dsgd_bench.study.reuse import image_record, unhashed_results
+from dsgd_bench.tools.history import archive
 from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import (
     csv_rows,

@@ -8,8 +8,8 @@ import dsgd_bench as db
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import networks
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.history import archive
 from dsgd_bench.spec.network import CPU_UPDATE, GPU_UPDATE
+from dsgd_bench.tools.history import archive
 from dsgd_bench.trace import trials
 from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import csv_rows, figures_of_merit

@@ -13,7 +13,7 @@ import pytest
 
 import dsgd_bench
 from dsgd_bench import report
-from dsgd_bench.analysis.metrics.markers import marker_metrics
+from dsgd_bench.analysis.standard.markers import marker_metrics
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study

@@ -11,7 +11,7 @@ import pytest
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Scratch, layers, updates
 from dsgd_bench.exchanges.codecs import CODECS, allocate_encoded
-from dsgd_bench.exchanges.delay_compensation import DelayCompensation
+from dsgd_bench.exchanges.servers.delay_compensation import DelayCompensation
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.trial.optimizer import Optimizer
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from dsgd_bench.bench.gradient_cases import NETWORKS
-from dsgd_bench.bench.gradients import (
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.tools.bench.gradient_cases import NETWORKS
+from dsgd_bench.tools.bench.gradients import (
     ERROR_TOLERANCE,
     ProblemOptions,
     benchmark_gradients,
 )
-from dsgd_bench.fabric.virtual.fabric import World
 
 pytestmark = pytest.mark.gpu
 

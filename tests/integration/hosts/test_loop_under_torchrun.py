@@ -8,7 +8,7 @@ from importlib.util import find_spec
 
 import pytest
 
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.integration.hosts.virtual_hosts import SCRIPT
 from tests.support.paths import ROOT
 

@@ -136,8 +136,11 @@ def test_exchanges_lose_no_data_over_tcp(hosts, tmp_path):
     for name in ("host1", "host2", "host3", "host4"):
         hosts.script("shape", name, "none")
     log = tmp_path / "log.txt"
-    tests = ["unit/exchanges/test_replicas.py", "unit/exchanges/test_inbox.py"]
-    tests += ["unit/exchanges/test_latest_mailbox.py"]
+    tests = [
+        "unit/exchanges/pairwise/test_replicas.py",
+        "unit/exchanges/gossip/test_inbox.py",
+    ]
+    tests += ["unit/exchanges/gossip/test_latest_mailbox.py"]
     tests += ["integration/mpi/test_fabric.py"]
     arguments = [str(ROOT / "tests/run.py"), "rank", "3", str(tmp_path)]
     arguments += [str(ROOT / "tests" / name) for name in tests]

@@ -16,7 +16,7 @@ import pytest
 from dsgd_bench.config import read_machine
 from dsgd_bench.host import processes
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.support.paths import ROOT
 
 SCRIPT = ROOT / "jobs/emulate/hosts.sh"

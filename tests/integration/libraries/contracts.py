@@ -14,8 +14,8 @@ from mpi4py import MPI
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import SgdRule
-from dsgd_bench.exchanges.sum_receiver import CHUNK_UNIT
-from dsgd_bench.exchanges.sum_replicas import SumReplicas
+from dsgd_bench.exchanges.sums.sum_receiver import CHUNK_UNIT
+from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.helper_thread import HelperThread
 from dsgd_bench.host import environment

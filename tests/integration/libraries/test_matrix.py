@@ -16,7 +16,7 @@ import pytest
 
 from dsgd_bench.host import processes
 from dsgd_bench.host.environment import THREAD_VARIABLES
-from dsgd_bench.study.launch import YIELD_VARIABLES
+from dsgd_bench.study.ranks.launch import YIELD_VARIABLES
 from tests.integration.hosts.virtual_hosts import SCRIPT, Hosts, start_hosts
 from tests.integration.kernels import on_host
 from tests.integration.libraries.builds import (

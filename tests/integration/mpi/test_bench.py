@@ -8,17 +8,25 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench.arrays import plain_loops
-from dsgd_bench.bench.averaging import SCENARIOS, AverageOptions, benchmark_averaging
-from dsgd_bench.bench.exchange import EXCHANGES, ExchangeOptions, benchmark_exchanges
-from dsgd_bench.bench.links import LinkOptions, benchmark_links
-from dsgd_bench.bench.recording import RecordingOptions, benchmark_recording
-from dsgd_bench.bench.steps import StepOptions, benchmark_steps
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.replicas import Replicas
+from dsgd_bench.exchanges.pairwise.replicas import Replicas
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.raw_averaging import RawPairAverage
 from dsgd_bench.fabric.mpi.raw_traffic import time_patterns
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
+from dsgd_bench.tools.bench.averaging import (
+    SCENARIOS,
+    AverageOptions,
+    benchmark_averaging,
+)
+from dsgd_bench.tools.bench.exchange import (
+    EXCHANGES,
+    ExchangeOptions,
+    benchmark_exchanges,
+)
+from dsgd_bench.tools.bench.links import LinkOptions, benchmark_links
+from dsgd_bench.tools.bench.recording import RecordingOptions, benchmark_recording
+from dsgd_bench.tools.bench.steps import StepOptions, benchmark_steps
 
 pytestmark = pytest.mark.mpi(min_size=2)
 

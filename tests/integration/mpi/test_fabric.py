@@ -17,8 +17,8 @@ from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.exchanges.lock_free_replicas import LockFreeReplicas
-from dsgd_bench.exchanges.replicas import Replicas
+from dsgd_bench.exchanges.pairwise.lock_free_replicas import LockFreeReplicas
+from dsgd_bench.exchanges.pairwise.replicas import Replicas
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.testing.case import Case

@@ -22,9 +22,10 @@ from dsgd_bench.fabric.mpi.group_vectors import StagedGroupVectors
 from dsgd_bench.testing import harness
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
-from dsgd_bench.trial import devices, group_buckets
+from dsgd_bench.trial import devices
 from dsgd_bench.trial.budget import Budget, ServerBudget
-from dsgd_bench.trial.group_worker import GroupGradient, GroupWorker
+from dsgd_bench.trial.groups import group_buckets
+from dsgd_bench.trial.groups.group_worker import GroupGradient, GroupWorker
 from dsgd_bench.trial.worker import TrialWorker, run_steps
 
 pytestmark = [pytest.mark.mpi(min_size=4), pytest.mark.slow, pytest.mark.timeout(300)]

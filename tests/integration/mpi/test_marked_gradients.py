@@ -5,7 +5,7 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench import graphs
-from dsgd_bench.analysis.metrics.markers import marker_metrics
+from dsgd_bench.analysis.standard.markers import marker_metrics
 from dsgd_bench.trace.reader import open_trace
 from dsgd_bench.trial.run import TrialRun
 from tests.integration.mpi.test_reformed_trials import fabric, folder  # noqa: F401

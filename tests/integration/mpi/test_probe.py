@@ -15,16 +15,16 @@ from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.raw_averaging import create_user_memory_window
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
-from dsgd_bench.probe import compute, contention
-from dsgd_bench.probe.operations import (
+from dsgd_bench.spec import machine_profile
+from dsgd_bench.tools.probe import compute, contention
+from dsgd_bench.tools.probe.operations import (
     COLLECTIVE_OPERATIONS,
     PAIR_OPERATIONS,
     VECTOR_OPERATIONS,
     WORD_OPERATIONS,
 )
-from dsgd_bench.probe.runner import Probe, choose_group_sizes
-from dsgd_bench.probe.sampling import ProbeOptions
-from dsgd_bench.spec import machine_profile
+from dsgd_bench.tools.probe.runner import Probe, choose_group_sizes
+from dsgd_bench.tools.probe.sampling import ProbeOptions
 
 pytestmark = pytest.mark.mpi(min_size=2)
 
@@ -124,7 +124,9 @@ def test_probe_writes_complete_profile(fabric, folder, monkeypatch):
 
 def test_first_rank_of_each_node_times_patterns(fabric, folder, monkeypatch):
     nodes = ["a", "b", "a", "c", *range(fabric.size)][: fabric.size]
-    monkeypatch.setattr("dsgd_bench.probe.runner._identify_nodes", lambda _: nodes)
+    monkeypatch.setattr(
+        "dsgd_bench.tools.probe.runner._identify_nodes", lambda _: nodes
+    )
     found = Probe(fabric, options(folder / "profile.json"))._measure_contention()
     assert (found is None) == (fabric.rank == 2)
     if found is not None:

@@ -12,7 +12,7 @@ from mpi4py import MPI
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError, FabricError
-from dsgd_bench.exchanges.replicas import Replicas
+from dsgd_bench.exchanges.pairwise.replicas import Replicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.mpi import node_memory
 from dsgd_bench.fabric.mpi.fabric import HostTransport, MpiFabric

@@ -12,7 +12,7 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.exchanges import sum_receiver
+from dsgd_bench.exchanges.sums import sum_receiver
 from dsgd_bench.fabric.mpi import allocation
 from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.osc_rdma import SerializedWin

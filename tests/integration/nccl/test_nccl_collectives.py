@@ -11,17 +11,17 @@ import numpy as np
 import pytest
 from mpi4py import MPI
 
-from dsgd_bench.bench import transports
 from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
-from dsgd_bench.exchanges.deferred_compressed_allreduce import (
+from dsgd_bench.exchanges.collective.compressed_allreduce import CompressedAllReduce
+from dsgd_bench.exchanges.collective.deferred_compressed_allreduce import (
     DeferredCompressedAllReduce,
 )
 from dsgd_bench.fabric.mpi import job_cache
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.group import RankGroup
 from dsgd_bench.spec.machine import GpuSpec
+from dsgd_bench.tools.bench import transports
 from dsgd_bench.trial import devices
 from tests.support import mock_gpu, mock_nccl
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.integration.slurm.virtual_cluster import (
     COMPLETED_EXIT_CODES,
     FAMILY,

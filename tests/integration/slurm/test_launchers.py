@@ -12,7 +12,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.machine import read_machine
 from dsgd_bench.io.trial_folder import ERROR, READY
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.slurm.virtual_cluster import FAMILY, JOB_SECONDS, LAUNCHERS, ROOT
 from tests.support.small_study import on_two_nodes
@@ -79,7 +79,7 @@ def test_srun_without_mpi_support_gives_a_clear_error(slurm, option):
 @pytest.mark.skipif(FAMILY != "mpich", reason="this Slurm has only the pmi2 plugin")
 def test_a_direct_srun_command_gets_the_settings_of_submit(slurm):
     program = (
-        "import os; from dsgd_bench.study import user_loop; "
+        "import os; from dsgd_bench.pytorch.job import user_loop; "
         "print(user_loop.connect().size, os.environ['MPIR_CVAR_CH4_NETMOD'])"
     )
     job = slurm.submit(f"srun --mpi=pmi2 -n 2 $PYTHON -c {shlex.quote(program)}")

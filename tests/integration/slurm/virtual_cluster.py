@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.support.paths import ROOT
 
 SCRIPT = ROOT / "jobs" / "emulate" / "slurm.sh"

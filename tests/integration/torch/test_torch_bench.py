@@ -5,12 +5,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from dsgd_bench.bench.gradient_cases import NETWORKS
-from dsgd_bench.bench.gradients import MISSING_CELL, ProblemOptions, benchmark_gradients
-from dsgd_bench.bench.loop_pairs import MODELS, PAIRS
-from dsgd_bench.bench.roofline import Roofline
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.tools.bench.gradient_cases import NETWORKS
+from dsgd_bench.tools.bench.gradients import (
+    MISSING_CELL,
+    ProblemOptions,
+    benchmark_gradients,
+)
+from dsgd_bench.tools.bench.loop_pairs import MODELS, PAIRS
+from dsgd_bench.tools.bench.roofline import Roofline
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
 
@@ -21,7 +25,7 @@ ROOFLINE = Roofline(bandwidth=1e10, flop_rate=1e11)
 def bench(monkeypatch, capsys):
     """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
-        "dsgd_bench.bench.gradients.measure_roofline",
+        "dsgd_bench.tools.bench.gradients.measure_roofline",
         lambda device, options: ROOFLINE,
     )
 
@@ -46,7 +50,7 @@ def test_torch_computes_the_same_gradient(bench, name, dtype):
 
 
 def test_rejects_mismatching_gradient(bench, monkeypatch):
-    from dsgd_bench.bench.torch_reference import TorchReference
+    from dsgd_bench.tools.bench.torch_reference import TorchReference
 
     # keeps its initial model
     monkeypatch.setattr(TorchReference, "load_parameters", lambda self, x: None)
@@ -55,7 +59,7 @@ def test_rejects_mismatching_gradient(bench, monkeypatch):
 
 
 def test_compiler_failure_shows_dash_and_reason(bench, monkeypatch):
-    from dsgd_bench.bench.torch_reference import TorchReference
+    from dsgd_bench.tools.bench.torch_reference import TorchReference
 
     def fail(self, positions):
         raise RuntimeError("Failed to find C compiler.\nPlease specify via CC.")
@@ -106,7 +110,7 @@ def test_every_epoch_of_the_balanced_case_has_all_samples(dsgd_bench):
 
 
 def test_sleeping_model_sleeps_between_the_gradients_of_its_layers(monkeypatch):
-    from dsgd_bench.bench import torch_loops
+    from dsgd_bench.tools.bench import torch_loops
 
     model = torch_loops.make_model(4096, MODELS["sleeping"], backward=0.48)
     sleeps = []
@@ -122,8 +126,8 @@ def test_sleeping_model_sleeps_between_the_gradients_of_its_layers(monkeypatch):
 
 @pytest.mark.filterwarnings("ignore:`torch.jit.:DeprecationWarning")
 def test_a_search_that_ends_early_yields_its_best_configuration(monkeypatch):
-    from dsgd_bench.bench import torch_loops, torch_peers
-    from dsgd_bench.bench.loop import LoopOptions
+    from dsgd_bench.tools.bench import torch_loops, torch_peers
+    from dsgd_bench.tools.bench.loop import LoopOptions
 
     peers = {str(k): lambda _, seconds=k: seconds for k in (1.0, 2.0, 3.0, 4.0)}
     monkeypatch.setattr(torch_peers, "_configurations", lambda *_: peers)

@@ -3,11 +3,11 @@
 import numpy as np
 import pytest
 
-from dsgd_bench.bench import codecs
 from dsgd_bench.exchanges.codecs import CODECS, allocate_encoded
+from dsgd_bench.tools.bench import codecs
 
 torch_reference = pytest.importorskip(
-    "dsgd_bench.bench.torch_reference",
+    "dsgd_bench.tools.bench.torch_reference",
     reason="PyTorch is an extra, and not installed here",
     exc_type=ImportError,
 )

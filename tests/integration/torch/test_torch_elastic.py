@@ -24,7 +24,7 @@ from dsgd_bench.pytorch import DistributedOptimizer  # noqa: E402
 from dsgd_bench.pytorch.elastic.losses import describe_fresh_start  # noqa: E402
 from dsgd_bench.pytorch.elastic.run_register import History, RunEntry  # noqa: E402
 from dsgd_bench.pytorch.job.world import EXIT_RESTART  # noqa: E402
-from dsgd_bench.study.torchrun import placement  # noqa: E402
+from dsgd_bench.pytorch.torchrun import placement  # noqa: E402
 from tests.support.elastic_job import (  # noqa: E402
     DECAY,
     EPOCHS,

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
-from dsgd_bench.trial.markers.marking import MAX_PARTS
+from dsgd_bench.study.ranks import launch
+from dsgd_bench.trial.standard.markers.marking import MAX_PARTS
 from tests.support import emulated_cuda
 from tests.support.paths import ROOT
 from tests.support.rank_jobs import check_cases

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 from dsgd_bench.arrays import HOST
-from dsgd_bench.bench.kernel_cases import vector_cases
-from dsgd_bench.bench.kernels import KernelOptions, benchmark_kernels
 from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.tools.bench.kernel_cases import vector_cases
+from dsgd_bench.tools.bench.kernels import KernelOptions, benchmark_kernels
 from tests.support.benchmark_output import parse_foms
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
@@ -18,7 +18,7 @@ UPDATES = ("descend", "update", "momentum", "AdamW")
 
 def change_after_two_steps(name, implementation):
     """Return how far one implementation moves the model and the optimizer's state."""
-    from dsgd_bench.bench.torch_reference import make_fused_step
+    from dsgd_bench.tools.bench.torch_reference import make_fused_step
 
     case = next(c for c in vector_cases(HOST, 8 * 1003, "float64") if c.name == name)
     update = case.torch_update
@@ -40,8 +40,8 @@ def test_baselines_compute_the_same_step(name, implementation):
 
 
 def test_only_optimizer_steps_have_a_pytorch_time(tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr("dsgd_bench.bench.kernels.SAMPLE_SECONDS", 0.0)
-    monkeypatch.setattr("dsgd_bench.bench.kernels.MATRIX_ORDER", {"cpu": 16})
+    monkeypatch.setattr("dsgd_bench.tools.bench.kernels.SAMPLE_SECONDS", 0.0)
+    monkeypatch.setattr("dsgd_bench.tools.bench.kernels.MATRIX_ORDER", {"cpu": 16})
     path = tmp_path / "out.json"
     options = KernelOptions.from_argv(["-m", "4K", "-i", "2", "--json", str(path)])
     World(1).run(lambda fabric: benchmark_kernels(fabric, options))

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from dsgd_bench.study.torchrun.store import StoreClient
+from dsgd_bench.pytorch.torchrun.store import StoreClient
 from tests.integration.torch.test_torch_loop_ranks import assert_passed, run_cases
 from tests.support.paths import ROOT
 from tests.support.user_scripts import TIMEOUT_SECONDS, run_torchrun

@@ -14,7 +14,8 @@ from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import cpu_contention
 from dsgd_bench.problems import PROBLEMS
-from dsgd_bench.study import plan, stopping
+from dsgd_bench.study import plan
+from dsgd_bench.study.ranks import stopping
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.cli.command_line import TIMEOUT_SECONDS, wait_until
 from tests.integration.cli.test_stopped_runs import has_started

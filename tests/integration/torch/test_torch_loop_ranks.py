@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.support.paths import ROOT
 from tests.support.rank_jobs import check_cases
 

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.support import warm_ranks
 from tests.support.paths import ROOT
 from tests.support.sweeps import sweep

@@ -24,7 +24,7 @@ from dsgd_bench.problems.recipes import image_folder, transforms
 from dsgd_bench.problems.recipes.factory import read_images
 from dsgd_bench.problems.recipes.image_sets import ImageArray, ImageData
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from dsgd_bench.trace.reader import open_trace
 from tests.support import emulated_cuda, image_folders
 from tests.support.image_folders import SHORT_FORM, write_cifar, write_image_folder

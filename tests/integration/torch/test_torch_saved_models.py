@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.config.condition_studies import build_study
-from dsgd_bench.recommender import workload
-from dsgd_bench.tuning.study_tuning import TuningSetup
+from dsgd_bench.tools.recommender import workload
+from dsgd_bench.tools.recommender.condition_studies import build_study
+from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 from tests.support.config_studies import REPOSITORY
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")

@@ -10,7 +10,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.report import read_report
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch
+from dsgd_bench.study.ranks import launch
 from tests.support import emulated_cuda
 from tests.support.paths import ROOT
 from tests.support.standard_runs import as_options

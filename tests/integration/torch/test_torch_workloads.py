@@ -14,7 +14,7 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.report.tables.results import details_table
 from dsgd_bench.study import plan
 from dsgd_bench.trace import open_trace
-from dsgd_bench.trial.evaluation_limits import choose_limits
+from dsgd_bench.trial.scoring.evaluation_limits import choose_limits
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
 

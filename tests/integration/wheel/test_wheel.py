@@ -258,7 +258,7 @@ def test_unit_tests_pass_with_the_oldest_dependencies(elsewhere, wheel, selectio
 
 
 def test_the_wheel_has_the_data_behind_the_sample_factors(wheel):
-    data = ROOT.glob("dsgd_bench/sample_factors/data/*")
+    data = ROOT.glob("dsgd_bench/tools/sample_factors/data/*")
     expected = {path.relative_to(ROOT).as_posix() for path in data}
     with zipfile.ZipFile(wheel) as archive:
         assert expected

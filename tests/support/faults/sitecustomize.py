@@ -85,7 +85,7 @@ class PatchingFinder:
 
     @staticmethod
     def find_spec(name, path, target=None):
-        if name != "dsgd_bench.study.rank_process":
+        if name != "dsgd_bench.study.ranks.rank_process":
             return None
         spec = importlib.machinery.PathFinder.find_spec(name, path, target)
         execute = spec.loader.exec_module

@@ -11,9 +11,10 @@ import numpy as np
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.api import functions, tuning
-from dsgd_bench.recommender import api as recommender
+from dsgd_bench.api import functions
 from dsgd_bench.study import loader
+from dsgd_bench.tools.api import tuning
+from dsgd_bench.tools.recommender import api as recommender
 from tests.support.api_study import STUDY
 from tests.support.paths import ROOT
 

@@ -7,7 +7,7 @@ import pytest
 from dsgd_bench import cli
 from dsgd_bench.cli.rerun_option import set_aside_legacy
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import legacy_trials
+from dsgd_bench.study.reuse import legacy_trials
 
 
 @pytest.mark.parametrize("flags", [[], ["--rerun-legacy"]])

@@ -23,7 +23,10 @@ def test_moved_module_serves_the_same_objects():
 
 def test_moved_module_is_an_attribute_of_its_old_package():
     package = importlib.import_module("dsgd_bench.algorithms")
-    assert package.minibatch.Minibatch.__module__ == "dsgd_bench.exchanges.minibatch"
+    assert (
+        package.minibatch.Minibatch.__module__
+        == "dsgd_bench.exchanges.servers.minibatch"
+    )
 
 
 def test_renamed_class_keeps_its_old_name():
@@ -70,3 +73,11 @@ def test_a_lazy_package_keeps_its_names_for_star_imports_and_dir(name):
     package = importlib.import_module(name)
     assert package.__all__
     assert set(package.__all__) <= set(dir(package))
+
+
+def test_a_moved_module_runs_as_a_program_under_its_old_path():
+    old, new = (
+        subprocess.check_output([sys.executable, "-m", f"{package}.batch_law"])
+        for package in ("dsgd_bench.sample_factors", "dsgd_bench.tools.sample_factors")
+    )
+    assert old == new != b""

@@ -9,11 +9,12 @@ from dsgd_bench.cli import main
 from dsgd_bench.config import env_sweep
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, LaunchError
-from dsgd_bench.report.export.publishing import DEFAULT_POLICY
 from dsgd_bench.spec.machine import UNSET
-from dsgd_bench.study import inside_job, launch, rank_process, runner
+from dsgd_bench.study import inside_job, runner
 from dsgd_bench.study.outcomes import FINISHED, StudyOutcome
 from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.study.ranks import launch, rank_process
+from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY
 
 STUDY = config.read_study({
     "study": {"ranks": 2, "repeats": 2, "budget": {"steps": 5}},

@@ -10,7 +10,7 @@ from dsgd_bench.config import read_study, table_files
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.slowdowns.failures import FailureSchedule
-from dsgd_bench.study import job_snapshot
+from dsgd_bench.study.submission import job_snapshot
 
 TABLES = {
     "study": {"ranks": 4, "budget": {"seconds": 10.0}},

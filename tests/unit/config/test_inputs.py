@@ -18,8 +18,10 @@ from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import input_files
 from dsgd_bench.problems import data
-from dsgd_bench.study import job_snapshot, simulation, status, unhashed_results
+from dsgd_bench.study import simulation
 from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.study.reuse import unhashed_results
+from dsgd_bench.study.submission import job_snapshot, status
 from dsgd_bench.trace.reader import open_trace
 
 pytestmark = pytest.mark.usefixtures("few_figures")

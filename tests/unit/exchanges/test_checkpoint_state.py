@@ -5,7 +5,7 @@ import pytest
 
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
-from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
+from dsgd_bench.exchanges.servers.minibatch import MinibatchAccumulator
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.trial.optimizer import Optimizer
 

@@ -16,7 +16,7 @@ from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch, stale_segments, stopping
+from dsgd_bench.study.ranks import launch, stale_segments, stopping
 from tests.support.syntax_trees import nodes_of
 
 

@@ -10,8 +10,9 @@ import pytest
 from dsgd_bench.batch.slurm import step
 from dsgd_bench.cli import dispatch
 from dsgd_bench.host import environment
+from dsgd_bench.pytorch.job import user_loop
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import launch, user_loop
+from dsgd_bench.study.ranks import launch
 
 STEP = {"SLURM_JOB_ID": "7", "SLURM_STEP_ID": "0", "SLURM_PROCID": "0"}
 

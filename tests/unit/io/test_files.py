@@ -10,15 +10,15 @@ import pytest
 
 from dsgd_bench import report, trace
 from dsgd_bench.batch.records import RECORD_FILE, JobRecord
-from dsgd_bench.bench import output
 from dsgd_bench.errors import DsgdError, TraceError
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.io import files, trial_folder, user_text
-from dsgd_bench.replay import figure, whatif
-from dsgd_bench.replay import tables as replays
 from dsgd_bench.report.file_names import FILE_SIGNATURES
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
+from dsgd_bench.tools.bench import output
+from dsgd_bench.tools.replay import figure, whatif
+from dsgd_bench.tools.replay import tables as replays
 from dsgd_bench.trial.run import TrialRun
 from tests.support import synthetic
 from tests.support.trial_folders import tiny_trial

@@ -14,7 +14,7 @@ from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.source import PluginSource
-from dsgd_bench.study import unhashed_imports
+from dsgd_bench.study.reuse import unhashed_imports
 from tests.support.plugin_packages import IMPORTS
 
 

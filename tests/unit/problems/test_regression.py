@@ -9,7 +9,7 @@ from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.problems.softmax import Softmax
 from dsgd_bench.spec.trial import MeasureSpec
-from dsgd_bench.trial.targets import prepare_for_target
+from dsgd_bench.trial.scoring.targets import prepare_for_target
 
 
 @pytest.fixture

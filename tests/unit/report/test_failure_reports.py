@@ -8,12 +8,13 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.analysis.metrics.goodput import PARTS
-from dsgd_bench.config import condition_studies, conditions, to_toml
+from dsgd_bench.config import to_toml
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.history import archive, run_set
-from dsgd_bench.replay.recorded_run import RecordedRun
 from dsgd_bench.report.verdict_reason import find_cause
 from dsgd_bench.study import simulation
+from dsgd_bench.tools.history import archive, run_set
+from dsgd_bench.tools.recommender import condition_studies, conditions
+from dsgd_bench.tools.replay.recorded_run import RecordedRun
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ import dsgd_bench as db
 from dsgd_bench.config import read_study
 from dsgd_bench.io import files
 from dsgd_bench.report import read_report
-from dsgd_bench.study.status import read_status
+from dsgd_bench.study.submission.status import read_status
 from dsgd_bench.trace import inspector, pending, safe_read
 
 TABLES = {

@@ -4,10 +4,10 @@ import argparse
 
 import pytest
 
-from dsgd_bench.bench import options
-from dsgd_bench.bench.options import parse_allocatable_size
 from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.argument_types import MIB, format_exact_size
+from dsgd_bench.tools.bench import options
+from dsgd_bench.tools.bench.options import parse_allocatable_size
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,8 @@ from dsgd_bench.config import read_study
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import provenance
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import allocation, launch
+from dsgd_bench.study import allocation
+from dsgd_bench.study.ranks import launch
 from tests.support.paths import ROOT
 
 SRUN = ("srun", "-n", "{ranks}")

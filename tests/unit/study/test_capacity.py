@@ -7,7 +7,8 @@ import pytest
 from dsgd_bench import config
 from dsgd_bench.host import provenance, shared_memory
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import capacity, launch, plan
+from dsgd_bench.study import capacity, plan
+from dsgd_bench.study.ranks import launch
 
 STUDY = """
 [study]

@@ -7,7 +7,8 @@ import pytest
 from dsgd_bench.arrays import compiled
 from dsgd_bench.fabric import preflight
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import doctor, rank_process
+from dsgd_bench.study import doctor
+from dsgd_bench.study.ranks import rank_process
 
 
 def test_reports_the_error_of_a_failed_test_job(monkeypatch):

@@ -16,13 +16,8 @@ from dsgd_bench.io.trial_folder import ERROR, READY, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import (
-    lock,
-    outcomes,
-    results_folder,
-    runner,
-    stopping,
-)
+from dsgd_bench.study import lock, outcomes, results_folder, runner
+from dsgd_bench.study.ranks import stopping
 from dsgd_bench.study.runner import Decision, decide
 from tests.support.tiny_trial import STUDY, TRIAL, QuietDisplay
 

@@ -5,7 +5,7 @@ import pytest
 
 from dsgd_bench.trace import grid
 from dsgd_bench.trace.sustained import HOLD_FACTOR, sustained_index
-from dsgd_bench.trial.target_search import EvaluationPoint, TargetSearch
+from dsgd_bench.trial.scoring.target_search import EvaluationPoint, TargetSearch
 
 TIMES = np.array([grid.time_at(index) for index in range(-192, 193)])
 

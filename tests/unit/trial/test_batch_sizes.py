@@ -5,7 +5,7 @@ import pytest
 
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.batch_shares import Balancer
+from dsgd_bench.exchanges.collective.batch_shares import Balancer
 from dsgd_bench.trial.batch_sizes import expected_batch_sizes
 
 

@@ -8,9 +8,9 @@ import pytest
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect, create_interconnect
-from dsgd_bench.replay.engine import scale_network
 from dsgd_bench.spec.network import AllReduceSpec, NetworkSpec, TopologySpec
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.tools.replay.engine import scale_network
 from tests.support.custom_networks import (
     INTER_NODE_LINK,
     MESSAGE_BYTES,

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from dsgd_bench.exchanges.replicas import LOCK, Replicas
+from dsgd_bench.exchanges.pairwise.replicas import LOCK, Replicas
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.fabric.virtual.scheduler import LIVELOCK_EVENTS
 from tests.support.strict_fabric import assert_rejected

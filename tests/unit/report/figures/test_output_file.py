@@ -20,7 +20,7 @@ def test_extension_selects_the_format(tmp_path, command):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["speeds_$HOST_$JOB.csv", r"$\frac$", "\udcff$_$"])
 def test_a_file_name_in_a_title_is_plain_text(tmp_path, name):
-    from dsgd_bench.recommender.prediction import speedup_figure
+    from dsgd_bench.tools.recommender.prediction import speedup_figure
 
     forecast = SimpleNamespace(answer="allreduce", ranked=[])
     sweep = SimpleNamespace(here=1e9, forecasts={1e9: forecast})

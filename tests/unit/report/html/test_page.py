@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS
-from dsgd_bench.report.export.bundle_comparison import ReportComparison
 from dsgd_bench.report.figures.drawing import RenderedFigure
 from dsgd_bench.report.html import page
+from dsgd_bench.tools.bundles.bundle_comparison import ReportComparison
 from tests.support.report_pages import KINDS, make_runs, make_study, page_body
 
 MARKUP = "<script>\"x\" & 'y'</script>"

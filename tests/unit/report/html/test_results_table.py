@@ -4,8 +4,9 @@ import re
 
 import pytest
 
-from dsgd_bench.report.html import page, table_parser
+from dsgd_bench.report.html import page
 from dsgd_bench.report.tables import renderers
+from dsgd_bench.tools.bundles import table_parser
 from tests.support.report_pages import make_runs, make_study, page_body
 
 

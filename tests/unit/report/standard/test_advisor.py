@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.analysis.hours.targets import TARGETS
+from dsgd_bench.analysis.standard.hours.targets import TARGETS
 from dsgd_bench.errors import ConfigError
 from tests.support.marked_runs import BATCH, RANK_RATE, marked_runs, report_of
 

@@ -12,8 +12,8 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.analysis.aggregation import trial_info
-from dsgd_bench.analysis.hours.targets import TARGETS
-from dsgd_bench.config.benchmark_forms import FIRST_VERSION_FORMS, FORMS
+from dsgd_bench.analysis.standard.hours.targets import TARGETS
+from dsgd_bench.config.standard.benchmark_forms import FIRST_VERSION_FORMS, FORMS
 from dsgd_bench.report.benchmark_answers import SweptValue
 from dsgd_bench.report.figures import hours as figure
 from dsgd_bench.report.figures.registry import plan_figures

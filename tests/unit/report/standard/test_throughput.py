@@ -13,8 +13,8 @@ from dsgd_bench.report.report import render_text_files
 from dsgd_bench.report.standard import outliers
 from dsgd_bench.report.standard.rows import JobSize, Situation
 from dsgd_bench.report.warnings import ReportWarning
-from dsgd_bench.sample_factors.evidence import Evidence
-from dsgd_bench.sample_factors.factor import Factor, Source, Unknown
+from dsgd_bench.tools.sample_factors.evidence import Evidence
+from dsgd_bench.tools.sample_factors.factor import Factor, Source, Unknown
 from tests.support.marked_runs import marked_runs, report_of
 from tests.support.standard_runs import simulate_standard
 

@@ -1,0 +1,1 @@
+"""Algorithms that quantize or sparsify their messages."""

@@ -1,0 +1,1 @@
+"""Decentralized algorithms: D-PSGD, its successors, and variants of AD-PSGD."""

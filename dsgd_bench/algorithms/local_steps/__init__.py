@@ -1,0 +1,1 @@
+"""Algorithms that take several local steps between exchanges."""

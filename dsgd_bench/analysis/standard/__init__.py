@@ -1,0 +1,1 @@
+"""Analysis of the standard benchmark: from markers to predicted hours."""

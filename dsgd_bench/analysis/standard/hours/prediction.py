@@ -1,0 +1,169 @@
+"""Predicted hours to target of a benchmark's configuration, and of each of its runs.
+
+The repeats of a configuration share one sample factor, from the median statistics of
+the valid ones. A short repeat adds only its throughput, and a drifting one nothing.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from statistics import median
+from typing import NamedTuple
+
+from dsgd_bench.analysis.aggregation import RunGroup
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
+from dsgd_bench.analysis.standard.hours import law
+from dsgd_bench.analysis.standard.hours.law import PredictedFactor
+from dsgd_bench.analysis.standard.hours.targets import TARGETS, UNKNOWN_TARGET, Target
+from dsgd_bench.config.standard import own_model
+from dsgd_bench.spec.benchmark import FIRST_MARKED_VERSION
+
+SECONDS_PER_HOUR = 3600.0
+
+VALID, SHORT, DRIFTING = "valid", "short", "drifting"
+DAMAGED, UNCOVERED, FAILED = "damaged", "uncovered", "failed"
+
+
+class Hours(NamedTuple):
+    """Predicted hours to target, with the interval of the sample factor."""
+
+    value: float
+    low: float
+    high: float
+
+
+@dataclass(frozen=True)
+class HoursPrediction:
+    """The prediction for one configuration.
+
+    Attributes
+    ----------
+    status : str
+        A status of `MarkerMetrics`, or ``"failed"`` if no run has a throughput. Only a
+        valid configuration has the attributes from `hours` on.
+    reason : str
+        A clause that explains any status but ``"valid"``.
+    samples_per_second : float or None
+        Median throughput of the runs that count, or else of all runs.
+    runs : tuple of RunMetrics
+        The runs whose throughput counts.
+    extrapolation : str
+        A clause on what is outside the calibrated range of the law, if anything.
+    """
+
+    status: str
+    reason: str = ""
+    samples_per_second: float | None = None
+    runs: tuple[RunMetrics, ...] = ()
+    hours: Hours | None = None
+    factor: PredictedFactor | None = None
+    unseen: float | None = None
+    spread: float | None = None
+    extrapolation: str = ""
+
+    def hours_of(self, run: RunMetrics) -> float | None:
+        """Return the hours at the throughput of one run; None if it does not count."""
+        rate = run.times.samples_per_second
+        counts = any(each.trial.id == run.trial.id for each in self.runs)
+        if not (counts and rate and self.hours and self.samples_per_second):
+            return None
+        return self.hours.value * self.samples_per_second / rate
+
+
+def has_hours(trial: TrialInfo) -> bool:
+    """Return whether a trial belongs to a benchmark that ranks by predicted hours."""
+    return bool(trial.factors.get("benchmark.version", 0) >= FIRST_MARKED_VERSION)
+
+
+def default_target(trial: TrialInfo) -> Target:
+    """Return the target of a trial's size, unless the model is the user's own."""
+    if own_model.is_own(trial.factors):
+        return UNKNOWN_TARGET
+    return TARGETS.get(trial.factors.get("benchmark.size", ""), UNKNOWN_TARGET)
+
+
+def find_target(trial: TrialInfo) -> Target:
+    """Return the `default_target`, with the settings that replace its values."""
+    target, settings = default_target(trial), trial.factors
+    if samples := settings.get("benchmark.samples"):
+        target = target._replace(
+            description="", recipe="", least_samples=samples, has_samples=True
+        )
+    if batch := settings.get("benchmark.critical_batch"):
+        target = target._replace(critical_batch=batch, assumes_critical_batch=False)
+    if limit := settings.get("benchmark.max_batch"):
+        target = target._replace(max_batch=limit)
+    return target
+
+
+def compute_hours(target: Target, factor: PredictedFactor, rate: float) -> Hours:
+    """Return the hours to a target at `rate` samples per second."""
+    least_hours = target.least_samples / rate / SECONDS_PER_HOUR
+    return Hours(*(least_hours * each for each in factor))
+
+
+def predict_exact_factor(target: Target, workers: int, batch: int) -> PredictedFactor:
+    """Return the sample factor of an all-reduce, which only its global batch costs."""
+    return law.predict_factor(
+        workers,
+        (workers - 1) / 2,
+        0.0,
+        batch=batch,
+        critical_batch=target.critical_batch,
+    )
+
+
+def predict_hours(group: RunGroup, target: Target | None = None) -> HoursPrediction:
+    """Return the prediction for the repeats of one configuration.
+
+    `target` replaces the result of `find_target`.
+    """
+    trial = group.first.trial
+    target = target or find_target(trial)
+    finished = [run for run in group.rows if run.times.samples_per_second]
+    status, reason = _find_status(group.rows, finished)
+    if status != VALID:
+        return HoursPrediction(status, reason, _median_rate(finished) or None)
+    counted = _with_status(finished, VALID, SHORT)
+    marks = [run.marked for run in _with_status(finished, VALID) if run.marked]
+    unseen = median(each.unseen or 0.0 for each in marks)
+    spread = median(each.spread or 0.0 for each in marks)
+    regime = trial.workers, unseen, spread
+    batch, critical = worker_batch(trial) * trial.accumulation, target.critical_batch
+    factor = law.predict_factor(*regime, batch=batch, critical_batch=critical)
+    outside = law.describe_extrapolation(*regime, batch=batch, critical_batch=critical)
+    rate = _median_rate(counted)
+    hours = compute_hours(target, factor, rate)
+    return HoursPrediction(
+        VALID, "", rate, tuple(counted), hours, factor, unseen, spread, outside
+    )
+
+
+def worker_batch(trial: TrialInfo) -> int:
+    """Return the samples of one gradient of a worker, which may be a group of ranks."""
+    return int(trial.factors["problem.batch"]) * trial.ranks_per_worker
+
+
+def _find_status(
+    runs: Sequence[RunMetrics], finished: Sequence[RunMetrics]
+) -> tuple[str, str]:
+    """Return the status of a configuration, and the reason for it."""
+    valid, drifting = (_with_status(finished, each) for each in (VALID, DRIFTING))
+    deciding = (
+        _with_status(runs, DAMAGED)
+        or _with_status(finished, UNCOVERED)
+        or (drifting if len(drifting) >= len(valid) else valid)
+        or _with_status(finished, SHORT)
+    )
+    if deciding and (marked := deciding[0].marked):
+        return marked.status, marked.reason
+    if finished:
+        return UNCOVERED, "its gradients carried no markers"
+    return FAILED, "no trial finished"
+
+
+def _with_status(runs: Sequence[RunMetrics], *statuses: str) -> list[RunMetrics]:
+    return [run for run in runs if run.marked and run.marked.status in statuses]
+
+
+def _median_rate(runs: Sequence[RunMetrics]) -> float:
+    return median(run.times.samples_per_second or 0.0 for run in runs) if runs else 0.0

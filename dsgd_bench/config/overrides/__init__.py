@@ -1,0 +1,1 @@
+"""The effect of command-line overrides on a study's other settings."""

@@ -1,0 +1,1 @@
+"""Configuration of the standard benchmark: its models, forms and targets."""

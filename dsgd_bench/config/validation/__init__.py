@@ -1,0 +1,1 @@
+"""Checks of a trial's settings, before anything runs."""

@@ -1,0 +1,1 @@
+"""Exchanges built on all-reduce: bucketed, pipelined, deferred and compressed."""

@@ -1,0 +1,167 @@
+"""Overlap SGP's exchange, with bounded memory and one pass over it per step.
+
+Messages are added where they arrive, in a `ScheduledInbox`. With tau = 1 and one peer
+per step, the half that a worker keeps equals the half that it sends, so the numerator
+itself is the message. A step with SGD is then one `FusedUpdate`. It writes the
+numerator, so it follows the end of the previous send.
+"""
+
+from collections.abc import Sequence
+from functools import lru_cache, partial
+
+from dsgd_bench.arrays import Array, finish
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.fused_update import FusedUpdate
+from dsgd_bench.exchanges.gossip.overlapped_push_sum import (
+    SLOTS_PER_EDGE,
+    OverlappedPushSum,
+)
+from dsgd_bench.exchanges.gossip.push_sum import PushSumPhase, push_sum_phases
+from dsgd_bench.exchanges.gossip.scheduled_inbox import (
+    Message,
+    ScheduledInbox,
+    count_slots,
+)
+from dsgd_bench.exchanges.pairwise.replicas import Update
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.graphs import Graph
+
+Shares = list[tuple[Array, int]]
+"""Outgoing messages, each with its target."""
+
+
+class ScheduledPushSum(OverlappedPushSum):
+    """`OverlappedPushSum` for a caller that calls only `step`, in every step.
+
+    Parameters
+    ----------
+    fabric, z, graph, tau, weights, state
+        See `OverlappedPushSum`; `tau` is at least 1.
+    fused : FusedUpdate or None
+        The fused form of the update, if the optimizer has one.
+    """
+
+    _inbox: ScheduledInbox
+
+    def __init__(  # noqa: PLR0913 (one more than its base class)
+        self,
+        fabric: Fabric,
+        z: Array,
+        graph: Graph,
+        *,
+        tau: int,
+        weights: bool,
+        state: CheckpointState,
+        fused: FusedUpdate | None,
+    ) -> None:
+        self._fused, self._is_one_peer = fused, tau == 1
+        super().__init__(fabric, z, graph, tau=tau, weights=weights, state=state)
+
+    def _buffered_phases(self) -> Sequence[PushSumPhase]:
+        self._is_one_peer &= all(
+            phase.is_even and len(phase.sources) == 1 for phase in self._cycle
+        )
+        if not self._is_one_peer:
+            self._fused = None
+        return () if self._fused else self._cycle
+
+    def _open_inbox(self, graph: Graph, first_steps: Sequence[int]) -> ScheduledInbox:
+        packet = self._sum.packet
+        return ScheduledInbox(self._fabric, packet, graph, self._period, first_steps)
+
+    def step(self, step: int, g: Array, update: Update) -> None:
+        """Run ``update(x, g)`` and `add_then_split`, in one pass if possible."""
+        self._step, fused = step, self._fused
+        due = [source for source in self._overdue() if not self._inbox.drained(source)]
+        # After a resume, a source that had taken fewer steps owes several messages.
+        is_regular = all(self._next_stamp[source] == step - 1 for source in due)
+        if not (self._is_one_peer and is_regular):
+            if fused is not None:
+                self._await_sending()
+            update(self.x, g)
+            self.add_then_split(step)
+            return
+        if fused is None:
+            update(self.x, g)
+        self._await_sending()
+        message = self._await_message(due[0]) if due else None
+        packet = None if message is None else self._inbox.read(message)
+        shares = self._mix(packet) if fused is None else self._fuse(fused, g, packet)
+        if message is not None:
+            self._release(message)
+            self._next_stamp[message.source] = self._stamp_after(message.source)
+        self._overlapped.begin(partial(self._transfer, shares, step))
+
+    def _mix(self, packet: Array | None) -> Shares:
+        """Add any message, de-bias and split, in separate passes."""
+        if packet is not None:
+            self._add(packet)
+        self._debias()
+        return self._split(self._phase(self._step))
+
+    def _fuse(self, fused: FusedUpdate, g: Array, packet: Array | None) -> Shares:
+        """Apply `g`, add any message, de-bias and split, in one pass."""
+        phase, w = self._phase(self._step), self._sum.packet[-1:]
+        if packet is not None:
+            w += packet[-1:]
+        self._ledger.weight = weight = self._sum.w
+        w *= phase.kept
+        arrived = None if packet is None else packet[:-1]
+        divisor = weight if self._weights else 1.0
+        fused((self.x, g, self._z), arrived, divisor, phase.kept)
+        return [(self._sum.packet, target) for target in phase.targets]
+
+    def _await_sending(self) -> None:
+        """Wait until the last share is sent, which needs no action of this rank."""
+        started = self._fabric.now()
+        self._overlapped.join()
+        self._ledger.training.waiting += self._fabric.now() - started
+
+    def _await_message(self, source: int) -> Message | None:
+        """Wait for the next message of `source`; return None if the source has left."""
+        tries = 0
+        while True:
+            self._polled_at = self._fabric.now()
+            if (message := self._inbox.peek(source)) or self._inbox.drained(source):
+                return message
+            tries = self._pause(tries)
+
+    def _split(self, phase: PushSumPhase) -> Shares:
+        if self._fused is None:
+            return super()._split(phase)
+        local = self._sum.packet
+        with self._ledger.copying:
+            local *= phase.kept
+            finish(local)
+        return [(local, target) for target in phase.targets]
+
+    def _take(self, source: int | None = None) -> bool:
+        self._polled_at = self._fabric.now()
+        if (message := self._inbox.peek(source)) is None:
+            return False
+        self._add(self._inbox.read(message))
+        self._release(message)
+        return True
+
+    def _release(self, message: Message) -> None:
+        self._inbox.release(message)
+        self._record_arrival(message.source, message.stamp)
+
+    def _end_sending(self) -> None:
+        if self._is_one_peer:  # an addition could change the message
+            self._await_sending()
+        else:
+            super()._end_sending()
+
+
+@lru_cache(maxsize=8)
+def count_osgp_buffers(graph: Graph, *, is_scheduled: bool) -> tuple[int, int]:
+    """Return the most send buffers and the most inbox slots of any rank."""
+    sends = slots = 0
+    for rank in range(graph.size):
+        cycle = push_sum_phases(graph, rank)
+        sends = max(sends, *(len(phase.sends) for phase in cycle))
+        edges = len({source for phase in cycle for source in phase.sources})
+        own = count_slots(graph, rank) if is_scheduled else SLOTS_PER_EDGE * edges
+        slots = max(slots, own)
+    return sends, slots

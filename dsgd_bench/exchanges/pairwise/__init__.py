@@ -1,0 +1,1 @@
+"""Pairwise model averaging through RMA windows, as in AD-PSGD."""

@@ -1,0 +1,1 @@
+"""Parameter servers and their clients, as in ASGD and OD-SGD."""

@@ -1,0 +1,1 @@
+"""Delivery of gradient sums to all other workers, as in DASGD."""

@@ -1,0 +1,1 @@
+"""Rank processes: launching, supervising and stopping them."""

@@ -1,0 +1,1 @@
+"""Recognition of stored results that a study can reuse."""

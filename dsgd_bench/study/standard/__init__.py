@@ -1,0 +1,1 @@
+"""Scheduling of the standard benchmark: the pilot and the confirming trials."""

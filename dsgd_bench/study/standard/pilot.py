@@ -1,0 +1,149 @@
+"""The choice of each row's strongest form in the standard benchmark.
+
+The first undisturbed repeat of every form is its pilot, and the pilots run first. Under
+each condition, the form with the fewest predicted hours runs the trials of its row, and
+those of the other forms are omitted. If that form fails, the next best takes its place.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import cached_property
+
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.standard.benchmark_forms import (
+    FORMS,
+    contest_of,
+    form_of,
+    is_pilot,
+)
+from dsgd_bench.errors import TraceError
+from dsgd_bench.io.trial_folder import TrialOutcome
+from dsgd_bench.spec.benchmark import PILOT_CAUSE
+from dsgd_bench.spec.trial import SlowdownSpec, Trial
+from dsgd_bench.study.standard.failed_forms import FailedForms
+from dsgd_bench.trace import trials
+from dsgd_bench.trace.reader import open_trace
+from dsgd_bench.trace.trials import TrialLocator
+
+MIN_SWITCHING_GAIN = 1.05
+"""Ratio of derived hours from which a slowdown gets another form than the pilot's."""
+
+Entrant = tuple[int, int]
+"""The position of a form in `FORMS`, and its ranks per worker."""
+
+
+class Pilot:
+    """The pilots of a study and of its results folder.
+
+    Parameters
+    ----------
+    planned : sequence of Trial
+        The trials of the study. A resubmitted job lacks those that have finished.
+    places : TrialLocator
+        The study's results folder.
+    failed : FailedForms, optional
+        The forms that cannot win; by default those with any recorded failure.
+    """
+
+    def __init__(
+        self,
+        planned: Sequence[Trial],
+        places: TrialLocator,
+        failed: FailedForms | None = None,
+    ) -> None:
+        self._planned, self._places = planned, places
+        self._failed = failed or FailedForms(planned, places, 0.0)
+        self._hours: dict[tuple[str, SlowdownSpec], float] = {}
+
+    def is_pending(self, trial: Trial) -> bool:
+        """Return whether a trial must wait for a pilot that another process runs."""
+        folders = map(self._places.of, self._pilots_for(trial))
+        return not all(each.is_settled or each.has_failed for each in folders)
+
+    def has_lost(self, trial: Trial) -> bool:
+        """Return whether all pilots of a trial's row have ended, and another leads."""
+        return not self.is_pending(trial) and bool(self.explain_defeat(trial))
+
+    def explain_defeat(self, trial: Trial) -> str:
+        """Return the reason to omit a trial whose form has lost; empty otherwise."""
+        if not (pilots := self._pilots_for(trial)):
+            return ""
+        winner = self._choose(pilots, trial.slowdown)
+        if winner is None or winner == _entrant(trial):
+            return ""
+        position, ranks = winner
+        form = FORMS[position].per_node() if ranks > 1 else FORMS[position]
+        return f"{PILOT_CAUSE}: the stronger form is {form.name}"
+
+    def _pilots_for(self, trial: Trial) -> list[Trial]:
+        """Return the pilots that decide about a trial; none unless it has a rival."""
+        if form_of(trial) is None or is_pilot(trial):
+            return []
+        pilots = self._by_contest.get(contest_of(trial), [])
+        takes_part = _entrant(trial) in map(_entrant, pilots)
+        return pilots if takes_part and len(pilots) > 1 else []
+
+    @cached_property
+    def _by_contest(self) -> dict[str, list[Trial]]:
+        folders = trials.find(self._places.study_folder)
+        stored = (trials.read_trial(each) for each in folders if each.is_settled)
+        pilots = {
+            trial_id(trial): trial
+            for trial in (*stored, *self._planned)
+            if trial and is_pilot(trial)
+        }
+        by_contest = defaultdict(list)
+        for trial in sorted(pilots.values(), key=_entrant):
+            by_contest[contest_of(trial)].append(trial)
+        return by_contest
+
+    def _choose(
+        self, pilots: Sequence[Trial], slowdown: SlowdownSpec
+    ) -> Entrant | None:
+        """Return the form with the fewest hours, or else the first that has run."""
+        finished = [
+            trial
+            for trial in pilots
+            if self._places.of(trial).outcome == TrialOutcome.FINISHED
+            and not self._failed.find_failure(trial)
+        ]
+        if not finished:
+            return None
+        usual = min(finished, key=lambda x: self._look_up_hours(x, SlowdownSpec()))
+        hours = {_entrant(x): self._look_up_hours(x, slowdown) for x in finished}
+        hours[_entrant(usual)] /= MIN_SWITCHING_GAIN
+        return min(hours, key=hours.__getitem__)
+
+    def _look_up_hours(self, pilot: Trial, slowdown: SlowdownSpec) -> float:
+        if (key := (trial_id(pilot), slowdown)) not in self._hours:
+            self._hours[key] = self._predict_hours(pilot, slowdown)
+        return self._hours[key]
+
+    def _predict_hours(self, pilot: Trial, slowdown: SlowdownSpec) -> float:
+        # Only this choice needs the analysis, which ranks do not load otherwise.
+        from dsgd_bench.analysis.aggregation import RunGroup, summarize
+        from dsgd_bench.analysis.standard.hours import (
+            derivation,
+            prediction,
+            step_model,
+        )
+
+        try:
+            run = summarize(open_trace(self._places.of(pilot).trace))
+        except TraceError:
+            return math.inf
+        # The stored target, because the study's may change before it resumes.
+        group, target = RunGroup((run,)), prediction.find_target(run.trial)
+        if not prediction.predict_hours(group).hours:
+            return math.inf
+        curve = derivation.pass_through(derivation.fit_curve(group), [group])
+        if slowdown.kind in step_model.MODELED_SLOWDOWNS:
+            curve = replace(curve, slowdown=slowdown)
+        return curve.predict(1, target).hours.value
+
+
+def _entrant(trial: Trial) -> Entrant:
+    form = form_of(trial)
+    return FORMS.index(form) if form else -1, trial.ranks_per_worker

@@ -1,0 +1,507 @@
+"""Submission of a study's missing trials to a batch system, without duplicates."""
+
+import re
+import shutil
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from datetime import datetime
+from pathlib import Path
+
+from msgspec import structs
+
+from dsgd_bench.batch import records, registry, script, states
+from dsgd_bench.batch.base import BatchSystem, JobRequest, SubmitResponse
+from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
+from dsgd_bench.config import naming, nodes
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.standard.benchmark_forms import split_alternatives
+from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
+from dsgd_bench.io import files, printing
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study import lock, plan
+from dsgd_bench.study.standard import rounds
+from dsgd_bench.study.standard.failed_forms import identify_form
+from dsgd_bench.study.standard.omission_forecast import forecast_omissions
+from dsgd_bench.study.standard.stale_omissions import did_not_fit
+from dsgd_bench.study.submission import job_snapshot
+from dsgd_bench.study.submission.gpu_request import check_gpu_request
+from dsgd_bench.trace import trials
+
+UNFIT_NOTE = (
+    "earlier jobs have omitted trials for their memory or links: after a repair, "
+    "submit --failed checks them again"
+)
+
+
+@dataclass(frozen=True)
+class SubmissionPlan:
+    """The trials of a study that remain to be submitted.
+
+    Attributes
+    ----------
+    groups : list of TrialGroup
+        Trials to submit, grouped by number of ranks.
+    finished, held, unknown, other : int
+        Numbers of trials that are not submitted because they have finished, belong to
+        a job that is pending, running or may be requeued, belong to a job in an unknown
+        state, or have not failed when only failed trials were requested.
+    notes : tuple of str
+        For each job in an unknown state, a message that explains how to check it.
+    """
+
+    groups: list[TrialGroup]
+    finished: int
+    held: int
+    unknown: int
+    other: int
+    notes: tuple[str, ...]
+
+    @property
+    def skipped_summary(self) -> str:
+        """One-line summary of the trials that are not submitted; empty if none."""
+        counts = {
+            "finished": self.finished,
+            "in pending or running jobs": self.held,
+            "in jobs that may be queued": self.unknown,
+            "not failed": self.other,
+        }
+        return ", ".join(f"{count} {label}" for label, count in counts.items() if count)
+
+
+@contextmanager
+def lock_jobs_folder(jobs: Path) -> Iterator[None]:
+    """Lock the jobs folder against concurrent submissions.
+
+    Raises
+    ------
+    LaunchError
+        If another submission is in progress there.
+    TraceError
+        If the folder cannot be written.
+    """
+    try:
+        jobs.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise TraceError(
+            f"the results folder {jobs} cannot be written ({error}): choose another "
+            "with --results"
+        ) from None
+    with lock.lock_folder(jobs) as acquired:
+        if not acquired:
+            raise LaunchError(
+                f"another dsgd-bench submit is running in {jobs}: try again when it "
+                "has finished; only trials that are still missing will be submitted"
+            )
+        yield
+
+
+def plan_submission(
+    submission: Submission, *, failed: bool = False, resubmit: Collection[str] = ()
+) -> SubmissionPlan:
+    """Find the trials to submit: those that are unfinished and not in an active job.
+
+    Parameters
+    ----------
+    submission : Submission
+        The study and the machine.
+    failed : bool
+        Submit only failed trials, and those that did not fit their job.
+    resubmit : collection of str
+        Ids of trials to submit even if they have finished or have not failed.
+
+    Raises
+    ------
+    ConfigError
+        If the machine file names no batch system.
+    LaunchError
+        If the states of earlier jobs cannot be obtained from the batch system.
+    """
+    job_records = records.read_records(submission.folder / JOBS_FOLDER)
+    job_states = registry.query_states(job_records)
+    reserved = _trials_in_state(job_records, job_states, states.is_active)
+    uncertain = _trials_in_state(job_records, job_states, states.is_unknown)
+    counts = dict.fromkeys(("finished", "held", "unknown", "other"), 0)
+    to_submit: list[Trial] = []
+    places = trials.TrialLocator(submission.folder)
+    planned = submission.study.trials
+    added = rounds.find_started(planned, places)
+    added += rounds.find_due([*planned, *added], places)
+    # An active job goes on to the confirmations of its size, although it lists none.
+    for path, record in job_records.items():
+        if states.is_active(job_states[path]):
+            reserved |= {trial_id(x) for x in added if x.mpi_ranks == record.ranks}
+    unfit = [x for x in (*planned, *added) if did_not_fit(x, places.of(x))]
+    reopened = {
+        identify_form(trial)
+        for trial in unfit
+        if failed or _requests_other_nodes(submission, places.of(trial))
+    }
+    for trial in (*planned, *added):
+        folder = places.of(trial)
+        is_reopened = folder.omitted.exists() and identify_form(trial) in reopened
+        names = {trial_id(trial), folder.name}  # the folder may have a legacy id
+        if trial_id(trial) in resubmit:
+            to_submit.append(trial)
+        elif folder.is_settled and not is_reopened:
+            counts["finished"] += 1
+        elif names & reserved:
+            counts["unknown" if names & uncertain else "held"] += 1
+        elif failed and not (folder.has_failed or is_reopened):
+            counts["other"] += 1
+        else:
+            to_submit.append(trial)
+    return SubmissionPlan(
+        _group_by_size(submission, to_submit),
+        **counts,
+        notes=(
+            *unknown_state_notes(job_records, job_states),
+            *_describe_benchmark(to_submit, submission.folder),
+            *([UNFIT_NOTE] if unfit and not reopened else []),
+        ),
+    )
+
+
+def _requests_other_nodes(submission: Submission, folder: TrialFolder) -> bool:
+    """Return whether the request to Slurm has changed since a trial's last job."""
+    with suppress(DsgdError):
+        before, now = Job.read(folder.job).machine.slurm, submission.machine.slurm
+        if before and now:  # a job has its own copy of the template
+            return structs.replace(before, template=now.template) != now
+    return False
+
+
+def _describe_benchmark(to_submit: Sequence[Trial], folder: Path) -> Iterator[str]:
+    """Yield notes on the trials that a pilot will omit, and on other sizes' results."""
+    if not (sizes := {x.benchmark.size for x in to_submit if x.benchmark}):
+        return
+    running = sum(map(len, split_alternatives(to_submit)))
+    if running < len(to_submit):
+        yield f"about {running} of these trials will run; the others have weaker forms"
+    if any(map(rounds.may_be_confirmed, to_submit)):
+        yield "each job ends with a few trials that confirm the advice"
+    stored = map(trials.read_trial, trials.find(folder))
+    others = {x.benchmark.size for x in stored if x and x.benchmark}
+    if others and others.isdisjoint(sizes):
+        yield (
+            f"{folder} has results of --size {' and '.join(sorted(others))}, so the "
+            f"size {min(sizes)} of these trials gets a table of its own"
+        )
+
+
+def check_sizes(submission: Submission) -> list[str]:
+    """Reject a study with a size that the batch system cannot give.
+
+    Return warnings about wasted GPUs, and the forms that a benchmark will omit.
+
+    Raises
+    ------
+    ConfigError
+        If the study has no size of its own, a size fits neither the nodes nor the
+        partitions, or the machine file or its template has an error.
+    """
+    study, batch = submission.study, submission.batch
+    if nodes.takes_all_ranks(study):
+        raise ConfigError(
+            f"study {study.name} takes all ranks of its job, so submit needs the size "
+            "of the jobs: add --nodes, such as --nodes 1,2,4"
+        )
+    if (needed := max(t.ranks_per_node for t in study.trials)) > batch.ranks_per_node:
+        raise ConfigError(
+            f"study {study.name} needs {needed} ranks per node, but "
+            f"slurm.ranks_per_node is {batch.ranks_per_node}: raise it, or remove the "
+            "machine file's other ranks_per_node"
+        )
+    system = registry.SYSTEMS[batch.system]
+    places = trials.TrialLocator(submission.folder)
+    unfinished = [trial for trial in study.trials if not places.of(trial).is_settled]
+    folder = submission.folder / JOBS_FOLDER
+    jobs = [
+        JobRequest(group, system.render(submission, group, folder))
+        for group in _group_by_size(submission, unfinished)
+    ]
+    system.check_node_counts(jobs)
+    warnings = list(check_gpu_request(unfinished, submission.machine))
+    if not any(trial.may_be_omitted for trial in unfinished):
+        return warnings
+    if available := system.memory_per_node(jobs):
+        try:
+            plan.check_benchmark_fits(study, available, "per node")
+        except ConfigError as error:
+            if submission.machine.slurm is None:
+                raise
+            raise ConfigError(
+                f"{error}; if the nodes have more memory, request it in slurm.options"
+            ) from None
+    return [*warnings, *forecast_omissions(study.trials, submission.machine, available)]
+
+
+def _group_by_size(
+    submission: Submission, to_group: Sequence[Trial]
+) -> list[TrialGroup]:
+    """Group trials by their numbers of ranks and nodes, in ascending order."""
+    batch = submission.batch
+    by_size: dict[tuple[int, int], list[plan.TrialCost]] = {}
+    study = structs.replace(submission.study, trials=tuple(to_group))
+    for cost in plan.estimate_costs(study):
+        by_size.setdefault((cost.trial.mpi_ranks, cost.trial.nodes), []).append(cost)
+    groups = []
+    for _, members in sorted(by_size.items()):
+        main, pilots = split_alternatives([cost.trial for cost in members])
+        running = set(map(id, main + pilots))
+        times = [cost.seconds for cost in members if id(cost.trial) in running]
+        estimates = [seconds for seconds in times if seconds is not None]
+        added = rounds.estimate_seconds((cost.trial, cost.seconds) for cost in members)
+        groups.append(
+            TrialGroup(
+                trials=tuple(cost.trial for cost in members),
+                seconds=sum(estimates) + added
+                if len(estimates) == len(times)
+                else None,
+                batch=batch,
+                cores_per_rank=batch.cores_per_rank
+                or submission.machine.threads_per_rank,
+            )
+        )
+    return groups
+
+
+def _trials_in_state(
+    job_records: dict[Path, records.JobRecord],
+    job_states: dict[Path, str],
+    predicate: Callable[[str], bool],
+) -> set[str]:
+    """Return the trial ids of all jobs whose state satisfies `predicate`."""
+    return {
+        trial
+        for folder, record in job_records.items()
+        if predicate(job_states[folder])
+        for trial in record.trials
+    }
+
+
+def unknown_state_notes(
+    job_records: dict[Path, records.JobRecord], job_states: dict[Path, str]
+) -> tuple[str, ...]:
+    """Return a message for each job whose state is unknown."""
+    return tuple(
+        registry.SYSTEMS[record.system].describe_unknown_state(
+            folder, record, job_states[folder]
+        )
+        for folder, record in job_records.items()
+        if states.is_unknown(job_states[folder])
+    )
+
+
+def submit_groups(
+    submission: Submission, groups: Sequence[TrialGroup]
+) -> Iterator[records.JobRecord]:
+    """Submit one job or job array per group; yield the record of each accepted one.
+
+    Raises
+    ------
+    LaunchError
+        If the batch system's response is inconclusive, or after the last group if it
+        has rejected any. The message quotes the batch system. Accepted groups remain
+        submitted.
+    ConfigError
+        If a script cannot be rendered, or an environment variable conflicts with it.
+    TraceError
+        If the results folder cannot be written.
+    """
+    system = registry.SYSTEMS[submission.batch.system]
+    jobs = submission.folder / JOBS_FOLDER
+    for group in groups:  # a mistake in the machine file must not leave half a sweep
+        system.render(submission, group, jobs)
+    rejected: dict[str, list[str]] = {}
+    for group in groups:
+        number = max(_job_folder_numbers(jobs), default=0) + 1
+        folder = jobs / f"{number:04}-{group.ranks}-ranks"
+        record = _build_record(submission, group, system.cluster)
+        response = _submit_group(submission, group, folder, record)
+        if not response.job:
+            rejected.setdefault(response.rejected, []).append(folder.name)
+            continue
+        cluster = response.cluster or record.cluster
+        record = structs.replace(record, job=response.job, cluster=cluster)
+        try:
+            record.write(folder)
+        except OSError as error:
+            raise TraceError(
+                f"the job {record.job} was submitted, but its id cannot be written to "
+                f"{folder} ({error}): free some space; the job is looked up by name "
+                "and will not be submitted twice"
+            ) from None
+        yield record
+    if rejected:
+        raise _rejection_error(system, rejected)
+
+
+def _submit_group(
+    submission: Submission, group: TrialGroup, folder: Path, record: records.JobRecord
+) -> SubmitResponse:
+    """Submit a job; if it is rejected, try again without the added memory request."""
+    system = registry.SYSTEMS[submission.batch.system]
+    text = system.render(submission, group, folder)
+    _create_job_folder(folder, submission, group, text, record)
+    response = _submit_job(system, folder, record)
+    plain = replace(group, may_add_memory=False)
+    if response.rejected and system.render(submission, plain, folder) != text:
+        response = _submit_group(submission, plain, folder, record)
+        if response.job:
+            printing.print_stderr(
+                f"dsgd-bench: {system.name} refused the request for all memory of the "
+                f"nodes, so the job {response.job} gets the site's default"
+            )
+    return response
+
+
+def _rejection_error(system: BatchSystem, jobs: dict[str, list[str]]) -> LaunchError:
+    """Return the error for rejected jobs, whose names are listed under each reason."""
+    reasons = "; it rejected ".join(
+        f"the job{'s' * (len(names) > 1)} {', '.join(names)}: {reason}"
+        for reason, names in jobs.items()
+    )
+    return LaunchError(
+        f"{system.name} rejected {reasons}, then submit again; jobs that were already "
+        "accepted are not submitted twice"
+    )
+
+
+def _build_record(
+    submission: Submission, group: TrialGroup, cluster: str
+) -> records.JobRecord:
+    """Return the job record that is stored before submission, without a job id."""
+    return records.JobRecord(
+        job="",
+        submitted=datetime.now().astimezone().isoformat(timespec="seconds"),
+        ranks=group.ranks,
+        nodes=group.nodes,
+        jobs=group.jobs,
+        time=group.batch.time,
+        restarts=group.batch.restarts,
+        trials=tuple(trial_id(trial) for trial in group.trials),
+        name=script.unique_name(submission, group),
+        cluster=cluster,
+        system=group.batch.system,
+    )
+
+
+def _create_job_folder(
+    folder: Path,
+    submission: Submission,
+    group: TrialGroup,
+    text: str,
+    record: records.JobRecord,
+) -> None:
+    """Create and fill the folder of a job, and remove it again on failure.
+
+    Raises
+    ------
+    TraceError
+        If it cannot be written.
+    ConfigError
+        If an input file has changed since the study was read.
+    """
+    created = False
+    try:
+        folder.mkdir(parents=True)
+        created = True
+        _write_job_files(folder, submission, group, text)
+        job_snapshot.write(
+            folder, group.trials, former_names=submission.study.former_names
+        )
+        record.write(folder)
+    except ConfigError:
+        _remove_job_folder(folder)
+        raise
+    except OSError as error:
+        if created:
+            _remove_job_folder(folder)
+        raise TraceError(
+            f"{folder} cannot be written ({error}): choose another folder with "
+            "--results, or free some space"
+        ) from None
+
+
+def _job_folder_numbers(jobs: Path) -> Iterator[int]:
+    """Yield the sequence numbers of existing job folders, ignoring other names."""
+    for path in jobs.iterdir():
+        if match := re.match(r"([0-9]{1,9})-", path.name, re.ASCII):
+            yield int(match[1])
+
+
+def _write_job_files(
+    folder: Path, submission: Submission, group: TrialGroup, text: str
+) -> None:
+    """Write the script and copy the job's files, so that later edits have no effect."""
+    study = folder / script.study_copy_path(submission)
+    machine = folder / script.MACHINE_FOLDER
+    for destination in (study.parent, machine):
+        destination.mkdir(exist_ok=True)
+    copied = (submission.machine_file, *group.batch.templates)
+    copies = {machine / path.name: path for path in copied}
+    for destination, path in (copies | {study: submission.study.path}).items():
+        files.write_bytes(destination, files.read_bytes(path))
+    for name, code in _plugin_files(submission.study):
+        (study.parent / name).parent.mkdir(parents=True, exist_ok=True)
+        files.write_text(study.parent / name, code)
+    lines = (
+        f"{trial_id(trial)} {naming.describe_trial(trial)}\n" for trial in group.trials
+    )
+    files.write_text(folder / script.TRIALS_FILE, "".join(lines))
+    files.write_text(folder / script.SCRIPT_FILE, text)
+    (folder / script.SCRIPT_FILE).chmod(0o755)
+
+
+def _plugin_files(study: Study) -> Iterator[tuple[Path, str]]:
+    """Yield the relative path and source code of each plug-in file.
+
+    A study may name a plug-in relative to the study file or to the working directory,
+    so both paths are yielded. Files outside both are named by absolute path.
+    """
+    for path, code in {
+        Path(source.place): source.text
+        for trial in study.trials
+        for source in trial.sources.values()
+    }.items():
+        for folder in (study.path.resolve().parent, Path.cwd()):
+            if path.is_relative_to(folder):
+                yield path.relative_to(folder), code
+
+
+def _submit_job(
+    system: BatchSystem, folder: Path, record: records.JobRecord
+) -> SubmitResponse:
+    """Submit the script in a job's folder; remove the folder if it is rejected.
+
+    Raises
+    ------
+    LaunchError
+        If the response is inconclusive, in which case the folder and record are kept.
+    """
+    try:
+        response = system.submit(folder, record)
+    except DsgdError:
+        _remove_job_folder(folder)
+        raise
+    if response.job:
+        return response
+    if response.rejected:
+        _remove_job_folder(folder)
+        return response
+    raise LaunchError(
+        f"it is unclear whether {system.name} has accepted the job {folder.name}, so "
+        f"it may be queued, and its {len(record.trials)} trials will not be "
+        f"resubmitted: {response.inconclusive}; "
+        f"{system.lookup_instructions(folder, record)}"
+    )
+
+
+def _remove_job_folder(folder: Path) -> None:
+    """Remove the newly created folder of a job that was not submitted."""
+    with suppress(OSError):
+        (folder / records.RECORD_FILE).unlink()  # first, because it reserves the trials
+    shutil.rmtree(folder, ignore_errors=True)

@@ -1,0 +1,1 @@
+"""Result bundles: packing, publishing, unpacking and comparing them."""

@@ -1,0 +1,150 @@
+"""Staging of redacted copies of results folders, from which a bundle is built."""
+
+import getpass
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.io import files
+from dsgd_bench.io.escape import printable
+from dsgd_bench.io.redaction import WITHHELD
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.tools.bundles.publishing import PublishingPolicy
+from dsgd_bench.trace import rewriting, trials
+
+DAMAGED_JSON = (
+    OSError,
+    ValueError,
+    LookupError,
+    TypeError,
+    AttributeError,
+    RecursionError,
+)
+"""Exceptions raised by a job file that is missing or has an unexpected structure."""
+
+
+class StagingFolder:
+    """A folder that receives the published form of trials.
+
+    Attributes
+    ----------
+    plugins : set of str
+        File or module names of the plug-ins whose source code was copied.
+    """
+
+    def __init__(self, root: Path, policy: PublishingPolicy) -> None:
+        self._root, self._policy = root, policy
+        self._private_values: dict[str, list[str]] = {}
+        self.plugins: set[str] = set()
+
+    def add(self, studies: Sequence[StudyReport]) -> None:
+        """Copy every trial of the given studies, redacted according to the policy.
+
+        Raises
+        ------
+        ConfigError
+            If two trials differ only in a setting that is withheld.
+        OSError
+            If a copy cannot be written.
+        """
+        paths = _study_paths(studies, self._policy)
+        for study in studies:
+            for folder in study.states:
+                self._add_trial(folder, self._root / paths[study.folder])
+
+    def _add_trial(self, source: TrialFolder, study_folder: Path) -> None:
+        name = self._folder_name(source)
+        target = TrialFolder(study_folder / name)
+        if target.path.exists():
+            raise ConfigError(
+                f"{source} differs from another trial only in a secret, which is not "
+                "published: move one of them out of the results folder"
+            )
+        target.path.mkdir(parents=True)
+        if (job := self._job(source)) is not None:
+            target.job.write_text(json.dumps(job, indent=2), encoding="utf-8")
+        if source.ready.exists():
+            target.ready.touch()
+        if source.omitted.exists():
+            target.omit(source.omission)
+        if source.error.exists():
+            target.fail(self._policy.error(source.reason))
+
+        def select(attributes: Mapping[str, Any]) -> dict[str, Any]:
+            return self._policy.trace_attributes(attributes) | {"dsgd_trial_id": name}
+
+        with suppress(TraceError):  # omit a trace that cannot be redacted
+            rewriting.copy_trace(source.trace, target.trace, select)
+
+    def _folder_name(self, source: TrialFolder) -> str:
+        """Return the name of a trial's copy: a new id if a setting is redacted."""
+        trial = trials.read_trial(source)
+        if trial is None:
+            return printable(source.name)
+        self.plugins |= {Path(each.place).name for each in trial.sources.values()}
+        settings = self._policy.trial(json.loads(trial.to_json()))
+        published_id = trial_id(Trial.from_json(json.dumps(settings)))
+        return (
+            printable(source.name) if published_id == trial_id(trial) else published_id
+        )
+
+    def _job(self, source: TrialFolder) -> dict[str, Any] | None:
+        """Return the published job of a trial; None if its file cannot be read.
+
+        If an environment variable is withheld, its distinct values are replaced by
+        numbered placeholders, so that the report still warns about runs with different
+        machine files.
+        """
+        try:
+            original = json.loads(files.read_bytes(source.job))
+            job = self._policy.job(original)
+        except DAMAGED_JSON:
+            return None
+        variables = job["machine"]["env"]
+        for name in [name for name in variables if variables[name] == WITHHELD]:
+            values = self._private_values.setdefault(name, [])
+            value = original["machine"]["env"][name]
+            if value not in values:
+                values.append(value)
+            if index := values.index(value):
+                variables[name] = f"(withheld {index + 1})"
+        return job
+
+
+def _study_paths(
+    studies: Sequence[StudyReport], policy: PublishingPolicy
+) -> dict[Path, str]:
+    """Return a distinct relative path for each study folder."""
+    folders = {study.folder: study.folder.resolve() for study in studies}
+    names = Counter(path.name for path in folders.values())
+    paths: dict[Path, str] = {}
+    for folder, path in folders.items():
+        name = _public_name(path, policy)
+        parent = _public_name(path.parent, policy)
+        relative = f"{parent}/{name}" if names[path.name] > 1 else name
+        number = 1
+        while relative in paths.values():
+            number += 1
+            relative = f"{parent}-{number}/{name}"
+        paths[folder] = relative
+    return paths
+
+
+def _public_name(folder: Path, policy: PublishingPolicy) -> str:
+    """Return the name of a folder, unless it is named after a user."""
+    is_personal = folder.parent.name in ("home", "Users")
+    with suppress(KeyError, OSError, RuntimeError):  # a user without a passwd entry
+        is_personal = is_personal or folder.name in (
+            Path.home().name,
+            getpass.getuser(),
+        )
+    if not folder.name or (is_personal and not policy.names):
+        return "folder"
+    return printable(folder.name)

@@ -1,0 +1,476 @@
+"""SQLite archive of results from many studies, for tracking performance over time.
+
+The archive stores each run's settings, times and provenance, but not its trace. The
+primary key is the trial id, start time and host, so adding a run twice has no effect.
+"""
+
+import json
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from math import isfinite
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis.aggregation import trial_info
+from dsgd_bench.analysis.metrics.run_record import (
+    QualityMetrics,
+    RunMetrics,
+    TargetMetrics,
+    TimingMetrics,
+)
+from dsgd_bench.analysis.regressions import start_time
+from dsgd_bench.config import identity
+from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.io import files, user_text
+from dsgd_bench.io.escape import printable
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.report.provenance import flatten_provenance
+from dsgd_bench.spec.benchmark import PILOT_CAUSE
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY, PublishingPolicy
+from dsgd_bench.tools.history import measurement_columns
+from dsgd_bench.tools.history.run_set import RunSet
+from dsgd_bench.trace import trials
+
+SCHEMA_VERSION = 4
+"""Schema version of `COLUMNS`, stored as the database's ``user_version``."""
+
+APPLICATION_ID = int.from_bytes(b"DSGD")
+"""SQLite ``application_id`` that identifies a database as a dsgd-bench archive."""
+
+COLUMNS = {
+    "id": ("TEXT", "id of the trial"),
+    "began": ("TEXT", "start time of the run, UTC"),
+    "host": ("TEXT", "host of rank 0"),
+    "revision": ("TEXT", "commit of dsgd_bench, empty outside a checkout"),
+    "study": ("TEXT", "name of the study"),
+    "algorithm": ("TEXT", "algorithm kind and settings"),
+    "ranks": ("INTEGER", "number of ranks"),
+    "slowdown": ("TEXT", "label of the slowdown"),
+    "fabric": ("TEXT", "`mpi`, or `virtual` for a simulation"),
+    "links": ("TEXT", "link bandwidths, if the machine file specifies them"),
+    "status": ("TEXT", "how the run ended"),
+    "time_to_target": ("REAL", "seconds, NULL if the target was not reached"),
+    "time_per_epoch": ("REAL", "seconds"),
+    "ended": ("REAL", "seconds until the last evaluation point"),
+    "loss": ("REAL", "final loss of the average model"),
+    "accuracy": ("REAL", "final accuracy of the average model"),
+    "trial": ("TEXT", "all settings of the trial, JSON"),
+    "provenance": ("TEXT", "host, software and commit, JSON"),
+    "machine": ("TEXT", "the published part of the machine file, JSON"),
+    "target_definition": ("TEXT", "`causal` or `legacy`; empty without a target"),
+    "target_rule": ("TEXT", "rule that selected the model that met the target"),
+    "target_gap": ("REAL", "resolution of the time to target, seconds"),
+    "free_average_time": ("REAL", "time to target if averaging were free, seconds"),
+    "final_all_reduce": ("REAL", "seconds to form the average model"),
+    "nodes": ("INTEGER", "number of real or simulated nodes; 0 if it is unknown"),
+    "samples_per_second": ("REAL", "throughput of all workers"),
+    "work": ("TEXT", "steps of each worker, and seconds by time category, JSON"),
+    "markers": ("TEXT", "validity and statistics of marked gradients, JSON"),
+    "disturbance": ("TEXT", "CPU time lost to causes outside the job, JSON"),
+    "link_rates": ("TEXT", "measured bit/s of each link between hosts, JSON"),
+    "variables": ("TEXT", "tuning variables of MPI, UCX, libfabric and NCCL, JSON"),
+    "omitted": ("TEXT", "in a benchmark's last run, the trials that did not fit, JSON"),
+}
+"""Type and meaning of the columns of the table ``run``."""
+
+ADDED_IN_2 = {
+    "target_definition": f"'{legacy_runs.LEGACY}'",
+    "target_rule": "''",
+    "target_gap": "NULL",
+    "free_average_time": "NULL",
+    "final_all_reduce": "NULL",
+}
+"""The columns that schema 1 lacks, and their SQL values for its runs."""
+
+ADDED_IN_3 = {
+    "nodes": "0",
+    "samples_per_second": "NULL",
+    "work": "'null'",
+    **dict.fromkeys(("markers", "disturbance", "link_rates", "variables"), "'null'"),
+}
+"""The same for schema 2."""
+
+ADDED_IN_4 = {"omitted": "'[]'"}
+
+LOCK_TIMEOUT_SECONDS = 10.0
+"""Seconds to wait while another process holds the write lock."""
+
+MIN_PREFIX_LENGTH = 7
+"""Minimum length of a date or commit prefix that selects runs."""
+
+ORIGINAL_CONFIG_KEY = "original_point"
+"""Provenance key that stores a run's configuration id from before redaction, so that
+the run can still be matched with runs in a results folder."""
+
+
+def add_runs(
+    path: Path, runs: RunSet, policy: PublishingPolicy = DEFAULT_POLICY
+) -> int:
+    """Add the runs of results folders to an archive; return how many are new.
+
+    The archive is created if it does not exist, and stores only the metadata that
+    `policy` allows. An earlier schema is upgraded in the same transaction.
+
+    Raises
+    ------
+    TraceError
+        If the file is not a supported archive, or cannot be written.
+    """
+    records = list(_records(runs, policy))
+    with _open_database(path, "rwc") as connection:
+        connection.execute("BEGIN IMMEDIATE")  # only one process may create the table
+        if _is_empty(connection):
+            columns = ", ".join(f"{name} {kind}" for name, (kind, _) in COLUMNS.items())
+            connection.execute(
+                f"CREATE TABLE run ({columns}, PRIMARY KEY (id, began, host))"
+            )
+            connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
+            connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
+        if added := _added_since(_check_schema(connection, path)):
+            _upgrade(connection, added)
+        before = connection.total_changes
+        values = ", ".join(f":{name}" for name in COLUMNS)
+        insert = f"INSERT OR IGNORE INTO run ({', '.join(COLUMNS)}) VALUES ({values})"
+        connection.executemany(insert, records)
+        return connection.total_changes - before
+
+
+def _added_since(schema: int) -> dict[str, str]:
+    """Return the columns that a schema lacks, and their SQL values for its runs."""
+    added = {2: ADDED_IN_2, 3: ADDED_IN_3, 4: ADDED_IN_4}.items()
+    return {name: x[name] for version, x in added if version > schema for name in x}
+
+
+def _upgrade(connection: sqlite3.Connection, added: dict[str, str]) -> None:
+    for name, value in added.items():
+        kind, _ = COLUMNS[name]
+        connection.execute(f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}")
+    connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
+
+
+def read_archive(path: Path, selectors: Sequence[str] = ()) -> RunSet:
+    """Return the archived runs that match all of the given selectors.
+
+    Parameters
+    ----------
+    path : Path
+        The archive file.
+    selectors : sequence of str
+        Selectors, each a date prefix, a commit prefix or a host name.
+
+    Raises
+    ------
+    TraceError
+        If the file is not a supported archive, or no run matches.
+    """
+
+    def matches(*values: str) -> bool:
+        return all(
+            selector in values
+            or (
+                len(selector) >= MIN_PREFIX_LENGTH and _matches_prefix(values, selector)
+            )
+            for selector in selectors
+        )
+
+    with _open_for_reading(path) as connection:
+        if _is_empty(connection):  # the process that created it was killed
+            raise TraceError(_no_match_message(path, selectors, None))
+        added = _added_since(_check_schema(connection, path)).items()
+        columns = ", ".join(["*", *(f"{sql} AS {name}" for name, sql in added)])
+        connection.row_factory = sqlite3.Row
+        connection.create_function("chosen", 3, matches)
+        select = f"SELECT {columns} FROM run"
+        where = "WHERE chosen(began, revision, host) ORDER BY began"
+        records = connection.execute(f"{select} {where}").fetchall()
+        newest = connection.execute(f"{select} ORDER BY began DESC").fetchone()
+    if newest is not None and not all(map(_is_well_typed, (newest, *records))):
+        raise TraceError(f"{path} {DAMAGED}")
+    if not records:
+        raise TraceError(_no_match_message(path, selectors, newest))
+    name = "@".join([str(path), *selectors])
+    try:
+        omitted = {
+            record["id"]: msgspec.json.decode(
+                record["omitted"], type=list[tuple[Trial, str]]
+            )
+            for record in records
+        }
+        return RunSet(name, tuple(map(_to_run_metrics, records)), omitted=omitted)
+    except ConfigError as error:
+        raise TraceError(f"{path} has runs from a newer version: {error}") from None
+    except (ValueError, RecursionError):
+        raise TraceError(f"{path} {DAMAGED}") from None
+
+
+def count_unfiltered(path: Path) -> int:
+    """Return the number of runs with machine settings that no policy publishes.
+
+    Earlier versions stored such runs, and adding to an archive does not change them.
+    """
+    policy = PublishingPolicy(names=True)
+    with _open_for_reading(path) as connection:
+        query = "SELECT machine, count(*) FROM run GROUP BY machine"
+        machines = connection.execute(query).fetchall()
+    try:
+        return sum(
+            count
+            for text, count in machines
+            if any(
+                policy.machine_setting(key, value) != value
+                for key, value in _decode_string_map(text).items()
+            )
+        )
+    except (ValueError, TypeError, RecursionError):
+        raise TraceError(f"{path} {DAMAGED}") from None
+
+
+def split_selectors(text: str) -> tuple[Path, list[str]]:
+    """Split ``PATH@SELECTOR@...`` into the path and its selectors.
+
+    A file name may itself contain ``@``, so the longest existing path is chosen.
+    """
+    parts = text.split("@")
+    for count in range(len(parts), 0, -1):
+        path = Path("@".join(parts[:count]))
+        if user_text.exists(path):
+            return path, parts[count:]
+    return Path(text), []
+
+
+def commit_hash(row: RunMetrics) -> str:
+    """Return the dsgd_bench commit that produced a run, or ``""`` if unknown."""
+    return flatten_provenance(row.provenance).get("commit.hash", "")
+
+
+def _matches_prefix(values: Sequence[str], selector: str) -> bool:
+    date, commit, _ = values
+    return date.startswith(selector) or commit.startswith(selector)
+
+
+def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]:
+    """Yield the database record of each run."""
+    for row in runs.rows:
+        trial = trials.read_trial(TrialFolder(runs.traces[row.trial.id].parent))
+        if trial is None:
+            continue  # deleted since the results were read
+        settings = policy.trial(json.loads(trial.to_json()))
+        published = Trial.from_json(json.dumps(settings))
+        provenance = policy.provenance_facts(flatten_provenance(row.provenance))
+        labels = row.trial
+        if identity.trial_id(published) != identity.trial_id(trial):
+            provenance[ORIGINAL_CONFIG_KEY] = row.trial.config_id
+            labels = trial_info(published, row.trial.study)
+        machine = {
+            key: policy.machine_setting(key, text) for key, text in row.machine.items()
+        }
+        omitted = [
+            (policy.trial(json.loads(other.to_json())), policy.text(reason))
+            for other, reason in runs.omitted.get(row.trial.id, ())
+            if not (other.repeat or reason.startswith(PILOT_CAUSE))
+        ]
+        record = {
+            "id": row.trial.id,
+            "began": start_time(row),
+            "host": flatten_provenance(row.provenance).get("host.name", ""),
+            "revision": commit_hash(row),
+            "study": row.trial.study,
+            "algorithm": labels.label,
+            "ranks": row.trial.ranks,
+            "slowdown": labels.slowdown,
+            "fabric": row.fabric,
+            "links": row.trial.factors.get("links", ""),
+            "status": row.status,
+            "time_to_target": row.target.seconds,
+            "time_per_epoch": row.times.per_epoch,
+            "ended": next((at for at, _ in row.quality.curve[-1:]), None),
+            "loss": row.quality.loss,
+            "accuracy": row.quality.accuracy,
+            "trial": published.to_json(),
+            "provenance": json.dumps(provenance),
+            "machine": json.dumps(machine),
+            **_target_columns(row),
+            **measurement_columns.to_columns(row, policy),
+            "omitted": json.dumps(omitted),
+        }
+        yield {name: _finite_or_null(value) for name, value in record.items()}
+
+
+def _target_columns(row: RunMetrics) -> dict[str, Any]:
+    return {
+        "target_definition": legacy_runs.target_definition(row) or "",
+        "target_rule": row.target.rule or "",
+        "target_gap": row.target.resolution,
+        "free_average_time": row.target.free_average,
+        "final_all_reduce": row.target.all_reduce,
+    }
+
+
+def _finite_or_null(value: Any) -> Any:
+    """Return a value for storage, replacing NaN and infinities with None (NULL)."""
+    return None if isinstance(value, float) and not isfinite(value) else value
+
+
+def _is_well_typed(record: sqlite3.Row) -> bool:
+    """Return whether a record has every column, each with a value of its type."""
+    values = dict(record)
+    types = {"TEXT": (str,), "INTEGER": (int,), "REAL": (float, type(None))}
+    return all(
+        name in values and type(values[name]) in types[kind]
+        for name, (kind, _) in COLUMNS.items()
+    )
+
+
+def _decode_string_map(text: str) -> dict[str, str]:
+    """Decode a JSON object of strings; raise `ValueError` for anything else."""
+    return msgspec.convert(json.loads(text), dict[str, str])
+
+
+def _to_run_metrics(record: sqlite3.Row) -> RunMetrics:
+    """Convert a database record to a `RunMetrics`, like one read from a trace."""
+    trial = identity.with_current_settings(Trial.from_json(record["trial"]))
+    provenance = _decode_string_map(record["provenance"])
+    info = trial_info(trial, record["study"], record["links"])
+    if config_id := provenance.pop(ORIGINAL_CONFIG_KEY, ""):
+        info = replace(info, id=record["id"], config_id=config_id)
+    ended, loss = record["ended"], record["loss"]
+    run = RunMetrics(
+        trial=info,
+        status=record["status"],
+        reason="",
+        fabric=record["fabric"],
+        provenance=provenance | {"time_utc": record["began"]},
+        machine=_decode_string_map(record["machine"]),
+        target=TargetMetrics(
+            seconds=record["time_to_target"],
+            resolution=record["target_gap"],
+            rule=record["target_rule"] or None,
+            free_average=record["free_average_time"],
+            all_reduce=record["final_all_reduce"],
+            legacy=trial.measure.has_target
+            and record["target_definition"] != legacy_runs.CAUSAL,
+        ),
+        times=TimingMetrics(per_epoch=record["time_per_epoch"]),
+        quality=QualityMetrics(
+            loss=loss,
+            accuracy=record["accuracy"],
+            curve=() if ended is None else ((ended, loss),),
+        ),
+    )
+    return measurement_columns.with_columns(run, dict(record))
+
+
+# ---------------------------------------------------------------- the database
+
+NOT_AN_ARCHIVE = "is not an archive: give a file that dsgd-bench archive wrote"
+DAMAGED = "is damaged or truncated: restore a backup, or archive the results again"
+
+SQLITE_MESSAGES = {
+    sqlite3.SQLITE_BUSY: "is still locked by another process after "
+    f"{LOCK_TIMEOUT_SECONDS:g} s: try again later",
+    sqlite3.SQLITE_CANTOPEN: "cannot be opened: create it with dsgd-bench archive, in "
+    "an existing folder",
+    sqlite3.SQLITE_CORRUPT: DAMAGED,
+    sqlite3.SQLITE_NOTADB: NOT_AN_ARCHIVE,
+    sqlite3.SQLITE_READONLY: "or its folder is write-protected: use a writable copy",
+    sqlite3.SQLITE_FULL: "cannot be written: free some disk space",
+}
+"""Error messages by SQLite error code."""
+
+LOCK_ERRORS = ("SQLITE_IOERR_LOCK", "SQLITE_IOERR_RDLOCK")
+"""Errors on a file system without locks, such as Lustre mounted without ``flock``."""
+
+ROLLBACK_ERRORS = (
+    sqlite3.SQLITE_READONLY,
+    sqlite3.SQLITE_CANTOPEN,
+    sqlite3.SQLITE_IOERR,
+)
+"""Error codes of a journal that cannot be rolled back or removed."""
+
+
+@contextmanager
+def _open_database(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
+    """Open a database in a ``with`` block, converting errors to `TraceError`."""
+    uri = f"{path.absolute().as_uri()}?mode={mode}"
+    try:
+        files.reject_special_file(path)
+        with (
+            closing(
+                sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_SECONDS)
+            ) as connection,
+            connection,
+        ):
+            yield connection
+    except OSError as error:
+        raise TraceError(f"{path} cannot be used ({error.strerror})") from None
+    except sqlite3.Error as error:
+        code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # primary result code
+        message = SQLITE_MESSAGES.get(code, f"cannot be used ({printable(str(error))})")
+        if getattr(error, "sqlite_errorname", "") in LOCK_ERRORS:
+            message = "cannot be locked: keep it on a file system with file locking"
+        journal = Path(f"{path}-journal")
+        if code in ROLLBACK_ERRORS and user_text.exists(journal):
+            message = (
+                "has an interrupted transaction that cannot be rolled back without "
+                f"write access: copy it with {journal.name} to a writable folder"
+            )
+        raise TraceError(f"{path} {message}") from None
+    except UnicodeDecodeError:  # SQLite's error message quotes corrupt text
+        raise TraceError(f"{path} {DAMAGED}") from None
+
+
+@contextmanager
+def _open_for_reading(path: Path) -> Iterator[sqlite3.Connection]:
+    """Open a database for queries only.
+
+    Mode ``ro`` could not roll back the journal of a writer that was killed. With mode
+    ``rw``, SQLite still opens a write-protected file for reading.
+    """
+    with _open_database(path, "rw") as connection:
+        connection.execute("PRAGMA query_only = ON")
+        yield connection
+
+
+def _is_empty(connection: sqlite3.Connection) -> bool:
+    # SQLite before 3.33 does not support the newer name sqlite_schema.
+    return not connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
+
+
+def _check_schema(connection: sqlite3.Connection, path: Path) -> int:
+    """Return an archive's schema; reject other files, later schemas and damage."""
+    application, schema, state = (
+        connection.execute(f"PRAGMA {name}").fetchone()[0]
+        for name in ("application_id", "user_version", "quick_check(1)")
+    )
+    if application != APPLICATION_ID:
+        raise TraceError(f"{path} {NOT_AN_ARCHIVE}")
+    if schema > SCHEMA_VERSION:
+        raise TraceError(
+            f"{path} has schema {schema}, and this version of dsgd-bench reads up to "
+            f"{SCHEMA_VERSION}: update dsgd-bench"
+        )
+    query = "SELECT type FROM sqlite_master WHERE name = 'run' COLLATE NOCASE"
+    if state != "ok" or [kind for (kind,) in connection.execute(query)] != ["table"]:
+        raise TraceError(f"{path} {DAMAGED}")
+    return int(schema)
+
+
+def _no_match_message(
+    path: Path, selectors: Sequence[str], newest: sqlite3.Row | None
+) -> str:
+    """Return the error message for an empty selection, with example selectors."""
+    if newest is None:
+        return f"{path} has no runs: add some with dsgd-bench archive"
+    examples = filter(
+        None, (newest["began"][:10], newest["revision"][:12], newest["host"])
+    )
+    return (
+        f"{path} has no run that matches {' and '.join(selectors)}: give a date, a "
+        f"commit or a host, such as {' or '.join(examples)}"
+    )

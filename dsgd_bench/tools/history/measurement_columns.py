@@ -1,0 +1,90 @@
+"""The archive's columns for throughput, markers and the conditions of a measurement."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from math import isfinite
+from typing import Any
+
+import msgspec
+
+from dsgd_bench.analysis.metrics.disturbance import Disturbance
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.standard.markers import MarkerMetrics
+from dsgd_bench.report.provenance import tuning_variables
+from dsgd_bench.spec.benchmark import RATES_KEY
+from dsgd_bench.tools.bundles.publishing import PublishingPolicy, publish_variable
+
+
+class WorkTotals(msgspec.Struct):
+    """The steps of each worker, and the seconds of all workers by time category."""
+
+    steps: tuple[int, ...] = ()
+    seconds: dict[str, float] = {}
+    steady_seconds: dict[str, float] = {}
+
+
+class LinkRates(msgspec.Struct):
+    """The host of each rank, and its sender with the measured bit/s."""
+
+    hosts: list[str]
+    rates: list[tuple[int, float]]
+
+
+def to_columns(run: RunMetrics, policy: PublishingPolicy) -> dict[str, Any]:
+    """Return the values of a run, as far as `policy` publishes them."""
+    marked, variables = run.marked, tuning_variables(run)
+    try:
+        published = policy.provenance(run.provenance)
+        links = {"hosts": published.get("hosts"), "rates": published.get(RATES_KEY)}
+        rates = msgspec.convert(links, LinkRates)
+    except msgspec.ValidationError:  # the links were not measured
+        rates = None
+    seconds, steady = (
+        {name: x for name, x in spans.items() if isfinite(x)}
+        for spans in (run.times.seconds, run.times.steady_seconds)
+    )
+    documents = {
+        "work": WorkTotals(run.times.steps_per_rank, seconds, steady),
+        "markers": marked and replace(marked, reason=policy.text(marked.reason)),
+        "disturbance": run.times.disturbance,
+        "link_rates": rates,
+        "variables": variables
+        and {name: publish_variable(name, x) for name, x in variables.items()},
+    }
+    return {
+        "nodes": run.trial.nodes,
+        "samples_per_second": run.times.samples_per_second,
+    } | {name: msgspec.json.encode(x).decode() for name, x in documents.items()}
+
+
+def with_columns(run: RunMetrics, record: Mapping[str, Any]) -> RunMetrics:
+    """Return a run with the values of its record; raise `ValueError` if damaged."""
+
+    def decode(name: str, kind: Any) -> Any:
+        return msgspec.json.decode(record[name], type=kind | None)
+
+    provenance = {**run.provenance, "environment": decode("variables", dict[str, str])}
+    if links := decode("link_rates", LinkRates):
+        provenance |= {"hosts": links.hosts, RATES_KEY: links.rates}
+    work = decode("work", WorkTotals) or WorkTotals()
+    times = replace(
+        run.times,
+        steps_per_rank=work.steps,
+        seconds=work.seconds,
+        steady_seconds=work.steady_seconds,
+        samples_per_second=record["samples_per_second"],
+        disturbance=decode("disturbance", Disturbance),
+    )
+    return replace(
+        run,
+        trial=replace(run.trial, nodes=record["nodes"] or _count_nodes(run)),
+        provenance=provenance,
+        times=times,
+        marked=decode("markers", MarkerMetrics),
+    )
+
+
+def _count_nodes(run: RunMetrics) -> int:
+    """Return the nodes of a run from an earlier schema, which lists only its hosts."""
+    hosts = run.fabric != "virtual" and run.provenance.get("hosts")
+    return len(hosts.split(", ")) if hosts else run.trial.nodes

@@ -1,0 +1,285 @@
+"""Before/after comparison of two sets of runs, as tables, FOM lines and messages.
+
+The two sets have common configurations, but need not be ordered in time: they can also
+come from two MPI libraries or two machines.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis.aggregation import RunGroup
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.regressions import (
+    ConfigKey,
+    TimeChange,
+    config_key,
+    group_by_config,
+)
+from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.escape import printable
+from dsgd_bench.io.fom_line import format_fom
+from dsgd_bench.report import warnings
+from dsgd_bench.report.disturbance import check_disturbed
+from dsgd_bench.report.export import fom
+from dsgd_bench.report.tables import renderers
+from dsgd_bench.report.tables.table import TableSection
+from dsgd_bench.tools.history import provenance_diff, regression_table
+from dsgd_bench.tools.history.methods import METHODS, method_of
+from dsgd_bench.tools.history.regression_table import ChangeRow
+from dsgd_bench.tools.history.run_set import RunSet, pluralize
+from dsgd_bench.tools.history.time_method import TimeMethod
+
+MAX_LISTED_CONFIGS = 4
+"""Maximum number of configurations that a message lists; the rest are counted."""
+
+
+@dataclass(frozen=True)
+class RunComparison:
+    """The performance changes between two sets of runs.
+
+    Attributes
+    ----------
+    before, after : RunSet
+    changes : tuple of TimeChange
+        One entry per configuration that occurs in both sets.
+    allowed : float or None
+        Tolerated slowdown as a fraction (0.05 is 5 %); None for no regression check.
+    """
+
+    before: RunSet
+    after: RunSet
+    changes: tuple[TimeChange, ...]
+    allowed: float | None = None
+
+    @classmethod
+    def of(
+        cls, before: RunSet, after: RunSet, allowed: float | None = None
+    ) -> "RunComparison":
+        """Compare two sets of runs.
+
+        Raises
+        ------
+        ConfigError
+            If the sets have no configuration in common, or are results of different
+            versions or sizes of a benchmark.
+        """
+        for method in METHODS:
+            before, after = method.align(before, after)
+        mixed = _mixed_configs(before, after)
+        earlier, later = (_comparable(runs.rows, mixed) for runs in (before, after))
+        changes = [
+            change
+            for method in METHODS
+            for change in method.compare(
+                method.pair(_select(method, earlier), _select(method, later)),
+                allowed or 0.0,
+            )
+        ]
+        if not changes:
+            raise ConfigError(_no_overlap_message(before, after))
+        return cls(before, after, tuple(changes), allowed)
+
+    @property
+    def regressions(self) -> list[TimeChange]:
+        """The configurations that are significantly slower by more than `allowed`."""
+        return [change for change in self.changes if change.is_regression]
+
+    @property
+    def too_few_repeats(self) -> str:
+        """A message if there are too few repeats for any significance, else ``""``."""
+        messages = [method.too_few_repeats(x) for method, x in self._by_method.items()]
+        return next(filter(None, messages), "")
+
+    @property
+    def invalid_results(self) -> int:
+        """The number of later trials or configurations that fail their checks."""
+        found = (method.invalid_results(x) for method, x in self._by_method.items())
+        return self.after.invalid + sum(found)
+
+    def lines(self) -> Iterator[str]:
+        """Yield FOM lines: each configuration's time ratio, and counts of changes."""
+        for change in (row.change for _, study in self._studies for row in study):
+            if change.comparison:
+                ratio = change.comparison.ratio
+                for name in self._names[config_key(change.after.first)]:
+                    yield format_fom(f"after_over_before[{name}]", ratio.value, "1")
+                    yield format_fom(f"after_over_before_low[{name}]", ratio.low, "1")
+                    yield format_fom(f"after_over_before_high[{name}]", ratio.high, "1")
+        results = [change.significance for change in self.changes]
+        yield format_fom("points", len(results), "count")
+        yield format_fom("points_faster", results.count(Significance.FASTER), "count")
+        yield format_fom("points_slower", results.count(Significance.SLOWER), "count")
+        if self.allowed is not None:
+            yield format_fom("points_beyond", len(self.regressions), "count")
+
+    def terminal(self, *, columns: int | None = None) -> str:
+        """Return the time changes, environment differences and omitted runs as text.
+
+        Parameters
+        ----------
+        columns : int, optional
+            Line width in characters; by default the terminal's width.
+        """
+        limit = renderers.terminal_width() if columns is None else columns
+        parts = []
+        for name, rows in self._studies:
+            for method in METHODS:
+                own = [x for x in rows if method_of(x.change.after.first) is method]
+                for section in method.sections(own) if own else ():
+                    parts += _format_section(name, section, limit)
+        for method in self._by_method:
+            for section in method.overviews(self.before, self.after):
+                width = min(limit, renderers.MAX_TEXT_COLUMNS)
+                table = renderers.render_wrapped(section.table, width)
+                parts += [printable(f"{section.title}:"), table, ""]
+        old = [row for change in self.changes for row in change.before.rows]
+        new = [row for change in self.changes for row in change.after.rows]
+        settings = {
+            name: sides
+            for method, changes in self._by_method.items()
+            for name, sides in method.setting_differences(changes).items()
+        }
+        names = (self.before.name, self.after.name)
+        differences = provenance_diff.differences_table(names, old, new, settings)
+        disturbed = [
+            renderers.wrap_paragraph(f"Warning for {name}: {text}", limit)
+            for name, runs in zip(names, (old, new), strict=True)
+            for text in check_disturbed(runs)
+        ]
+        parts += [renderers.render_text(differences, limit), "", *disturbed]
+        return "\n".join([*parts, *map(printable, self._messages())])
+
+    def _messages(self) -> Iterator[str]:
+        yield from self._legacy_warnings()
+        yield from self._exclusion_messages(
+            self.before, [x.before for x in self.changes], self.after
+        )
+        yield from self._exclusion_messages(
+            self.after, [x.after for x in self.changes], self.before
+        )
+        if self.allowed is not None and not self.too_few_repeats:
+            names = (
+                self._list_configs([change.after for change in self.regressions])
+                or "none"
+            )
+            percent = 100 * self.allowed
+            yield f"Significantly slower by more than {percent:g} %: {names}."
+
+    def _legacy_warnings(self) -> Iterator[str]:
+        """Yield a warning if any compared run uses the legacy time to target."""
+        groups = [g for change in self.changes for g in (change.before, change.after)]
+        if not any(legacy_runs.has_legacy(group.rows) for group in groups):
+            return
+        yield f"Warning: some runs use {warnings.LEGACY_CAUSE}."
+        mixed = _mixed_configs(self.before, self.after)
+        if affected := [
+            c.after for c in self.changes if config_key(c.after.first) in mixed
+        ]:
+            yield (
+                "Other runs use the current definition, so only the time per epoch is "
+                f"compared for: {self._list_configs(affected)}."
+            )
+        yield warnings.LEGACY_REMEDY
+
+    def _exclusion_messages(
+        self, runs: RunSet, paired: Sequence[RunGroup], other: RunSet
+    ) -> Iterator[str]:
+        """Yield messages about the runs that are excluded from the comparison."""
+        groups = group_by_config(runs.rows)
+        matched = {*map(config_key, other.rows), *(config_key(x.first) for x in paired)}
+        unmatched = [
+            group
+            for method in METHODS
+            for group in _select(method, runs.rows)
+            if config_key(group.first) not in matched
+        ]
+        if unmatched:
+            yield f"Only in {runs.name}: {self._list_configs(unmatched)}."
+        superseded = len(runs.rows) - sum(len(group.rows) for group in groups.values())
+        if superseded:
+            yield (
+                f"Excluded from {runs.name}: {pluralize(superseded, 'earlier run')} of "
+                "trials that were run again."
+            )
+        yield from runs.exclusion_messages()
+
+    @cached_property
+    def _by_method(self) -> dict[TimeMethod, list[TimeChange]]:
+        changes: dict[TimeMethod, list[TimeChange]] = {}
+        for change in self.changes:
+            changes.setdefault(method_of(change.after.first), []).append(change)
+        return changes
+
+    @cached_property
+    def _studies(self) -> list[tuple[str, list[ChangeRow]]]:
+        return list(regression_table.group_by_study(self.changes))
+
+    def _list_configs(self, groups: Sequence[RunGroup]) -> str:
+        names = [self._name(group) for group in groups[:MAX_LISTED_CONFIGS]]
+        omitted = len(groups) - MAX_LISTED_CONFIGS
+        return "; ".join([*names, *([f"and {omitted} more"] if omitted > 0 else [])])
+
+    def _name(self, group: RunGroup) -> str:
+        """Return a configuration's name in messages; by default its FOM lines' name."""
+        own = method_of(group.first).name_config(group)
+        return own or self._names[config_key(group.first)][0]
+
+    @cached_property
+    def _names(self) -> dict[ConfigKey, list[str]]:
+        """The name of each configuration, followed by its former name if any."""
+        groups = group_by_config(self.before.rows) | group_by_config(self.after.rows)
+        rows = {name: group.first for name, group in groups.items()}
+        both = fom.with_both_names(list(rows.values()))
+        names = [fom.trial_names(each, seeds=False) for each in both]
+        return {
+            key: list(dict.fromkeys(n[row.trial.study, row.trial.id] for n in names))
+            for key, row in rows.items()
+        }
+
+
+def _select(method: TimeMethod, runs: Sequence[RunMetrics]) -> Sequence[RunGroup]:
+    """Return the configurations that a method compares."""
+    own = (run for run in runs if method_of(run) is method)
+    return method.select([*group_by_config(own).values()])
+
+
+def _format_section(study: str, section: TableSection, width: int) -> list[str]:
+    title = printable(", ".join(filter(None, (study, section.title))))
+    prose = min(width, renderers.MAX_TEXT_COLUMNS)
+    notes = [renderers.wrap_paragraph(note, prose) for note in section.notes]
+    return [f"{title}:", renderers.render_text(section.table, width), *notes, ""]
+
+
+def _mixed_configs(before: RunSet, after: RunSet) -> set[ConfigKey]:
+    """Return common configurations that mix legacy and current times to target."""
+    earlier, later = group_by_config(before.rows), group_by_config(after.rows)
+    return {
+        name
+        for name in earlier.keys() & later.keys()
+        if legacy_runs.is_mixed(earlier[name].rows + later[name].rows)
+    }
+
+
+def _comparable(rows: Sequence[RunMetrics], mixed: set[ConfigKey]) -> list[RunMetrics]:
+    """Return the runs, clearing the time to target of configurations in `mixed`."""
+    return [
+        replace(row, target=replace(row.target, seconds=None))
+        if config_key(row) in mixed
+        else row
+        for row in rows
+    ]
+
+
+def _no_overlap_message(before: RunSet, after: RunSet) -> str:
+    """Return the error message for two sets of runs that cannot be compared."""
+    for runs in (before, after):
+        if not runs.rows:
+            return f"{runs.name} has no valid finished run: there is nothing to compare"
+    groups = [list(group_by_config(runs.rows).values()) for runs in (before, after)]
+    return (
+        f"{before.name} and {after.name} have no configuration in common: in the most "
+        f"similar pair, {provenance_diff.describe_closest_configs(*groups)}"
+    )

@@ -1,0 +1,133 @@
+"""Pairing of a benchmark's results between machines of different shapes."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from dsgd_bench.analysis.labels import ENV_PREFIX
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.config.standard import own_model
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.tools.history.run_set import RunSet
+
+
+def version_of(run: RunMetrics) -> int:
+    """Return the version of a run's benchmark; 0 if it belongs to none."""
+    return int(run.trial.factors.get("benchmark.version", 0))
+
+
+def align(
+    before: RunSet, after: RunSet, is_chosen: Callable[[RunMetrics], bool]
+) -> tuple[RunSet, RunSet]:
+    """Return two sets of runs in which the chosen trials match by their nodes.
+
+    Raises
+    ------
+    ConfigError
+        If both have a benchmark's results, but none of the same definition or number
+        of nodes.
+    """
+    _check_common_version(before, after)
+    _check_common_definition(before, after)
+    _check_common_nodes(before, after)
+    by_nodes = all(
+        _has_one_shape([*filter(is_chosen, runs.rows)]) for runs in (before, after)
+    )
+
+    def rekey(runs: RunSet) -> RunSet:
+        rows = (rekeyed(x, by_nodes=by_nodes) if is_chosen(x) else x for x in runs.rows)
+        return replace(runs, rows=tuple(rows))
+
+    return rekey(before), rekey(after)
+
+
+def _check_common_version(before: RunSet, after: RunSet) -> None:
+    earlier, later = ({*map(version_of, runs.rows)} - {0} for runs in (before, after))
+    if earlier and later and earlier.isdisjoint(later):
+        oldest = min(earlier | later)
+        raise ConfigError(
+            f"{before.name} (version {max(earlier)} of the benchmark) and {after.name} "
+            f"(version {max(later)}) are not comparable, because the versions measure "
+            "different things: run the study standard on both machines, or "
+            f"standard-{oldest} to compare with version {oldest}"
+        )
+
+
+def _check_common_definition(before: RunSet, after: RunSet) -> None:
+    earlier, later = (
+        set(filter(None, map(describe_definition, runs.rows)))
+        for runs in (before, after)
+    )
+    if earlier and later and earlier.isdisjoint(later):
+        raise ConfigError(
+            f"{before.name} ({' and '.join(sorted(earlier))}) and {after.name} "
+            f"({' and '.join(sorted(later))}) are not comparable: run the benchmark "
+            "with the same size and settings on both machines"
+        )
+
+
+def _check_common_nodes(before: RunSet, after: RunSet) -> None:
+    earlier, later = (
+        sorted({run.trial.nodes for run in runs.rows if describe_definition(run)})
+        for runs in (before, after)
+    )
+    if earlier and later and set(earlier).isdisjoint(later):
+        raise ConfigError(
+            f"{before.name} (nodes: {', '.join(map(str, earlier))}) and {after.name} "
+            f"(nodes: {', '.join(map(str, later))}) have no node count in common: run "
+            "the benchmark on the same number of nodes"
+        )
+
+
+def describe_definition(run: RunMetrics) -> str:
+    """Return what comparable results share; empty if a run is not a benchmark's."""
+    settings = run.trial.factors
+    if "benchmark.version" not in settings:
+        return ""
+    return ", ".join(
+        [
+            f"version {settings['benchmark.version']}",
+            f"size {settings['benchmark.size']}",
+            f"{settings['benchmark.gradients']} gradients",
+            *own_model.resolve_sweeps(settings),
+        ]
+    )
+
+
+def setup_of(run: RunMetrics) -> tuple[object, ...]:
+    """Return what the runs of one answer share, besides their definition."""
+    settings = run.trial.factors
+    network = settings.get("network.name")
+    return run.fabric, settings["compute.device"], network, *_swept_variables(run)
+
+
+def _swept_variables(run: RunMetrics) -> list[tuple[str, object]]:
+    return sorted(x for x in run.trial.factors.items() if x[0].startswith(ENV_PREFIX))
+
+
+def _shape(run: RunMetrics) -> tuple[object, ...]:
+    settings = run.trial.factors
+    return run.trial.ranks, settings["compute.device"], settings.get("network.name")
+
+
+def _has_one_shape(runs: Sequence[RunMetrics]) -> bool:
+    """Return whether the nodes determine the ranks and the device of each run."""
+    sizes = {(describe_definition(r), r.trial.nodes, _shape(r)) for r in runs}
+    return len(sizes) == len({size[:2] for size in sizes})
+
+
+def place_of(run: RunMetrics) -> tuple[str, str]:
+    """Return what a `rekeyed` run shares with those of other algorithms."""
+    return run.trial.config_id.partition("\n")[0], run.fabric
+
+
+def rekeyed(run: RunMetrics, *, by_nodes: bool) -> RunMetrics:
+    """Return a run whose configuration id is its place and, in a second line, form."""
+    definition = describe_definition(run)
+    trial, settings = run.trial, run.trial.factors
+    env = _swept_variables(run)
+    size = (trial.nodes,) if by_nodes else (trial.nodes, *_shape(run))
+    form = trial.label, trial.ranks_per_worker > 1
+    place = definition, trial.slowdown, trial.accumulation, size, env
+    key = f"{place!r}\n{form!r}"
+    factors = {name: value for name, value in settings.items() if name != "links"}
+    return replace(run, trial=replace(trial, config_id=key, factors=factors))

@@ -1,0 +1,103 @@
+"""The method by which runs are compared unless their kind of study has its own."""
+
+from collections.abc import Iterator, Sequence
+
+from dsgd_bench.analysis.aggregation import RunGroup
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.regressions import TimeChange, compare_groups, config_key
+from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.analysis.stats.paired import min_pairs
+from dsgd_bench.report.tables import results
+from dsgd_bench.report.tables.table import TableSection
+from dsgd_bench.tools.history import regression_table
+from dsgd_bench.tools.history.provenance_diff import ValueSets
+from dsgd_bench.tools.history.regression_table import ChangeRow
+from dsgd_bench.tools.history.run_set import RunSet, pluralize
+
+TO_TARGET_UNIT = "s to target"
+
+GroupPairs = Sequence[tuple[RunGroup, RunGroup]]
+"""The earlier and the later runs of each configuration."""
+
+
+class TimeMethod:
+    """Comparison of times to target, or of times per epoch, by the signed-rank test.
+
+    A kind of study overrides what differs for it, and is listed in `methods`.
+    """
+
+    def applies_to(self, run: RunMetrics) -> bool:  # noqa: ARG002
+        """Return whether this method can compare a run."""
+        return True
+
+    def align(self, before: RunSet, after: RunSet) -> tuple[RunSet, RunSet]:
+        """Return both sets with equal configuration keys for comparable runs."""
+        return before, after
+
+    def select(self, groups: Sequence[RunGroup]) -> Sequence[RunGroup]:
+        """Return the configurations of one side that are meant to be compared."""
+        return groups
+
+    def pair(self, before: Sequence[RunGroup], after: Sequence[RunGroup]) -> GroupPairs:
+        """Return each later configuration that has an earlier one to compare with."""
+        earlier = {config_key(group.first): group for group in before}
+        return [(old, x) for x in after if (old := earlier.get(config_key(x.first)))]
+
+    def find_successions(self, runs: Sequence[RunMetrics]) -> GroupPairs:  # noqa: ARG002
+        """Return the measurements of an archive that continue another configuration."""
+        return ()
+
+    def compare(self, pairs: GroupPairs, tolerance: float = 0.0) -> list[TimeChange]:
+        """Test the configurations as one family; `tolerance` is a fraction."""
+        return compare_groups(pairs, tolerance)
+
+    def figures(self, groups: Sequence[RunGroup]) -> tuple[str, list[Estimate | None]]:
+        """Return the unit and the figures of one configuration's measurements."""
+        if any(group.reached for group in groups):
+            return TO_TARGET_UNIT, [group.time_to_target for group in groups]
+        return "s per epoch", [group.time_per_epoch for group in groups]
+
+    def name_config(self, group: RunGroup) -> str:  # noqa: ARG002
+        """Return the name of a configuration in the words of the tables, or ``""``."""
+        return ""
+
+    def sections(self, rows: Sequence[ChangeRow]) -> Iterator[TableSection]:
+        """Yield the tables of one study, with their notes."""
+        table = regression_table.comparison_table(rows)
+        yield TableSection("", table, results.notes(table, []))
+
+    def overviews(
+        self,
+        before: RunSet,  # noqa: ARG002
+        after: RunSet,  # noqa: ARG002
+    ) -> Iterator[TableSection]:
+        """Yield tables about all runs of the two sets, and not only the paired ones."""
+        yield from ()
+
+    def setting_differences(
+        self,
+        changes: Sequence[TimeChange],  # noqa: ARG002
+    ) -> dict[str, ValueSets]:
+        """Return the settings that differ although `align` has paired the runs."""
+        return {}
+
+    def invalid_results(self, changes: Sequence[TimeChange]) -> int:  # noqa: ARG002
+        """Count the configurations whose later runs finished, but must fail a check."""
+        return 0
+
+    def too_few_repeats(self, changes: Sequence[TimeChange]) -> str:
+        """Return why no difference can be significant, or ``""``."""
+        ratios = [change.comparison.ratio for change in changes if change.comparison]
+        repeats = max((ratio.count for ratio in ratios), default=0)
+        return describe_shortage(repeats, min_pairs(max(len(ratios), 1)), len(changes))
+
+
+def describe_shortage(repeats: int, needed: int, configurations: int) -> str:
+    """Return a message if there are fewer repeats than a test needs, or ``""``."""
+    if repeats >= needed:
+        return ""
+    return (
+        f"with {pluralize(repeats, 'repeat')} of "
+        f"{pluralize(configurations, 'configuration')}, no difference can be "
+        f"statistically significant: set study.repeats to at least {needed}"
+    )

@@ -1,0 +1,278 @@
+"""Performance history of archived configurations across commits."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+
+from dsgd_bench.analysis import labels, legacy_runs
+from dsgd_bench.analysis.aggregation import RunGroup
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.regressions import (
+    ConfigKey,
+    TimeChange,
+    config_key,
+    start_time,
+)
+from dsgd_bench.analysis.standard.hours.critical_batch import with_critical_batch
+from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.escape import token
+from dsgd_bench.report import former_names, warnings
+from dsgd_bench.report.export import fom
+from dsgd_bench.report.tables.numbers import MISSING, format_estimate
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.tools.history import provenance_diff
+from dsgd_bench.tools.history.archive import commit_hash
+from dsgd_bench.tools.history.methods import METHODS, method_of
+from dsgd_bench.tools.history.run_set import RunSet
+from dsgd_bench.tools.history.time_method import TO_TARGET_UNIT
+
+COMMIT_KEY, COMMIT_DIGITS = "commit.hash", 12
+"""Provenance key of the commit hash, and the number of its digits that are shown."""
+
+MAX_LISTED_DIFFERENCES = 2
+"""Maximum number of environment differences that are listed; the rest are counted."""
+
+
+@dataclass(frozen=True)
+class HistoryEntry:
+    """One measurement of a configuration in its history.
+
+    Attributes
+    ----------
+    group : RunGroup
+        The runs of this measurement.
+    time : Estimate or None
+        Median of the time that is compared, in the unit of its history.
+    change : TimeChange or None
+        Comparison with the previous entry; None for the first entry, and where the
+        definition of time to target changes.
+    """
+
+    group: RunGroup
+    time: Estimate | None
+    change: TimeChange | None
+
+    @property
+    def started(self) -> str:
+        """The start time of the earliest run."""
+        return min(map(start_time, self.group.rows))
+
+    @property
+    def is_significant(self) -> bool:
+        """Whether the change from the previous entry is statistically significant."""
+        return (
+            self.change is not None
+            and self.change.significance is not Significance.INCONCLUSIVE
+        )
+
+
+@dataclass(frozen=True)
+class ConfigHistory:
+    """A configuration's history; `name` is its FOM name, `unit` names the metric."""
+
+    name: str
+    unit: str
+    entries: tuple[HistoryEntry, ...]
+
+
+def select_histories(runs: RunSet, filters: Sequence[str] = ()) -> list[ConfigHistory]:
+    """Return the histories of the configurations that match all filters, by name.
+
+    Parameters
+    ----------
+    runs : RunSet
+        The runs of an archive.
+    filters : sequence of str
+        Filters: name components such as ``"adpsgd"``, or settings such as
+        ``"ranks=4"``. One string may hold several, comma-separated as in FOM names.
+
+    Raises
+    ------
+    ConfigError
+        If no configuration matches.
+    """
+    rows_by_config: dict[ConfigKey, list[RunMetrics]] = {}
+    rows = sorted(with_critical_batch(runs.rows), key=start_time)
+    for row in rows:
+        rows_by_config.setdefault(config_key(row), []).append(row)
+    named = dict(_name_configs(list(rows_by_config.values())))
+    required = {part for text in filters for part in text.split(",") if part}
+    required = {part for part in required if not part.startswith("seed=")}
+    selected = [
+        name
+        for name in sorted(named)
+        if required <= _matching_filters(name, named[name][-1])
+    ]
+    if not selected:
+        raise ConfigError(
+            f"{runs.name} has no configuration that matches "
+            f"{' and '.join(sorted(required))}: give parts of a name such as "
+            f"{min(named)}"
+        )
+    predecessors = {
+        _identify(new): old
+        for method in METHODS
+        for old, new in method.find_successions(
+            [x for x in rows if method_of(x) is method]
+        )
+    }
+    return [_build_history(name, named[name], predecessors) for name in selected]
+
+
+def _identify(measurement: RunGroup) -> tuple[str, str]:
+    return measurement.first.trial.id, start_time(measurement.first)
+
+
+def _name_configs(
+    configs: Sequence[Sequence[RunMetrics]],
+) -> Iterator[tuple[str, Sequence[RunMetrics]]]:
+    """Yield each configuration's name, which is unique in its study, and its runs."""
+    studies: dict[str, list[Sequence[RunMetrics]]] = {}
+    for rows in configs:
+        studies.setdefault(rows[-1].trial.study, []).append(rows)
+    for study, study_configs in studies.items():
+        names = fom.trial_names([rows[-1] for rows in study_configs], seeds=False)
+        prefix = f"study={token(study)}," if len(studies) > 1 else ""
+        for rows in study_configs:
+            yield prefix + names[study, rows[-1].trial.id], rows
+
+
+def _matching_filters(name: str, row: RunMetrics) -> set[str]:
+    """Return the filters that match a configuration: name components and settings."""
+    former = former_names.respell(row, former=True)
+    settings = [*row.trial.factors.items(), *former.trial.factors.items()]
+    (former_name,) = fom.trial_names([former], seeds=False).values()
+    return {
+        *f"{name},{former_name}".split(","),
+        *(token(f"{k}={labels.format_short(v)}") for k, v in settings),
+    }
+
+
+def split_measurements(rows: Iterable[RunMetrics]) -> list[RunGroup]:
+    """Split a configuration's chronologically ordered runs into measurements.
+
+    A new measurement begins when the commit or the definition of time to target
+    changes, or when a repeat is run again.
+    """
+    measurements: list[dict[tuple[int, int], RunMetrics]] = []
+    last_version = None
+    for row in rows:
+        version = commit_hash(row), row.target.legacy
+        repeat = row.trial.repeat, row.trial.seed
+        if version != last_version or repeat in measurements[-1]:
+            measurements.append({})
+        measurements[-1][repeat], last_version = row, version
+    return [
+        RunGroup(tuple(row for _, row in sorted(runs.items()))) for runs in measurements
+    ]
+
+
+def _build_history(
+    name: str,
+    rows: Sequence[RunMetrics],
+    predecessors: Mapping[tuple[str, str], RunGroup],
+) -> ConfigHistory:
+    groups = split_measurements(rows)
+    method = method_of(rows[-1])
+    unit, times = method.figures(groups)
+    pairs = {
+        index: (old, new)
+        for index, (old, new) in enumerate(pairwise(groups), 1)
+        if not (unit == TO_TARGET_UNIT and legacy_runs.is_mixed(old.rows + new.rows))
+    }
+    for index, group in enumerate(groups):
+        if predecessor := predecessors.get(_identify(group)):
+            pairs[index] = predecessor, group
+    changes = dict(zip(pairs, method.compare(list(pairs.values())), strict=True))
+    entries = tuple(
+        map(HistoryEntry, groups, times, map(changes.get, range(len(groups))))
+    )
+    return ConfigHistory(name, unit, entries)
+
+
+def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
+    """Return a warning if any time to target shown uses the legacy definition."""
+    shown = (
+        entry
+        for history in histories
+        if history.unit == TO_TARGET_UNIT
+        for entry in history.entries
+    )
+    if not any(legacy_runs.has_legacy(entry.group.rows) for entry in shown):
+        return []
+    return [
+        f"Warning: times marked {legacy_runs.LEGACY_SUFFIX} use "
+        f"{warnings.LEGACY_CAUSE}. They are not compared with other times.",
+        warnings.LEGACY_REMEDY,
+    ]
+
+
+def history_table(history: ConfigHistory) -> ReportTable:
+    """Return a table with one row per measurement of the configuration."""
+    columns = (
+        ReportColumn(
+            "started",
+            "UTC",
+            lambda entry: entry.started[: provenance_diff.TIMESTAMP_LENGTH],
+            left=True,
+        ),
+        ReportColumn("commit", "", _format_commit, left=True),
+        ReportColumn("runs", "", lambda entry: str(len(entry.group.rows))),
+        ReportColumn(
+            "time", history.unit, lambda entry: _format_time(entry, history.unit)
+        ),
+        ReportColumn("ratio to previous", "1", _format_ratio),
+        ReportColumn("verdict", "", _format_verdict),
+        ReportColumn("other changes", "", _format_other_changes),
+    )
+    cells = tuple(
+        tuple(column.cell(entry) for column in columns) for entry in history.entries
+    )
+    return ReportTable(columns, cells)
+
+
+def _format_time(entry: HistoryEntry, unit: str) -> str:
+    text = format_estimate(entry.time)
+    return (
+        legacy_runs.mark_if_legacy(text, entry.group.rows)
+        if unit == TO_TARGET_UNIT
+        else text
+    )
+
+
+def _format_commit(entry: HistoryEntry) -> str:
+    return commit_hash(entry.group.first)[:COMMIT_DIGITS] or MISSING
+
+
+def _format_ratio(entry: HistoryEntry) -> str:
+    comparison = entry.change and entry.change.comparison
+    return format_estimate(comparison.ratio) if comparison else MISSING
+
+
+def _format_verdict(entry: HistoryEntry) -> str:
+    return entry.change.significance.label if entry.change else MISSING
+
+
+def _format_other_changes(entry: HistoryEntry) -> str:
+    """List environment differences, except the commit, in this and the prior entry."""
+    runs = entry.group.rows
+    before = entry.change.before.rows if entry.change else runs
+    names = [
+        name
+        for name in provenance_diff.find_differences(before, runs)
+        if name != COMMIT_KEY
+    ]
+    if entry.change:
+        method = method_of(entry.group.first)
+        names[:0] = method.setting_differences([entry.change])
+        earlier = method.name_config(entry.change.before)
+        if earlier != method.name_config(entry.group):
+            names.insert(0, f"follows {earlier}")
+    omitted = (
+        [f"and {len(names) - MAX_LISTED_DIFFERENCES} more"]
+        if len(names) > MAX_LISTED_DIFFERENCES
+        else []
+    )
+    return ", ".join([*names[:MAX_LISTED_DIFFERENCES], *omitted]) or MISSING

@@ -1,0 +1,222 @@
+"""The runs behind the papers' claims: simulations, searches, and stored rows."""
+
+import csv
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, replace
+from math import inf
+from typing import Any, NamedTuple
+
+import numpy as np
+from msgspec import structs
+
+from dsgd_bench.analysis.claims.catalog import Paper, StudyUse, read_catalog
+from dsgd_bench.analysis.claims.observations import (
+    Labels,
+    Observation,
+    labels_of,
+    observe_times,
+    observe_training,
+    select,
+)
+from dsgd_bench.analysis.claims.verdicts import MIN_SEEDS
+from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate
+from dsgd_bench.api.execution import results_of, simulate_with_progress
+from dsgd_bench.config import networks, shipped
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError, LaunchError
+from dsgd_bench.spec.trial import BudgetSpec, Study, Trial
+from dsgd_bench.study.loader import read_study
+from dsgd_bench.tools.sample_factors import published
+from dsgd_bench.tools.sample_factors.study_factors import EfficiencyStudy
+from dsgd_bench.tools.sample_factors.workload import global_batch, inspect_workload
+from dsgd_bench.tools.tuning.study_tuning import TuningSetup
+from dsgd_bench.trace.reader import Trace
+from dsgd_bench.trial.scoring.final_evaluation import INTERVALS
+
+
+class PaperTrials(NamedTuple):
+    """The trials of one shipped study that the papers read.
+
+    Attributes
+    ----------
+    simulated : Study
+        The trials that run once per seed, with the study's own learning rate.
+    tuned : Study
+        The trials whose learning rate is searched for.
+    trained : set of str
+        The ids of the `simulated` trials whose accuracy is read.
+    """
+
+    simulated: Study
+    tuned: Study
+    trained: set[str]
+
+
+def observe(
+    papers: Sequence[Paper], setup: TuningSetup, *, quick: bool
+) -> list[Observation]:
+    """Run what the papers need and the results folder lacks; return all results.
+
+    Raises
+    ------
+    ConfigError
+        If a data set is missing; nothing has run then.
+    LaunchError
+        If a run fails, or another process is running it.
+    TraceError
+        If the results folder cannot be written.
+    """
+    plans = plan_studies(papers, quick=quick)
+    for plan in plans:
+        if plan.trained or plan.tuned.trials:
+            _check_data((plan.simulated.trials or plan.tuned.trials)[0])
+    observations = list(read_reference_table())
+    for number, plan in enumerate(plans, 1):
+        setup.announce(f"study {number} of {len(plans)}: {plan.tuned.name}")
+        simulated = list(_simulate(plan, setup)) if plan.simulated.trials else []
+        for tuned in _tune(plan.tuned, setup) if plan.tuned.trials else ():
+            timed = select(simulated, tuned.labels)
+            simulated = [each for each in simulated if each not in timed]
+            observations.append(replace(tuned, epoch=timed[0].epoch if timed else {}))
+        observations += simulated
+    return observations
+
+
+def plan_studies(papers: Sequence[Paper], *, quick: bool) -> list[PaperTrials]:
+    """Return the shipped studies, each cut down to the trials that the papers read."""
+    timed, trained = (
+        [labels for paper in papers for labels in paper.selections(timed=is_timed)]
+        for is_timed in (True, False)
+    )
+    plans = []
+    for name, use in read_catalog().studies.items():
+        if not any(labels["study"] == name for labels in (*timed, *trained)):
+            continue
+        study = _read_study(name, use, quick=quick)
+        training = tuple(t for t in study.trials if _is_wanted(name, t, trained))
+        full, tuned = ((), training) if use.tuned else (training, ())
+        brief = [
+            t for t in study.trials if _is_wanted(name, t, timed) and t not in full
+        ]
+        if use.timed_epochs and not quick:
+            budget = BudgetSpec(epochs=use.timed_epochs)
+            brief = [structs.replace(trial, budget=budget) for trial in brief]
+        simulated = structs.replace(study, trials=(*full, *brief))
+        ids = set(map(trial_id, full))
+        plans.append(PaperTrials(simulated, _with_trials(study, tuned), ids))
+    return plans
+
+
+def _with_trials(study: Study, trials: tuple[Trial, ...]) -> Study:
+    """Keep some trials, and only the keys of ``tune.fixed`` that they still have."""
+    tables = dict(study.tables)
+    if fixed := tables.get("tune", {}).get("fixed"):
+        keys = {key for trial in trials for key in trial.flat()}
+        tables["tune"] = tables["tune"] | {"fixed": sorted(keys.intersection(fixed))}
+    return structs.replace(study, trials=trials, tables=tables)
+
+
+def _read_study(name: str, use: StudyUse, *, quick: bool) -> Study:
+    tables = dict(read_study(shipped.studies()[name]).tables)
+    listed = tables["algorithm"]
+    tables["algorithm"] = (listed if isinstance(listed, list) else [listed]) + use.added
+    tables["exclude"] = [*tables.get("exclude", ()), *use.exclude]
+    changes = use.changes | {"study.repeats": MIN_SEEDS}
+    if quick:
+        changes |= use.quick | {"study.repeats": 1}
+        for table in tables["algorithm"]:
+            table.update(use.quick_settings.get(str(table["kind"]), {}))
+    return networks.with_simulated_network(read_study(tables, changes, name=name))
+
+
+def _is_wanted(study: str, trial: Trial, wanted: Sequence[Labels]) -> bool:
+    labels = labels_of(study, trial).items()
+    return any(each.items() <= labels for each in wanted)
+
+
+def _check_data(trial: Trial) -> None:
+    try:
+        inspect_workload(trial)
+    except ConfigError as error:
+        raise ConfigError(f"{error}; --quick needs no download") from None
+
+
+def _simulate(plan: PaperTrials, setup: TuningSetup) -> Iterator[Observation]:
+    study = plan.simulated
+    ran = simulate_with_progress(study, setup.results, setup.jobs, silent=setup.silent)
+    if ran.failed:
+        raise LaunchError(f"a trial of {study.name} failed: {ran.failed[0][1]}")
+    if ran.locked or ran.stopped:
+        raise LaunchError(
+            f"trials in {ran.folder} were stopped or are running in another process: "
+            "repeat the command later"
+        )
+    trials = {trial_id(trial): trial for trial in study.trials}
+    results = results_of(ran, study)
+    for group in results.report.studies[0].groups:
+        trial = trials[group.first.trial.id]
+        labels = labels_of(study.name, trial)
+        if group.first.trial.id not in plan.trained:
+            yield observe_times(labels, group)
+            continue
+        observation = observe_training(labels, group)
+        curves = [_loss_curve(results.traces[row.trial.id]) for row in group.rows]
+        yield replace(
+            observation,
+            lr=trial.optimizer.scaled_lr(global_batch(trial)),
+            losses=() if observation.diverged else tuple(np.mean(curves, axis=0)),
+        )
+
+
+def _loss_curve(trace: Trace) -> list[float]:
+    """Return the mean mini-batch loss in equal parts of all workers' steps."""
+    is_gradient = trace["samples"] > 0
+    losses = trace["loss"][is_gradient][np.argsort(trace["start"][is_gradient])]
+    return [float(part.mean()) for part in np.array_split(losses, INTERVALS)]
+
+
+def _tune(study: Study, setup: TuningSetup) -> Iterator[Observation]:
+    # The warnings advise on changes to a study, which this command does not offer.
+    planned = EfficiencyStudy(study, setup, prints_warnings=False)
+    rows = planned.measure().rows
+    for row, (trial, measured) in zip(rows, planned.measurements, strict=True):
+        if measured.error:
+            raise LaunchError(f"{row.label} in {study.name} {measured.failure}")
+        observation = _observe_row(labels_of(study.name, trial), asdict(row))
+        if not measured.losses:
+            yield observation
+            continue
+        runs = measured.runs
+        histories = zip(*(run.history[1:] for run in runs), strict=False)
+        yield replace(
+            observation,
+            accuracy={k: 100 * r.accuracy for k, r in enumerate(runs) if r.accuracy},
+            losses=tuple(float(np.mean(losses)) for losses in histories),
+            lr_at_edge=bool(measured.at_edge),
+        )
+
+
+def read_reference_table() -> Iterator[Observation]:
+    """Yield the shipped sample factors on text that were measured without slowdown."""
+    for path in sorted(published.DATA.glob("reference*.csv")):
+        for row in csv.DictReader(path.read_text(encoding="utf-8").splitlines()):
+            if row["slowdown"] == "none":
+                labels: Labels = {"label": row["label"], "workers": int(row["workers"])}
+                yield _observe_row({"study": path.stem, **labels}, row)
+
+
+def _observe_row(labels: Labels, row: Mapping[str, Any]) -> Observation:
+    """Convert a row of an efficiency file, whose cells may be text or numbers."""
+    cells = (row[f"sample_factor{end}"] for end in ("", "_low", "_high"))
+    value, low, high = (inf if cell in (None, "") else float(cell) for cell in cells)
+    bound = {"above": low, "below": high}.get(row["status"])
+    value = 0.0 if row["status"] == "below" else value
+    confidence = CONFIDENCE if low < high else None
+    return Observation(
+        labels,
+        sample_factor=Estimate(value, low, high, int(row["seeds"]), confidence, bound),
+        staleness=float(row["staleness"] or 0),
+        lr=float(row["lr"]),
+        steps=int(row["steps"]),
+        diverged=low == inf,
+    )

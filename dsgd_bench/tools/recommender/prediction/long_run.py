@@ -1,0 +1,280 @@
+"""The recommendation for a long training run, from step times and sample factors."""
+
+import shlex
+import zlib
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.winners import WinnerMap
+from dsgd_bench.api.execution import results_of
+from dsgd_bench.api.results import Results
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.io import files
+from dsgd_bench.report.export.records import records_to_csv
+from dsgd_bench.report.figures import output_file
+from dsgd_bench.report.tables import renderers
+from dsgd_bench.report.tables import winners as winners_table
+from dsgd_bench.study.progress import show_stage_progress
+from dsgd_bench.tools.recommender import condition_studies, description
+from dsgd_bench.tools.recommender.prediction import (
+    answer,
+    caveats,
+    contenders,
+    follow_up,
+    plan_study,
+    prediction_map,
+    records,
+    script,
+    table,
+    thresholds,
+)
+from dsgd_bench.tools.recommender.prediction.prediction import Prediction
+from dsgd_bench.tools.recommender.prediction.predictor import Forecast, Predictor
+from dsgd_bench.tools.recommender.prediction.thresholds import Sweep
+from dsgd_bench.tools.recommender.recommendation import (
+    Recommendation,
+    confirmation_command,
+)
+from dsgd_bench.tools.recommender.short_runs import confirmation
+from dsgd_bench.tools.recommender.simulations import Simulator
+from dsgd_bench.tools.recommender.workload import Scenario
+from dsgd_bench.tools.tuning.study_tuning import TuningSetup
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+
+FOLDER = "recommend"
+"""The subfolder of the results for the figures and the studies to run next."""
+
+
+class DeferredResults(Results):
+    """Results that are simulated on first use, as a prediction needs no trace."""
+
+    def __init__(self, simulate: Callable[[], Results]) -> None:
+        self._simulate = simulate
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            if name not in ("_folders", "_former_names", "_trials"):
+                return super().__getattr__(name)
+            vars(self).update(vars(self._simulate()))
+            return vars(self)[name]
+
+
+def recommend(
+    scenario: Scenario, simulate: Simulator, setup: TuningSetup
+) -> Recommendation:
+    """Predict all candidates, and find the conditions that change the answer.
+
+    Raises
+    ------
+    ConfigError
+        If the conditions or an efficiency file are invalid, or the model fits nowhere.
+    TraceError
+        If the results folder cannot be written.
+    """
+    predictor, folder = Predictor(scenario.conditions), _make_folder(setup.results)
+    with show_stage_progress(3, silent=setup.silent) as stage:
+        with stage("search of plans"):
+            forecast = predictor.forecast(scenario.conditions)
+        with stage("other bandwidths"):
+            bandwidths = thresholds.sweep_bandwidth(predictor, forecast)
+        with stage("other stragglers"):
+            changes = thresholds.describe_changes(predictor, forecast, bandwidths)
+    evidence = predictor.evidence.notes(scenario.conditions.workers)
+    notes = (*caveats.list_caveats(forecast), *evidence, *scenario.notes)
+    blocks = (
+        _verdict_and_code(forecast),
+        [*_wrapped([describe_conditions(forecast)]), table.short_table(forecast)],
+        _open_questions(forecast, scenario, folder),
+        [*_wrapped(changes), *_draw_speedups(bandwidths, folder)],
+        _wrapped(notes, "- "),
+    )
+    settings = _study_settings(forecast, scenario)
+    return Recommendation(
+        scenario.conditions,
+        tuple(settings),
+        answer.describe_verdict(forecast),
+        " ".join(changes),
+        tuple(kind for kind in ALGORITHMS if kind not in settings),
+        DeferredResults(partial(_simulate_timing, forecast, simulate)),
+        failed=(),
+        timing=table.full_table(forecast),
+        settings=settings,
+        notes=(*notes, caveats.METHOD),
+        confirmation=tuple(
+            plan_study.write_timing_study(forecast.cluster, each, folder)
+            for each in _leading(forecast)
+        ),
+        summary="\n\n".join("\n".join(lines) for lines in blocks if lines),
+        rows=records.list_records(forecast),
+        script=render_script(forecast, _scripted(forecast)),
+        baseline_script=render_script(forecast, forecast.baseline),
+    )
+
+
+def _scripted(forecast: Forecast) -> Prediction:
+    """Return the recommended plan, or the best one of the algorithms in ``--set``."""
+    if forecast.conditions.settings and forecast.runnable:
+        return forecast.winner or forecast.runnable[0]
+    return forecast.recommended
+
+
+def render_script(forecast: Forecast, prediction: Prediction) -> str:
+    """Return the training script of one of a forecast's plans."""
+    summary = answer.describe_script(forecast, prediction)
+    return script.render(forecast.cluster, prediction.plan, prediction.steps, summary)
+
+
+def _verdict_and_code(forecast: Forecast) -> list[str]:
+    shown = _scripted(forecast)
+    heading = "The plan"
+    if shown is not forecast.recommended:
+        heading = f"The best plan for {shown.name}"
+    plan = f"{heading}: {answer.describe_plan(shown)}. --script FILE writes all of it:"
+    lines = script.key_lines(shown.plan, renderers.terminal_width() - 4)
+    code = (f"    {line}" for line in lines)
+    return [*_wrapped([answer.describe_verdict(forecast), plan]), *code]
+
+
+def describe_conditions(forecast: Forecast) -> str:
+    """Describe the conditions, without the workers, which depend on the plan."""
+    return description.describe_conditions(forecast.conditions, as_workers=False)
+
+
+def _study_settings(forecast: Forecast, scenario: Scenario) -> dict[str, Table]:
+    cluster, workload = forecast.cluster, scenario.replaced
+    return {
+        each.kind: plan_study.study_settings(cluster, each.plan, workload)
+        for each in forecast.order
+    }
+
+
+def _leading(forecast: Forecast) -> list[Prediction]:
+    """Return the baseline and the plans to confirm, the recommended one first."""
+    beyond = forecast.ranked[confirmation.TOP :]
+    return [each for each in forecast.order if each not in beyond]
+
+
+def describe_details(recommendation: Recommendation) -> list[str]:
+    """Return the lines that ``--verbose`` adds to the short answer."""
+    return [
+        "",
+        *recommendation.timing.split("\n"),
+        "",
+        *"\n".join(_wrapped([caveats.METHOD])).split("\n"),
+        *map(confirmation_command, recommendation.confirmation),
+    ]
+
+
+def describe_map(
+    scenario: Scenario, axes: Mapping[str, Sequence[float]], setup: TuningSetup
+) -> str:
+    """Predict the winners on a grid of two conditions; draw and describe them."""
+    given = scenario.conditions
+    grid, position = prediction_map.predict_map(given, axes, silent=setup.silent)
+    folder = setup.results / FOLDER
+    with suppress(TraceError):  # the lines on the files say so; the table remains
+        _make_folder(setup.results)
+    cells = winners_table.build_table(grid)
+
+    def draw() -> "Figure":
+        from dsgd_bench.report.figures import winners  # imports matplotlib
+
+        return winners.plot_winner_map(grid)
+
+    border = winners_table.describe_border(grid, position)
+    lines = (
+        *_wrapped([description.describe_conditions(given, as_workers=False)]),
+        renderers.render_text(cells, renderers.terminal_width()),
+        *_wrapped([*border, prediction_map.NOTE, *scenario.notes]),
+        write_figure(folder, "winners", (given, axes), draw),
+        _write_map_results(
+            grid, setup.results / condition_studies.map_name(FOLDER, axes)
+        ),
+    )
+    return "\n".join(lines)
+
+
+def _write_map_results(grid: WinnerMap, folder: Path) -> str:
+    """Write a map's cells where a map of short runs has them; return a line on it."""
+    path = folder / "figures" / "winners.csv"
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        files.write_bytes(path, records_to_csv(winners_table.records(grid)).encode())
+    except OSError as error:
+        return f"{path} cannot be written: {error.strerror}"
+    return f"table: {path}; --repeats 1 stores the trials of short runs instead"
+
+
+def _make_folder(results: Path) -> Path:
+    folder = results / FOLDER
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise TraceError(
+            f"cannot create {folder} ({error.strerror}): choose another results folder"
+        ) from None
+    return folder
+
+
+def _wrapped(paragraphs: Sequence[str], mark: str = "") -> list[str]:
+    width = renderers.terminal_width()
+    return [renderers.wrap_paragraph(text, width, mark) for text in paragraphs]
+
+
+def _open_questions(forecast: Forecast, scenario: Scenario, results: Path) -> list[str]:
+    """Return the candidates that could win, and the command that measures them."""
+    if not (undecided := contenders.undecided(forecast)):
+        return []
+    study = follow_up.write_efficiency_study(
+        forecast, undecided, results, scenario.replaced
+    )
+    source, out = (shlex.quote(str(p)) for p in (study, study.with_suffix(".csv")))
+    model = "" if scenario.replaced else "put a model like yours into this study, "
+    sentences = [contenders.describe_undecided(forecast, each) for each in undecided]
+    sentences.append(f"To decide, {model}measure k, and pass the file to --efficiency:")
+    return [*_wrapped(sentences), f"    dsgd-bench efficiency {source} --out {out}"]
+
+
+def _simulate_timing(forecast: Forecast, simulate: Simulator) -> Results:
+    plans = [each.plan for each in _leading(forecast)]
+    study = plan_study.simulated_timing_study(forecast.cluster, plans)
+    return results_of(simulate(study), study)
+
+
+def _draw_speedups(bandwidths: Sweep | None, results: Path) -> list[str]:
+    if bandwidths is None:
+        return []
+    forecast = bandwidths.forecasts[bandwidths.here]
+
+    def draw() -> "Figure":
+        from dsgd_bench.tools.recommender.prediction import (
+            speedup_figure,  # imports matplotlib
+        )
+
+        return speedup_figure.draw(bandwidths, describe_conditions(forecast))
+
+    return [write_figure(results, "speedup", forecast.conditions, draw)]
+
+
+def write_figure(
+    results: Path, name: str, question: object, draw: "Callable[[], Figure]"
+) -> str:
+    """Draw a figure whose file name depends on the `question`; return a line on it."""
+    if find_spec("matplotlib") is None:
+        return "There is no figure without matplotlib: pip install matplotlib"
+    path = results / f"{name}-{zlib.crc32(repr(question).encode()):08x}.png"
+    try:
+        output_file.write(path, draw)
+    except ConfigError as error:  # the answer does not depend on it
+        return str(error).removeprefix("--")
+    return f"figure: {path}"

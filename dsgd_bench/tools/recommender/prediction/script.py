@@ -1,0 +1,206 @@
+"""The training script of a plan, and the lines of it that the answer shows."""
+
+import json
+import math
+import shlex
+import sys
+import textwrap
+import zlib
+from pathlib import Path
+
+from jinja2 import StrictUndefined, Template
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
+from dsgd_bench.fabric.base import GROUP_BUCKETS
+from dsgd_bench.io import files
+from dsgd_bench.io.escape import printable
+from dsgd_bench.tools.recommender.prediction.cluster import Cluster
+from dsgd_bench.tools.recommender.prediction.plan import TORCH_DTYPES, Plan, PlanMethod
+
+TEMPLATE = Path(__file__).with_name("train.py.j2")
+
+SCRIPT_NAME = "train.py"
+"""The file name in the launch lines, until the script is written to a file."""
+
+SIGNATURE = "# Written by dsgd-bench recommend, which replaces it only while unedited:"
+
+MIN_CODE_WIDTH = 60
+"""Width from which a wrapped call breaks only inside its parentheses."""
+
+TRIAL_STEPS = 10
+"""Fewest steps of the trial on one computer, which also covers two periods."""
+
+DEFAULT_STEPS = 1000
+"""Steps of a script for a run of unknown length."""
+
+
+def key_lines(plan: Plan, width: int = sys.maxsize) -> list[str]:
+    """Return the lines of a plan's script that distribute the training."""
+    if plan.method.is_baseline:
+        return _model_lines(plan.method)
+    call = f"optimizer = DistributedOptimizer({', '.join(_arguments(plan))})"
+    wrapped = textwrap.wrap(
+        call,
+        max(width, MIN_CODE_WIDTH),
+        subsequent_indent="    ",
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+    return [*_model_lines(plan.method), *_sampler_lines(plan), *wrapped]
+
+
+def _model_lines(method: PlanMethod) -> list[str]:
+    layout, dtype = method.layout, TORCH_DTYPES[method.model.precision]
+    if layout.is_sharded:
+        gathered = "float32" if dtype == "float32" else "bfloat16"
+        mesh = "mesh" if method.is_baseline and layout.workers > 1 else 'mesh["shard"]'
+        return [
+            f"policy = MixedPrecisionPolicy(torch.{gathered}, torch.{dtype})",
+            "for module in (*model.blocks, model):",
+            f"    fully_shard(module, mesh={mesh}, mp_policy=policy)",
+        ]
+    if not method.is_baseline:
+        return []
+    buckets = GROUP_BUCKETS if method.overlaps else 1
+    size = float(f"{method.model.trainable * FLOAT32_BYTES / buckets / 2**20:.3g}")
+    options = f"bucket_cap_mb={size:g}, gradient_as_bucket_view=True"
+    hook = f"model.register_comm_hook(torch.{dtype}, average_in)"
+    lines = [f"model = DistributedDataParallel(model, {options})"]
+    return lines if dtype == "float32" else [*lines, hook]
+
+
+def _sampler_lines(plan: Plan) -> list[str]:
+    """Return the sampler that lets fast ranks do more, if the timing assumes that."""
+    if plan.method.algorithm.end_together and not plan.method.balances:
+        return []
+    options = "MICRO_BATCH, accumulation_steps=ACCUMULATION"
+    return [f"sampler = BalancedSampler(data, {options})"]
+
+
+def _optimizer_clips(method: PlanMethod) -> bool:
+    return not method.is_baseline and not method.why_unsupported(clips=True)
+
+
+def _arguments(plan: Plan) -> list[str]:
+    """Return the arguments of `DistributedOptimizer`."""
+    method = plan.method
+    values = {"algorithm": method.exchange.kind, **method.loop_settings}
+    if plan.layout.is_replicated:
+        values["ranks_per_worker"] = plan.layout.ranks_per_worker
+    if method.is_all_reduce:
+        values["overlap_backward"] = method.overlaps
+    if _optimizer_clips(method):
+        values["max_grad_norm"] = 1.0
+    arguments = [
+        f"{name}={json.dumps(value) if isinstance(value, str) else value}"
+        for name, value in values.items()
+    ]
+    if _sampler_lines(plan):
+        arguments.append("sampler=sampler")
+    elif any(method.setup.settings[key] for key in method.algorithm.epoch_settings):
+        sequences = plan.global_batch // plan.batch.sequence_tokens
+        arguments.append(f"steps_per_epoch=len(data) // {sequences}")
+    return ["model", "optimizer", *arguments]
+
+
+def _has_sharded_workers(plan: Plan) -> bool:
+    """Return whether there are several; plain FSDP shards over all launched ranks."""
+    return plan.layout.is_sharded and plan.layout.workers > 1
+
+
+def _launch_lines(cluster: Cluster, plan: Plan) -> list[str]:
+    ranks, nodes = plan.layout.ranks, cluster.nodes(plan.layout)
+    where, options = "Launch it with", "--standalone"
+    if nodes > 1:
+        where = "Launch it on each node, with the name of the first one for HOST"
+        options = f"--nnodes {nodes} --rdzv-backend c10d --rdzv-endpoint HOST"
+    per_node = min(ranks, cluster.per_node)
+    lines = [
+        f"{where}:",
+        f"  torchrun {options} --nproc-per-node {per_node} {SCRIPT_NAME}",
+    ]
+    if not plan.method.is_baseline:
+        placement = f", with {per_node} consecutive ranks per node" * (
+            ranks > per_node > 1
+        )
+        lines += [f"or once{placement}:", f"  mpiexec -n {ranks} python {SCRIPT_NAME}"]
+    steps = max(TRIAL_STEPS, 2 * plan.method.setup.every)
+    trial = f"{SCRIPT_NAME} --steps {steps}{' --shards 2' * _has_sharded_workers(plan)}"
+    size = 2 * plan.layout.ranks_per_worker if plan.layout.is_replicated else 4
+    command = f"  torchrun --standalone --nproc-per-node {size} {trial}"
+    return [*lines, "To try it on one computer:", command]
+
+
+def render(cluster: Cluster, plan: Plan, steps: float, description: str) -> str:
+    """Return the script that runs a plan, headed by its `description`."""
+    method = plan.method
+    template = Template(
+        TEMPLATE.read_text(encoding="utf-8"),
+        trim_blocks=True,
+        keep_trailing_newline=True,
+        undefined=StrictUndefined,
+    )
+    arguments = (f"    {argument}," for argument in _arguments(plan))
+    call = "optimizer = DistributedOptimizer(", *arguments, ")"
+    text: str = template.render(
+        header=[*textwrap.wrap(description, 86), "", *_launch_lines(cluster, plan)],
+        layout=plan.layout,
+        batch=plan.batch,
+        steps=math.ceil(steps) if math.isfinite(steps) else DEFAULT_STEPS,
+        plain=method.is_baseline,
+        sharded=plan.layout.is_sharded,
+        grouped=_has_sharded_workers(plan),
+        balanced=bool(_sampler_lines(plan)),
+        dtype=TORCH_DTYPES[method.precision],
+        has_frozen=method.model.trainable < method.model.parameters,
+        inner_optimizer="AdamW" if method.algorithm.optimizers == "any" else "SGD",
+        optimizer_clips=_optimizer_clips(method),
+        model_lines=_model_lines(method),
+        optimizer_lines=[*_sampler_lines(plan), *call],
+    )
+    return text
+
+
+def _signature(body: bytes) -> bytes:
+    return f"{SIGNATURE} {zlib.crc32(body):08x}".encode()
+
+
+def check_replaceable(path: Path) -> None:
+    """Protect every existing file but an unedited script that `write` wrote.
+
+    Raises
+    ------
+    ConfigError
+        If writing to `path` could lose something.
+    """
+    try:
+        first_line, _, body = files.read_bytes(path).partition(b"\n")
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise ConfigError(
+            f"{path} cannot be read ({error.strerror}): choose another file"
+        ) from None
+    if first_line != _signature(body):
+        is_edited = first_line.startswith(SIGNATURE.encode())
+        fault = "has been edited" if is_edited else "was not written by recommend"
+        raise ConfigError(f"{path} {fault}: choose another file, or remove it")
+
+
+def write(path: Path, script: str) -> None:
+    """Write a script, with its file name in the launch lines.
+
+    Raises
+    ------
+    ConfigError
+        If the file must not be replaced, or cannot be written.
+    """
+    check_replaceable(path)
+    body = script.replace(SCRIPT_NAME, shlex.quote(printable(path.name))).encode()
+    try:
+        files.write_bytes(path, _signature(body) + b"\n" + body)
+    except OSError as error:
+        raise ConfigError(
+            f"{path} cannot be written ({error.strerror}): choose another file"
+        ) from None

@@ -1,0 +1,127 @@
+"""Text tables and JSON output of a replay."""
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+
+from dsgd_bench.config import naming
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.files import write_text
+from dsgd_bench.report.tables.numbers import format_number
+from dsgd_bench.tools.bench.output import format_table
+from dsgd_bench.tools.replay.whatif import ReplayResults
+
+MAX_TRUSTED_ERROR = 0.15
+"""Relative error of the unchanged replay above which the output warns the user."""
+
+
+def epoch_times(results: ReplayResults) -> list[tuple[str, float]]:
+    """Return the name and seconds per epoch of the original run and each scenario."""
+    virtual = results.recorded.trace.fabric == "virtual"
+    return [
+        ("as simulated" if virtual else "as measured", results.recorded.epoch_seconds),
+        ("unchanged replay", results.replayed),
+        *results.scenarios.items(),
+    ]
+
+
+def format_results(results: ReplayResults) -> list[str]:
+    """Return the results as lines of text for the terminal."""
+    trace = results.recorded.trace
+    rows = [
+        {
+            "Scenario": name,
+            "s per epoch": format_number(seconds),
+            "Relative to replay": _format_percent(seconds / results.replayed),
+        }
+        for name, seconds in epoch_times(results)
+    ]
+    return [
+        f"# {naming.describe_trial(trace.trial)}, {trace.path}",
+        f"# network: {results.network.name or 'from the trial'}",
+        *format_table(rows),
+        "",
+        _describe_error(results),
+        "",
+        *format_table(_cause_rows(results)),
+        "",
+        "The cost of a cause is the time saved by removing only that cause. Delays",
+        "that mask each other are not counted, so the costs do not sum to the epoch.",
+        "",
+        *format_table(_worker_rows(results)),
+    ]
+
+
+def _describe_error(results: ReplayResults) -> str:
+    error = results.error
+    message = f"The unchanged replay is off by {100 * error:+.1f} %"
+    if abs(error) <= MAX_TRUSTED_ERROR:
+        return f"{message}."
+    return (
+        f"{message}, more than {100 * MAX_TRUSTED_ERROR:.0f} %: it does not reproduce "
+        "this run, so the estimates are unreliable."
+    )
+
+
+def _cause_rows(results: ReplayResults) -> list[dict[str, str]]:
+    return [
+        {
+            "Cause": cause.name,
+            "s per epoch": format_number(cause.seconds),
+            "Share of replay": _format_percent(cause.seconds / results.replayed),
+        }
+        for cause in results.causes
+    ]
+
+
+def _worker_rows(results: ReplayResults) -> list[dict[str, str]]:
+    return [
+        {
+            "Rank": results.recorded.name_workers([worker]).split()[1],
+            "Slowdown": f"{slowdown:.3g}x",
+            "Waiting caused, rank-s per epoch": format_number(waited),
+        }
+        for worker, (slowdown, waited) in enumerate(
+            zip(results.recorded.slowdowns, results.waited, strict=True)
+        )
+    ]
+
+
+def _format_percent(fraction: float) -> str:
+    return f"{100 * fraction:.1f} %".replace("-0.0", "0.0")
+
+
+def write_json(path: Path, results: ReplayResults) -> None:
+    """Write all results as JSON; times are in seconds per epoch.
+
+    Raises
+    ------
+    ConfigError
+        If the file cannot be written.
+    """
+    recorded = results.recorded
+    content = {
+        "trace": str(recorded.trace.path),
+        "trial": trial_id(recorded.trace.trial),
+        "network": results.network.name,
+        "measured": recorded.epoch_seconds,
+        "replayed": results.replayed,
+        "error": results.error,
+        "what_if": _with_former_names(results.scenarios),
+        "cost": {cause.name: cause.seconds for cause in results.causes},
+        "slowness": recorded.slowdowns,
+        "waited_for": results.waited,
+    }
+    try:
+        write_text(path, json.dumps(content, indent=1) + "\n")
+    except OSError as error:
+        raise ConfigError(f"--json {path} cannot be written: {error}") from None
+
+
+def _with_former_names(scenarios: Mapping[str, object]) -> dict[str, object]:
+    """Add the key that the first release used for the scenario without slowdown."""
+    former = (
+        {"nobody slow": scenarios["no slowdown"]} if "no slowdown" in scenarios else {}
+    )
+    return {**scenarios, **former}

@@ -1,0 +1,155 @@
+"""The tuned study: an ordinary study file with the chosen settings."""
+
+import zlib
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from dsgd_bench.compat import formats
+from dsgd_bench.config import identity, sweep, table_files, to_toml, tuned
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.config.tuned import CHECKSUM
+from dsgd_bench.io import user_text
+from dsgd_bench.plugins import loader
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.tools.tuning.conditions import condition_of, distinguishing_keys
+from dsgd_bench.tools.tuning.tuner import SearchOutcome
+
+HEADER = """\
+# {name}, tuned by dsgd-bench tune. It can be edited and run like any other study.
+#
+# Each [[algorithm]] has the settings that were best under the condition in its `when`.
+# The [search] tables at the end record the searches for the report. An algorithm whose
+# settings or condition are changed afterwards is reported as untuned.
+"""
+
+
+def tuned_tables(
+    study: Study, outcomes: Sequence[SearchOutcome], repeats: int
+) -> Table:
+    """Return the tables of the tuned study.
+
+    Raises
+    ------
+    ConfigError
+        See `distinguishing_keys`.
+    """
+    tables = kept_tables(study.tables, repeats)
+    conditions = [condition_of(outcome.trial) for outcome in outcomes]
+    excluded = [condition_of(trial) for trial, _ in study.excluded]
+    keys = distinguishing_keys(conditions + excluded)
+    # Conditions for which the study has no algorithm must not come back.
+    keys += tuned.condition_keys(study.tables)
+    algorithms, records = [], {}
+    for outcome, condition, name in zip(
+        outcomes, conditions, _record_names(outcomes), strict=True
+    ):
+        table = _algorithm_table(outcome)
+        if when := {
+            key: condition[key] for key in keys if condition.get(key) is not None
+        }:
+            table[tuned.WHEN] = when
+        if outcome.record is not None:
+            table[tuned.SEARCH] = name
+            records[name] = msgspec.to_builtins(outcome.record)
+        algorithms.append(table)
+    tables |= {"algorithm": algorithms, tuned.SEARCH: records}
+    return {name: as_written(table) for name, table in tables.items()}
+
+
+def kept_tables(original: Table, repeats: int) -> Table:
+    """Return the parts of a study that do not depend on the chosen settings."""
+    replaced = ("algorithm", "optimizer", "exclude", tuned.TUNE, tuned.SEARCH)
+    tables = {key: table for key, table in original.items() if key not in replaced}
+    head = {key: value for key, value in tables["study"].items() if key != "zip"}
+    zipped = [
+        [key for key in keys if not key.startswith(("algorithm.", "optimizer."))]
+        for keys in tables["study"].get("zip", [])
+    ]
+    zipped = [keys for keys in zipped if len(keys) > 1]
+    tables["study"] = head | {"repeats": repeats} | ({"zip": zipped} if zipped else {})
+    tables["exclude"] = list(filter(_outlives_tuning, original.get("exclude", [])))
+    options = original.get(tuned.TUNE, {})
+    # The target is now a number, which a second search must keep.
+    if options := {key: value for key, value in options.items() if key != "target_at"}:
+        tables[tuned.TUNE] = options
+    return tables
+
+
+def _outlives_tuning(exclusion: Table) -> bool:
+    """Return whether an exclusion selects repeats or failures, as no `when` does."""
+    keys = [".".join(path) for path, _ in sweep.leaves(exclusion["when"])]
+    return any(
+        key.removeprefix("study.") in ("seed", "repeat") or key.startswith("failures.")
+        for key in keys
+    )
+
+
+def text(name: str, tables: Table, header: str = HEADER) -> str:
+    """Return the content of the tuned study file.
+
+    It contains the rows of the study's table files, unless they make it too large.
+    """
+    records = tables[tuned.SEARCH]
+    sections = {key: table for key, table in tables.items() if key != tuned.SEARCH}
+    if records:
+        sections[tuned.SEARCH] = {formats.KEY: formats.TUNED_STUDY.version}
+    for key, record in records.items():
+        sections[f"{tuned.SEARCH}.{to_toml.format_key(key)}"] = record
+    header = header.format(name=" ".join(name.split()))
+    body = f"{header}\n{to_toml.format_tables(sections)}\n"
+    if len(body.encode()) > user_text.MAX_FILE_BYTES:
+        named = table_files.with_file_names(sections)
+        body = f"{header}\n{to_toml.format_tables(named)}\n"
+    return f"{body}{CHECKSUM}{_checksum(body)}\n"
+
+
+def is_unedited(content: str) -> bool:
+    """Return whether a file is empty, or exactly as `text` returned it."""
+    body, _, checksum = content.rpartition(CHECKSUM)
+    return not content or checksum.strip() == _checksum(body)
+
+
+def count_searches(content: str) -> int:
+    """Return the number of search records in a text that `text` returned."""
+    return content.count(f"\n[{tuned.SEARCH}.")
+
+
+def _checksum(body: str) -> str:
+    return f"{zlib.crc32(body.encode()):08x}"
+
+
+def _algorithm_table(outcome: SearchOutcome) -> Table:
+    """Return the settings that were searched or differ from their defaults."""
+    trial, record = outcome.trial, outcome.record
+    tables = {
+        "algorithm": identity.non_default_values(trial.algorithm),
+        "optimizer": identity.non_default_values(trial.optimizer),
+    }
+    tables["algorithm"].pop("rule", None)
+    for key, value in record.chosen.items() if record else ():
+        table, _, name = key.partition(".")
+        tables[table][name] = value
+    return {**tables["algorithm"], "optimizer": tables["optimizer"]}
+
+
+def _record_names(outcomes: Sequence[SearchOutcome]) -> Iterator[str]:
+    counts: Counter[str] = Counter()
+    for outcome in outcomes:
+        name = outcome.trial.algorithm.kind.partition("@")[0]
+        counts[name] += 1
+        yield f"{name}-{counts[name]}"
+
+
+def as_written(value: Any) -> Any:
+    """Return a value with lists for tuples, and plug-ins named by their location."""
+    if isinstance(value, dict):
+        return {key: as_written(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [as_written(item) for item in value]
+    if not isinstance(value, str):
+        return value
+    name, colon, arguments = value.partition(":")  # a graph may have arguments
+    return f"{loader.reference_to(name)}{colon}{arguments}"

@@ -1,0 +1,305 @@
+"""One search from start to record: its runs, its seeds and the check of its choice."""
+
+import math
+import statistics
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config import tuned
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.validation.checks import check_trial
+from dsgd_bench.errors import (
+    ConfigError,
+    DsgdError,
+    LaunchError,
+    StoppedError,
+    TraceError,
+)
+from dsgd_bench.plugins import loader
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.tuning import Crossing, LrPoint, SearchRecord, TuneSpec
+from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend
+from dsgd_bench.tools.tuning.run_log import RunLog
+from dsgd_bench.tools.tuning.search import LR, Candidate, RunResult, Search, Settings
+from dsgd_bench.tools.tuning.tasks import SearchTask, with_settings
+
+FIRST_SEARCH_SEED = 2**62 + 10**6
+"""Seeds of searches start here, above the largest seed that a study can have."""
+
+SEEDS_PER_SEARCH = 1000
+"""Distance between the first seeds of consecutive values of ``tune.seed``."""
+
+FAILED_RUN = RunResult(None, None, diverged=True)
+
+
+@dataclass(frozen=True)
+class SearchOutcome:
+    """The result of one search.
+
+    Attributes
+    ----------
+    task : SearchTask
+        The algorithm and the condition.
+    trial : Trial
+        The task's trial with the chosen settings; unchanged if the search failed.
+    record : SearchRecord or None
+        The choice and the effort spent on it; None if the search failed.
+    error : str
+        The reason for a failure.
+    gap : float or None
+        How close the best candidate came to the target, if it missed it.
+    seconds : float or None
+        The best candidate's mean time to target on the search's seeds.
+    has_reached : bool
+        Whether the best candidate reached the target on any seed of the search.
+    raised : str
+        The first exception of a run, which the search counted as divergence.
+    """
+
+    task: SearchTask
+    trial: Trial
+    record: SearchRecord | None = None
+    error: str = ""
+    gap: float | None = None
+    seconds: float | None = None
+    has_reached: bool = False
+    raised: str = ""
+
+    @property
+    def warning(self) -> str:
+        """What went wrong in the search and what to do about it; empty if nothing."""
+        label, record = self.task.label, self.record
+        if record is None:
+            return f"{label} is left untuned: {self.error}"
+        if record.diverged == record.trials:
+            return (
+                f"{label} diverged in all {record.trials} trials: check the problem's "
+                "data and gradient, or lower the range of optimizer.lr in tune.ranges"
+            )
+        if record.tuned_seconds is None and self.has_reached and not self._is_control:
+            return (
+                f"{label} reached the target in the search, but misses it on half of "
+                "the study's seeds or more: raise study.budget, or choose an easier "
+                "target"
+            )
+        if record.tuned_seconds is None and not self._is_control:
+            closest = "" if self.gap is None else f" (the best by {self.gap:.3g})"
+            return (
+                f"{label} misses the target with all {record.trials} settings"
+                f"{closest}: raise study.budget, or choose an easier target"
+            )
+        if record.at_edge:
+            return (
+                f"{label} is best at the edge of the range of "
+                f"{' and '.join(record.at_edge)}: give a wider range in tune.ranges"
+            )
+        return self.raised and (
+            f"{label} raised an exception with some settings, which count as diverged "
+            f"({self.raised}): if they are valid, fix the error and tune again"
+        )
+
+    @property
+    def _is_control(self) -> bool:
+        return ALGORITHMS[self.trial.algorithm.kind].control
+
+
+@dataclass(frozen=True)
+class Tuner:
+    """Everything that a search needs besides its task; it is sent to other processes.
+
+    Attributes
+    ----------
+    options : TuneSpec
+        The budget and the seeds of the search.
+    backend : SimulatorBackend or MpiBackend
+        Executes the runs.
+    folder : Path
+        Holds the logs of the searches.
+    study_seeds : sequence of int
+        Seeds on which the chosen and the default settings are compared afterwards.
+    crossing : str
+        With ``first``, nothing is run: a search of version 0.2.0 is read from its log.
+    """
+
+    options: TuneSpec
+    backend: SimulatorBackend | MpiBackend
+    folder: Path
+    study_seeds: Sequence[int] = ()
+    crossing: Crossing = "sustained"
+
+    @property
+    def first_seed(self) -> int:
+        """The first seed of the search."""
+        return FIRST_SEARCH_SEED + SEEDS_PER_SEARCH * self.options.seed
+
+    def open_log(self, stand_in: Trial) -> RunLog[RunResult]:
+        """Return the log of the search for a trial."""
+        return RunLog(self.folder / f"{trial_id(stand_in)}.jsonl")
+
+    def tune(self, task: SearchTask, stand_in: Trial) -> SearchOutcome:
+        """Run a search; `stand_in` is the task's trial as the backend can run it.
+
+        Raises
+        ------
+        TraceError
+            If the log cannot be read or written.
+        StoppedError
+            If a run on MPI was stopped.
+        """
+        loader.trust(stand_in.sources)
+        runs = _Runs(self, stand_in, task.starts)
+        search = Search(
+            task.ranges, runs.train, self.options.trials, self.options.seeds
+        )
+        try:
+            best = search.run(task.starts)
+            runs.check_any_ran()
+            tuned_seconds = runs.median_seconds(best.settings)
+            default_seconds = runs.median_seconds(task.starts[0])
+        except (TraceError, StoppedError):
+            raise
+        except Exception as error:  # noqa: BLE001 (other searches do not depend on it)
+            return SearchOutcome(task, task.trial, error=_reason(error))
+        trial = with_settings(task.trial, best.settings)
+        record = SearchRecord(
+            fingerprint=tuned.fingerprint(trial),
+            backend=self.backend.name,
+            chosen=_given(best.settings),
+            default=_given(task.starts[0]),
+            trials=len(search.tried),
+            diverged=sum(bool(c.miss and c.miss.diverged) for c in search.tried),
+            runs=len(runs.results),
+            steps=sum(result.steps for result in runs.results),
+            first_seed=self.first_seed,
+            seeds=2 * self.options.seeds,
+            tuned_seconds=tuned_seconds,
+            default_seconds=default_seconds,
+            at_edge=tuple(search.at_edge),
+            curve=tuple(sorted(_curve(search.tried, best), key=lambda p: p.lr)),
+            compared=bool(self.study_seeds),
+            inputs=tuned.input_hashes(trial),
+            crossing=self.crossing,
+        )
+        gap = best.miss.gap if best.miss else None
+        seconds = None if best.miss else statistics.mean(best.times)
+        raised = _reason(runs.error) if runs.error else ""
+        reached = bool(best.times)
+        return SearchOutcome(task, trial, record, "", gap, seconds, reached, raised)
+
+    def lowest_losses(self, trial: Trial, settings: Settings) -> list[float | None]:
+        """Return the lowest loss of a trial without a target, on every seed.
+
+        These are the seeds of the search, followed by those of the study.
+        """
+        runs = _Runs(self, trial, [settings])
+        seeds = range(self.first_seed, self.first_seed + 2 * self.options.seeds)
+        return [
+            runs.run(settings, seed, math.inf).gap
+            for seed in (*seeds, *self.study_seeds)
+        ]
+
+
+class _Runs:
+    """The runs of one search.
+
+    Attributes
+    ----------
+    results : list of RunResult
+        The results on the search's seeds, including those from the log.
+    error : Exception or None
+        The first exception that a run raised.
+    """
+
+    def __init__(self, tuner: Tuner, trial: Trial, starts: Sequence[Settings]) -> None:
+        self._tuner, self._trial, self._starts = tuner, trial, starts
+        self._log = tuner.open_log(trial)
+        self.results: list[RunResult] = []
+        self.error: Exception | None = None
+
+    def check_any_ran(self) -> None:
+        """Raise the first exception of a run if no settings could avoid failing."""
+        if self.error is not None and all(result.diverged for result in self.results):
+            raise self.error
+
+    def train(self, settings: Settings, index: int, limit: float) -> RunResult:
+        """Run a candidate on one of the search's seeds; see `search.Train`."""
+        result = self.run(settings, self._tuner.first_seed + index, limit)
+        if result.seconds == 0.0:
+            raise ConfigError(
+                "the initial model already meets the target: choose a harder target"
+            )
+        self.results.append(result)
+        if self._prolongs(settings, result.unfinished_phase):
+            return RunResult(None, None)  # the algorithm never acted, so it cannot win
+        return result
+
+    def _prolongs(self, settings: Settings, key: str) -> bool:
+        """Return whether a searched setting is above its value in one of the starts."""
+        lengths = [start[key] for start in self._starts if start.get(key) is not None]
+        return bool(lengths) and (settings[key] or 0) > min(lengths)
+
+    def median_seconds(self, settings: Settings) -> float | None:
+        """Return the median time to target on the study's seeds, if it is finite."""
+        seeds, times = self._tuner.study_seeds, []
+        for seed in seeds:
+            times.append(self.run(settings, seed, math.inf).seconds or math.inf)
+            if 2 * times.count(math.inf) >= len(seeds):
+                return None
+        return _rounded(statistics.median(times)) if times else None
+
+    def run(self, settings: Settings, seed: int, limit: float) -> RunResult:
+        """Run a candidate; one that is invalid or raises counts as diverged."""
+        trial = structs.replace(with_settings(self._trial, settings), seed=seed)
+        try:
+            check_trial(trial)
+        except (DsgdError, ArithmeticError, ValueError):
+            if settings == self._starts[0]:
+                raise
+            return FAILED_RUN
+        try:
+            if self._tuner.crossing == "first":
+                return self._log.first_crossing(trial, limit)
+            return self._log.result(trial, limit, settings, self._tuner.backend.run)
+        except (TraceError, LaunchError, MemoryError):
+            raise
+        except Exception as error:  # noqa: BLE001 (`check_any_ran` raises it)
+            self.error = self.error or error
+            return FAILED_RUN
+
+
+def _reason(error: Exception) -> str:
+    is_ours = isinstance(error, DsgdError)
+    return str(error) if is_ours else loader.describe_exception(error)
+
+
+def _curve(tried: Sequence[Candidate], best: Candidate) -> Iterator[LrPoint]:
+    """Yield the candidates that differ from the best one only in the learning rate.
+
+    A candidate that ran on fewer seeds is compared with the best one on those seeds,
+    and that ratio is applied to the best one's mean.
+    """
+    for candidate in tried if LR in best.settings else ():
+        lr, miss = candidate.settings[LR], candidate.miss
+        if candidate.settings != best.settings | {LR: lr}:
+            continue
+        if miss is not None and miss.diverged:
+            yield LrPoint(lr, "diverged", 0.0)
+        elif miss is not None and math.isinf(candidate.limit):
+            yield LrPoint(lr, "missed", 0.0)
+        else:
+            times = candidate.times + ([candidate.limit] if miss else [])
+            ratio = sum(times) / sum(best.times[: len(times)])
+            seconds = _rounded(ratio * statistics.mean(best.times))
+            yield LrPoint(lr, "stopped" if miss else "reached", seconds)
+
+
+def _given(settings: Settings) -> Settings:
+    return {key: value for key, value in settings.items() if value is not None}
+
+
+def _rounded(seconds: float) -> float:
+    return float(f"{seconds:.4g}")

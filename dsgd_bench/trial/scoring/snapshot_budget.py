@@ -1,0 +1,237 @@
+"""Memory budget of the snapshots, and the check that a trial fits in memory.
+
+A rank keeps all requested snapshots if they fit. Otherwise it keeps fewer, which makes
+the time to target coarser. The number must not depend on the algorithm, so the budget
+is computed for the most demanding algorithm of the study, and from one measurement of
+the available memory per run.
+"""
+
+import gc
+from collections import Counter
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.facts import evaluate_amount
+from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.host import environment
+from dsgd_bench.problems import Problem
+from dsgd_bench.spec.memory import (
+    GIB,
+    MIN_SNAPSHOTS,
+    PROVENANCE_KEY,
+    MemoryDemand,
+    SnapshotBudget,
+    format_gib,
+)
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace import reader
+from dsgd_bench.trial.accumulation import needs_accumulator
+from dsgd_bench.trial.scoring.snapshots import EXTRA_BYTES, snapshot_capacity
+
+USABLE_FRACTION = 0.9
+"""Fraction of the available memory that ranks may fill before snapshots are thinned."""
+
+SPARE_FRACTION = 0.5
+"""Fraction of the usable memory, after training's share, that thinned snapshots get."""
+
+MIN_COLLECTED_BYTES = 4 * 2**20
+"""Model size from which a garbage collection between phases is worth its time."""
+
+EVALUATION_VECTORS = 3
+"""Model-sized vectors held after training: final model, average, shared buffer."""
+
+
+def memory_demand(trial: Trial) -> MemoryDemand:
+    """Return the model-sized vectors that a trial needs."""
+    algorithm, optimizer = ALGORITHMS[trial.algorithm.kind], trial.optimizer
+    setup = algorithm.setup(trial.algorithm.settings, trial.ranks)
+    vectors = int(evaluate_amount(algorithm.vectors, setup))
+    on_servers = int(evaluate_amount(algorithm.server_vectors, setup))
+    moments = 2 if optimizer.kind != "sgd" else bool(optimizer.momentum)
+    snapshots = None
+    if steps := trial.budget.steps:
+        # A server, or a fast asynchronous worker, may take the steps of all workers.
+        in_lockstep = algorithm.end_together and not setup.servers
+        snapshots = 1 + (steps if in_lockstep else (steps + 1) * setup.workers)
+    copies = 2 if trial.pauses else 1  # a segment restores its state from a copy
+    return MemoryDemand(
+        copies
+        * (max(vectors, EVALUATION_VECTORS) + moments + needs_accumulator(trial)),
+        max(0, on_servers - vectors),
+        snapshots,
+    )
+
+
+def count_pinned_vectors(trial: Trial) -> float:
+    """Return the models of host memory that a GPU's rank pins for staging."""
+    facts = ALGORITHMS[trial.algorithm.kind]
+    setup = facts.setup(trial.algorithm.settings, trial.ranks)
+    if facts.pinned_vectors is not None:
+        return evaluate_amount(facts.pinned_vectors, setup)
+    return max(
+        evaluate_amount(x, setup) for x in (facts.vectors, facts.gpu_vectors or 0)
+    )
+
+
+class RankMemory(Struct, frozen=True):
+    """The sizes from which the snapshot budget of a trial is computed.
+
+    Attributes
+    ----------
+    trial : Trial
+        The trial.
+    model_bytes, data_bytes : int
+        Size of its model, and of the data that each rank holds.
+    node_ranks : int
+        Number of ranks that share a node's memory.
+    """
+
+    trial: Trial
+    model_bytes: int
+    data_bytes: int
+    node_ranks: int
+
+    def training_bytes(self, demand: MemoryDemand) -> int:
+        """Return the mean bytes per rank without snapshots, on a node with servers."""
+        vectors = demand.vectors + demand.server_vectors / self.node_ranks
+        return int(vectors * self.model_bytes) + self.data_bytes
+
+    def budget(self, demand: MemoryDemand, available: int | None) -> SnapshotBudget:
+        """Return the budget, given the bytes available per rank, or None if unknown.
+
+        Raises
+        ------
+        ConfigError
+            If ``measure.snapshot_gib`` is too small for `MIN_SNAPSHOTS`.
+        """
+        if self.trial.measure.evaluate_every:
+            return SnapshotBudget(0, 0)
+        requested = snapshot_capacity(self.trial.measure, self.model_bytes)
+        needed = min(requested, demand.snapshots or requested)
+        if self.trial.measure.snapshot_gib:
+            kept = min(requested, self._explicit_capacity())
+            return SnapshotBudget(kept, requested, kept < needed, available)
+        if available is None:
+            return SnapshotBudget(requested, requested)
+        spare = USABLE_FRACTION * available - self.training_bytes(demand)
+        affordable = int(spare // self.model_bytes)
+        if max(affordable, MIN_SNAPSHOTS) >= needed:
+            kept = min(requested, max(affordable, MIN_SNAPSHOTS))
+            return SnapshotBudget(kept, requested, available_bytes=available)
+        # A power of two is rarely changed by fluctuations of the available memory.
+        share = max(1, int(SPARE_FRACTION * affordable))
+        kept = max(MIN_SNAPSHOTS, 2 ** (share.bit_length() - 1))
+        return SnapshotBudget(kept, requested, limited=True, available_bytes=available)
+
+    def _explicit_capacity(self) -> int:
+        gib = self.trial.measure.snapshot_gib
+        capacity = int(gib * GIB // self.model_bytes)
+        if capacity < MIN_SNAPSHOTS:
+            raise ConfigError(
+                f"measure.snapshot_gib is {gib:g}, but a rank keeps at least "
+                f"{MIN_SNAPSHOTS} snapshots of {format_gib(self.model_bytes)}: set it "
+                f"to more than {MIN_SNAPSHOTS * self.model_bytes / GIB:.3g}, or to 0 "
+                "for an automatic budget"
+            )
+        return capacity
+
+    def shortage(self, budget: SnapshotBudget, available: int, place: str) -> str:
+        """Return an error message if `available` bytes per rank are too few."""
+        demand, ranks = memory_demand(self.trial), self.node_ranks
+        snapshots = min(budget.kept, demand.snapshots or budget.kept)
+        training, stored = self.training_bytes(demand), snapshots * self.model_bytes
+        if training + stored <= available:
+            return ""
+        remedy = "use fewer ranks per node, a smaller model or less data"
+        if training + MIN_SNAPSHOTS * self.model_bytes <= available:
+            remedy = "lower measure.snapshot_gib or measure.snapshots"
+        return (
+            f"needs {format_gib(ranks * (training + stored))} for {ranks} "
+            f"rank{'s' * (ranks > 1)} (each {format_gib(training)} for training and "
+            f"{format_gib(stored)} for {snapshots} snapshots), but only "
+            f"{format_gib(ranks * available)} of the memory of {place} is available: "
+            f"{remedy}"
+        )
+
+
+def free_unused_models(problem: Problem) -> None:
+    """Free the large vectors of a finished phase, which reference cycles keep alive."""
+    if problem.dimension * problem.dtype.itemsize >= MIN_COLLECTED_BYTES:
+        gc.collect()
+
+
+def agree_on_budget(
+    fabric: Fabric,
+    trial: Trial,
+    problem: Problem,
+    demand: MemoryDemand | None,
+    earlier_trace: Path | None,
+) -> SnapshotBudget:
+    """Return the snapshot budget, equal on all ranks; collective.
+
+    Parameters
+    ----------
+    fabric : Fabric
+        This rank's fabric. No model has been allocated yet.
+    trial, problem : Trial, Problem
+        The trial and its problem.
+    demand : MemoryDemand or None
+        The largest demand among the trials that are compared with this one.
+    earlier_trace : Path or None
+        Trace of an earlier trial of this run. The available memory that it recorded is
+        used again if the trial then still fits. Only rank 0's value is used.
+
+    Raises
+    ------
+    ConfigError
+        On every rank, if the trial does not fit in the memory of some node.
+    """
+    model_bytes = problem.dimension * problem.dtype.itemsize
+    sizes = RankMemory(trial, model_bytes, problem.data_bytes, fabric.size)
+    is_small = (
+        snapshot_capacity(trial.measure, model_bytes) * model_bytes <= EXTRA_BYTES
+    )
+    demand = demand or memory_demand(trial)
+    free_unused_models(problem)  # of an earlier trial in the same MPI job
+    tightest = None if is_small or fabric.kind != "mpi" else tightest_node(fabric)
+    if tightest is None:
+        return sizes.budget(demand, None)
+    available, node_ranks, node = tightest
+    available += problem.data_bytes  # they are allocated already
+    sizes = msgspec.structs.replace(sizes, node_ranks=node_ranks)
+    earlier = fabric.gather(None if fabric.rank else _recorded_bytes(earlier_trace))[0]
+    for assumed in (earlier or available, available):
+        budget = sizes.budget(demand, assumed)
+        if not (shortage := sizes.shortage(budget, available, f"host {node}")):
+            return budget
+    raise ConfigError(f"the trial {shortage}")
+
+
+def tightest_node(fabric: Fabric) -> tuple[int, int, str] | None:
+    """Return the fewest bytes available per rank, with that node's ranks and name."""
+    nodes = fabric.nodes()
+    fabric.barrier()  # every rank has loaded its data
+    counts, available = Counter(nodes), fabric.gather(environment.available_memory())
+    return min(
+        (
+            (nbytes // counts[node], counts[node], node)
+            for node, nbytes in zip(nodes, available, strict=True)
+            if nbytes is not None
+        ),
+        default=None,
+    )
+
+
+def _recorded_bytes(trace: Path | None) -> int | None:
+    """Return the available bytes per rank that a trace recorded, if any."""
+    if trace is None:
+        return None
+    try:
+        stored = reader.read_provenance(trace)[0].get(PROVENANCE_KEY)
+        return msgspec.convert(stored, SnapshotBudget).available_bytes
+    except (TraceError, msgspec.ValidationError):
+        return None

@@ -1,0 +1,1 @@
+"""Additions to a trial of the standard benchmark: markers, length and omission."""

@@ -1,0 +1,248 @@
+"""The standard benchmark with a user's model, algorithm and sweeps."""
+
+import csv
+import json
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.analysis.aggregation import trial_info
+from dsgd_bench.analysis.standard.hours.prediction import find_target
+from dsgd_bench.cli import main
+from dsgd_bench.config import read_study, shipped
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.standard import benchmark, own_model
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.report.standard import rows
+from dsgd_bench.trial.standard.scaled_limits import scale_limits
+
+ONE_TRIAL = (
+    "study.nodes=2",
+    "study.repeats=1",
+    "slowdown.kind=none",
+    "algorithm.kind=allreduce-bucketed",
+)
+TEMPLATE = (shipped.PLUGIN_TEMPLATES / "my_sgd.py").read_text(encoding="utf-8")
+RESULTS = Path("results/standard")
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def read_trial(*changes):
+    return read_study("standard", [*ONE_TRIAL, *changes]).trials[0]
+
+
+def simulate(options="", study="standard"):
+    """Simulate all-reduce with these options, and return the folder's answers."""
+    changes = [f"--set={change}" for change in ONE_TRIAL]
+    assert main(["simulate", study, *changes, *shlex.split(options)]) == 0
+    return json.loads(Path(f"results/{study}/summary.json").read_bytes())["studies"]
+
+
+def ranking_of(answer):
+    return {row["row"]: row for row in answer["winners"][0]["ranking"]}
+
+
+@pytest.mark.parametrize(
+    ("change", "is_own"),
+    [
+        ("problem.dimension=124000000", True),
+        ("benchmark.model=GPT-2", True),
+        ("compute.seconds=0.5", False),
+        ("problem.batch=8", False),
+    ],
+)
+def test_only_the_model_of_a_size_has_its_target(change, is_own):
+    trial = trial_info(read_trial(change), "")
+    target = find_target(trial)
+    assert target.assumes_critical_batch == is_own != target.has_samples
+    assert ("ImageNet" in target.description) != is_own
+    assert (own_model.name_model(trial.factors) == "ResNet-50") != is_own
+    assert own_model.list_departures(trial.factors) == []
+
+
+def test_the_samples_change_no_trial():
+    assert trial_id(read_trial("benchmark.samples=1e7")) == trial_id(read_trial())
+
+
+def test_a_described_model_is_emulated_on_gpus(monkeypatch):
+    monkeypatch.setattr(benchmark, "_has_gpu_torch", lambda: True)
+    trial = read_trial("compute.device=cuda", "problem.dimension=5000000")
+    assert (trial.problem.kind, trial.compute.mode) == ("message", "emulated")
+
+
+@pytest.mark.parametrize("size", ["small", "medium", "large"])
+def test_a_workload_replaces_the_problem_of_any_size(size):
+    Path("a.py").write_text("def make(width: int = 1): ...\n", encoding="utf-8")
+    changes = f"benchmark.size={size}", "problem.workload=a.py:make", "problem.width=2"
+    trial = read_trial(*changes)
+    assert (trial.problem.kind, trial.compute.mode) == ("torch", "measured")
+    assert not find_target(trial_info(trial, "")).has_samples
+    assert own_model.list_departures(trial.flat()) == []
+    assert read_trial(*changes, "compute.seconds=1").compute.mode == "emulated"
+
+
+@pytest.mark.slow
+def test_an_own_model_has_hours_only_with_its_own_samples(capsys):
+    model = "--parameters 124M --gradient-time 250ms --batch 12"
+    (answer,) = simulate(model)
+    output = "".join(capsys.readouterr())
+    for word in ("ImageNet", "ResNet", "hours_to_target", "Not comparable"):
+        assert word not in output
+    assert ranking_of(answer)["allreduce"]["hours_to_target"] is None
+    for path in RESULTS.rglob("*.csv"):
+        for row in csv.DictReader(path.read_text(encoding="utf-8").splitlines()):
+            assert not row.get("hours_to_target [h]"), path
+
+    before, _ = simulate()
+    after, own = simulate(f"{model} --samples 10M --critical-batch 500")
+    assert ranking_of(after) == ranking_of(before)
+    row = ranking_of(own)["allreduce"]
+    samples = row["hours_to_target"] * 3600 * row["samples_per_second"]
+    assert samples == pytest.approx(10e6 * (1 + row["global_batch"] / 500), rel=1e-3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "labels"),
+    [
+        ("--gradient-time 1,200ms", ["time 200 ms", "time 1000 ms"]),
+        ("--parameters 10M,2M", ["2M parameters", "10M parameters"]),
+        ("--batch 16,8", ["batch 8", "batch 16"]),
+        ("--set network.preset=ethernet-10,infiniband-100", ["ethernet", "infiniband"]),
+        (
+            "--set network.preset=ethernet-10 "
+            "--set network.inter_node.bandwidth=[2e10,5e9]",
+            ["bandwidth 5", "bandwidth 20"],
+        ),
+    ],
+)
+def test_each_swept_value_has_its_own_answer(options, labels):
+    for answer, label in zip(simulate(options), labels, strict=True):
+        assert label in answer["name"]
+        assert len(answer["winners"]) == 1
+
+
+@pytest.mark.slow
+def test_a_simulated_model_with_much_traffic_is_ranked():
+    (answer,) = simulate("--parameters 2B --gradient-time 1ms")
+    assert "allreduce" in ranking_of(answer)
+
+
+@pytest.mark.slow
+def test_an_older_version_comes_last_and_is_named():
+    simulate(study="standard-1")
+    Path("results/standard-1").rename(RESULTS)
+    assert [answer["name"] for answer in simulate()] == [
+        "standard, medium, simulated",
+        "standard, medium, version 1, simulated",
+    ]
+
+
+@pytest.mark.slow
+def test_plugins_have_their_declared_names_and_namesakes_their_hashes():
+    names = {"a": "=<b>x", "b": "twin", "c": "twin", "d": "allreduce"}
+    for file, name in names.items():
+        source = TEMPLATE.replace("my-sgd", name) + f"FILE = {file!r}\n"
+        Path(f"{file}.py").write_text(source, encoding="utf-8")
+    added = " ".join(f"--add {file}.py:my_sgd" for file in names)
+    (answer,) = simulate(f"{added} --set 'benchmark.model=\"<b>x $^$\"'")
+    found = sorted("".join(row.partition("@")[:2]) for row in ranking_of(answer))
+    assert found == ["=<b>x", "allreduce", "allreduce@", "one node", "twin@", "twin@"]
+    assert b"<b>x" not in (RESULTS / "report.html").read_bytes()
+    for path in RESULTS.rglob("*.csv"):
+        for row in csv.reader(path.read_text(encoding="utf-8").splitlines()):
+            assert not any(cell.startswith("=") for cell in row), path
+
+
+def test_an_uncovered_algorithm_is_named_before_the_run(capsys):
+    Path("a.py").write_text(TEMPLATE.replace("elementwise=True,", ""), encoding="utf-8")
+    changes = [f"--set={change}" for change in ONE_TRIAL[1:]]
+    assert main(["plan", "standard", *changes, "--add", "a.py:my_sgd"]) == 0
+    assert "my-sgd will get a throughput" in "".join(capsys.readouterr())
+
+
+def test_a_swept_slowdown_keeps_the_balanced_baseline_and_sorts_by_factor():
+    study = read_study("standard", ["study.repeats=1", "slowdown.factor=[10,2]"])
+    found = {
+        (rows.find_situation(trial_info(trial, ""), 4).condition, trial.algorithm.kind)
+        for trial in study.trials
+    }
+    slow = ["slow rank 2x", "slow rank 10x"]
+    conditions = rows.sort_conditions(condition for condition, _ in found)
+    assert conditions == ["undisturbed", *slow, "heavy tail", "heavy tail 10x"]
+    assert {name for name, kind in found if kind == "allreduce-balanced"} == set(slow)
+
+
+def test_a_setting_applies_to_the_algorithms_that_have_it():
+    changes = [*ONE_TRIAL, "algorithm.graph=ring,complete"]
+    study = read_study("standard", [*changes, "benchmark.add=dpsgd"])
+    graphs = [trial.algorithm.settings.get("graph", "") for trial in study.trials]
+    assert sorted(graphs) == ["", "complete", "ring"]
+    with pytest.raises(ConfigError, match=r"algorithm\.graph"):
+        read_study("standard", changes)
+
+
+@pytest.mark.parametrize(
+    ("changes", "limits"),
+    [
+        ([], (2, 33)),
+        (["compute.seconds=0.872"], (20, 330)),
+        (["problem.dimension=102228128"], (8, 132)),
+        (["compute.seconds=0.872", "benchmark.config_seconds=5"], (20, 5)),
+        (["slowdown.kind=constant", "slowdown.factor=30"], (2, 330)),
+    ],
+)
+def test_limits_follow_the_model_and_the_straggler(changes, limits):
+    trial = read_trial(*changes)
+    spec = scale_limits(trial, 4 * trial.problem.settings["dimension"]).benchmark
+    assert (spec.round_seconds, spec.config_seconds) == pytest.approx(limits)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("standard --parameters 0", "not a number of parameters"),
+        ("standard --parameters 5GB", "not a number of parameters"),
+        ("standard --parameters 70B", "memory"),
+        ("standard --gradient-time -1", "not a number of seconds"),
+        ("standard --gradient-time 3weeks", "not a number of seconds"),
+        ("standard --batch 1.5", "whole number"),
+        ("standard --batch 1,024", "commas separate"),
+        ("standard --samples nan", "whole number"),
+        ("standard --critical-batch 0", "whole number"),
+        ("standard --add mine.py", "names no function"),
+        ("standard --add mine.py:my-sgd", "names no function"),
+        ("standard --add missing.py:f", "missing.py"),
+        ("standard --workload missing.py:f", "missing.py"),
+        ("standard --workload a.py:f --parameters 1M", "remove one"),
+        ("standard --size small --parameters 1M", "remove --size"),
+        ("standard-1 --samples 1M", "from version 2"),
+        ("smoke --batch 8", "only to the standard benchmark"),
+    ],
+)
+def test_bad_input_is_rejected_before_any_trial(arguments, message, capsys):
+    try:
+        status = main(["simulate", *arguments.split()])
+    except SystemExit as error:
+        status = error.code
+    assert status == 2
+    assert message in capsys.readouterr().err
+    assert not Path("results").exists()
+
+
+@pytest.mark.slow
+def test_reading_a_study_imports_only_its_own_algorithms_and_problems():
+    code = (
+        "import sys; from dsgd_bench.config import read_study; "
+        "read_study('standard', ['study.nodes=2,4']); print(*sys.modules)"
+    )
+    modules = subprocess.check_output([sys.executable, "-c", code], timeout=120)
+    assert b".sparta" not in modules
+    assert b".lenet" not in modules

@@ -1,0 +1,10 @@
+"""The text of the printed call; `tests.support.loop_advice` executes it."""
+
+from dsgd_bench.config.standard.benchmark_forms import FORMS
+from dsgd_bench.config.standard.training_call import format_training_call
+
+
+def test_a_call_with_a_server_says_how_to_divide_the_data():
+    for form in FORMS:
+        text = "\n".join(format_training_call(form, 32, 4))
+        assert ("optimizer.workers" in text) == (form.kind == "odsgd"), form

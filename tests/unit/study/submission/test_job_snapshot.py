@@ -1,0 +1,56 @@
+"""A submitted job is unaffected by later edits of its files."""
+
+from dsgd_bench.batch import records
+from dsgd_bench.cli import dispatch
+from dsgd_bench.config import read_machine, read_study
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.study.submission import job_snapshot
+from tests.support.slurm_jobs import (
+    STUDY,
+    run_submit,
+    submitted_folders,
+)
+
+
+def test_job_keeps_copies_of_the_study_and_machine_files(submit_folder, slurm_control):
+    run_submit("--set", "study.repeats=2")
+    assert submitted_folders(slurm_control) == ["0001-1-ranks", "0002-4-ranks"]
+    folder = submit_folder / "results" / "study" / "jobs" / "0002-4-ranks"
+    (submit_folder / "study.toml").write_text("changed")
+    (submit_folder / "machine.toml").write_text("changed")
+    study = read_study(folder / "study.toml", ["study.repeats=2"])
+    machine = read_machine(folder / "machine" / "machine.toml")
+    assert machine.slurm.ranks_per_node == 3
+    listed = records.read_trial_list(folder / "trials.txt")
+    assert list(listed) == [
+        trial_id(trial) for trial in study.trials if trial.ranks == 4
+    ]
+    text = (folder / "job.sh").read_text()
+    assert "--set study.repeats=2 " in text
+    assert str(folder) in text
+    assert not list(folder.glob(".*"))
+
+
+def test_job_keeps_a_copy_of_the_plugin_code(submit_folder, slurm_control):
+    own = submit_folder / "own"
+    own.mkdir()
+    code = own / "mine.py"
+    code.write_text("def mine(x, worker):\n    while True:\n        yield x\n")
+    text = STUDY.replace('"allreduce"', '"mine.py:mine"').replace("[4, 1]", "4")
+    (own / "study.toml").write_text(text)
+    command = ["submit", "own/study.toml", "--machine", "machine.toml"]
+    assert dispatch.main(command) == 0
+    code.write_text("changed")
+    (folder,) = (submit_folder / "results" / "study" / "jobs").glob("*-ranks")
+    trials = read_study(folder / "study.toml").trials
+    listed = records.read_trial_list(folder / "trials.txt")
+    assert set(listed) == {trial_id(trial) for trial in trials}
+    # code outside the study's folder
+    code.write_text("def mine(x, worker):\n    yield x\n")
+    (own / "study.toml").write_text(text.replace("mine.py", "../own/mine.py"))
+    expected = set(map(trial_id, read_study(own / "study.toml").trials))
+    assert dispatch.main(command) == 0
+    code.unlink()
+    folder = folder.with_name(submitted_folders(slurm_control)[-1])
+    study = job_snapshot.read(folder / "study.toml", folder / "trials.txt")
+    assert set(map(trial_id, study.trials)) == expected

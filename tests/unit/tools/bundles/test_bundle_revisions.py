@@ -1,0 +1,35 @@
+"""Settings that were added after a bundle was written are not differences."""
+
+import pytest
+
+from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
+from dsgd_bench.tools.bundles.bundle_comparison import ReportComparison
+from dsgd_bench.tools.bundles.bundle_revisions import added_settings
+
+ADDED = added_settings(
+    [
+        Trial(
+            ranks=2,
+            algorithm=AlgorithmSpec("choco", {"graph": "ring"}),
+            problem=ProblemSpec("quadratic"),
+            budget=BudgetSpec(),
+        )
+    ]
+)
+
+
+@pytest.mark.parametrize(
+    ("column", "stored", "same_code", "differences"),
+    [
+        ("algorithm.density", "", False, 0),
+        ("algorithm.share", "", False, 0),
+        ("problem.dimension", "", False, 0),
+        ("algorithm.density", "2", False, 1),
+        ("algorithm.density", "", True, 1),
+        ("algorithm.graph", "", False, 1),
+    ],
+)
+def test_only_an_added_setting_may_be_empty(column, stored, same_code, differences):
+    comparison = ReportComparison((), same_code, added_settings=ADDED)
+    comparison.add("t.csv", f"a,{column}\n0,{stored}\n", f"a,{column}\n0,1\n")
+    assert len(comparison.differences) == differences
