@@ -115,7 +115,6 @@ ADAPTERS = {
         "problems/pytorch/task.py",
         "problems/pytorch/user_code.py",
         "problems/pytorch/workload_loader.py",
-        "problems/pytorch/workload_scoring.py",
         "problems/pytorch/workload_task.py",
     },
 }

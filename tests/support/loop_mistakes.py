@@ -29,7 +29,7 @@ from dsgd_bench.pytorch import (
     save_checkpoint,
 )
 from dsgd_bench.pytorch.checkpoints import files
-from dsgd_bench.pytorch.checks.summed_loss import is_summed
+from dsgd_bench.pytorch.checks.first_steps import is_summed
 from dsgd_bench.pytorch.job import deadlock, values
 from dsgd_bench.pytorch.job.calls import Call
 from dsgd_bench.pytorch.runs import meeting

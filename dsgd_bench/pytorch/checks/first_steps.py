@@ -1,20 +1,24 @@
 """The checks of a block's first steps, and the conditions under which each applies."""
 
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import torch
 
 from dsgd_bench.pytorch.checks.identical_data import IdenticalDataCheck
-from dsgd_bench.pytorch.checks.summed_loss import is_summed, observing_losses
-from dsgd_bench.pytorch.internals import observing_clipping, versions
+from dsgd_bench.pytorch.internals import loss_reduction, observing_clipping, versions
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+ADDITIONS = {"Add", "Sub", "Neg"}
+SAMPLE_LOSSES = {"Abs", "Pow"}
+"""Operations whose sum is a loss, whereas a sum of products may be a weighted mean."""
 
 
 class FirstStepChecks:
@@ -100,3 +104,56 @@ class FirstStepChecks:
         """Complete the checks after the block's last pause; collective."""
         self.remove_hooks()
         self._data.close()
+
+
+def _operation(node: Any) -> str:
+    return str(node.name()).partition("Backward")[0]
+
+
+def _inputs(node: Any) -> list[Any]:
+    return [each for each, _ in node.next_functions if each is not None]
+
+
+def is_summed(loss: object) -> bool:
+    """Return whether some terms of `loss` are unscaled sums, and none is a mean."""
+    pending = [node] if (node := getattr(loss, "grad_fn", None)) else []
+    seen, has_sum = set(), False
+    while pending:
+        if (node := pending.pop()) in seen:
+            continue
+        seen.add(node)
+        operation, reduction = _operation(node), loss_reduction(node)
+        if operation in ("Mean", "Div") or reduction == "mean":
+            return False
+        if operation in ADDITIONS:
+            pending += _inputs(node)
+        elif operation == "Sum":
+            has_sum |= any(map(_is_sample_loss, _inputs(node)))
+        has_sum |= reduction == "sum"
+    return has_sum
+
+
+def _is_sample_loss(node: Any) -> bool:
+    if _operation(node) not in SAMPLE_LOSSES:
+        return loss_reduction(node) == "none"
+    return not any(hasattr(each, "variable") for each in _inputs(node))  # a penalty
+
+
+@contextmanager
+def observing_losses(observe: Callable[[object], None]) -> Iterator[None]:
+    """Pass the loss of each ``backward()`` to `observe`; PyTorch has no such hook."""
+    autograd: Any = torch.autograd
+    backward, is_active = autograd.backward, True
+
+    def observed(tensors: Any, grad_tensors: Any = None, *args: Any, **kw: Any) -> None:
+        if is_active and grad_tensors is None:
+            observe(tensors)
+        backward(tensors, grad_tensors, *args, **kw)
+
+    autograd.backward = observed
+    try:
+        yield
+    finally:
+        is_active = False
+        if autograd.backward is observed:  # or another wrapper still calls it
+            autograd.backward = backward

@@ -4,6 +4,7 @@ import signal
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import Any, Self, cast
 
 import torch
@@ -24,7 +25,6 @@ from dsgd_bench.pytorch.checkpoints.gathered_state import GatheredState
 from dsgd_bench.pytorch.checkpoints.state import RankState
 from dsgd_bench.pytorch.frameworks import precision, unsupported
 from dsgd_bench.pytorch.frameworks.balanced.loaders import Balance
-from dsgd_bench.pytorch.frameworks.hooks import ForwardHook, StateDictHook
 from dsgd_bench.pytorch.frameworks.overrides import do_nothing, overridden
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.optimizer import DistributedOptimizer
@@ -37,6 +37,36 @@ from dsgd_bench.pytorch.settings import AlgorithmArgument
 
 CHECKSUMS = "weight_checksums"
 """The key by which a state recognizes the weights of its own checkpoint."""
+
+
+class ForwardHook:
+    """A forward pre-hook that passes the module to `callback`."""
+
+    def __init__(self, callback: Callable[[torch.nn.Module], None]) -> None:
+        self._callback = callback
+
+    def __call__(self, module: torch.nn.Module, _inputs: object) -> None:
+        self._callback(module)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # A built-in that returns the inputs, so the pickle loads without this package.
+        return getattr, ({}, "get")
+
+
+class StateDictHook:
+    """A ``state_dict()`` pre-hook that tells `callback` how the values are read."""
+
+    def __init__(self, callback: Callable[[str], None]) -> None:
+        self._callback = callback
+
+    def __call__(self, _module: object, _prefix: str, keep_vars: bool) -> None:
+        if not keep_vars:
+            self._callback("state_dict() of")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        self._callback("a copy or pickle of")
+        # A built-in that accepts any three arguments.
+        return partial, (slice,)
 
 
 class Method:

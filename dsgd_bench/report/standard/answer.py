@@ -8,7 +8,7 @@ from functools import cached_property
 from math import isfinite
 from typing import Any, ClassVar, Self
 
-from dsgd_bench.analysis.aggregation import group_runs
+from dsgd_bench.analysis.aggregation import RunGroup, group_runs
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.trial_folder import TrialOutcome
@@ -26,7 +26,6 @@ from dsgd_bench.report.standard import (
     gpu_paths,
     outliers,
     verdicts,
-    vocabulary,
 )
 from dsgd_bench.report.standard.candidates import find_trial
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid, arrange_results
@@ -99,7 +98,7 @@ class BenchmarkReport(StudyReport, ABC):
         }
         grid = replace(grid, is_complete=not (collected.missing or unfinished))
         grid = cls.add_derived_forms(grid, collected)
-        shown = vocabulary.relabel(configs, grid)
+        shown = relabel(configs, grid)
         report = cls(
             collected.name,
             configs,
@@ -221,8 +220,8 @@ class BenchmarkReport(StudyReport, ABC):
     @cached_property
     def for_readers(self) -> StudyReport:
         """The report with the names of the answer's table in all its parts."""
-        shown = vocabulary.relabel(self.configs, self.grid)
-        return vocabulary.replace_configs(self, shown)
+        shown = relabel(self.configs, self.grid)
+        return replace_configs(self, shown)
 
     @property
     def findings(self) -> list[str]:
@@ -338,3 +337,57 @@ class BenchmarkReport(StudyReport, ABC):
             seconds_per_cost=self.seconds_per_cost,
             figures={x.row: self.describe_entry(x, situation) for x in standing.ranked},
         )
+
+
+def relabel(
+    configs: Sequence[ConfigSummary], grid: ResultGrid
+) -> tuple[ConfigSummary, ...]:
+    """Return the configurations with the names of their forms, conditions and sizes.
+
+    Files for programs keep the labels that all studies have.
+    """
+    renamed = {}
+    for (condition, size), entries in grid.entries.items():
+        case = name_size(size, grid.sizes) if len(grid.sizes) > 1 else ""
+        for entry in entries:
+            if config := entry.config:
+                name = entry.form.title
+                if entry.accumulation > 1:
+                    name += f" {TIMES}{entry.accumulation}"
+                runs = (
+                    replace(
+                        run, trial=replace(run.trial, label=name, slowdown=condition)
+                    )
+                    for run in config.group.rows
+                )
+                group = RunGroup(tuple(runs))
+                renamed[id(config)] = replace(
+                    config, group=group, algorithm=name, case=case
+                )
+    return tuple(renamed[id(config)] for config in configs)
+
+
+def replace_configs(study: StudyReport, shown: Sequence[ConfigSummary]) -> StudyReport:
+    """Return a report whose verdicts and checks refer to relabeled configurations."""
+    new = dict(zip(map(id, study.configs), shown, strict=True))
+    verdicts = (
+        replace(
+            each,
+            configs=tuple(new[id(config)] for config in each.configs),
+            winner=new.get(id(each.winner)),
+            tied=tuple(new[id(config)] for config in each.tied),
+        )
+        for each in study.verdicts
+    )
+    labels = {
+        run.trial.id: ", ".join(filter(None, (x.algorithm, x.case, run.trial.slowdown)))
+        + f", repeat {run.trial.repeat}"
+        for x in shown
+        for run in x.group.rows
+    }
+    verified = (
+        replace(x, label=labels.get(x.trial_id, x.label)) for x in study.verified
+    )
+    return replace(
+        study, configs=tuple(shown), verdicts=tuple(verdicts), verified=tuple(verified)
+    )

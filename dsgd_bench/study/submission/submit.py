@@ -10,6 +10,7 @@ from pathlib import Path
 
 from msgspec import structs
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.batch import records, registry, script, states
 from dsgd_bench.batch.base import BatchSystem, JobRequest, SubmitResponse
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
@@ -20,6 +21,8 @@ from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.network import AVERAGING_CORES
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, plan
 from dsgd_bench.study.standard import rounds
@@ -27,7 +30,6 @@ from dsgd_bench.study.standard.failed_forms import identify_form
 from dsgd_bench.study.standard.omission_forecast import forecast_omissions
 from dsgd_bench.study.standard.stale_omissions import did_not_fit
 from dsgd_bench.study.submission import job_snapshot
-from dsgd_bench.study.submission.gpu_request import check_gpu_request
 from dsgd_bench.trace import trials
 
 UNFIT_NOTE = (
@@ -505,3 +507,28 @@ def _remove_job_folder(folder: Path) -> None:
     with suppress(OSError):
         (folder / records.RECORD_FILE).unlink()  # first, because it reserves the trials
     shutil.rmtree(folder, ignore_errors=True)
+
+
+def check_gpu_request(trials: Sequence[Trial], machine: Machine) -> Iterator[str]:
+    """Warn if `trials` would leave GPUs idle, or lack the cores for staged windows."""
+    slurm = machine.slurm
+    on_gpus = [trial for trial in trials if trial.compute.device == "cuda"]
+    if not (slurm and on_gpus):
+        return
+    if slurm.ranks_per_node < slurm.gpus_per_node:
+        yield (
+            f"each rank uses one GPU, so the jobs use at most {slurm.ranks_per_node} "
+            f"of a node's {slurm.gpus_per_node} GPUs: set slurm.ranks_per_node = "
+            f"{slurm.gpus_per_node}"
+        )
+    cores = slurm.cores_per_rank or machine.threads_per_rank
+    if cores < AVERAGING_CORES and any(
+        ALGORITHMS[trial.algorithm.kind].one_sided
+        for trial in on_gpus
+        if trial.nodes > 1 or trial.mpi_ranks > slurm.ranks_per_node
+    ):
+        yield (
+            f"between nodes, AD-PSGD averages models on {AVERAGING_CORES} cores per "
+            f"rank, but the jobs request {cores}, which handicaps it: set "
+            f"slurm.cores_per_rank = {AVERAGING_CORES}"
+        )

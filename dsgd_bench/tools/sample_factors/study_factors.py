@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 
 from msgspec import structs
@@ -13,20 +14,31 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import process_pool
+from dsgd_bench.study.plan import TRIAL_OVERHEAD_SECONDS
 from dsgd_bench.study.progress import show_task_progress
-from dsgd_bench.tools.sample_factors import configurations, cost, results
+from dsgd_bench.tools.sample_factors import configurations, results
 from dsgd_bench.tools.sample_factors.configurations import Comparison
 from dsgd_bench.tools.sample_factors.ladder import FIRST_RUNGS, Ladder, rung_task
-from dsgd_bench.tools.sample_factors.measurement import TunedResult, measure
+from dsgd_bench.tools.sample_factors.measurement import TunedResult, measure, most_runs
 from dsgd_bench.tools.sample_factors.results import BaselineCurve, Efficiency
-from dsgd_bench.tools.sample_factors.workload import global_batch, workers_of
-from dsgd_bench.tools.tuning import study_tuning
+from dsgd_bench.tools.sample_factors.workload import (
+    WorkloadSizes,
+    global_batch,
+    workers_of,
+)
+from dsgd_bench.tools.tuning import backends, study_tuning
 from dsgd_bench.tools.tuning.ranges import MIN_EXCHANGES
 from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 from dsgd_bench.tools.tuning.tasks import SearchTask
+from dsgd_bench.tools.tuning.tuner import Tuner
+from dsgd_bench.trial import gradient_time
+from dsgd_bench.trial.scoring.evaluation_limits import PASSES_PER_GRADIENT
 
 MIN_SEEDS = 3
 """Fewest fresh seeds; two would make the interval three times as wide again."""
+
+SIMULATED_STEP_SECONDS = 1e-4
+"""Approximate CPU time of a simulated worker's step, without its gradient."""
 
 
 class EfficiencyStudy:
@@ -74,7 +86,7 @@ class EfficiencyStudy:
             for task in [*rungs, *each.baselines, *_tasks(each)]:
                 runnable = self._runnable(task)
                 searches[trial_id(runnable.trial)] = runnable, each.workload
-        return cost.describe_cost(list(searches.values()), self._tuner)
+        return describe_cost(list(searches.values()), self._tuner)
 
     def measure(self) -> Efficiency:
         """Run all searches that are not in the logs, and read the sample factors.
@@ -264,3 +276,34 @@ def _search_warnings(
             f"{task.label} has fewer than {MIN_EXCHANGES} periods in {steps} steps, so "
             "its factor may not hold for long training: raise study.budget"
         )
+
+
+def describe_cost(
+    searches: Sequence[tuple[SearchTask, WorkloadSizes]], tuner: Tuner
+) -> str:
+    """Describe the cost of searches if none of their runs is stopped or resumed."""
+    runs, simulated = most_runs(tuner), tuner.backend.name == "simulator"
+    steps = runs * sum(task.trial.budget.steps or 0 for task, _ in searches)
+    text = (
+        f"cost: {len(searches)} searches, up to {runs * len(searches):,} runs of "
+        f"{steps:,} steps in all"
+    )
+    if any(task.trial.compute.device != "cpu" for task, _ in searches):
+        return text  # a gradient on this CPU says nothing about the GPU
+    timed: dict[str, float] = {}
+    seconds = 0.0
+    for task, workload in searches:
+        trial = task.trial
+        if (key := repr((trial.problem, trial.rank_batch))) not in timed:
+            timed[key] = backends.gradient_seconds(trial)
+        evaluation = workload.evaluated / trial.rank_batch / PASSES_PER_GRADIENT
+        seconds += timed[key] * evaluation
+        gradient = timed[key] * trial.compute.accumulation
+        if simulated:
+            step = gradient * trial.ranks_per_worker + SIMULATED_STEP_SECONDS
+            seconds += step * workers_of(trial) * (trial.budget.steps or 0)
+        else:
+            step = max(gradient, gradient_time.mean_seconds(trial.compute))
+            seconds += step * (trial.budget.steps or 0) + TRIAL_OVERHEAD_SECONDS
+    kind = "of CPU time" if simulated else "without communication and slowdowns"
+    return f"{text}, about {timedelta(seconds=round(runs * seconds))} {kind}"

@@ -1,28 +1,34 @@
 """Comparison of a benchmark's predicted hours, which are its result from version 2."""
 
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import pairwise
+from math import inf
 
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import Metric, RunMetrics
-from dsgd_bench.analysis.regressions import TimeChange
+from dsgd_bench.analysis.regressions import TimeChange, config_key, group_by_config
 from dsgd_bench.analysis.standard.hours import prediction
 from dsgd_bench.analysis.standard.hours.critical_batch import with_critical_batch
 from dsgd_bench.analysis.standard.hours.prediction import (
     DAMAGED,
     DRIFTING,
     VALID,
+    has_hours,
     predict_hours,
 )
 from dsgd_bench.analysis.stats.medians import Estimate, estimate
+from dsgd_bench.config.report_settings import KEYS
+from dsgd_bench.report.standard.hours import rank_groups
+from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import find_form
 from dsgd_bench.report.tables.numbers import MISSING, format_number
-from dsgd_bench.report.tables.table import ReportColumn, TableSection
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
 from dsgd_bench.tools.history.regression_table import ChangeRow, format_verdict
 from dsgd_bench.tools.history.run_set import RunSet
-from dsgd_bench.tools.history.standard import row_pairs
-from dsgd_bench.tools.history.standard.leaders import leader_sections
+from dsgd_bench.tools.history.standard import pairing
 from dsgd_bench.tools.history.standard.throughput import (
     UPDATE_RATE,
     ThroughputMethod,
@@ -32,6 +38,14 @@ from dsgd_bench.tools.history.time_method import GroupPairs
 
 INVALID = DAMAGED, DRIFTING
 """The statuses of configurations that have no figure at all."""
+
+Place = tuple[str, int, str]
+"""The definition, the nodes and the condition of a verdict."""
+
+COLUMNS = tuple(
+    ReportColumn(name, "", str, left=True)
+    for name in ("nodes", "condition", "before", "after")
+)
 
 
 class HoursMethod(ThroughputMethod):
@@ -50,13 +64,13 @@ class HoursMethod(ThroughputMethod):
         )
 
     def select(self, groups: Sequence[RunGroup]) -> Sequence[RunGroup]:
-        return row_pairs.without_confirmations(groups)
+        return without_confirmations(groups)
 
     def pair(self, before: Sequence[RunGroup], after: Sequence[RunGroup]) -> GroupPairs:
-        return row_pairs.pair_rows(before, after)
+        return pair_rows(before, after)
 
     def find_successions(self, runs: Sequence[RunMetrics]) -> GroupPairs:
-        return [*row_pairs.find_changes_of_form(runs)]
+        return [*find_changes_of_form(runs)]
 
     def time(self, group: RunGroup) -> Metric:
         return predict_hours(group).hours_of
@@ -150,3 +164,109 @@ def _format_verdict(row: ChangeRow) -> str:
     if statuses == {VALID}:
         return format_verdict(row)
     return MISSING if statuses.isdisjoint(INVALID) else "invalid"
+
+
+def leader_sections(before: RunSet, after: RunSet) -> Iterator[TableSection]:
+    """Yield a table for each definition in which a side ranks several algorithms."""
+    earlier, later = _find_standings(before), _find_standings(after)
+    by_definition: dict[str, list[tuple[str, ...]]] = {}
+    for place, new in later.items():
+        old = earlier.get(place, [])
+        # With several networks or devices on a side, a place has no single verdict.
+        if len(old) == len(new) == 1 and _has_rivals([*old, *new]):
+            definition, nodes, condition = place
+            cells = str(nodes), condition, _describe(old[0]), _describe(new[0])
+            by_definition.setdefault(definition, []).append(cells)
+    for definition, rows in by_definition.items():
+        title = "leaders" + f", {definition}" * (len(by_definition) > 1)
+        yield TableSection(title, ReportTable(COLUMNS, tuple(rows)), [])
+
+
+def _find_standings(runs: RunSet) -> dict[Place, list[Standing]]:
+    answers: dict[tuple[str, object], list[RunGroup]] = {}
+    predicted = (run for run in runs.rows if has_hours(run.trial))
+    for group in group_by_config(predicted).values():
+        key = pairing.describe_definition(group.first), pairing.setup_of(group.first)
+        answers.setdefault(key, []).append(group)
+    for run in runs.crashed:
+        key = pairing.describe_definition(run), pairing.setup_of(run)
+        if groups := answers.get(key):
+            settings = {name: groups[0].first.trial.factors.get(name) for name in KEYS}
+            groups.append(RunGroup(tuple(with_critical_batch([run], settings))))
+    found: dict[Place, list[Standing]] = {}
+    for (definition, _), groups in answers.items():
+        ids = (run.trial.id for group in groups for run in group.rows)
+        omitted = [trial for name in ids for trial in runs.omitted.get(name, ())]
+        for standing in rank_groups(
+            groups, is_complete=not runs.unfinished, omitted=omitted
+        ):
+            condition, size = standing.situation
+            found.setdefault((definition, size.nodes, condition), []).append(standing)
+    return found
+
+
+def _has_rivals(standings: Sequence[Standing]) -> bool:
+    return any(sum(bool(x.form.kind) for x in each.ranked) > 1 for each in standings)
+
+
+def _describe(standing: Standing) -> str:
+    if not standing.leaders:
+        return f"none: {standing.obstacle}"
+    first, *tied = (entry.row for entry in standing.leaders)
+    return first + f", tied with {', '.join(tied)}" * bool(tied)
+
+
+def without_confirmations(groups: Sequence[RunGroup]) -> list[RunGroup]:
+    """Return the groups without the single runs that confirm an accumulation.
+
+    Each machine has its own accumulations, so only the other trials are comparable.
+    """
+    if all(group.first.trial.accumulation > 1 for group in groups):
+        return list(groups)
+    return [x for x in groups if x.first.trial.accumulation == 1 or len(x.rows) > 1]
+
+
+def pair_rows(before: Sequence[RunGroup], after: Sequence[RunGroup]) -> GroupPairs:
+    """Pair the chosen forms of each row, and every other form with itself."""
+    partners = {config_key(group.first): group for group in before}
+    earlier, later = _choose_forms(before), _choose_forms(after)
+    for row in earlier.keys() & later.keys():
+        partners[config_key(later[row].first)] = earlier[row]
+    return [(old, x) for x in after if (old := partners.get(config_key(x.first)))]
+
+
+def _choose_forms(groups: Iterable[RunGroup]) -> dict[object, RunGroup]:
+    """Return each row's fastest form among those with the most repeats."""
+
+    def precedence(group: RunGroup) -> tuple[bool, int, float]:
+        found = predict_hours(group)
+        hours = found.hours.value if found.hours else inf
+        return found.status != DAMAGED, -len(group.rows), hours
+
+    chosen: dict[object, RunGroup] = {}
+    for group in sorted(groups, key=precedence):
+        run = group.first
+        chosen.setdefault((find_form(run.trial).row, *pairing.place_of(run)), group)
+    return chosen
+
+
+def find_changes_of_form(
+    runs: Sequence[RunMetrics],
+) -> Iterator[tuple[RunGroup, RunGroup]]:
+    """Yield the successive results of a row that differ in form, given runs by date."""
+    series: dict[object, list[dict[str, RunMetrics]]] = defaultdict(lambda: [{}])
+    for run in runs:
+        setup = pairing.describe_definition(run), pairing.setup_of(run), run.trial.ranks
+        jobs = series[setup, run.trial.nodes, run.trial.factors.get("links")]
+        if run.trial.id in jobs[-1]:  # every job begins with the same pilot
+            jobs.append({})
+        jobs[-1][run.trial.id] = pairing.rekeyed(run, by_nodes=False)
+    for jobs in series.values():
+        groups = (
+            without_confirmations([*group_by_config(job.values()).values()])
+            for job in jobs
+        )
+        for before, after in pairwise(groups):
+            for old, new in pair_rows(before, after):
+                if config_key(old.first) != config_key(new.first):
+                    yield old, new

@@ -4,13 +4,14 @@ Unless its settings say otherwise, a workload function trains for 100 steps, wit
 batches of 32 and a target that the search derives.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import run_seconds, sort_by_time
 from dsgd_bench.api.execution import results_of
 from dsgd_bench.api.results import Results
@@ -25,7 +26,6 @@ from dsgd_bench.tools.recommender.short_runs import (
     ranking,
     run_time,
     selection,
-    sensitivity,
 )
 from dsgd_bench.tools.recommender.short_runs.selection import Selection
 from dsgd_bench.tools.recommender.simulations import (
@@ -39,6 +39,11 @@ from dsgd_bench.tools.tuning.tuner import SearchOutcome
 
 REPEATS = 3
 """Default number of short runs per algorithm."""
+
+NOT_ANALYZED = (
+    "Other bandwidths and stragglers need their own tuning: run the command again with "
+    "them."
+)
 
 
 def rank_algorithms(
@@ -68,7 +73,7 @@ def rank_algorithms(
     asked = scenario.conditions
     ranked = _rank(asked, condition_studies.build_study(asked, repeats), simulate)
     summaries = summaries_of(ranked.results)
-    changes, failed = sensitivity.analyze(asked, repeats, summaries, simulate)
+    changes, failed = analyze(asked, repeats, summaries, simulate)
     return replace(
         ranked,
         changes=changes,
@@ -108,7 +113,7 @@ def rank_tuned(
     has_winner = ranking.leaders(summaries_of(ranked.results))
     return replace(
         ranked,
-        changes=sensitivity.NOT_ANALYZED if has_winner else "",
+        changes=NOT_ANALYZED if has_winner else "",
         failed=selected.failed + ranked.failed,
         timing=selected.timing,
         settings={
@@ -188,3 +193,36 @@ def check_target(results: Results) -> None:
                 f"the initial model already meets the target "
                 f"({early[0].trial.target}): choose a harder target"
             )
+
+
+def analyze(
+    requested: Conditions,
+    repeats: int,
+    summaries: Sequence[ConfigSummary],
+    simulate: Simulator,
+) -> tuple[str, tuple[str, ...]]:
+    """Run the sensitivity analysis; return its summary and the failed trials.
+
+    Each variation simulates the same trials as the command would under its conditions,
+    so that both name the same winner.
+    """
+    if not ranking.leaders(summaries):
+        return "", ()
+    results = {}
+    failed: list[str] = []
+    for variation in condition_studies.sensitivity_variants(requested):
+        study = condition_studies.without_control(
+            condition_studies.build_study(variation, repeats)
+        )
+        outcome = simulate(study)
+        label = _describe_variation(requested, variation)
+        results[label] = summaries_of(results_of(outcome, study))
+        failed += failure_messages(outcome)
+    return ranking.describe_sensitivity(summaries, results), tuple(failed)
+
+
+def _describe_variation(requested: Conditions, other: Conditions) -> str:
+    """Describe how the variation `other` differs from the requested conditions."""
+    if other.gradient_time != requested.gradient_time:
+        return f"a gradient time of {other.gradient_seconds:g} s"
+    return f"one worker {other.slow:g} times slower" if other.slows else "no straggler"

@@ -18,7 +18,7 @@ from dsgd_bench.report.standard.hours import rank_groups
 from dsgd_bench.tools.history import archive, trends
 from dsgd_bench.tools.history.regression_report import RunComparison
 from dsgd_bench.tools.history.run_set import RunSet, read_runs
-from dsgd_bench.tools.history.standard import leaders
+from dsgd_bench.tools.history.standard import hours
 from tests.integration.compat.released_names import figures_of_merit
 from tests.support.marked_runs import marked_runs
 from tests.support.standard_runs import simulate_standard
@@ -288,7 +288,7 @@ def test_leaders_that_are_derived_from_omitted_trials_are_the_reports(tmp_path):
     runs = read_runs(folder)
     assert any(runs.omitted.values())
     for side in (runs, archived(runs, tmp_path / "archive.db")):
-        ((found,),) = leaders._find_standings(side).values()
+        ((found,),) = hours._find_standings(side).values()
         assert [(x.row, x.accumulation, x.cost) for x in found.ranked] == [
             (x.row, x.accumulation, x.cost) for x in expected.ranked
         ]

@@ -20,8 +20,8 @@ from dsgd_bench.tools.recommender.prediction import (
     caveats,
     contenders,
     follow_up,
+    long_run,
     predictor,
-    records,
     table,
     thresholds,
 )
@@ -307,7 +307,9 @@ def test_study_with_tokens_is_measured_but_not_trained(capsys):
 def test_the_factor_of_a_harsher_run_is_shown_only_as_a_bound(workers, is_bound):
     Path("k.csv").write_text(FACTORS + f"localsgd,{workers},1.2,1.1,1.3,0,1,8\n")
     found = only("kind=localsgd", **SMALL, bandwidth=1e9, gradient_time=12.0)
-    (record,) = (x for x in records.list_records(found) if x["algorithm"] == "localsgd")
+    (record,) = (
+        x for x in long_run.list_records(found) if x["algorithm"] == "localsgd"
+    )
     assert record["is_recommended"]
     assert record["k_bound" if is_bound else "k"] == 1.2
     assert record["k" if is_bound else "k_bound"] is None
