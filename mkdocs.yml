@@ -88,6 +88,7 @@ nav:
       - Which algorithm wins where: docs/results/leaderboard.md
       - When workers fail: docs/results/failures.md
       - Speed: docs/results/results.md
+      - Training loops: docs/results/training.md
       - Accuracy of the predictions: docs/explanation/simulator-accuracy.md
       - Data files: results/README.md
   - Developers:

@@ -70,7 +70,7 @@ def test_trace_format_page_lists_former_variable_names():
 
 def test_measurement_page_has_every_time_category():
     text = (ROOT / "docs/explanation/measuring.md").read_text()
-    assert not [name for name in TIME_CATEGORIES if f"| `{name}` |" not in text]
+    assert not [name for name in TIME_CATEGORIES if f"`{name}`" not in text]
 
 
 def test_learning_rate_page_names_the_algorithms_that_divide_it():

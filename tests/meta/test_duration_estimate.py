@@ -5,11 +5,10 @@ import pytest
 from tests.support.manual import import_script
 from tests.support.paths import ROOT
 
-PAGES = "README.md", "docs/results/standard.md"
+PAGE = ROOT / "docs/results/standard.md"
 
 
 @pytest.mark.slow
-def test_the_pages_quote_the_estimate():
+def test_the_page_quotes_the_estimate():
     minutes = sum(import_script("fixed_costs").estimate_minutes().values())
-    for page in PAGES:
-        assert f"an estimated {minutes:.0f} minutes" in (ROOT / page).read_text()
+    assert f"an estimated {minutes:.0f} minutes" in PAGE.read_text()

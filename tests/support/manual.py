@@ -13,6 +13,21 @@ INSTALLATION = ROOT / "docs/getting-started/installation.md"
 REPORT_PAGE = ROOT / "docs/getting-started/reading-a-report.md"
 HOW_TO = ROOT / "docs/how-to"
 
+TRAINING_SCRIPT = """\
+import torch
+from torch.utils.data import DataLoader, TensorDataset
+
+torch.manual_seed(0)
+inputs = torch.randn(1280, 10)
+targets = inputs.sum(1, keepdim=True)
+dataset, model = TensorDataset(inputs, targets), torch.nn.Linear(10, 1)
+sgd, loss_fn = torch.optim.SGD(model.parameters(), lr=0.1), torch.nn.MSELoss()
+first = loss_fn(model(inputs), targets).item()
+{loop}
+if optimizer.rank == 0:
+    print("loss", first, "loss", loss_fn(model(inputs), targets).item())
+"""
+
 
 def code_blocks(page, language):
     """Return the text of each fenced block of a page in one language."""
@@ -28,6 +43,12 @@ def readme_block(words):
     """Return the lines of the README's ``sh`` block that contains `words`."""
     (block,) = (x for x in shell_blocks(README) if words in "\n".join(x))
     return block
+
+
+def readme_training_script():
+    """Return the README's loop in a script that prints the first and the last loss."""
+    _, loop = code_blocks(README, "python")
+    return TRAINING_SCRIPT.format(loop=loop)
 
 
 def commands(page):

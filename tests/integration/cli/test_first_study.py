@@ -15,7 +15,9 @@ SHORTER = {
     "ranks = 4": "ranks = 2",
     "seconds = 3.0": "seconds = 0.2",
     "[measure]": "[measure]\nsnapshots = 8",
-    "repeats=6": "repeats=2",
+    "repeats=7": "repeats=2",
+    "factor = [1, 4]": "factor = 4",
+    "--nodes 4": "--nodes 2 --set algorithm.kind=sgp --set slowdown.kind=none",
 }
 TARGET_MISSED = 4
 """Exit status of a valid run, which the shortened budget causes."""
@@ -31,7 +33,7 @@ def test_tutorial_commands_run(tmp_path):
     (study,) = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
     (tmp_path / "first.toml").write_text(study)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    # The last command draws the figures of all trials; earlier ones would be replaced.
+    # Figures take long, so only the last command draws them.
     without_figures = tmp_path / "site"
     without_figures.mkdir()
     (without_figures / "matplotlib.py").write_text("raise ImportError")
@@ -48,7 +50,7 @@ def test_tutorial_commands_run(tmp_path):
         )
         assert process.returncode in {0, TARGET_MISSED}, f"{command}\n{process.stderr}"
     results = tmp_path / "results/first"
-    assert len(list(results.glob("*/trace.h5"))) == 2 * 4 + 4  # measured and simulated
+    assert len(list(results.glob("*/trace.h5"))) == 3 * 2  # algorithms and repeats
     assert (results / "report.html").exists()
     assert (results / "summary.csv").exists()
-    assert list(results.glob("figures/*.png"))
+    assert list(tmp_path.glob("results/standard/figures/*.png"))

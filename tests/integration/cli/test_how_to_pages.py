@@ -38,16 +38,19 @@ def follow(command):
 
 
 def sweep_of_the_readme(follow):
-    run, new, submit, status, report, *_ = commands(README)
-    follow(*new)
+    machine, submit, status, report, algorithm, own_model = commands(README)
+    one_row = "--set=algorithm.kind=sgp", "--set=study.repeats=1"
+    follow(*machine)
     follow(*submit, "--dry-run")
-    follow(*run, "--nodes=2,4", "--set=algorithm.kind=sgp", "--set=study.repeats=1")
+    follow("run", "standard", "--nodes=2", *one_row)
     follow(*status)
     follow(*report)
-    trace = next(Path().glob("results/standard/*/trace.h5"))
-    plotting, _ = code_blocks(README, "python")
-    exec(plotting.replace("ID/", f"{trace.parent.name}/") + "plt.close()", {})
-    assert Path("waiting.png").is_file()
+    follow(*algorithm)
+    follow(*own_model, *one_row, "--set=slowdown.kind=none")
+    assert "my_sgd" in Path("mine/standard/summary.csv").read_text()
+    trace = next(Path().glob("mine/standard/*/trace.h5"))
+    reading, _ = code_blocks(README, "python")
+    exec(reading.replace("ID/", f"{trace.parent.name}/"), {})
     return "results/standard/figures/*-hours.png"
 
 

@@ -13,10 +13,6 @@ from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs/how-to/plugins.md"
 BLOCK = re.compile(r"```(\w+)\n(.*?)```", re.DOTALL)
-INDENTED = re.compile(r"^    (.+)$", re.MULTILINE)
-LINE = "    row[worker.rank] += keep\n"
-"""Removing this line makes ``check`` print the indented output shown on the page."""
-
 NAME = re.compile(r"[Ss]ave\s+this\s+as\s+`([\w.]+)`")
 SHORTER = {
     "seconds = 3.0": "seconds = 0.2",
@@ -90,14 +86,3 @@ def test_every_command_on_the_page_works(tmp_path, shell):
     assert re.search(r"^lazy@[0-9a-f]{8} +10x on rank 0 .* 5\.2\d", table, re.MULTILINE)
     (installed,) = (out for text, out in printed.items() if "installed" in text)
     assert "lazy@" in installed
-
-
-@pytest.mark.slow
-def test_page_quotes_the_output_of_a_failed_check(tmp_path, shell):
-    name, text = next(steps())
-    assert text.count(LINE) == 1
-    (tmp_path / name).write_text(text.replace(LINE, ""))
-    shown = INDENTED.findall(BLOCK.sub("", PAGE.read_text()))
-    message = shell(shown[-1].strip(), 1)  # the command that reproduces it
-    assert len(shown) == 4
-    assert set(shown) <= set(message.splitlines())

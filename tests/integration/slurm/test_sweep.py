@@ -41,7 +41,7 @@ def test_the_sweep_of_the_readme_ends_in_a_report(slurm: Slurm):
         _, *words = shlex.split(line, comments=True)
         return slurm.check_output(sys.executable, "-m", "dsgd_bench", *words, *options)
 
-    new, submit, status, report = readme_block("dsgd-bench submit")
+    *_, new, submit, status, report = readme_block("dsgd-bench submit")
     changes = "algorithm.kind=osgp", "study.repeats=1"
     run(new)
     on_two_nodes = re.sub(r"--nodes \S+", "--nodes 2", submit)

@@ -47,7 +47,7 @@ def optimizers(_command):
 
 
 def optimizer_studies(command):
-    _, table = code_blocks(HOW_TO / "optimizers.md", "toml")
+    (table,) = code_blocks(HOW_TO / "optimizers.md", "toml")
     others = 'study.ranks = 2\nproblem.kind = "mlp"\nalgorithm.kind = "adpsgd"\n'
     Path("mine.toml").write_text(others + table)
     short = "--set=study.budget={steps=20}", "--set=measure.target={loss=100.0}"

@@ -3,8 +3,6 @@
 import json
 import re
 import shlex
-import subprocess
-import sys
 
 import pytest
 
@@ -14,7 +12,7 @@ from tests.support.user_scripts import run_script
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
 
 PAGE = ROOT / "docs/getting-started/own-workload.md"
-FILES = ("make_data.py", "table.toml", "parts.py", "parts.toml", "train.py")
+FILES = ("parts.py", "parts.toml", "train.py")
 """The files that the page's Python and TOML blocks define, in order."""
 
 
@@ -31,9 +29,6 @@ def test_exhaustive_tutorial_finds_the_winner_and_trains(dsgd_bench, tmp_path):
         match shlex.split(line):
             case ["mpiexec", "-n", _, "python", script]:  # every rank imports PyTorch
                 process = run_script(2, script, cwd=tmp_path, PYTHONPATH=str(tmp_path))
-            case ["python", script]:
-                command = [sys.executable, script]
-                process = subprocess.run(command, cwd=tmp_path, check=True)
             case [program, *arguments]:
                 assert program == "dsgd-bench"
                 process = dsgd_bench(*arguments)

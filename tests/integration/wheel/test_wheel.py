@@ -21,8 +21,8 @@ from tests.support.manual import (
     INSTALLATION,
     README,
     REPORT_PAGE,
-    code_blocks,
     readme_block,
+    readme_training_script,
     shell_blocks,
 )
 from tests.support.paths import ROOT
@@ -178,7 +178,7 @@ def from_checkout(place, request):
     text = study.read_text()
     study.write_text(re.sub(r"factor = \[.*\]", "factor = 1", text))
     with_make, _, as_wheel, checks = shell_blocks(INSTALLATION)
-    (smoke, test), (activate, _), *_ = shell_blocks(README)
+    (smoke, test), (activate, *_), *_ = shell_blocks(README)
     assert test.startswith("make test ")  # a step of .ci/run
     place.shell("cd clone", smoke, activate, *with_make, *as_wheel, *checks)
     return place.folder / "clone" / ".venv"
@@ -215,26 +215,22 @@ def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
         "export OMP_NUM_THREADS=1",
         f". {shlex.quote(str(environment))}/bin/activate",
     )
-    (papers,), (predict,), (train,) = map(
-        readme_block, ("papers", "recommend", "train")
-    )
-    if extent == "short":
-        train = train.replace("-n 4", "-n 2")
-    else:
-        assert "reproduced" in place.shell(*start, papers)
+    example = (ROOT / "docs/how-to/recommend.md").read_text()
+    predict = re.search(r"\$ (dsgd-bench recommend .*)", example)[1]
+    train = "mpiexec -n 2 python train.py"
+    if extent == "whole":
+        assert "my_sgd" in place.shell(*start, *readme_block("new algorithm"))
     said = place.shell(*start, f"dsgd-bench run smoke {shlex.join(SHORT)}")
     assert "DSGD_BENCH_RESULT OK" in said
-    example = (ROOT / "docs/how-to/recommend.md").read_text()
     answer = re.search(r"^ +(Use [^:]+:)", example, re.MULTILINE)[1]
     assert answer in place.shell(*start, f"{predict} --script plan.py")
-    _, script = code_blocks(README, "python")
-    (tmp_path / "train.py").write_text(script)
+    (tmp_path / "train.py").write_text(readme_training_script())
     # PyTorch takes minutes to install, so ours goes to the end of the search path.
     link = next(environment.glob("lib/*/site-packages")) / "torch-of-the-tests.pth"
     link.write_text(str(Path(find_spec("torch").origin).parents[1]))
     request.addfinalizer(link.unlink)
-    first, *_, last = re.findall(r"loss (\S+)", place.shell(*start, train))
-    assert float(last) < float(first) / 2  # even if the other ranks start late
+    first, last = re.findall(r"loss (\S+)", place.shell(*start, train))
+    assert float(last) < float(first) / 2
     if extent == "whole":
         place.shell(*start, "mpiexec -n 4 python plan.py --steps 10 --shards 2")
         assert list(tmp_path.glob("model/*.distcp"))
