@@ -47,7 +47,9 @@ class RankJob:
         self._path = Path(self._folder.name)
         self._requests = 0
         command = launch.launcher_command(ranks, Machine(), sys.executable)
-        command += warm_ranks.module_command(f"tests.support.{module}", on_gpus)
+        command += warm_ranks.module_command(
+            f"tests.integration.torch.ranks.{module}", on_gpus
+        )
         command += ["--serve", str(self._path)]
         logs = self._path / "stdout", self._path / "stderr"
         with logs[0].open("w") as stdout, logs[1].open("w") as stderr:

@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from dsgd_bench.pytorch import get_rank
-from tests.support import gpus, loop_gpu_sharded, loop_scripts
+from tests.integration.torch.ranks import gpus, loop_gpu_sharded, loop_scripts
 
 STEPS = 18
 """More than one period of every plan."""

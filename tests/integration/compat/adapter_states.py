@@ -10,7 +10,7 @@ from pathlib import Path
 import torch
 
 from dsgd_bench.pytorch import get_rank, init_process_group
-from tests.support import framework_runs as runs
+from tests.integration.torch.ranks import framework_runs as runs
 
 METHOD = "diloco", {"every": 5}
 FINAL_WEIGHTS = "final.pt"

@@ -14,7 +14,7 @@ from tests.support.paths import ROOT
 
 SECONDS = 600
 PROGRAM = [
-    *("-m", "tests.support.loop_launch", "process_group_has_the_ranks"),
+    *("-m", "tests.integration.torch.ranks.loop_launch", "process_group_has_the_ranks"),
     *("a_killed_rank_resumes", "synchronous_algorithms_train"),
     "adpsgd_trains_through_windows",
 ]

@@ -1,4 +1,4 @@
-"""`BalancedSampler` on several ranks; the checks are in `support.loop_balancing`."""
+"""`BalancedSampler` on several ranks; the checks are in `ranks.loop_balancing`."""
 
 import pytest
 

@@ -25,7 +25,7 @@ from dsgd_bench.pytorch.elastic.losses import describe_fresh_start  # noqa: E402
 from dsgd_bench.pytorch.elastic.run_register import History, RunEntry  # noqa: E402
 from dsgd_bench.pytorch.job.world import EXIT_RESTART  # noqa: E402
 from dsgd_bench.pytorch.torchrun import placement  # noqa: E402
-from tests.support.elastic_job import (  # noqa: E402
+from tests.integration.torch.ranks.elastic_job import (  # noqa: E402
     DECAY,
     EPOCHS,
     GLOBAL_BATCH,
@@ -34,7 +34,7 @@ from tests.support.elastic_job import (  # noqa: E402
 )
 
 SECONDS = 400
-PROGRAM = ("-m", "tests.support.elastic_job")
+PROGRAM = ("-m", "tests.integration.torch.ranks.elastic_job")
 
 pytestmark = [
     pytest.mark.slow,

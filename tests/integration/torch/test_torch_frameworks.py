@@ -8,7 +8,7 @@ import pytest
 from tests.support.paths import ROOT
 from tests.support.user_scripts import run_script
 
-SUPPORT = ROOT / "tests/support"
+SUPPORT = ROOT / "tests/integration/torch/ranks"
 MISSING = [x for x in ("accelerate", "lightning", "transformers") if not find_spec(x)]
 
 CORE = {

@@ -38,7 +38,12 @@ def test_torchrun_restarts_a_job_with_the_numbers_of_mpiexec(ranks, compared, tm
     checks = (*SHARED, *["synchronous_algorithms_train"] * compared)
     own = (*checks, "pmi_servers_listen_on_no_port")
     own += ("gathered_states_resume",) * (ranks > 2)  # with a server of two ranks
-    arguments = ("--max-restarts=1", "-m", "tests.support.loop_launch", *own)
+    arguments = (
+        "--max-restarts=1",
+        "-m",
+        "tests.integration.torch.ranks.loop_launch",
+        *own,
+    )
     process = run_torchrun(
         ranks, *arguments, cwd=ROOT, LOOP_CHECKPOINT_FOLDER=str(tmp_path)
     )
@@ -86,7 +91,12 @@ def run_on_nodes(store, nodes, actions=None, **variables):
             }
             action = (actions or {}).get(rank, "")
             process = subprocess.Popen(
-                [sys.executable, "-m", "tests.support.torchrun_rank", action],
+                [
+                    sys.executable,
+                    "-m",
+                    "tests.integration.torch.ranks.torchrun_rank",
+                    action,
+                ],
                 cwd=ROOT,
                 env=variables | {name: str(value) for name, value in own.items()},
                 stdout=subprocess.PIPE,

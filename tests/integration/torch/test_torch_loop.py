@@ -252,7 +252,8 @@ def test_a_study_gives_a_plug_in_and_the_options_of_a_pytorch_optimizer(tmp_path
         """
         study = { ranks = 2, budget = { steps = 10 } }
         problem = { kind = "torch" }
-        algorithm = { kind = "tests.support.loop_plugin:averaged_models", every = 6 }
+        algorithm.kind = "tests.integration.torch.ranks.loop_plugin:averaged_models"
+        algorithm.every = 6
         optimizer = { kind = "torch.optim.RMSprop", lr = 0.5, options.alpha = 0.8 }
         """
     )

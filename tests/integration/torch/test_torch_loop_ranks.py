@@ -1,6 +1,6 @@
 """`DistributedOptimizer` on several ranks, started as users do: without ``-m mpi4py``.
 
-The checks are in the modules that `tests.support.loop_launch` imports.
+The checks are in the modules that `ranks.loop_launch` imports.
 """
 
 import subprocess
@@ -117,7 +117,7 @@ def run_cases(ranks, *names, module="loop_launch"):
     machine, python = Machine(), sys.executable
     command = launch.launcher_command(ranks, machine, python)
     return subprocess.run(
-        [*command, python, "-m", f"tests.support.{module}", *names],
+        [*command, python, "-m", f"tests.integration.torch.ranks.{module}", *names],
         cwd=ROOT,
         env=launch.launcher_environment(ranks, machine, python),
         capture_output=True,

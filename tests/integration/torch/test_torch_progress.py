@@ -1,4 +1,4 @@
-"""A property test of runs that resume on other ranks; see `support.loop_progress`."""
+"""A property test of runs that resume on other ranks; see `ranks.loop_progress`."""
 
 import re
 import subprocess
@@ -19,7 +19,7 @@ pytest.importorskip("torch", "2.6", reason="fully_shard is public from PyTorch 2
 def run_launch(ranks, *arguments):
     command = ["timeout", str(TIMEOUT_SECONDS)]
     command += launch.launcher_command(ranks, Machine(), sys.executable)
-    command += warm_ranks.module_command("tests.support.loop_progress")
+    command += warm_ranks.module_command("tests.integration.torch.ranks.loop_progress")
     process = subprocess.run(
         [*command, *map(str, arguments)],
         cwd=ROOT,

@@ -12,6 +12,13 @@ from contextlib import suppress
 
 import pytest
 
+from tests.integration.torch.ranks.usual_loop import (
+    EPOCHS,
+    GAMMA,
+    GLOBAL_BATCH,
+    LR,
+    SAMPLES,
+)
 from tests.integration.torch.test_torch_elastic import (
     SECONDS,
     has_keeper,
@@ -20,7 +27,6 @@ from tests.integration.torch.test_torch_elastic import (
     wait_until,
 )
 from tests.support.paths import ROOT
-from tests.support.usual_loop import EPOCHS, GAMMA, GLOBAL_BATCH, LR, SAMPLES
 
 pytestmark = [
     pytest.mark.slow,
@@ -37,7 +43,13 @@ BOTH = [0, 1]
 def run_job(folder, *attempts, **plan):
     """Run the attempts, of which the last must succeed, and return the messages."""
     plan = json.dumps({"folder": str(folder), "attempts": attempts, **plan})
-    command = [sys.executable, "-m", "tests.support.usual_loop", plan, "torchrun"]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.integration.torch.ranks.usual_loop",
+        plan,
+        "torchrun",
+    ]
     with subprocess.Popen(
         command, cwd=ROOT, stderr=subprocess.PIPE, text=True
     ) as agent:

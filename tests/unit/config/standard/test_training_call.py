@@ -1,4 +1,4 @@
-"""The text of the printed call; `tests.support.loop_advice` executes it."""
+"""The text of the printed call; `torch.ranks.loop_advice` executes it."""
 
 from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.config.standard.training_call import format_training_call

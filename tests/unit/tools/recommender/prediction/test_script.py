@@ -1,4 +1,4 @@
-"""Writing a plan's script; `tests.support.loop_scripts` runs the scripts."""
+"""Writing a plan's script; `torch.ranks.loop_scripts` runs the scripts."""
 
 import pytest
 

@@ -1,0 +1,1 @@
+"""The programs and checks that the PyTorch tests run on ranks."""

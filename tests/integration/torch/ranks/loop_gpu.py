@@ -1,0 +1,70 @@
+"""Checks of `DistributedOptimizer` on GPUs, real or emulated; see `gpus`."""
+
+import numpy as np
+import torch
+
+from dsgd_bench.pytorch import DistributedOptimizer
+from tests.integration.torch.ranks import (
+    gpus,
+    loop_gpu_bench,
+    loop_gpu_mutations,
+    loop_gpu_overlap,
+)
+from tests.integration.torch.ranks.loop_cases import (
+    ASYNCHRONOUS,
+    RANK,
+    SYNCHRONOUS,
+    flat,
+    sgd_for,
+)
+from tests.integration.torch.ranks.loop_habits import warnings_of_any_rank
+from tests.integration.torch.ranks.loop_sixteen_bit import (
+    CASES,
+    sixteen_bits_lose_no_update,
+)
+from tests.support.sweeps import sweep
+
+
+def train_on(device, name, settings):
+    """Return the final model. A side stream gets no implicit order from CUDA."""
+    torch.manual_seed(RANK)
+    model, batches = torch.nn.Linear(6, 4).double(), torch.randn(5, 8, 6).double()
+    with torch.cuda.stream(torch.cuda.Stream()):
+        inner = sgd_for(name, model.to(device))
+        with DistributedOptimizer(
+            model, inner, name, steps_per_epoch=4, **settings
+        ) as optimizer:
+            for batch in () if optimizer.serves else batches:
+                optimizer.zero_grad()
+                model(batch.to(device)).square().mean().backward()
+                optimizer.step()
+        return flat(model.cpu())
+
+
+def synchronous_algorithms_equal_the_cpu(first=0):
+    for name, settings in sweep(SYNCHRONOUS, first):
+        on_gpu, on_cpu = (train_on(each, name, settings) for each in ("cuda", "cpu"))
+        np.testing.assert_allclose(on_gpu, on_cpu, rtol=0, atol=1e-9, err_msg=name)
+
+
+def asynchronous_algorithms_run():
+    for name in sweep(ASYNCHRONOUS):
+        assert np.isfinite(train_on("cuda", name, {})).all(), name
+
+
+def sixteen_bits_travel_with_and_without_nccl():
+    sixteen_bits_lose_no_update("cuda", sweep(CASES), collectives="nccl")
+    sixteen_bits_lose_no_update("cuda", CASES[:3], collectives="mpi")
+
+
+def ranks_on_one_gpu_get_one_warning():
+    for collectives, count in (("auto", 1), ("mpi", 0)):
+        with warnings_of_any_rank() as printed, torch.cuda.device(0):
+            train_on("cuda", "allreduce", {"collectives": collectives})
+        assert len(printed) == count, printed
+        assert all("2 ranks share a GPU" in line for line in printed)
+
+
+if __name__ == "__main__":
+    others = vars(loop_gpu_bench) | vars(loop_gpu_overlap) | loop_gpu_mutations.CHECKS
+    gpus.main(others | globals())
