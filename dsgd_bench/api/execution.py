@@ -25,19 +25,19 @@ def simulate_with_progress(
     """
     from dsgd_bench.study import plan, simulation
     from dsgd_bench.study.progress import show_study_progress
-    from dsgd_bench.study.reuse import unhashed_results
+    from dsgd_bench.study.reuse import adoption
 
     plan.check_memory(plan.estimate_costs(study), jobs)
-    study = unhashed_results.adopt(study, results)
+    study = adoption.adopt(study, results)
     with show_study_progress(silent=silent) as display:
         return simulation.simulate_study(study, results, display, jobs)
 
 
 def results_of(outcome: StudyOutcome, study: Study) -> Results:
     """Return the available results of a study's trials."""
-    from dsgd_bench.study.reuse import unhashed_results
+    from dsgd_bench.study.reuse import adoption
 
-    study = unhashed_results.match(study, outcome.folder)
+    study = adoption.match(study, outcome.folder)
     ids = {trial_id(trial) for trial in (*study.trials, *outcome.confirmations)}
     settings = report_settings.of_study(study)
     return Results(

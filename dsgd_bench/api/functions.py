@@ -86,7 +86,7 @@ def run(
     """
     from dsgd_bench.study import allocation, plan, runner
     from dsgd_bench.study.progress import show_study_progress
-    from dsgd_bench.study.reuse import unhashed_results
+    from dsgd_bench.study.reuse import adoption
 
     environment.check_integer_variables()
     environment.check_working_directory()
@@ -103,7 +103,7 @@ def run(
     plan.check(resolved, machine_spec)
     config.check_measured(resolved)
     allocation.check_launchable(resolved, machine_spec)
-    resolved = unhashed_results.adopt(resolved, Path(results))
+    resolved = adoption.adopt(resolved, Path(results))
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))
     with show_study_progress(silent=not progress) as display:

@@ -82,6 +82,11 @@ class _JobTrial(Struct):
     trial: Trial
 
 
+def read_trials(folder: Path) -> list[Trial]:
+    """Return the trials in or below `folder` whose settings can be read."""
+    return list(filter(None, map(read_trial, find(folder))))
+
+
 def read_trial(folder: TrialFolder) -> Trial | None:
     """Return a folder's trial, from its job file or else its trace; None if neither."""
     with suppress(OSError, ValueError, RecursionError):

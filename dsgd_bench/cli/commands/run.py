@@ -117,7 +117,7 @@ def execute(arguments: argparse.Namespace) -> int:
         from dsgd_bench.cli.preloading_display import PreloadingDisplay
         from dsgd_bench.study import allocation, runner
         from dsgd_bench.study.progress import show_study_progress
-        from dsgd_bench.study.reuse import unhashed_results
+        from dsgd_bench.study.reuse import adoption
 
     if arguments.tune:
         # A study that cannot run should fail before the search, not after it.
@@ -128,7 +128,7 @@ def execute(arguments: argparse.Namespace) -> int:
     allocation.check_launchable(study, machine)
     _note_mismatch(study, arguments, allocation.requested_tasks())
     print_data_assumptions(study)
-    study = unhashed_results.adopt(study, arguments.results)
+    study = adoption.adopt(study, arguments.results)
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
@@ -220,7 +220,7 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
     code = 0
     try:
         study, machine = _read_inputs_in_job(arguments, fabric)
-        study = _adopt_unhashed_results(study, arguments.results, fabric)
+        study = _adopt_earlier_results(study, arguments.results, fabric)
 
         def run_all(study: "Study") -> "StudyOutcome":
             _set_aside_in_job(study, arguments, fabric)
@@ -268,17 +268,17 @@ def _run_on_ranks(
         )
 
 
-def _adopt_unhashed_results(
+def _adopt_earlier_results(
     study: "Study", results: Path, fabric: "MpiFabric"
 ) -> "Study":
-    """Call `unhashed_results.adopt` on rank 0 and broadcast the study. Collective."""
+    """Call `adoption.adopt` on rank 0 and broadcast the study. Collective."""
     from dsgd_bench.study.ranks import rank_process
-    from dsgd_bench.study.reuse import moved_data, unhashed_results
+    from dsgd_bench.study.reuse import adoption, moved_data
 
     if any(t.sources or moved_data.may_read_data(t) for t in study.trials):
         with rank_process.heartbeat_only_watchdog(fabric):
             if fabric.rank == 0:
-                study = unhashed_results.adopt(study, results)
+                study = adoption.adopt(study, results)
             study = fabric.gather(None if fabric.rank else study)[0]
     return study
 

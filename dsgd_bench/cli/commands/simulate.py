@@ -119,7 +119,7 @@ def execute(arguments: argparse.Namespace) -> int:
     )
     from dsgd_bench.study import plan, simulation
     from dsgd_bench.study.progress import show_study_progress
-    from dsgd_bench.study.reuse import unhashed_results
+    from dsgd_bench.study.reuse import adoption
     from dsgd_bench.trace import pending
 
     study = _read_study(arguments)
@@ -130,7 +130,7 @@ def execute(arguments: argparse.Namespace) -> int:
     plan.check_memory(costs, arguments.j)
     print_data_assumptions(study)
     warn_about_short_budgets(costs)
-    study = unhashed_results.adopt(study, arguments.results)
+    study = adoption.adopt(study, arguments.results)
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)

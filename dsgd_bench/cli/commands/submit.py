@@ -79,16 +79,14 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
-    from dsgd_bench.study.reuse import unhashed_results
+    from dsgd_bench.study.reuse import adoption
     from dsgd_bench.trace import pending
 
     submission = _read_submission(arguments, warn=True)  # before the tuning
     if replace_with_tuned(arguments):
         submission = _read_submission(arguments, warn=False)
     machine, results = submission.machine, submission.results
-    study = unhashed_results.adopt(
-        submission.study, results, record=not arguments.dry_run
-    )
+    study = adoption.adopt(submission.study, results, record=not arguments.dry_run)
     submission = replace(submission, study=study)
     warn_about_mpi_bugs(study, machine, submission.max_nodes)
     _warn_about_shadowed_mpi(machine)

@@ -22,13 +22,14 @@ from msgspec import Struct, structs
 from dsgd_bench.compat import formats
 from dsgd_bench.config.identity import with_first_paths
 from dsgd_bench.errors import ConfigError, TraceError
-from dsgd_bench.io import files, printing, user_text
+from dsgd_bench.io import files, user_text
 from dsgd_bench.problems.recipes import image_summary
 from dsgd_bench.problems.recipes.factory import read_images
 from dsgd_bench.problems.recipes.image_sets import PARTS, ImageData
 from dsgd_bench.problems.recipes.image_summary import ImageSummary
 from dsgd_bench.spec.input_file import PathAlias
 from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study.reuse.earlier_results import EarlierResults
 from dsgd_bench.trace import checkpoint, trials
 
 RECORD_FILE = "images.json"
@@ -77,8 +78,10 @@ class _ImageMatch(NamedTuple):
     replaced: tuple[str, ...] = ()
 
 
-def check(study: Study, folder: Path, *, record: bool) -> Study:
-    """Return the study with the ids that its images have in `folder`; `record` them.
+def recognize(study: Study, earlier: EarlierResults) -> Study:
+    """Return the study with the ids that its images had earlier, and record them.
+
+    A query lists images only under a new path.
 
     Raises
     ------
@@ -88,44 +91,23 @@ def check(study: Study, folder: Path, *, record: bool) -> Study:
     TraceError
         If the record is damaged.
     """
-    recorded = _ImageRecord(folder)
+    recorded = _ImageRecord(earlier.folder)
+    known = set(recorded.summaries)
+    sources = {ImageSource.of(trial) for trial in study.trials if trial.reads_images}
     matches: dict[ImageSource, _ImageMatch] = {}
-    sources = _sources(study)
-    for source in sources:
-        taken = {*sources, *(match.first for match in matches.values())}
-        matches[source] = match = recorded.identify(source, taken)
-        for message in _messages(source, match, recorded):
-            printing.print_stderr(f"dsgd-bench: {message}")
-    if record:
+    for source in sorted(sources):
+        taken = sources | {match.first for match in matches.values()}
+        if not earlier.is_query:
+            matches[source] = recorded.identify(source, taken)
+            for message in _messages(source, matches[source], recorded):
+                earlier.notify(message)
+        elif known and source not in known:
+            with suppress(ConfigError):  # such as a scratch folder that is gone
+                matches[source] = recorded.identify(source, taken)
+    if earlier.may_write:
         with suppress(OSError):  # the run itself reports a folder that is not writable
             recorded.write()
     return _with_matches(study, matches)
-
-
-def match(study: Study, folder: Path) -> Study:
-    """Return the study with the ids of `check`; list images only under a new path.
-
-    Raises
-    ------
-    TraceError
-        If the record is damaged.
-    """
-    recorded = _ImageRecord(folder)
-    matches: dict[ImageSource, _ImageMatch] = {}
-    sources = _sources(study)
-    known = set(recorded.summaries)
-    for source in sources:
-        if known and source not in known:
-            taken = {*sources, *(match.first for match in matches.values())}
-            with suppress(ConfigError):  # such as a scratch folder that is gone
-                matches[source] = recorded.identify(source, taken)
-    return _with_matches(study, matches)
-
-
-def _sources(study: Study) -> list[ImageSource]:
-    return sorted(
-        {ImageSource.of(trial) for trial in study.trials if trial.reads_images}
-    )
 
 
 def _with_matches(study: Study, matches: dict[ImageSource, _ImageMatch]) -> Study:

@@ -17,7 +17,7 @@ from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock
-from dsgd_bench.study.reuse import unhashed_results
+from dsgd_bench.study.reuse import adoption
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.trials import SUPERSEDED
 
@@ -47,7 +47,7 @@ def move_to_superseded(
         If a folder cannot be moved.
     """
     study_folder = results / study.name
-    study = unhashed_results.match(study, study_folder)
+    study = adoption.match(study, study_folder)
     study_ids = set(map(_id_without_rule, study.trials))
     moved, unselected = [], 0
     for folder in trials.find(study_folder):

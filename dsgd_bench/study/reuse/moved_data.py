@@ -8,7 +8,7 @@ keeps the id of the first one. Paths that one study sweeps are never merged.
 import os
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -24,6 +24,7 @@ from dsgd_bench.problems import catalog
 from dsgd_bench.spec.input_file import PathAlias
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.reuse import input_fingerprints
+from dsgd_bench.study.reuse.earlier_results import EarlierResults
 from dsgd_bench.study.submission import job_snapshot
 from dsgd_bench.trace import checkpoint, trials
 
@@ -45,48 +46,24 @@ class _Source(NamedTuple):
     verified: bool = False
 
 
-def adopt(study: Study, folder: Path, *, record: bool = True) -> Study:
-    """Return the study with the ids that its data have in `folder`, and say so.
-
-    Raises
-    ------
-    ConfigError
-        If the results come from other images; see `image_record`.
-    TraceError
-        If a record is damaged.
-    """
-    study, aliases = _with_input_aliases(study, folder, record=record)
+def recognize(study: Study, earlier: EarlierResults) -> Study:
+    """Return the study with the ids that its data had earlier, and say so."""
+    if earlier.is_query and any(trial.aliases for trial in study.trials):
+        return study
+    study, aliases = _with_input_aliases(study, earlier)
     for source, first in aliases.items():
         sampled = not (source.sha256 or source.verified)
-        printing.print_stderr(
-            f"dsgd-bench: {source.setting} {source.path} continues the trials on "
-            f"{first.path} in {folder}, because it has the same "
+        earlier.notify(
+            f"{source.setting} {source.path} continues the trials on {first.path} "
+            f"in {earlier.folder}, because it has the same "
             + ("file names and sampled content" if sampled else "content")
         )
     if any(trial.reads_images for trial in study.trials):
-        from dsgd_bench.study.reuse import image_record  # it needs Pillow
+        with suppress(ImportError) if earlier.is_query else nullcontext():
+            from dsgd_bench.study.reuse import image_record  # it needs Pillow
 
-        study = image_record.check(study, folder, record=record)
-    return study
-
-
-def match(study: Study, folder: Path) -> Study:
-    """Return the study with the ids of `adopt`, also if its data are gone by now.
-
-    Raises
-    ------
-    TraceError
-        If a record is damaged.
-    """
-    if any(trial.aliases for trial in study.trials):
-        return study
-    study, _ = _with_input_aliases(study, folder, record=False)
-    if any(trial.reads_images for trial in study.trials):
-        with suppress(ImportError):
-            from dsgd_bench.study.reuse import image_record
-
-            study = image_record.match(study, folder)
-    return _with_aliases_of_missing_paths(study, folder)
+            study = image_record.recognize(study, earlier)
+    return _with_aliases_of_missing_paths(study, earlier) if earlier.is_query else study
 
 
 def may_read_data(trial: Trial) -> bool:
@@ -149,15 +126,15 @@ def _input_paths(trial: Trial, *, existing: bool = False) -> Iterator[_Source]:
 
 
 def _with_input_aliases(
-    study: Study, folder: Path, *, record: bool
+    study: Study, earlier: EarlierResults
 ) -> tuple[Study, dict[_Source, _Source]]:
     """Return the study with aliases for its inputs, and the first source of each."""
     own = {s: t for t in study.trials for s in _input_paths(t, existing=True)}
     if not own:
         return study, {}
-    stored = map(with_first_paths, _stored_trials(folder))
+    stored = map(with_first_paths, _stored_trials(earlier))
     known = Counter(source for trial in stored for source in _input_paths(trial))
-    comparison = _InputComparison(folder, own)
+    comparison = _InputComparison(earlier.folder, own)
     firsts: dict[_Source, _Source] = {}
     for source in sorted(own.keys() - known.keys()):
         free = known.keys() - own.keys() - set(firsts.values())
@@ -165,7 +142,7 @@ def _with_input_aliases(
             if first.setting == source.setting and comparison.is_same(source, first):
                 firsts[source] = first
                 break
-    if record:
+    if earlier.may_write:
         comparison.record((s for s in own if s.sha256 or s not in firsts), known)
 
     def with_aliases(trial: Trial) -> Trial:
@@ -179,7 +156,7 @@ def _with_input_aliases(
     return structs.replace(study, trials=tuple(map(with_aliases, study.trials))), firsts
 
 
-def _with_aliases_of_missing_paths(study: Study, folder: Path) -> Study:
+def _with_aliases_of_missing_paths(study: Study, earlier: EarlierResults) -> Study:
     """Give paths that no longer exist the aliases with which they were last run."""
     missing = {
         (source.setting, source.path)
@@ -193,7 +170,7 @@ def _with_aliases_of_missing_paths(study: Study, folder: Path) -> Study:
         return study
     known = {
         a
-        for t in _stored_trials(folder)
+        for t in _stored_trials(earlier)
         for a in t.aliases
         if (a.setting, a.path) in missing
     }
@@ -201,12 +178,12 @@ def _with_aliases_of_missing_paths(study: Study, folder: Path) -> Study:
     return structs.replace(study, trials=tuple(extended))
 
 
-def _stored_trials(folder: Path) -> Iterator[Trial]:
+def _stored_trials(earlier: EarlierResults) -> Iterator[Trial]:
     """Yield the trials that were started in a results folder, or submitted to it."""
-    yield from filter(None, map(trials.read_trial, trials.find(folder)))
+    yield from earlier.trials
     with suppress(OSError):
         for path in sorted(
-            (folder / JOBS_FOLDER).glob(f"*/{job_snapshot.SNAPSHOT_FILE}")
+            (earlier.folder / JOBS_FOLDER).glob(f"*/{job_snapshot.SNAPSHOT_FILE}")
         ):
             with suppress(OSError, ValueError, RecursionError):  # its job reports that
                 yield from msgspec.json.Decoder(Trial).decode_lines(path.read_bytes())

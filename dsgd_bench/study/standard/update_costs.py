@@ -4,18 +4,15 @@ Release 0.5.0 charged a CPU's update on presets without GPUs. Its trials have th
 ids as those with a GPU's update, so only the stored trials tell the two apart.
 """
 
-from pathlib import Path
-
 from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import printing
 from dsgd_bench.spec.network import CPU_UPDATE
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.trace import trials
+from dsgd_bench.study.reuse.earlier_results import EarlierResults
 
 
-def adopt(study: Study, folder: Path) -> Study:
+def recognize(study: Study, earlier: EarlierResults) -> Study:
     """Return the study with a CPU's update wherever the stored trials have one.
 
     Raises
@@ -23,10 +20,9 @@ def adopt(study: Study, folder: Path) -> Study:
     ConfigError
         If the study asks for a CPU's update, and the stored trials have a GPU's.
     """
-    if not any(map(_shared_setup, study.trials)):
+    if earlier.is_query or not any(map(_shared_setup, study.trials)):
         return study
-    stored = filter(None, map(trials.read_trial, trials.find(folder)))
-    found = {(_shared_setup(trial), trial.has_corrected_update) for trial in stored}
+    found = {(_shared_setup(old), old.has_corrected_update) for old in earlier.trials}
 
     def adopted(trial: Trial) -> Trial:
         setup = _shared_setup(trial)
@@ -34,15 +30,15 @@ def adopt(study: Study, folder: Path) -> Study:
             return trial
         if not trial.has_corrected_update:
             raise ConfigError(
-                f"{folder} has results with another network.update.rate: use another "
-                "--results folder"
+                f"{earlier.folder} has results with another network.update.rate: "
+                "use another --results folder"
             )
         return trial.with_former_update()
 
     continued = tuple(map(adopted, study.trials))
     if continued != study.trials:
-        printing.print_stderr(
-            f"dsgd-bench: warning: the results in {folder} charge a CPU's model "
+        earlier.notify(
+            f"warning: the results in {earlier.folder} charge a CPU's model "
             "update, and so do further trials there: for a GPU's, use another "
             "--results folder"
         )

@@ -22,7 +22,7 @@ from dsgd_bench.io.trial_folder import (
 )
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock
-from dsgd_bench.study.reuse import unhashed_results
+from dsgd_bench.study.reuse import adoption
 from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.submission import submit
 from dsgd_bench.trace import checkpoint, pending, trials, user_loop
@@ -306,7 +306,7 @@ TrialIndex = dict[str, tuple[str, TrialFolder]]
 def _index_study_trials(folder: Path, study: Study) -> TrialIndex:
     """Return the trials of a study."""
     places = trials.TrialLocator(folder)
-    matched = unhashed_results.match(study, folder).trials
+    matched = adoption.match(study, folder).trials
     matched += tuple(rounds.find_started(matched, places))
     return {
         trial_id(trial): (naming.describe_trial(trial), places.of(trial))
@@ -320,7 +320,7 @@ def _with_removed_inputs(selected: Sequence[Trial], folder: Path) -> Sequence[Tr
         return selected
     stored = {
         unhashed_id(trial): trial
-        for trial in filter(None, map(trials.read_trial, trials.find(folder)))
+        for trial in trials.read_trials(folder)
         if any(inputs.resolve(file.path, trial) is None for file in trial.inputs)
     }
     return [stored.get(unhashed_id(trial), trial) for trial in selected]

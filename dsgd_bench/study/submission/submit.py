@@ -184,8 +184,7 @@ def _describe_benchmark(to_submit: Sequence[Trial], folder: Path) -> Iterator[st
         yield f"about {running} of these trials will run; the others have weaker forms"
     if any(map(rounds.may_be_confirmed, to_submit)):
         yield "each job ends with a few trials that confirm the advice"
-    stored = map(trials.read_trial, trials.find(folder))
-    others = {x.benchmark.size for x in stored if x and x.benchmark}
+    others = {x.benchmark.size for x in trials.read_trials(folder) if x.benchmark}
     if others and others.isdisjoint(sizes):
         yield (
             f"{folder} has results of --size {' and '.join(sorted(others))}, so the "

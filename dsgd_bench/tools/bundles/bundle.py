@@ -224,7 +224,7 @@ def _file_digest(path: Path) -> str:
 def _compare(report: Report, root: Path) -> ReportComparison:
     """Compare every text file of a bundle's report with its recomputed form."""
     has_manifest = (root / MANIFEST).exists()
-    stored = list(filter(None, map(trials.read_trial, trials.find(root / RESULTS))))
+    stored = trials.read_trials(root / RESULTS)
     comparison = ReportComparison(
         report.studies,
         same_code=_manifest_entry(root, "code") == code_digest(),

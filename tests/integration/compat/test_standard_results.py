@@ -14,7 +14,8 @@ from dsgd_bench.config import networks
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import environment
 from dsgd_bench.report.provenance import tuning_variables
-from dsgd_bench.study.reuse import image_record, unhashed_results
+from dsgd_bench.study.reuse import adoption, image_record
+from dsgd_bench.study.reuse.earlier_results import EarlierResults
 from dsgd_bench.tools.history import archive
 from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import (
@@ -98,11 +99,11 @@ def test_an_archive_is_compared_and_extended(name, configurations, capsys):
 
 def test_the_record_of_images_detects_a_change():
     study = db.read_study("images.toml")
-    image_record.check(study, Path("results/images"), record=False)
+    image_record.recognize(study, EarlierResults(Path("results/images")))
     record = Path("results/images", image_record.RECORD_FILE)
     record.write_text(json.dumps({"pictures": {"0": "other images"}}))
     with pytest.raises(db.ConfigError, match="come from other images"):
-        image_record.check(study, Path("results/images"), record=False)
+        image_record.recognize(study, EarlierResults(Path("results/images")))
 
 
 @pytest.mark.parametrize(
@@ -123,7 +124,7 @@ def test_stored_trials_keep_their_ids_after_their_data_have_moved(
         os.utime(path, (1, 1))
         study = db.read_study(f"{name}.toml", {f"problem.{key}": moved})
         study = networks.with_simulated_network(study)
-        (trial,) = unhashed_results.adopt(study, Path("results")).trials
+        (trial,) = adoption.adopt(study, Path("results")).trials
         assert Path("results", name, trial_id(trial), "READY").exists()
 
 

@@ -38,7 +38,7 @@ def test_every_command_warns_of_useless_failures_once_before_any_trial(
         raise ConfigError("the trials would start now")
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("dsgd_bench.study.reuse.unhashed_results.adopt", stop)
+    monkeypatch.setattr("dsgd_bench.study.reuse.adoption.adopt", stop)
     for name in environment.THREAD_VARIABLES:  # commands set them
         monkeypatch.setenv(name, "1")
     Path("rare.toml").write_text(RARE_FAILURES)

@@ -20,7 +20,7 @@ from dsgd_bench.io import input_files
 from dsgd_bench.problems import data
 from dsgd_bench.study import simulation
 from dsgd_bench.study.process_pool import SilentDisplay
-from dsgd_bench.study.reuse import unhashed_results
+from dsgd_bench.study.reuse import adoption, unhashed_results
 from dsgd_bench.study.submission import job_snapshot, status
 from dsgd_bench.trace.reader import open_trace
 
@@ -334,7 +334,5 @@ def test_a_job_queued_without_hashes_keeps_its_trials(submit):
     (old,) = map(unhashed_id, study.trials)
     structs.replace(records.read_record(job), trials=(old,)).write(job)
     (job / "trials.txt").write_text(f"{old} allreduce\n")
-    study = unhashed_results.adopt(
-        select_listed(study, job / "trials.txt"), Path("results")
-    )
+    study = adoption.adopt(select_listed(study, job / "trials.txt"), Path("results"))
     assert [trial_id(trial) for trial in study.trials] == [old]

@@ -15,6 +15,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.study.reuse import unhashed_imports
+from dsgd_bench.study.reuse.earlier_results import EarlierResults
 from tests.support.plugin_packages import IMPORTS
 
 
@@ -112,7 +113,8 @@ def test_results_without_import_hashes_are_reused_until_an_edit(capsys):
     Job("study", old, Machine()).write(folder / "job.json")
 
     def adopted_id():
-        (trial,) = unhashed_imports.adopt(db.read_study(tables), folder.parent).trials
+        earlier = EarlierResults(folder.parent, may_write=True)
+        (trial,) = unhashed_imports.recognize(db.read_study(tables), earlier).trials
         assert kind_of(trial.slowdown).factor(0.0) == sys.modules["lab.helper"].VALUE
         return trial_id(trial)
 

@@ -13,7 +13,7 @@ from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import input_files
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.reuse import unhashed_results
+from dsgd_bench.study.reuse import adoption
 from dsgd_bench.study.submission import job_snapshot, status
 
 RESULTS = Path("results")
@@ -94,7 +94,7 @@ def study_at(key, place):
 
 
 def adopt(key, place):
-    (trial,) = unhashed_results.adopt(study_at(key, place), RESULTS).trials
+    (trial,) = adoption.adopt(study_at(key, place), RESULTS).trials
     return trial
 
 
@@ -143,7 +143,7 @@ def test_the_same_data_are_the_same_trial_under_any_path(key, limit, monkeypatch
         assert (
             trial.problem.settings == study_at(key, target).trials[0].problem.settings
         )
-        (matched,) = unhashed_results.match(study_at(key, target), FOLDER).trials
+        (matched,) = adoption.match(study_at(key, target), FOLDER).trials
         assert trial_id(matched) == trial_id(first)
 
 
@@ -182,7 +182,7 @@ def test_a_sweep_over_copies_keeps_them_apart(key, setting):
     shutil.copytree("a", "b")
     paths = [KEYS[key](place)["problem"][setting] for place in "ab"]
     study = read_study(study_at(key, "a"), {f"problem.{setting}": paths})
-    ids = set(map(trial_id, unhashed_results.adopt(study, RESULTS).trials))
+    ids = set(map(trial_id, adoption.adopt(study, RESULTS).trials))
     assert ids == {first, trial_id(study_at(key, "b").trials[0])}
 
 
@@ -190,9 +190,9 @@ def test_a_queued_trial_is_found_and_keeps_its_id_without_its_file():
     (job := FOLDER / "jobs/0001").mkdir(parents=True)
     job_snapshot.write(job, [first := adopt("file", "a")])
     move("a", "b")
-    study = unhashed_results.adopt(study_at("file", "b"), RESULTS)
+    study = adoption.adopt(study_at("file", "b"), RESULTS)
     shutil.rmtree("b")
-    (trial,) = unhashed_results.adopt(study, RESULTS).trials
+    (trial,) = adoption.adopt(study, RESULTS).trials
     assert trial_id(trial) == trial_id(first)
 
 
@@ -258,7 +258,7 @@ CHANGES = {
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_results_are_not_continued_on_other_images(change):
-    unhashed_results.adopt(study_at("images", "a"), RESULTS, record=False)
+    adoption.adopt(study_at("images", "a"), RESULTS, record=False)
     assert not RESULTS.exists()
     adopt("images", "a")
     ("a" / IMAGE.with_stem("7")).unlink()  # nothing has been computed yet

@@ -8,7 +8,7 @@ from msgspec import structs
 from dsgd_bench.errors import TraceError
 from dsgd_bench.plugins.loader import source_digest
 from dsgd_bench.spec.source import PluginSource
-from dsgd_bench.study.reuse import unhashed_imports
+from dsgd_bench.study.reuse import adoption, unhashed_imports
 from tests.support.tiny_trial import STUDY, TRIAL
 
 SOURCE = PluginSource("plugin.py", "import helper\n", {"helper.py": "STEP = 1\n"})
@@ -27,11 +27,11 @@ def test_keeps_the_old_hash_only_while_imports_are_unchanged(
 ):
     record = json.dumps({TEXT_DIGEST: assumed})
     (tmp_path / unhashed_imports.RECORD_FILE).write_text(record)
-    (trial,) = unhashed_imports.match(PLUGIN_STUDY, tmp_path).trials
+    (trial,) = adoption.match(PLUGIN_STUDY, tmp_path).trials
     assert list(trial.sources) == [expected]
 
 
 def test_rejects_a_damaged_record(tmp_path):
     (tmp_path / unhashed_imports.RECORD_FILE).write_text("{")
     with pytest.raises(TraceError, match=unhashed_imports.RECORD_FILE):
-        unhashed_imports.match(PLUGIN_STUDY, tmp_path)
+        adoption.match(PLUGIN_STUDY, tmp_path)

@@ -8,7 +8,7 @@ from msgspec import structs
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.spec.input_file import InputFile
-from dsgd_bench.study.reuse import unhashed_results
+from dsgd_bench.study.reuse import adoption, unhashed_results
 from tests.support.tiny_trial import STUDY, TRIAL
 
 HASHED = structs.replace(TRIAL, inputs=(InputFile("problem", "data.csv", "a" * 64),))
@@ -19,11 +19,11 @@ HASHED_STUDY = structs.replace(STUDY, trials=(HASHED,))
 def test_keeps_the_old_id_only_while_the_input_is_unchanged(tmp_path, assumed, reused):
     record = json.dumps({"data.csv": assumed})
     (tmp_path / unhashed_results.RECORD_FILE).write_text(record)
-    (trial,) = unhashed_results.match(HASHED_STUDY, tmp_path).trials
+    (trial,) = adoption.match(HASHED_STUDY, tmp_path).trials
     assert (trial_id(trial) == unhashed_id(HASHED)) is reused
 
 
 def test_rejects_a_damaged_record(tmp_path):
     (tmp_path / unhashed_results.RECORD_FILE).write_text("{")
     with pytest.raises(TraceError, match=unhashed_results.RECORD_FILE):
-        unhashed_results.match(HASHED_STUDY, tmp_path)
+        adoption.match(HASHED_STUDY, tmp_path)

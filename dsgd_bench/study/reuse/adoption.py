@@ -1,0 +1,58 @@
+"""Adoption of the trial ids under which a results folder already knows a study."""
+
+from pathlib import Path
+
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.study.reuse import moved_data, unhashed_imports, unhashed_results
+from dsgd_bench.study.reuse.earlier_results import EarlierResults
+from dsgd_bench.study.standard import update_costs
+
+STEPS = (
+    unhashed_imports.recognize,
+    update_costs.recognize,
+    moved_data.recognize,
+    unhashed_results.recognize,
+)
+"""Hashes are assumed for an input's first path, so moved data are recognized before."""
+
+
+def adopt(study: Study, results: Path, *, record: bool = True) -> Study:
+    """Return the study with the trial ids used in `results`; warn of assumed hashes.
+
+    Parameters
+    ----------
+    study : Study
+        The study, with the current hashes of its inputs.
+    results : Path
+        Parent directory of the study's results folder.
+    record : bool
+        Whether to write the assumed hashes; false for a dry run.
+
+    Raises
+    ------
+    ConfigError
+        If the results come from other images; see `image_record`.
+    TraceError
+        If the record is damaged.
+    """
+    folder = results / study.name
+    study = _recognize(study, EarlierResults(folder, may_write=record))
+    moved_data.warn_of_restarts(study, folder)
+    return study
+
+
+def match(study: Study, folder: Path) -> Study:
+    """Return the study as `adopt` does for its results `folder`, with no side effect.
+
+    Raises
+    ------
+    TraceError
+        If the record is damaged.
+    """
+    return _recognize(study, EarlierResults(folder, is_query=True))
+
+
+def _recognize(study: Study, earlier: EarlierResults) -> Study:
+    for step in STEPS:
+        study = step(study, earlier)
+    return study
