@@ -4,7 +4,11 @@ import time
 from collections.abc import Hashable, Iterable
 
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.config.standard.benchmark_forms import contest_of, form_of, is_pilot
+from dsgd_bench.config.standard.benchmark_forms import (
+    form_of,
+    identify_choice,
+    is_pilot,
+)
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.standard import rounds
 
@@ -84,7 +88,7 @@ def _identify_turn(trial: Trial) -> Hashable:
     """Return a key that the trials share of which a pilot chooses one."""
     if form_of(trial) is None or is_pilot(trial) or trial.compute.accumulation > 1:
         return trial_id(trial)
-    return contest_of(trial), trial.slowdown, trial.repeat
+    return identify_choice(trial), trial.slowdown, trial.repeat
 
 
 def _estimate_seconds(trial: Trial) -> float:

@@ -5,23 +5,23 @@ algorithms that have not failed first, and does not repeat a benchmark's failed 
 unless the machine was at fault.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from dsgd_bench.config import naming
-from dsgd_bench.errors import ConfigError, LaunchError, TraceError
+from dsgd_bench.errors import LaunchError
 from dsgd_bench.fabric.mpi import job_cache
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import allocation, lock, outcomes, results_folder, runner
-from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, failed, omitted
+from dsgd_bench.study import allocation, outcomes, runner
+from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, omitted
 from dsgd_bench.study.ranks import (
     rank_process,
     rank_supervisor,
@@ -31,7 +31,7 @@ from dsgd_bench.study.ranks import (
 )
 from dsgd_bench.study.ranks.watchdog import Watchdog
 from dsgd_bench.study.reuse.shared_training import SharedTraining
-from dsgd_bench.study.runner import Decision, decide
+from dsgd_bench.study.runner import Decision
 from dsgd_bench.study.standard import failed_forms, trial_order
 from dsgd_bench.study.standard.failed_forms import identify_form
 from dsgd_bench.trial.standard.trial_length import extend_watchdog
@@ -143,11 +143,11 @@ class _JobRun:
         """Process `jobs` and the confirmations that follow, and return all of them."""
         processed = []
         while jobs:
-            suspects = self._on_first_rank(partial(self._prepare_round, jobs))
-            self._process(jobs, sorted({*range(len(jobs))} - {*suspects}))
-            if suspects:
+            postponed = self._on_first_rank(partial(self._prepare_round, jobs))
+            self._process(jobs, sorted({*range(len(jobs))} - {*postponed}))
+            if postponed:
                 self._on_first_rank(self._report_early)
-            self._process(jobs, suspects)
+            self._process(jobs, postponed)
             processed += jobs
             add = partial(runner.add_confirmations, self.study, self.outcome)
             jobs = self._on_first_rank(add)
@@ -172,7 +172,7 @@ class _JobRun:
         self.display.expecting(outcome.countdown)
         if outcome.confirmations:  # their forms have already finished other trials
             return []
-        return trial_order.find_suspects(trials, outcome)
+        return trial_order.find_likely_failures(trials, outcome)
 
     def _excuse_last_faults(self, jobs: Sequence[Job]) -> list[Job]:
         """On rank 0, return the open jobs of the forms that the machine has failed."""
@@ -203,7 +203,7 @@ class _JobRun:
 
     def _process(self, jobs: Sequence[Job], indices: Sequence[int]) -> None:
         trials, places = [job.trial for job in jobs], self.outcome.places
-        order = trial_order.postpone_defeated(trials, indices, self.outcome)
+        order = trial_order.postpone_weaker_forms(trials, indices, self.outcome)
         located = ((index, places.of(trials[index])) for index in order)
         for _ in indices:
             chosen = None if self.fabric.rank else next(located)
@@ -212,7 +212,14 @@ class _JobRun:
 
     def _process_trial(self, job: Job, folder: TrialFolder) -> None:
         fabric, outcome, display = self.fabric, self.outcome, self.display
-        with _lock_and_decide(fabric, job, folder, outcome, self.training) as action:
+        with (
+            nullcontext()
+            if fabric.rank
+            else runner.lock_and_start(
+                job, folder, outcome, self.training, _prepare_trial
+            )
+        ) as decided:
+            action = fabric.gather(decided)[0]
             if action is not Decision.ALREADY_FINISHED and fabric.rank == 0:
                 outcome.announce(job.trial, display)
             if isinstance(action, Job):
@@ -264,53 +271,10 @@ def _run_trial_on_ranks(
     return STOPPED if stopped else FINISHED
 
 
-@contextmanager
-def _lock_and_decide(
-    fabric: "MpiFabric",
-    job: Job,
-    folder: TrialFolder,
-    outcome: outcomes.StudyOutcome,
-    training: SharedTraining,
-) -> Iterator[Job | Decision | TrialResult]:
-    """Lock the folder on rank 0, decide there, and yield the result on all ranks.
-
-    Yields the job, with verified inputs, if the trial is to be run. If the folder
-    cannot be locked or written, yields a failure: no rank has started the trial yet,
-    so the remaining trials can still run.
-    """
-    if fabric.rank:
-        yield fabric.gather(None)[0]
-        return
-    with ExitStack() as stack:
-        try:
-            acquired = stack.enter_context(lock.lock_folder(folder.path))
-            decision = decide(job, folder, outcome, acquired=acquired)
-            action: Job | Decision | TrialResult = outcomes.REUSED
-            if decision in (Decision.OMIT, Decision.FORM_FAILED):
-                action = runner.leave_out(job, folder, outcome)
-            elif not (decision is Decision.RUN and training.reuse(job, folder)):
-                action = _prepare_trial(job, folder, decision)
-        except TraceError as error:
-            action = failed(str(error))
-        yield fabric.gather(action)[0]
-
-
-def _prepare_trial(
-    job: Job, folder: TrialFolder, decision: Decision
-) -> Job | Decision | TrialResult:
-    """Prepare a locked folder for the ranks if the decision is to run the trial."""
-    if decision is not Decision.RUN:
-        return decision
-    try:
-        job = runner.with_verified_inputs(job, folder)
-    except ConfigError as error:
-        return failed(str(error))
-    try:
-        results_folder.check_writable(folder.path)
-        kills = failed_forms.count_kills(folder) if job.trial.benchmark else 0
-        trial_launch.clear_previous_run(job, folder)
-        job.write(folder.job)
-        failed_forms.record_kills(folder, kills)
-    except TraceError as error:
-        return failed(folder.first_failure_reason(str(error)))
+def _prepare_trial(job: Job, folder: TrialFolder) -> Job:
+    """Prepare a locked folder for the ranks, and return the job that they will run."""
+    kills = failed_forms.count_kills(folder) if job.trial.benchmark else 0
+    trial_launch.clear_previous_run(job, folder)
+    job.write(folder.job)
+    failed_forms.record_kills(folder, kills)
     return job

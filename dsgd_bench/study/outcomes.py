@@ -141,8 +141,8 @@ class StudyOutcome:
 
     def announce(self, trial: Trial, display: StudyDisplay) -> None:
         """Display the start of a trial, unless the pilot has dropped its form."""
-        has_lost = self.pilot and self.pilot.has_lost(trial)
-        if not has_lost or self.failed_forms.find_failure(trial):
+        is_weaker = self.pilot and self.pilot.is_weaker(trial)
+        if not is_weaker or self.failed_forms.find_failure(trial):
             display.starting(trial, *self.countdown.locate(trial))
 
     def skip(self, trial: Trial, display: StudyDisplay) -> None:

@@ -14,9 +14,11 @@ ranks of that job.
 
 import enum
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import cache, partial
 from pathlib import Path
+from typing import TypeVar
 
 from msgspec import structs
 
@@ -56,6 +58,8 @@ POLL_SECONDS = 0.1
 
 TrialExecutor = Callable[[Job, TrialFolder], TrialResult]
 """A function that runs one trial in its folder and returns the outcome."""
+
+_Started = TypeVar("_Started")
 
 
 class Decision(enum.Enum):
@@ -118,13 +122,12 @@ def run_study(
         saved_models.set_aside_unsaved(study, results)
         shared_memory.remove_leftovers()  # segments left by a run that was killed
         stale_segments.remove(machine)
-    training = SharedTraining(study.trials, outcome.places)
-    execute = execute or partial(launch_trial, display=display)
     process = partial(
         _process_trial,
         outcome=outcome,
         display=display,
-        execute=partial(_reuse_or_execute, training, execute),
+        training=SharedTraining(study.trials, outcome.places),
+        execute=execute or partial(launch_trial, display=display),
         on_contention=cache(partial(_warn_of_second_command, outcome.folder)),
     )
     jobs = build_jobs(study, machine)
@@ -149,7 +152,7 @@ def _process_round(
         finished_before = outcome.finished
         # Checked before the trials, so that the last helper's results are not missed.
         helpers_busy = helpers_alive is not None and helpers_alive()
-        order = trial_order.postpone_defeated(planned, remaining, outcome)
+        order = trial_order.postpone_weaker_forms(planned, remaining, outcome)
         remaining = [index for index in order if not process(jobs[index])]
         # Retry locked trials: if their owner has died, nobody else would run them.
         retry = outcome.finished > finished_before or helpers_busy
@@ -165,12 +168,6 @@ def add_confirmations(study: Study, outcome: StudyOutcome) -> list[Job]:
     jobs = build_jobs(structs.replace(study, trials=tuple(added)), outcome.machine)
     # A round may lack the study's largest size, which alone has all hosts.
     return [structs.replace(job, largest=False) for job in jobs]
-
-
-def _reuse_or_execute(
-    training: SharedTraining, execute: TrialExecutor, job: Job, folder: TrialFolder
-) -> TrialResult:
-    return REUSED if training.reuse(job, folder) else execute(job, folder)
 
 
 def _warn_of_second_command(folder: Path) -> None:
@@ -239,6 +236,7 @@ def _process_trial(
     job: Job,
     outcome: StudyOutcome,
     display: StudyDisplay,
+    training: SharedTraining,
     execute: TrialExecutor,
     on_contention: Callable[[], None],
 ) -> bool:
@@ -254,25 +252,43 @@ def _process_trial(
         record_not_run(Decision.ALREADY_FINISHED, folder, outcome, trial, display)
         return True
     outcome.announce(trial, display)
-    try:
-        with lock.lock_folder(folder.path) as acquired:
-            decision = decide(job, folder, outcome, acquired=acquired)
-            is_locked = decision is Decision.LOCKED
-            if is_locked and lock.is_held_by_sibling_command(folder.path):
-                on_contention()
-            if is_locked and outcome.has_helpers:
-                return False  # a helper will finish it before this run ends
-            if decision is Decision.RUN:
-                job = outcome.with_previous_trial(job)
-                outcome.record(trial, _run_locked_trial(execute, job, folder), display)
-            elif decision in (Decision.OMIT, Decision.FORM_FAILED):
-                outcome.record(trial, leave_out(job, folder, outcome), display)
-            else:
-                record_not_run(decision, folder, outcome, trial, display)
-            return not is_locked
-    except TraceError as error:  # affects only this folder, so continue with the rest
-        outcome.record(trial, failed(str(error)), display)
-    return True
+    job = outcome.with_previous_trial(job)
+    with lock_and_start(job, folder, outcome, training, execute) as result:
+        is_locked = result is Decision.LOCKED
+        if is_locked and lock.is_held_by_sibling_command(folder.path):
+            on_contention()
+        if isinstance(result, TrialResult):
+            outcome.record(trial, result, display)
+        elif not (is_locked and outcome.has_helpers):  # a helper will finish it in time
+            record_not_run(result, folder, outcome, trial, display)
+    return not is_locked
+
+
+@contextmanager
+def lock_and_start(
+    job: Job,
+    folder: TrialFolder,
+    outcome: StudyOutcome,
+    training: SharedTraining,
+    start: Callable[[Job, TrialFolder], _Started],
+) -> Iterator[_Started | TrialResult | Decision]:
+    """Lock a trial's folder for a ``with`` block, and call `start` if the trial is due.
+
+    Yields the value of `start`, the result of a trial that ends without running, or
+    the decision to skip it.
+    """
+    result: _Started | TrialResult | Decision
+    with ExitStack() as stack:
+        try:
+            acquired = stack.enter_context(lock.lock_folder(folder.path))
+            result = decide(job, folder, outcome, acquired=acquired)
+            if result is Decision.RUN:
+                result = _start_locked_trial(job, folder, training, start)
+            elif result in (Decision.OMIT, Decision.FORM_FAILED):
+                result = leave_out(job, folder, outcome)
+        except TraceError as error:  # affects only this folder, so the study continues
+            result = failed(str(error))
+        yield result
 
 
 def decide(
@@ -295,8 +311,8 @@ def decide(
         return Decision.JOB_ENDING
     if pilot and pilot.is_pending(job.trial):
         return Decision.LOCKED
-    has_lost = pilot and pilot.explain_defeat(job.trial)
-    return Decision.OMIT if has_lost else Decision.RUN
+    is_weaker = pilot and pilot.explain_omission(job.trial)
+    return Decision.OMIT if is_weaker else Decision.RUN
 
 
 def leave_out(job: Job, folder: TrialFolder, outcome: StudyOutcome) -> TrialResult:
@@ -305,23 +321,26 @@ def leave_out(job: Job, folder: TrialFolder, outcome: StudyOutcome) -> TrialResu
     trials.clear(folder, checkpoints=True)
     job.write(folder.job)
     pilot = None if failure else outcome.pilot
-    if not (reason := pilot.explain_defeat(job.trial) if pilot else ""):
+    if not (reason := pilot.explain_omission(job.trial) if pilot else ""):
         return failed(folder.first_failure_reason(describe_left_out(failure)))
     folder.omit(reason)
     return omitted(reason)
 
 
-def _run_locked_trial(
-    execute: TrialExecutor, job: Job, folder: TrialFolder
-) -> TrialResult:
-    """Run a trial in its locked folder and return the outcome."""
+def _start_locked_trial(
+    job: Job,
+    folder: TrialFolder,
+    training: SharedTraining,
+    start: Callable[[Job, TrialFolder], _Started],
+) -> _Started | TrialResult:
+    """Check a trial's inputs and folder; then reuse a training, or call `start`."""
     try:
         job = with_verified_inputs(job, folder)
     except ConfigError as error:  # not recorded: the trial itself has not failed
         return failed(str(error))
     try:
         results_folder.check_writable(folder.path)
-        return execute(job, folder)
+        return REUSED if training.reuse(job, folder) else start(job, folder)
     except TraceError as error:
         return failed(folder.first_failure_reason(str(error)))
 
@@ -354,7 +373,7 @@ def record_not_run(
         outcome.skip(trial, display)
     elif decision is Decision.LOCKED:
         pilot = outcome.pilot
-        if not (pilot and (pilot.is_pending(trial) or pilot.has_lost(trial))):
+        if not (pilot and (pilot.is_pending(trial) or pilot.is_weaker(trial))):
             display.ended(trial, LOCKED_MESSAGE)
     elif decision is Decision.ALREADY_FAILED:
         outcome.record(trial, failed(folder.reason), display)

@@ -146,7 +146,7 @@ def with_node_workers(trial: Trial, allocation: Sequence[int]) -> Iterator[Trial
             yield grouped
 
 
-def contest_of(trial: Trial) -> str:
+def identify_choice(trial: Trial) -> str:
     """Return a key that all forms of one row share, if they run on the same ranks."""
     form = form_of(trial)
     return (

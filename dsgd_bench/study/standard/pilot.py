@@ -14,8 +14,8 @@ from functools import cached_property
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.standard.benchmark_forms import (
     FORMS,
-    contest_of,
     form_of,
+    identify_choice,
     is_pilot,
 )
 from dsgd_bench.errors import TraceError
@@ -30,7 +30,7 @@ from dsgd_bench.trace.trials import TrialLocator
 MIN_SWITCHING_GAIN = 1.05
 """Ratio of derived hours from which a slowdown gets another form than the pilot's."""
 
-Entrant = tuple[int, int]
+Candidate = tuple[int, int]
 """The position of a form in `FORMS`, and its ranks per worker."""
 
 
@@ -62,16 +62,16 @@ class Pilot:
         folders = map(self._places.of, self._pilots_for(trial))
         return not all(each.is_settled or each.has_failed for each in folders)
 
-    def has_lost(self, trial: Trial) -> bool:
+    def is_weaker(self, trial: Trial) -> bool:
         """Return whether all pilots of a trial's row have ended, and another leads."""
-        return not self.is_pending(trial) and bool(self.explain_defeat(trial))
+        return not self.is_pending(trial) and bool(self.explain_omission(trial))
 
-    def explain_defeat(self, trial: Trial) -> str:
+    def explain_omission(self, trial: Trial) -> str:
         """Return the reason to omit a trial whose form has lost; empty otherwise."""
         if not (pilots := self._pilots_for(trial)):
             return ""
         winner = self._choose(pilots, trial.slowdown)
-        if winner is None or winner == _entrant(trial):
+        if winner is None or winner == _candidate(trial):
             return ""
         position, ranks = winner
         form = FORMS[position].per_node() if ranks > 1 else FORMS[position]
@@ -81,12 +81,12 @@ class Pilot:
         """Return the pilots that decide about a trial; none unless it has a rival."""
         if form_of(trial) is None or is_pilot(trial):
             return []
-        pilots = self._by_contest.get(contest_of(trial), [])
-        takes_part = _entrant(trial) in map(_entrant, pilots)
+        pilots = self._by_choice.get(identify_choice(trial), [])
+        takes_part = _candidate(trial) in map(_candidate, pilots)
         return pilots if takes_part and len(pilots) > 1 else []
 
     @cached_property
-    def _by_contest(self) -> dict[str, list[Trial]]:
+    def _by_choice(self) -> dict[str, list[Trial]]:
         folders = trials.find(self._places.study_folder)
         stored = (trials.read_trial(each) for each in folders if each.is_settled)
         pilots = {
@@ -94,14 +94,14 @@ class Pilot:
             for trial in (*stored, *self._planned)
             if trial and is_pilot(trial)
         }
-        by_contest = defaultdict(list)
-        for trial in sorted(pilots.values(), key=_entrant):
-            by_contest[contest_of(trial)].append(trial)
-        return by_contest
+        by_choice = defaultdict(list)
+        for trial in sorted(pilots.values(), key=_candidate):
+            by_choice[identify_choice(trial)].append(trial)
+        return by_choice
 
     def _choose(
         self, pilots: Sequence[Trial], slowdown: SlowdownSpec
-    ) -> Entrant | None:
+    ) -> Candidate | None:
         """Return the form with the fewest hours, or else the first that has run."""
         finished = [
             trial
@@ -112,8 +112,8 @@ class Pilot:
         if not finished:
             return None
         usual = min(finished, key=lambda x: self._look_up_hours(x, SlowdownSpec()))
-        hours = {_entrant(x): self._look_up_hours(x, slowdown) for x in finished}
-        hours[_entrant(usual)] /= MIN_SWITCHING_GAIN
+        hours = {_candidate(x): self._look_up_hours(x, slowdown) for x in finished}
+        hours[_candidate(usual)] /= MIN_SWITCHING_GAIN
         return min(hours, key=hours.__getitem__)
 
     def _look_up_hours(self, pilot: Trial, slowdown: SlowdownSpec) -> float:
@@ -144,6 +144,6 @@ class Pilot:
         return curve.predict(1, target).hours.value
 
 
-def _entrant(trial: Trial) -> Entrant:
+def _candidate(trial: Trial) -> Candidate:
     form = form_of(trial)
     return FORMS.index(form) if form else -1, trial.ranks_per_worker

@@ -53,7 +53,7 @@ class StaleOmissions:
         siblings = self._forms.get(identify_form(trial), [])
         if is_dropped(folder):  # the form may have lost only because it did not fit
             has_run = any(modification_time(x.ready) > omitted_at for _, x in siblings)
-            return has_run and bool(self._pilot and not self._pilot.has_lost(trial))
+            return has_run and bool(self._pilot and not self._pilot.is_weaker(trial))
         return not any(
             did_not_fit(sibling, place)
             and modification_time(place.omitted) >= self._began

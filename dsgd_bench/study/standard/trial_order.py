@@ -7,7 +7,7 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.outcomes import StudyOutcome
 
 
-def postpone_defeated(
+def postpone_weaker_forms(
     trials: Sequence[Trial], indices: Iterable[int], outcome: StudyOutcome
 ) -> Iterator[int]:
     """Yield `indices`, with the trials of forms that have lost their pilot last.
@@ -19,14 +19,14 @@ def postpone_defeated(
     for index in indices:
         trial = trials[index]
         may_lose = trial.network is None and not outcome.places.of(trial).is_settled
-        if pilot and may_lose and pilot.has_lost(trial):
+        if pilot and may_lose and pilot.is_weaker(trial):
             postponed.append(index)
         else:
             yield index
     yield from postponed
 
 
-def find_suspects(trials: Sequence[Trial], outcome: StudyOutcome) -> list[int]:
+def find_likely_failures(trials: Sequence[Trial], outcome: StudyOutcome) -> list[int]:
     """Return the indices of the trials that are likely to end an MPI job.
 
     They are still to be run, and their algorithm has failed. In a benchmark, they are

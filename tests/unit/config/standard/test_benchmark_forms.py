@@ -26,7 +26,7 @@ def simulated(nodes, ranks_per_node):
 def test_all_rows_get_equally_many_pilots(nodes, ranks_per_node, count):
     pilots = [*filter(forms.is_pilot, simulated(nodes, ranks_per_node))]
     assert Counter(forms.form_of(x).row for x in pilots) == dict.fromkeys(ROWS, count)
-    assert sorted(Counter(map(forms.contest_of, pilots)).values()) == [count] * 5
+    assert sorted(Counter(map(forms.identify_choice, pilots)).values()) == [count] * 5
 
 
 def test_a_worker_per_node_has_the_batch_of_all_its_ranks():

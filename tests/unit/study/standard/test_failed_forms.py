@@ -75,11 +75,11 @@ def test_a_later_launch_repeats_a_failed_form(run_sgp, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("reason", "sgp_finished", "suspects"),
+    ("reason", "sgp_finished", "postponed"),
     [("it hung", False, 9), ("it hung", True, 0), ("interrupted: Ctrl-C", False, 0)],
 )
 def test_the_other_form_of_a_failed_row_is_suspect_until_it_has_finished_a_trial(
-    tmp_path, reason, sgp_finished, suspects
+    tmp_path, reason, sgp_finished, postponed
 ):
     study = db.read_study("standard", ["study.ranks=2", "compute.device=cpu"])
     outcome = runner.begin_study(study, tmp_path, Machine(), keeps_failures=True)
@@ -89,8 +89,8 @@ def test_the_other_form_of_a_failed_row_is_suspect_until_it_has_finished_a_trial
     folders["osgp"].fail(reason)
     if sgp_finished:
         folders["sgp"].ready.touch()
-    found = trial_order.find_suspects(study.trials, outcome)
-    assert [study.trials[x].algorithm.kind for x in found] == ["sgp"] * suspects
+    found = trial_order.find_likely_failures(study.trials, outcome)
+    assert [study.trials[x].algorithm.kind for x in found] == ["sgp"] * postponed
 
 
 @pytest.mark.parametrize(

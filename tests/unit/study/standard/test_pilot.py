@@ -74,7 +74,7 @@ def test_a_resubmitted_job_follows_the_stored_pilots(tmp_path):
     for trial in later:
         shutil.rmtree(folders[trial.to_json()].path)
     pilot = Pilot(later, trials.TrialLocator(tmp_path / "standard"))
-    defeats = {x.algorithm.kind: bool(pilot.explain_defeat(x)) for x in later}
+    defeats = {x.algorithm.kind: bool(pilot.explain_omission(x)) for x in later}
     assert defeats == {"osgp": False, "sgp": True}
 
 
@@ -89,7 +89,7 @@ def test_trials_wait_for_a_running_pilot_but_not_for_a_failed_one(tmp_path):
     assert pilot.is_pending(later)
     folder.fail("the library crashed")
     assert not pilot.is_pending(later)
-    assert pilot.explain_defeat(later) == "pilot: the stronger form is inline"
+    assert pilot.explain_omission(later) == "pilot: the stronger form is inline"
 
 
 def test_a_worker_that_never_waits_is_not_omitted_for_its_traffic(tmp_path):
