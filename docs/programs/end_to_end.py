@@ -15,6 +15,7 @@ import sample_factors
 from result_files import DATA, ROOT, markdown, read_rows
 
 from dsgd_bench import problems
+from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.study import simulation
 from dsgd_bench.study.loader import read_study
 from dsgd_bench.tools.recommender.conditions import Conditions
@@ -22,7 +23,6 @@ from dsgd_bench.tools.recommender.prediction.candidates import AlgorithmChoice
 from dsgd_bench.tools.recommender.prediction.cluster import Cluster
 from dsgd_bench.tools.recommender.prediction.layout import WorkerLayout
 from dsgd_bench.tools.recommender.prediction.plan import Plan, PlanMethod
-from dsgd_bench.tools.recommender.prediction.prediction import Interval
 from dsgd_bench.tools.recommender.prediction.run_length import RankBatch
 from dsgd_bench.tools.recommender.prediction.search import PlanSearch
 from dsgd_bench.tools.recommender.prediction.step_time import Timer

@@ -11,12 +11,8 @@ from result_files import Row
 from scipy import optimize, stats
 
 from calibration_runs.schedules import Schedule, find_trained, get_schedule
-from dsgd_bench.analysis.standard.hours.law import (
-    Calibration,
-    PredictedFactor,
-    Weight,
-    evaluate_law,
-)
+from dsgd_bench.analysis.standard.hours.law import Calibration, evaluate_law
+from dsgd_bench.analysis.stats.medians import Interval
 
 LOW_QUANTILE, HIGH_QUANTILE, SCATTER_QUANTILE = 0.05, 0.975, 0.9
 """A weight's interval reaches further up, because momentum can only add to the cost."""
@@ -38,7 +34,7 @@ class Outcome(NamedTuple):
     factor: float
     is_lower_bound: bool
 
-    def predict(self, calibration: Calibration) -> PredictedFactor:
+    def predict(self, calibration: Calibration) -> Interval:
         """Return the factor by the law."""
         regime = self.workers, self.unseen, self.spread, self.share
         return evaluate_law(calibration, *regime)
@@ -97,7 +93,7 @@ def select_inexact(outcomes: Outcomes) -> Outcomes:
 
 def with_costs(log_costs: Iterable[float]) -> Calibration:
     """Return the constants that have given weights and no uncertainty."""
-    delay, spread = (Weight(*[math.exp(each)] * 3) for each in log_costs)
+    delay, spread = (Interval(*[math.exp(each)] * 3) for each in log_costs)
     return Calibration(delay, spread, scatter=1.0)
 
 
@@ -121,7 +117,9 @@ def fit_law(workloads: Sequence[Outcomes]) -> Calibration:
     errors = logs - (logs.sum(axis=0) - logs) / (count - 1)
     quantiles = stats.t.ppf([0.5, LOW_QUANTILE, HIGH_QUANTILE], count - 1)
     delay, spread = (
-        Weight(*np.exp(mean + variance / 2 + quantiles * math.sqrt(variance)).tolist())
+        Interval(
+            *np.exp(mean + variance / 2 + quantiles * math.sqrt(variance)).tolist()
+        )
         for mean, variance in zip(logs.mean(0), np.mean(errors**2, 0), strict=True)
     )
     residuals = [

@@ -10,6 +10,7 @@ Communication Systems*, 2010, chapter 2 (order statistics, bootstrap).
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from math import comb, inf
+from typing import NamedTuple
 
 import numpy as np
 
@@ -18,6 +19,14 @@ MIN_RUNS = 6
 """Smallest sample whose minimum and maximum enclose the median at 95 % confidence."""
 RESAMPLES = 10_000
 BOOTSTRAP_SEED = 20_151_115
+
+
+class Interval(NamedTuple):
+    """A predicted value with the ends of its interval."""
+
+    value: float
+    low: float
+    high: float
 
 
 @dataclass(frozen=True)

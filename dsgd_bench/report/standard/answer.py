@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Self
 from dsgd_bench.analysis.aggregation import RunGroup, group_runs
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.standard.hours.targets import Target
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import warnings
 from dsgd_bench.report.benchmark_answers import SweptValue
@@ -97,7 +98,7 @@ class BenchmarkReport(StudyReport, ABC):
             *collected.states.values()
         }
         grid = replace(grid, is_complete=not (collected.missing or unfinished))
-        grid = cls.add_derived_forms(grid, collected)
+        grid = cls.add_derived_forms(grid)
         shown = relabel(configs, grid)
         report = cls(
             collected.name,
@@ -123,7 +124,7 @@ class BenchmarkReport(StudyReport, ABC):
         )
 
     @staticmethod
-    def add_derived_forms(grid: ResultGrid, _: CollectedTrials, /) -> ResultGrid:
+    def add_derived_forms(grid: ResultGrid) -> ResultGrid:
         """Return the grid with any entries that follow from the measured ones."""
         return grid
 
@@ -165,12 +166,17 @@ class BenchmarkReport(StudyReport, ABC):
             x: decide_standing(grid, x) for x in grid.situations if x in grid.entries
         }
 
+    @cached_property
+    def target(self) -> Target | None:
+        """The target of the model; version 1 has none."""
+        return None
+
     @property
     def heading(self) -> str:
-        """The definition, the origin of the gradients, and the machine."""
+        """The definition, the target, the origin of the gradients, and the machine."""
         if not self.finished_runs:
             return self.name
-        return describe_benchmark(self.finished_runs, self.grid.sizes)
+        return describe_benchmark(self.finished_runs, self.grid.sizes, self.target)
 
     @cached_property
     def main_standing(self) -> Standing:
@@ -251,13 +257,9 @@ class BenchmarkReport(StudyReport, ABC):
     def list_caveats(self) -> Iterator[str]:
         """Yield the limits of the answer, the most important first."""
         yield from caveats.describe_changes(self.rows)
-        yield from (
-            x
-            for cause, x in caveats.describe_undecided(
-                self.standings.values(), self.grid
-            )
-            if cause != self.main_standing.obstacle
-        )
+        stated = self.main_standing.obstacle
+        others = (x for x in self.standings.values() if x.obstacle != stated)
+        yield from caveats.describe_undecided(others, self.grid)
         yield from caveats.describe_unranked(self.grid)
         yield from caveats.describe_omissions(self.grid)
         yield from caveats.describe_few_steps(self.grid)
@@ -308,7 +310,7 @@ class BenchmarkReport(StudyReport, ABC):
             run.trial.id: (entry, situation)
             for situation, entries in self.grid.entries.items()
             for entry in entries
-            for run in (entry.config.group.rows if entry.config else ())
+            for run in entry.all_runs
         }
 
     def _build_verdict(self, standing: Standing) -> verdicts.BenchmarkVerdict:

@@ -19,7 +19,7 @@ from dsgd_bench.analysis.standard.hours.prediction import (
 from dsgd_bench.analysis.standard.hours.targets import Target
 from dsgd_bench.config.standard.benchmark_forms import FORMS, AlgorithmForm
 from dsgd_bench.config.standard.training_call import accepts_adam
-from dsgd_bench.report.standard.grid import CostRange, GridEntry, ResultGrid
+from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
 from dsgd_bench.report.standard.rows import UNDISTURBED, JobSize, Situation
 
 ROUND_SECONDS = re.compile(r"traffic: needs (\d+(?:\.\d+)?(?:e[+-]\d\d)?) s per round")
@@ -55,8 +55,8 @@ class FormCurve(NamedTuple):
             point.rate if point.is_derived else nearest.rate,
             nearest.config,
             factor=point.factor,
-            cost=CostRange(*point.hours),
-            runs=nearest.runs or (nearest.config.group.rows if nearest.config else ()),
+            cost=point.hours,
+            runs=nearest.runs or nearest.all_runs,
             remark=law.describe_extrapolation(
                 *regime, batch=batch, critical_batch=target.critical_batch
             ),

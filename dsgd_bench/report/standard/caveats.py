@@ -35,8 +35,8 @@ def describe_changes(runs: Sequence[RunMetrics]) -> Iterator[str]:
 
 def describe_undecided(
     standings: Iterable[Standing], grid: ResultGrid
-) -> Iterator[tuple[str, str]]:
-    """Yield each cause for having no leader, and a sentence on where it applies."""
+) -> Iterator[str]:
+    """Yield a sentence on each cause for having no leader, and where it applies."""
     undecided = defaultdict(list)
     for each in standings:
         if each.obstacle and (each.obstacle != ONE_RANK or len(grid.sizes) == 1):
@@ -45,7 +45,7 @@ def describe_undecided(
         where = places.locate(situations, grid)
         if obstacle == DISTURBED:  # the condition's name would seem to contradict it
             where = where.replace(f"when {UNDISTURBED}", "without a straggler")
-        yield obstacle, f"No leader{where}, because {obstacle}."
+        yield f"No leader{where}, because {obstacle}."
 
 
 def describe_unranked(grid: ResultGrid) -> Iterator[str]:
@@ -92,7 +92,7 @@ def describe_lost_repeats(grid: ResultGrid) -> Iterator[str]:
         for row, entry in grid.fixed_batch_cells(situation).items():
             if any(each[:2] == (situation, entry.form) for each in grid.omitted):
                 omitted[row].append(situation)
-            runs = entry.config.group.rows if entry.config and entry.is_ranked else ()
+            runs = entry.all_runs if entry.is_ranked else ()
             if any(run.marked and run.marked.status == DRIFTING for run in runs):
                 invalid[row].append(situation)
     causes = {

@@ -22,14 +22,12 @@ HOURS_COLUMN = ("time to target", "predicted hours")
 USEFUL_COLUMN = ("\N{DIVISION SIGN} sample factor", "samples/s")
 
 TRAINING_COLUMNS = (
-    *(
-        "reached",
-        results.SPEEDUP_HEADER,
-        "epoch",
-        "consensus",
-        "final loss",
-        "accuracy",
-    ),
+    "reached",
+    results.SPEEDUP_HEADER,
+    "epoch",
+    "consensus",
+    "final loss",
+    "accuracy",
 )
 """Columns of other studies that say nothing about runs without training."""
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.standard.hours.law import PredictedFactor
 from dsgd_bench.analysis.standard.hours.prediction import FAILED
-from dsgd_bench.report.standard.grid import CostRange, GridEntry, median_throughput
+from dsgd_bench.analysis.stats.medians import Interval
+from dsgd_bench.report.standard.grid import GridEntry, median_throughput
 from dsgd_bench.report.standard.rows import find_form
 from dsgd_bench.trace.reader import open_trace
 
@@ -52,14 +52,14 @@ class FactorLookup:
             trial.algorithm, trial.settings
         )
         if is_exact or trial.ranks == 1:
-            return _with_factor(entry, PredictedFactor(1.0, 1.0, 1.0))
+            return _with_factor(entry, Interval(1.0, 1.0, 1.0))
         found = self._look_up(group) if is_builtin else None
         if not isinstance(found, Factor):
             least = min(max(1.0, found.at_least), MAX_FACTOR) if found else 1.0
             entry = replace(entry, is_estimate=False)
-            return _with_factor(entry, PredictedFactor(inf, least, inf))
+            return _with_factor(entry, Interval(inf, least, inf))
         entry = replace(entry, is_estimate=not found.is_bound, remark=found.source)
-        return _with_factor(entry, PredictedFactor(found.value, found.low, found.high))
+        return _with_factor(entry, Interval(found.value, found.low, found.high))
 
     def _look_up(self, group: RunGroup) -> "Factor | Unknown":
         from dsgd_bench.tools.sample_factors import regime
@@ -79,6 +79,6 @@ class FactorLookup:
         )
 
 
-def _with_factor(entry: GridEntry, factor: PredictedFactor) -> GridEntry:
-    cost = CostRange(*(each / entry.rate for each in factor))
+def _with_factor(entry: GridEntry, factor: Interval) -> GridEntry:
+    cost = Interval(*(each / entry.rate for each in factor))
     return replace(entry, factor=factor, cost=cost)

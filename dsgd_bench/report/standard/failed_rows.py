@@ -120,8 +120,7 @@ def _suggest_library_setting(
 
 
 def _list_crashes(entry: GridEntry) -> list[RunMetrics]:
-    runs = entry.config.group.rows if entry.config else ()
-    return [run for run in runs if run.status == "crashed"]
+    return [run for run in entry.all_runs if run.status == "crashed"]
 
 
 def _describe_substitute(row: str, sizes: Sequence[JobSize], grid: ResultGrid) -> str:

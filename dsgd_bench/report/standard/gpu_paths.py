@@ -16,8 +16,7 @@ PATH_NAMES = {
 
 def find_path(entry: GridEntry) -> str | None:
     """Return the path of an entry's runs; if they differ, the least direct one."""
-    runs = entry.config.group.rows if entry.config else ()
-    found = set(map(gpu_path.find_gpu_path, runs))
+    found = set(map(gpu_path.find_gpu_path, entry.all_runs))
     return next((path for path in reversed(gpu_path.PATHS) if path in found), None)
 
 

@@ -9,13 +9,13 @@ from typing import NamedTuple
 from dsgd_bench.analysis.aggregation import RunGroup, trial_info
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
-from dsgd_bench.analysis.standard.hours.law import PredictedFactor
 from dsgd_bench.analysis.standard.hours.prediction import (
     DAMAGED,
     FAILED,
     VALID,
     has_hours,
 )
+from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.config.standard.benchmark_forms import FORMS, AlgorithmForm
 from dsgd_bench.report.standard.rows import (
     UNDISTURBED,
@@ -28,13 +28,7 @@ from dsgd_bench.report.standard.rows import (
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.trial import Trial
 
-
-class CostRange(NamedTuple):
-    """A time to the target with its interval; infinite where it is unknown."""
-
-    value: float = inf
-    low: float = inf
-    high: float = inf
+UNKNOWN_COST = Interval(inf, inf, inf)
 
 
 @dataclass(frozen=True)
@@ -47,7 +41,7 @@ class GridEntry:
         Samples per second; 0 without any.
     status, reason : str
         Whether it can be ranked, and why not; see `HoursPrediction`.
-    cost : CostRange
+    cost : Interval
         The ranked quantity: hours, or in version 1 seconds per useful sample.
     is_estimate : bool
         False if only the interval of `factor` and `cost` is known.
@@ -72,8 +66,8 @@ class GridEntry:
     config: ConfigSummary | None = None
     status: str = VALID
     reason: str = ""
-    factor: PredictedFactor | None = None
-    cost: CostRange = field(default_factory=CostRange)
+    factor: Interval | None = None
+    cost: Interval = UNKNOWN_COST
     is_estimate: bool = True
     runs: tuple[RunMetrics, ...] = ()
     remark: str = ""
@@ -95,6 +89,11 @@ class GridEntry:
     def row(self) -> str:
         """The name of its row."""
         return self.form.row
+
+    @property
+    def all_runs(self) -> tuple[RunMetrics, ...]:
+        """The runs of its configuration, including those that do not count."""
+        return self.config.group.rows if self.config else ()
 
     @property
     def is_ranked(self) -> bool:
@@ -251,7 +250,7 @@ def _find_discontinued_forms(
     discontinued = set()
     for situation, entries in arranged.items():
         repeats = [
-            (entry.form, max(run.trial.repeat for run in entry.config.group.rows))
+            (entry.form, max(run.trial.repeat for run in entry.all_runs))
             for entry in entries
             if entry.config and has_hours(entry.config.group.first.trial)
             if entry.accumulation == 1 and situation.condition == UNDISTURBED
@@ -272,14 +271,14 @@ def _unrank_failed_forms(arranged: dict[Situation, list[GridEntry]]) -> None:
         for situation, entries in arranged.items()
         for entry in entries
         if entry.accumulation == 1
-        if entry.config and any(x.status == "crashed" for x in entry.config.group.rows)
+        if any(run.status == "crashed" for run in entry.all_runs)
     }
     for (_, size), entries in arranged.items():
         for index, entry in enumerate(entries):
             if (size, entry.form.title) in failed and entry.status != DAMAGED:
                 reason = "a trial of this form has failed"
                 entries[index] = replace(
-                    entry, status=FAILED, reason=reason, factor=None, cost=CostRange()
+                    entry, status=FAILED, reason=reason, factor=None, cost=UNKNOWN_COST
                 )
 
 

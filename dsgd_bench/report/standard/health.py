@@ -29,7 +29,7 @@ def describe_damage(grid: ResultGrid) -> str:
         (situation, entry, run.marked.reason)
         for situation in grid.situations
         for entry in grid.entries.get(situation, ())
-        for run in (entry.config.group.rows if entry.config else ())
+        for run in entry.all_runs
         if run.marked and run.marked.status == DAMAGED
     ]
     if not damaged:

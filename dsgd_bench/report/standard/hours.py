@@ -18,7 +18,7 @@ from dsgd_bench.report.standard.answer import BenchmarkReport
 from dsgd_bench.report.standard.candidates import find_trial
 from dsgd_bench.report.standard.details import HOURS_COLUMN
 from dsgd_bench.report.standard.grid import (
-    CostRange,
+    UNKNOWN_COST,
     GridEntry,
     ResultGrid,
     arrange_results,
@@ -39,7 +39,7 @@ class HoursReport(BenchmarkReport):
         return _assess
 
     @staticmethod
-    def add_derived_forms(grid: ResultGrid, _: CollectedTrials, /) -> ResultGrid:
+    def add_derived_forms(grid: ResultGrid) -> ResultGrid:
         """Return the grid with each row's best form and accumulation."""
         return _create_advisor(grid).grid
 
@@ -143,7 +143,7 @@ def _assess(config: ConfigSummary) -> GridEntry:
         found.status,
         found.reason,
         found.factor,
-        CostRange(*found.hours or ()),
+        found.hours or UNKNOWN_COST,
         runs=found.runs,
         remark=found.extrapolation,
         accumulation=trial.accumulation,

@@ -2,13 +2,14 @@
 
 from collections.abc import Iterator
 
+from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.config.standard.training_call import format_training_call
 from dsgd_bench.report.overview import Note
 from dsgd_bench.report.standard import advice, gpu_paths, heading, health, places
 from dsgd_bench.report.standard.advice import DERIVED
 from dsgd_bench.report.standard.answer import explain_marks
-from dsgd_bench.report.standard.grid import CostRange, GridEntry
+from dsgd_bench.report.standard.grid import GridEntry
 from dsgd_bench.report.standard.hours import HoursReport
 from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import Situation
@@ -42,15 +43,6 @@ class HoursAnswer(HoursReport):
         return f"predicted time / {self._reference}'s"
 
     @property
-    def heading(self) -> str:
-        """The definition, the target, the origin of the gradients, and the machine."""
-        if not self.finished_runs:
-            return self.name
-        return heading.describe_benchmark(
-            self.finished_runs, self.grid.sizes, self.target
-        )
-
-    @property
     def lead(self) -> str:
         """The advice, after an alarm if an exchange was damaged."""
         if not health.describe_damage(self.grid):
@@ -70,9 +62,9 @@ class HoursAnswer(HoursReport):
         costs = {x.row: x.cost.value for x in self.standings[situation].ranked}
         return costs.get(self._reference) or min(costs.values(), default=1.0)
 
-    def scale_cost(self, entry: GridEntry, situation: Situation) -> CostRange:
+    def scale_cost(self, entry: GridEntry, situation: Situation) -> Interval:
         """Return the `quantity` of a ranked entry."""
-        return CostRange(*(x / self.find_unit_cost(situation) for x in entry.cost))
+        return Interval(*(x / self.find_unit_cost(situation) for x in entry.cost))
 
     def describe_cost(self, entry: GridEntry, situation: Situation) -> str:
         """Return the time of an entry as a verb phrase."""

@@ -14,7 +14,7 @@ from dsgd_bench.report.tables.numbers import (
     format_number,
     format_percent,
 )
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 
 TITLE = "Time per step vs. its lower bound"
 NOTES = (
@@ -89,14 +89,8 @@ def build_table(studies: Sequence[StudyReport]) -> ReportTable | None:
         for column in _columns(configs)
         if column.left or any(column.cell(config) != MISSING for config in configs)
     ]
-    cells = tuple(
-        tuple(column.cell(config) for column in columns) for config in configs
-    )
     conditions = [condition_label(config) for config in configs]
-    block_starts = tuple(
-        i for i in range(1, len(configs)) if conditions[i] != conditions[i - 1]
-    )
-    return ReportTable(tuple(columns), cells, block_starts)
+    return tabulate(columns, configs, conditions)
 
 
 def _columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:

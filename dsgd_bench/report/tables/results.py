@@ -1,6 +1,7 @@
 """Results tables of a study as text cells, shared by terminal, Markdown and HTML."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from math import inf, isclose
 
@@ -19,7 +20,7 @@ from dsgd_bench.report.tables.numbers import (
     format_percent,
     format_speedup,
 )
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 
 SPEEDUP_HEADER = f"vs. {REFERENCE}"
 """Name of the column that compares each algorithm with the reference algorithm."""
@@ -564,14 +565,10 @@ def _mode_formatter(metric: Metric) -> Callable[[ConfigSummary], str]:
 def _build_table(
     columns: Sequence[ReportColumn], configs: Sequence[ConfigSummary]
 ) -> ReportTable:
-    cells = tuple(
-        tuple(column.cell(config) for column in columns) for config in configs
-    )
     blocks = [(config.case, config.group.first.trial.slowdown) for config in configs]
-    block_starts = tuple(i for i in range(1, len(blocks)) if blocks[i] != blocks[i - 1])
     keys = {
         column.name: tuple(map(column.sort_key, configs))
         for column in columns
         if column.sort_key
     }
-    return ReportTable(tuple(columns), cells, block_starts, keys)
+    return replace(tabulate(columns, configs, blocks), sort_keys=keys)

@@ -11,7 +11,7 @@ from dsgd_bench.io.escape import csv_cell
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
 from dsgd_bench.report.tables.results import staleness_cell
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 
 TITLE = "Simulated vs. measured"
 NOTES = (
@@ -61,12 +61,8 @@ def build_table(studies: Sequence[StudyReport]) -> ReportTable | None:
     ]
     if any(pair.case for pair in matched):
         columns.insert(0, ReportColumn("case", "", lambda pair: pair.case, left=True))
-    cells = tuple(tuple(column.cell(pair) for column in columns) for pair in matched)
     blocks = [(pair.case, _slowdown(pair)) for pair in matched]
-    block_starts = tuple(
-        i for i in range(1, len(matched)) if blocks[i] != blocks[i - 1]
-    )
-    return ReportTable(tuple(columns), cells, block_starts)
+    return tabulate(columns, matched, blocks)
 
 
 def notes(studies: Sequence[StudyReport]) -> list[str]:

@@ -6,7 +6,11 @@ from math import inf
 from dsgd_bench.analysis.winners import median_seconds, speedup_bound
 from dsgd_bench.report.conditions import count_config_nodes
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
+from dsgd_bench.report.tables.table import (
+    ReportColumn,
+    TableSection,
+    tabulate,
+)
 from dsgd_bench.report.verdict import (
     NO_WINNER,
     TO_TARGET,
@@ -37,8 +41,7 @@ def build_section(verdicts: Sequence[Verdict]) -> TableSection:
         ReportColumn("runner-up", "", _runner_up_cell, left=True),
         ReportColumn("cause", "", _cause_cell, left=True, wide=True),
     ]
-    cells = (tuple(column.cell(each) for column in columns) for each in verdicts)
-    return TableSection("", ReportTable(tuple(columns), tuple(cells)), _notes(verdicts))
+    return TableSection("", tabulate(columns, verdicts), _notes(verdicts))
 
 
 def _notes(verdicts: Sequence[Verdict]) -> list[str]:

@@ -1,6 +1,6 @@
 """Tables of formatted text cells, independent of the output format."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -67,6 +67,15 @@ class TableSection(NamedTuple):
     notes: Sequence[str]
 
 
+def tabulate(
+    columns: Sequence[ReportColumn], rows: Iterable[Any], blocks: Sequence[object] = ()
+) -> ReportTable:
+    """Format each row with the columns; `blocks` has the key of each row's block."""
+    cells = (tuple(column.cell(row) for column in columns) for row in rows)
+    starts = (i for i in range(1, len(blocks)) if blocks[i] != blocks[i - 1])
+    return ReportTable(tuple(columns), tuple(cells), tuple(starts))
+
+
 def drop_columns(table: ReportTable, names: Sequence[str]) -> ReportTable:
     """Return the table without the named columns."""
     kept = [i for i, column in enumerate(table.columns) if column.name not in names]
@@ -86,6 +95,4 @@ def table_by_condition(
     if len(set(conditions)) > 1:
         label = ReportColumn("condition", "", lambda row: row.condition, left=True)
         columns = (label, *columns)
-    starts = (i for i in range(1, len(rows)) if conditions[i] != conditions[i - 1])
-    cells = (tuple(column.cell(row) for column in columns) for row in rows)
-    return ReportTable(tuple(columns), tuple(cells), tuple(starts))
+    return tabulate(columns, rows, conditions)

@@ -13,6 +13,7 @@ from dsgd_bench.report.tables.table import (
     ReportTable,
     drop_columns,
     table_by_condition,
+    tabulate,
 )
 
 RANKS_TITLE = "waiting by rank"
@@ -72,8 +73,7 @@ def results_table(configs: Sequence[ConfigSummary]) -> ReportTable:
     ]
     if any(results.time_fractions(c.group).get("group") for c in configs):
         columns.append(percent("group"))
-    cells = tuple(tuple(column.cell(c) for column in columns) for c in configs)
-    return _without_empty_columns(ReportTable(tuple(columns), cells))
+    return _without_empty_columns(tabulate(columns, configs))
 
 
 def details_table(configs: Sequence[ConfigSummary]) -> ReportTable:

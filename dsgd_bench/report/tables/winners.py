@@ -16,7 +16,12 @@ from dsgd_bench.compat.renamed_settings import current_key
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes, format_ranks
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number, format_si
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
+from dsgd_bench.report.tables.table import (
+    ReportColumn,
+    ReportTable,
+    TableSection,
+    tabulate,
+)
 from dsgd_bench.report.verdict import paired_speedup
 
 TITLE = "Map of winners"
@@ -102,10 +107,7 @@ def build_table(grid: WinnerMap) -> ReportTable:
         ReportColumn(_column_name(x_name, label), "", partial(_cell, grid, x))
         for x, label in x_labels.items()
     ]
-    rows = sorted(grid.values(1), reverse=True)
-    return ReportTable(
-        tuple(columns), tuple(tuple(c.cell(r) for c in columns) for r in rows)
-    )
+    return tabulate(columns, sorted(grid.values(1), reverse=True))
 
 
 def _column_name(axis: str, label: str) -> str:

@@ -9,7 +9,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.regressions import TimeChange
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 
 
 class ChangeRow(NamedTuple):
@@ -69,8 +69,7 @@ def comparison_table(rows: Sequence[ChangeRow]) -> ReportTable:
         "more repeats": not any(row.change.more_repeats for row in rows),
     }
     columns = [column for column in columns if not hidden.get(column.name)]
-    cells = tuple(tuple(column.cell(row) for column in columns) for row in rows)
-    return ReportTable(tuple(columns), cells)
+    return tabulate(columns, rows)
 
 
 def format_verdict(row: ChangeRow) -> str:

@@ -21,7 +21,7 @@ from dsgd_bench.io.escape import token
 from dsgd_bench.report import former_names, warnings
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 from dsgd_bench.tools.history import provenance_diff
 from dsgd_bench.tools.history.archive import commit_hash
 from dsgd_bench.tools.history.methods import METHODS, method_of
@@ -227,10 +227,7 @@ def history_table(history: ConfigHistory) -> ReportTable:
         ReportColumn("verdict", "", _format_verdict),
         ReportColumn("other changes", "", _format_other_changes),
     )
-    cells = tuple(
-        tuple(column.cell(entry) for column in columns) for entry in history.entries
-    )
-    return ReportTable(columns, cells)
+    return tabulate(columns, history.entries)
 
 
 def _format_time(entry: HistoryEntry, unit: str) -> str:

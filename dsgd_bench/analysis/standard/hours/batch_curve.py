@@ -13,9 +13,10 @@ from typing import Any, NamedTuple, Self
 import numpy as np
 
 from dsgd_bench.analysis.standard.hours import law
-from dsgd_bench.analysis.standard.hours.prediction import Hours, compute_hours
+from dsgd_bench.analysis.standard.hours.prediction import compute_hours
 from dsgd_bench.analysis.standard.hours.step_model import StepModel, time_step
 from dsgd_bench.analysis.standard.hours.targets import Target
+from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.spec.trial import SlowdownSpec
 
 ACCUMULATIONS = sorted({round(2 ** (i / 8)) for i in range(8 * 13 + 1)})
@@ -42,11 +43,11 @@ class Staleness(NamedTuple):
 class CurvePoint(NamedTuple):
     """The prediction for one accumulation; `rate` is in samples per second."""
 
-    hours: Hours
+    hours: Interval
     accumulation: int
     global_batch: int
     rate: float
-    factor: law.PredictedFactor
+    factor: Interval
     unseen: float
     spread: float
     is_derived: bool

@@ -16,13 +16,7 @@ between workloads, and it has the wider interval.
 import math
 from typing import NamedTuple
 
-
-class Weight(NamedTuple):
-    """The expected weight of a term, and its interval for an unknown workload."""
-
-    value: float
-    low: float
-    high: float
+from dsgd_bench.analysis.stats.medians import Interval
 
 
 class Calibration(NamedTuple):
@@ -32,13 +26,13 @@ class Calibration(NamedTuple):
     its own workload.
     """
 
-    delay: Weight
-    spread: Weight
+    delay: Interval
+    spread: Interval
     scatter: float
 
 
 CALIBRATION = Calibration(
-    delay=Weight(1.89, 0.438, 12.2), spread=Weight(0.27, 0.13, 0.682), scatter=1.22
+    delay=Interval(1.89, 0.438, 12.2), spread=Interval(0.27, 0.13, 0.682), scatter=1.22
 )
 
 CAUTIOUS_CALIBRATION = CALIBRATION._replace(delay=CALIBRATION.delay._replace(value=4.4))
@@ -52,17 +46,9 @@ NEGLIGIBLE_COST = 1.01
 """A factor this close to all-reduce's does not depend on the calibration."""
 
 
-class PredictedFactor(NamedTuple):
-    """Samples to target divided by the least samples, with a prediction interval."""
-
-    value: float
-    low: float
-    high: float
-
-
 def evaluate_law(
     calibration: Calibration, workers: int, unseen: float, spread: float, share: float
-) -> PredictedFactor:
+) -> Interval:
     """Return the factor under given constants; `share` is s of the module's formula.
 
     No end of the interval is below all-reduce's factor, and both ends approach that
@@ -80,12 +66,12 @@ def evaluate_law(
     below, above = (
         math.exp(math.hypot(math.log(end / value), scatter)) for end in (low, high)
     )
-    return PredictedFactor(value, max(value / below, exact), value * above)
+    return Interval(value, max(value / below, exact), value * above)
 
 
 def predict_factor(
     workers: int, unseen: float, spread: float, *, batch: int, critical_batch: float
-) -> PredictedFactor:
+) -> Interval:
     """Return the sample factor of a run with `batch` samples per worker."""
     return evaluate_law(CALIBRATION, workers, unseen, spread, batch / critical_batch)
 

@@ -7,13 +7,12 @@ the valid ones. A short repeat adds only its throughput, and a drifting one noth
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import median
-from typing import NamedTuple
 
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.analysis.standard.hours import law
-from dsgd_bench.analysis.standard.hours.law import PredictedFactor
 from dsgd_bench.analysis.standard.hours.targets import TARGETS, UNKNOWN_TARGET, Target
+from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.config.standard import own_model
 from dsgd_bench.spec.benchmark import FIRST_MARKED_VERSION
 
@@ -21,14 +20,6 @@ SECONDS_PER_HOUR = 3600.0
 
 VALID, SHORT, DRIFTING = "valid", "short", "drifting"
 DAMAGED, UNCOVERED, FAILED = "damaged", "uncovered", "failed"
-
-
-class Hours(NamedTuple):
-    """Predicted hours to target, with the interval of the sample factor."""
-
-    value: float
-    low: float
-    high: float
 
 
 @dataclass(frozen=True)
@@ -54,8 +45,8 @@ class HoursPrediction:
     reason: str = ""
     samples_per_second: float | None = None
     runs: tuple[RunMetrics, ...] = ()
-    hours: Hours | None = None
-    factor: PredictedFactor | None = None
+    hours: Interval | None = None
+    factor: Interval | None = None
     unseen: float | None = None
     spread: float | None = None
     extrapolation: str = ""
@@ -95,13 +86,13 @@ def find_target(trial: TrialInfo) -> Target:
     return target
 
 
-def compute_hours(target: Target, factor: PredictedFactor, rate: float) -> Hours:
+def compute_hours(target: Target, factor: Interval, rate: float) -> Interval:
     """Return the hours to a target at `rate` samples per second."""
     least_hours = target.least_samples / rate / SECONDS_PER_HOUR
-    return Hours(*(least_hours * each for each in factor))
+    return Interval(*(least_hours * each for each in factor))
 
 
-def predict_exact_factor(target: Target, workers: int, batch: int) -> PredictedFactor:
+def predict_exact_factor(target: Target, workers: int, batch: int) -> Interval:
     """Return the sample factor of an all-reduce, which only its global batch costs."""
     return law.predict_factor(
         workers,

@@ -19,7 +19,7 @@ from dsgd_bench.analysis.standard.hours.prediction import (
     has_hours,
     predict_hours,
 )
-from dsgd_bench.analysis.stats.medians import Estimate, estimate
+from dsgd_bench.analysis.stats.medians import Estimate, Interval, estimate
 from dsgd_bench.config.report_settings import KEYS
 from dsgd_bench.report.standard.hours import rank_groups
 from dsgd_bench.report.standard.ranking import Standing
@@ -88,7 +88,7 @@ class HoursMethod(ThroughputMethod):
             own = predict_hours(RunGroup((run,))).hours
             return own[end] if own else usual * shared.hours[end] / shared.hours.value
 
-        return [partial(hours, end) for end in range(len(prediction.Hours._fields))]
+        return [partial(hours, end) for end in range(len(Interval._fields))]
 
     def figures(self, groups: Sequence[RunGroup]) -> tuple[str, list[Estimate | None]]:
         targets = (prediction.find_target(group.first.trial) for group in groups)

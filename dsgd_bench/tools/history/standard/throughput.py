@@ -11,7 +11,11 @@ from dsgd_bench.analysis.stats import few_repeats
 from dsgd_bench.analysis.stats.paired import CensoredTime, Significance, compare_pairs
 from dsgd_bench.report.standard.rows import CONDITIONS, find_form, find_situation
 from dsgd_bench.report.tables.numbers import MISSING, format_number, format_si
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
+from dsgd_bench.report.tables.table import (
+    ReportColumn,
+    TableSection,
+    tabulate,
+)
 from dsgd_bench.tools.history.provenance_diff import ValueSets
 from dsgd_bench.tools.history.regression_table import ChangeRow, format_verdict
 from dsgd_bench.tools.history.run_set import RunSet, pluralize
@@ -119,8 +123,7 @@ class ThroughputMethod(TimeMethod):
             by_definition.setdefault(definition, []).append(row)
         for definition, chosen in sorted(by_definition.items()):
             columns = [*_label_columns(chosen), *self.columns()]
-            cells = tuple(tuple(each.cell(row) for each in columns) for row in chosen)
-            table = ReportTable(tuple(columns), cells)
+            table = tabulate(columns, chosen)
             yield TableSection(definition, table, [*self.notes(chosen)])
 
     def columns(self) -> list[ReportColumn]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.analysis.winners import WinnerMap
 from dsgd_bench.api.execution import results_of
 from dsgd_bench.api.results import Results
@@ -34,7 +35,7 @@ from dsgd_bench.tools.recommender.prediction import (
     table,
     thresholds,
 )
-from dsgd_bench.tools.recommender.prediction.prediction import Interval, Prediction
+from dsgd_bench.tools.recommender.prediction.prediction import Prediction
 from dsgd_bench.tools.recommender.prediction.predictor import Forecast, Predictor
 from dsgd_bench.tools.recommender.prediction.thresholds import Sweep
 from dsgd_bench.tools.recommender.recommendation import (

@@ -2,9 +2,9 @@
 
 import math
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from dsgd_bench.algorithms.facts import evaluate_amount
+from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.report.short_runs import MIN_PERIODS
 from dsgd_bench.report.standard.ranking import MIN_LEAD
 from dsgd_bench.spec.tuning import TOLERANCE
@@ -25,14 +25,6 @@ counts. Reports use the same margin between tuned algorithms."""
 
 FEATURE_COST = 1.02
 """Speedup that a codec, or streaming, must add to be preferred to the simpler form."""
-
-
-class Interval(NamedTuple):
-    """A value with its interval."""
-
-    value: float
-    low: float
-    high: float
 
 
 def _combine_errors(*factors: float) -> float:

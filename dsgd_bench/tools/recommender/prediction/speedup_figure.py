@@ -8,9 +8,9 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter
 
 from dsgd_bench.analysis.comparison import REFERENCE
+from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.figures import drawing, style
-from dsgd_bench.tools.recommender.prediction.prediction import Interval
 from dsgd_bench.tools.recommender.prediction.thresholds import PLOTTED_ALGORITHMS, Sweep
 
 MAX_ALGORITHMS = 4

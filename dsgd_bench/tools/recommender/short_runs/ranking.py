@@ -12,7 +12,7 @@ from dsgd_bench.report import verdict
 from dsgd_bench.report.short_runs import short_run_caveat
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 from dsgd_bench.spec.tuning import format_chosen
 
 COST_DESCRIPTIONS = {
@@ -62,10 +62,7 @@ def ranking_table(
     if settings:
         cell = partial(_format_settings, settings)
         columns.append(ReportColumn("tuned settings", "", cell, left=True, wide=True))
-    cells = tuple(
-        tuple(column.cell(summary) for column in columns) for summary in order
-    )
-    return ReportTable(tuple(columns), cells)
+    return tabulate(columns, order)
 
 
 def _name(summary: ConfigSummary) -> str:

@@ -13,7 +13,7 @@ from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.numbers import TIMES, format_number
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, tabulate
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.spec.tuning import TOLERANCE
 from dsgd_bench.tools.recommender.short_runs import ranking
@@ -184,10 +184,9 @@ def describe(entrants: Sequence[Entrant], rejected: Mapping[str, str]) -> str:
         ),
     )
     order = sorted(entrants, key=lambda e: (e.algorithm.control, -e.timing.throughput))
-    cells = tuple(tuple(column.cell(row) for column in columns) for row in order)
     lines = [
         "Timing of a few steps with default settings; this is not yet a ranking:",
-        renderers.render_text(ReportTable(columns, cells), renderers.terminal_width()),
+        renderers.render_text(tabulate(columns, order), renderers.terminal_width()),
     ]
     for reason in dict.fromkeys(rejected.values()):
         names = ", ".join(name for name in rejected if rejected[name] == reason)

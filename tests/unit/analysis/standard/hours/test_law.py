@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.analysis.standard.hours import law
+from dsgd_bench.analysis.stats.medians import Interval
 
 RESNET = {"batch": 32, "critical_batch": 47_000}
 WORKERS = [1, 2, 16, 1024]
@@ -23,12 +24,12 @@ def test_an_exact_algorithm_pays_only_for_its_batch_and_has_no_interval(workers)
 
 
 def test_the_terms_have_their_closed_forms():
-    weights = law.Weight(2.0, 0.5, 8.0), law.Weight(0.5, 0.25, 1.0)
+    weights = Interval(2.0, 0.5, 8.0), Interval(0.5, 0.25, 1.0)
     # The batch costs 0.16, 10 late gradients cost 0.2, and the spread costs 0.4.
     run = 16, 17.5, 0.25, 0.01
     factor = law.evaluate_law(law.Calibration(*weights, scatter=1.0), *run)
     assert factor == pytest.approx((1.76, 1.16 + 0.05 + 0.2, 1.16 + 0.8 + 0.8))
-    certain = law.Weight(2.0, 2.0, 2.0), law.Weight(0.5, 0.5, 0.5)
+    certain = Interval(2.0, 2.0, 2.0), Interval(0.5, 0.5, 0.5)
     factor = law.evaluate_law(law.Calibration(*certain, scatter=1.25), *run)
     assert factor == pytest.approx((1.76, 1.76 / 1.25, 1.76 * 1.25))
 
