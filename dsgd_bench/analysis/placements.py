@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from dsgd_bench.analysis.labels import PLACEMENT_KEY
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.io.phrases import inflect
 
 
 def separate_placements(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
@@ -26,6 +27,6 @@ def _is_placed(row: RunMetrics) -> bool:
 
 def _with_placement(row: RunMetrics) -> RunMetrics:
     per_node = row.trial.ranks / row.trial.nodes
-    text = f"{per_node:.4g} rank{'s' * (per_node != 1)} per node"
+    text = f"{per_node:.4g} {inflect('rank', per_node)} per node"
     factors = {**row.trial.factors, PLACEMENT_KEY: text}
     return replace(row, trial=replace(row.trial, factors=factors))

@@ -7,6 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.io import frames
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.export.fields import Record
 from dsgd_bench.spec.schema import did_you_mean
 
@@ -81,7 +82,7 @@ class ResultTable(Mapping[str, NDArray[Any]]):
     def __repr__(self) -> str:
         rows = len(next(iter(self.values()), ()))
         width = max(map(len, map(self._header, self)), default=0)
-        lines = [f"<{rows} {self._row}{'s' * (rows != 1)}, {len(self)} columns>"]
+        lines = [f"<{pluralize(rows, self._row)}, {len(self)} columns>"]
         for name, values in self.items():
             distinct = list(dict.fromkeys(map(_format_value, values.tolist())))
             ellipsis = ["..."] * (len(distinct) > MAX_VALUES_SHOWN)

@@ -15,6 +15,7 @@ from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import provenance
 from dsgd_bench.host.provenance_lookup import find_value
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import inflect, join_first, pluralize
 from dsgd_bench.io.trial_folder import JOB, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -52,8 +53,8 @@ def describe_skipped(
         hosts.update(_host_names(origin))
     first, last = min(times), max(times)
     when = f"at {first}" if first == last else f"from {first} to {last}"
-    where = f" on {_join_truncated(sorted(hosts))}" if hosts else ""
-    count = f"{len(skipped)} of {_format_count(requested)}"
+    where = f" on {join_first(sorted(hosts), MAX_LISTED)}" if hosts else ""
+    count = f"{len(skipped)} of {pluralize(requested, 'trial')}"
     yield f"skipped {count} (already finished, run {when}{where})"
     yield from _warn_about_settings(skipped.values(), outcome.machine)
     yield from _warn_about_nodes(outcome, rows_by_id)
@@ -71,8 +72,8 @@ def _warn_about_nodes(
     for (before, now), count in counts.items():
         if before not in (0, now):
             yield (
-                f"warning: {_format_count(count, 'skipped ')} ran on {before} "
-                f"node{'s' * (before > 1)}, but this job would use {now}; to measure "
+                f"warning: {pluralize(count, 'skipped trial')} ran on {before} "
+                f"{inflect('node', before)}, but this job would use {now}; to measure "
                 "that too, add --nodes or choose another --results folder"
             )
 
@@ -93,14 +94,14 @@ def _warn_about_settings(
     for changes, count in counts.items():
         if changes:
             yield (
-                f"warning: {_format_count(count, 'skipped ')} ran with settings that "
+                f"warning: {pluralize(count, 'skipped trial')} ran with settings that "
                 "differ from the current machine file: "
-                f"{_join_truncated(changes, '; ')}; to rerun with the current "
+                f"{join_first(changes, MAX_LISTED, '; ')}; to rerun with the current "
                 "settings, choose another --results folder or delete the trial folders"
             )
     if unknown:
         yield (
-            f"warning: the machine settings of {_format_count(unknown, 'skipped ')} "
+            f"warning: the machine settings of {pluralize(unknown, 'skipped trial')} "
             f"are unknown, because {JOB} cannot be read"
         )
 
@@ -137,14 +138,3 @@ def _host_names(origin: Mapping[str, Any]) -> list[str]:
         host = find_value(origin, "host")
         hosts = [host["name"]] if isinstance(host, Mapping) and "name" in host else []
     return sorted({printable(str(host)) for host in hosts})
-
-
-def _join_truncated(items: Sequence[str], separator: str = ", ") -> str:
-    omitted = len(items) - MAX_LISTED
-    return separator.join(
-        [*items[:MAX_LISTED], *([f"and {omitted} more"] if omitted > 0 else [])]
-    )
-
-
-def _format_count(count: int, kind: str = "") -> str:
-    return f"{count} {kind}trial{'s' * (count != 1)}"

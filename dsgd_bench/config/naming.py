@@ -6,6 +6,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat.renamed_settings import former_algorithm
+from dsgd_bench.io.phrases import inflect, pluralize
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.failures import FailuresSpec
@@ -104,7 +105,7 @@ def env_label(env: Mapping[str, str]) -> str:
 def ranks_label(trial: Trial) -> str:
     """Return the number of MPI ranks in words, with the size of their groups."""
     size = trial.ranks_per_worker
-    ranks = f"{trial.mpi_ranks} rank{'s' * (trial.mpi_ranks > 1)}"
+    ranks = pluralize(trial.mpi_ranks, "rank")
     return ranks + f" in groups of {size}" * (size > 1)
 
 
@@ -118,7 +119,7 @@ def failures_label(spec: FailuresSpec) -> str:
     """Return one worker's uncompressed mean time between failures, or their number."""
     if spec.events:
         count = sum(line.endswith("down") for line in spec.events)
-        return f"{count} failure{'s' * (count != 1)}"
+        return pluralize(count, "failure")
     if not spec.mean_seconds:
         return ""
     away = f", away {_format_span(spec.away_seconds)}" if spec.away_seconds else ""
@@ -136,7 +137,7 @@ def _straggler_label(trial: Trial) -> str:
     facts = slowdown_facts(trial)
     if not facts.slows:
         return ""
-    where = f"rank{'s' * (len(facts.named) > 1)} {', '.join(map(str, facts.named))}"
+    where = f"{inflect('rank', len(facts.named))} {', '.join(map(str, facts.named))}"
     added = ", added" * (spec.mode == "added")
     scope = f"on {where if facts.named else 'all ranks'}{added}"
     return " ".join(filter(None, (facts.amount, facts.words, scope)))

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from dsgd_bench.host import amd_gpus, cgroups, environment, identity
+from dsgd_bench.io.phrases import inflect
 
 THREAD_SIBLINGS_PATH = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
 NVIDIA_GPUS_FOLDER = Path("/proc/driver/nvidia/gpus")
@@ -314,7 +315,7 @@ def describe_nodes(places: Sequence[LocalPlacement]) -> dict[str, str]:
         nodes[place.host][binding].append(rank)
     return {
         host: "; ".join(
-            f"rank{'s' * (len(ranks) > 1)} {format_cpu_list(ranks)} on {binding}"
+            f"{inflect('rank', len(ranks))} {format_cpu_list(ranks)} on {binding}"
             for binding, ranks in groups.items()
         )
         for host, groups in nodes.items()

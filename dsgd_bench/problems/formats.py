@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.phrases import pluralize
 
 if TYPE_CHECKING:
     from dsgd_bench.problems.libsvm_lines import LibsvmLines
@@ -100,7 +101,7 @@ def parse_idx(content: bytes, name: str, *, dimensions: int) -> Bytes:
     if content[:4] != magic:
         raise FormatError(
             f"{name} begins with 0x{content[:4].hex()}, expected 0x{magic.hex()}: an "
-            f"IDX file of bytes in {dimensions} dimension{'s' * (dimensions > 1)}"
+            f"IDX file of bytes in {pluralize(dimensions, 'dimension')}"
         )
     if len(content) < start:
         raise FormatError(f"{name} ends within its header of {start} bytes")

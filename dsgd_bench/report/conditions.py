@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
+from dsgd_bench.io.phrases import join_names, pluralize
 
 MAX_LISTED = 4
 """Number of conditions that are named; the rest are counted."""
@@ -75,7 +76,7 @@ def count_config_nodes(configs: Iterable[ConfigSummary]) -> int:
 
 def format_nodes(count: int) -> str:
     """Return "1 node" or "4 nodes"."""
-    return f"{count} node{'s' * (count != 1)}"
+    return pluralize(count, "node")
 
 
 def format_ranks(count: int | str) -> str:
@@ -87,8 +88,7 @@ def _merge_node_counts(cases: Sequence[str]) -> Sequence[str]:
     """Return "1, 2 and 4 nodes" for cases that are only numbers of nodes."""
     if len(cases) < 2 or not all(re.fullmatch(r"\d+ nodes?", case) for case in cases):
         return cases
-    *counts, last = (case.split()[0] for case in cases)
-    return [f"{', '.join(counts)} and {last} nodes"]
+    return [f"{join_names([case.split()[0] for case in cases])} nodes"]
 
 
 def _condition(config: ConfigSummary, cases: dict[str, str]) -> Condition:

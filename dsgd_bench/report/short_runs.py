@@ -5,6 +5,7 @@ from math import inf
 
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.io.phrases import pluralize
 
 MIN_STEPS, MIN_PERIODS = 100, 10
 """Steps that the baseline must need, and periods of each algorithm within them."""
@@ -22,7 +23,7 @@ def short_run_caveat(rankings: Sequence[Sequence[ConfigSummary]]) -> str:
         steps, rarest = _steps(baseline), max(configs, key=_period)
         if steps < max(MIN_STEPS, MIN_PERIODS * _period(rarest)):
             count = max(1, int(steps))
-            reason = f"{baseline.algorithm} needs only {count} step{'s' * (count > 1)}"
+            reason = f"{baseline.algorithm} needs only {pluralize(count, 'step')}"
             if steps >= MIN_STEPS:
                 reason += f", fewer than {MIN_PERIODS} periods of {rarest.algorithm}"
             short.append((steps, reason))

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
 from dsgd_bench.analysis.expectations.findings import config_label
 from dsgd_bench.analysis.sweeps import compare_best
+from dsgd_bench.io.phrases import join_first
 
 MAX_LISTED = 6
 """Number of configurations that a warning lists before it counts the rest."""
@@ -74,5 +75,4 @@ def _rankings(configs: Sequence[ConfigSummary]) -> list[list[ConfigSummary]]:
 
 
 def _list(names: Sequence[str]) -> str:
-    rest = len(names) - MAX_LISTED
-    return "; ".join(names[:MAX_LISTED]) + (f"; and {rest} more" if rest > 0 else "")
+    return join_first(names, MAX_LISTED, "; ")

@@ -30,6 +30,7 @@ from dsgd_bench.arrays.compiled import NUMPY
 from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report import (
     disturbance,
@@ -712,7 +713,7 @@ def check_few_repeats(context: WarningContext) -> Iterator[str]:
     fewest = min(counts, default=MIN_RUNS)
     if fewest < MIN_RUNS:
         yield (
-            f"With {fewest} run{'s' if fewest > 1 else ''} per configuration there is"
+            f"With {pluralize(fewest, 'run')} per configuration there is"
             f" no 95 % confidence interval of the median, which needs {MIN_RUNS} runs."
             f" Differences may be noise. Set study.repeats to {MIN_RUNS} or more."
         )

@@ -27,6 +27,7 @@ from msgspec import Meta, Struct, field
 
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.phrases import inflect
 from dsgd_bench.spec import stored_form
 from dsgd_bench.spec.benchmark import BenchmarkSpec
 from dsgd_bench.spec.failures import FailuresSpec
@@ -427,10 +428,10 @@ class SlowLinksSpec(
             parts.append(f"{format_rounded(self.seconds * 1e3)} ms later")
         if not parts:
             return ""
-        targets = [f"rank{'s' * (len(self.ranks) > 1)} {_join(self.ranks)}"]
+        targets = [f"{inflect('rank', len(self.ranks))} {_join(self.ranks)}"]
         targets = targets if self.ranks else []
         if self.pairs:
-            targets.append(f"pair{'s' * (len(self.pairs) > 1)} {_join(self.pairs)}")
+            targets.append(f"{inflect('pair', len(self.pairs))} {_join(self.pairs)}")
         where = f"links of {' and '.join(targets)}" if targets else "all links"
         return f"{where} {', '.join(parts)}"
 

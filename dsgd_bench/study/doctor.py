@@ -30,6 +30,7 @@ from dsgd_bench.host import (
 )
 from dsgd_bench.host.placement import RankPlacement
 from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import capacity
 from dsgd_bench.study.ranks import launch, rank_process
@@ -352,9 +353,7 @@ def _check_placement(places: list[RankPlacement], cores: float) -> list[Diagnost
     """Report the placement of ranks on nodes and cores, and any oversubscription."""
     oversubscribed = any(place.shares for place in places)
     threads = max(place.threads for place in places)
-    detail = (
-        f"{placement.summarize(places)}, {threads} thread{'s' * (threads > 1)} each"
-    )
+    detail = f"{placement.summarize(places)}, {pluralize(threads, 'thread')} each"
     if oversubscribed:
         counts = f"{len(places)} ranks on {cores:g} cores: "
         counts = counts if len({place.node for place in places}) == 1 else ""

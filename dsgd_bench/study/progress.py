@@ -28,6 +28,7 @@ from dsgd_bench.config.standard import own_model
 from dsgd_bench.io import printing
 from dsgd_bench.io.console import PlainConsole
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.process_pool import SilentDisplay
@@ -268,7 +269,7 @@ def describe_round(countdown: Countdown) -> list[str]:
     trials = countdown.left
     if not (trials and countdown.is_timed):
         return []
-    count = "1 trial" if len(trials) == 1 else f"{len(trials)} trials"
+    count = pluralize(len(trials), "trial")
     duration = f"about {format_roughly(countdown.seconds_left)}"
     if any(map(rounds.may_be_confirmed, trials)):
         is_planned = any(trial.compute.accumulation == 1 for trial in trials)

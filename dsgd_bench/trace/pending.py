@@ -18,6 +18,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import join_first, join_names, pluralize
 from dsgd_bench.io.trial_folder import STARTED_FILES
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.trace.trials import TrialLocator
@@ -88,8 +89,7 @@ def describe(missing: Mapping[str, str]) -> str:
     count, phrases = len(missing), summarize(missing.values())
     names = "; ".join(phrases)
     if len(names) > MAX_LIST_CHARACTERS:  # `status` has a line for each phrase
-        *others, last = (phrase.partition(":")[0] for phrase in phrases)
-        names = " and ".join(filter(None, (", ".join(others), last)))
+        names = join_names([phrase.partition(":")[0] for phrase in phrases])
     return f"{count} trial{'s are' if count > 1 else ' is'} missing, {printable(names)}"
 
 
@@ -100,17 +100,14 @@ def summarize(descriptions: Iterable[str]) -> list[str]:
         if match := _DESCRIPTION.match(description):
             by_ranks.setdefault(int(match["ranks"]), Counter())[match["algorithm"]] += 1
     return [
-        f"on {ranks} rank{'s' * (ranks > 1)}: {_list_algorithms(counts)}"
+        f"on {pluralize(ranks, 'rank')}: {_list_algorithms(counts)}"
         for ranks, counts in sorted(by_ranks.items())
     ]
 
 
 def _list_algorithms(counts: Mapping[str, int]) -> str:
     named = [f"{name} ({count})" for name, count in sorted(counts.items())]
-    hidden = len(named) - MAX_NAMED_ALGORITHMS
-    return ", ".join(named[:MAX_NAMED_ALGORITHMS]) + f" and {hidden} more" * (
-        hidden > 0
-    )
+    return join_first(named, MAX_NAMED_ALGORITHMS, last=" ")
 
 
 def _read_list(path: Path) -> dict[str, str]:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
+from dsgd_bench.io.phrases import inflect, join_first
 from dsgd_bench.spec.benchmark import WHOLE_MODELS_KEY
 
 if TYPE_CHECKING:
@@ -51,8 +52,5 @@ def _describe_first_tear(trace: "Trace", is_torn: NDArray[np.bool_]) -> str:
 def _name_ranks(trace: "Trace", is_named: NDArray[np.bool_]) -> str:
     """Return "rank 3" or "ranks 0, 1"; a worker of several ranks is its first."""
     ranks = np.flatnonzero(is_named) * trace.trial.ranks_per_worker
-    listed = ", ".join(map(str, ranks[:MAX_NAMED_RANKS]))
-    others = len(ranks) - MAX_NAMED_RANKS
-    return f"rank{'s' * (len(ranks) > 1)} {listed}" + f" and {others} more" * (
-        others > 0
-    )
+    listed = join_first(ranks.tolist(), MAX_NAMED_RANKS, last=" ")
+    return f"{inflect('rank', len(ranks))} {listed}"

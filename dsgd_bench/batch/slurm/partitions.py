@@ -17,6 +17,7 @@ from dsgd_bench.batch.slurm import commands, memory, options
 from dsgd_bench.batch.slurm.sbatch_output import CORE_KEYS
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import pluralize
 
 UNCONFIGURED_MIB = 1
 """The memory that Slurm reports for a node whose ``RealMemory`` is not set."""
@@ -155,7 +156,7 @@ def _check_nodes(nodes: int, script: str, cluster: SlurmCluster) -> None:
     remedy = f", or name another in slurm.partitions ({others})" if others else ""
     raise ConfigError(
         printable(
-            f"the study has a job on {nodes} node{'s' * (nodes > 1)}, but {limits}: "
+            f"the study has a job on {pluralize(nodes, 'node')}, but {limits}: "
             f"change --nodes{remedy}; nothing was submitted"
         )
     )

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import pluralize
 
 DESCRIPTION = """\
 Store the timings of finished trials in an SQLite database, which compare and
@@ -46,7 +47,7 @@ def execute(arguments: argparse.Namespace) -> int:
     for folder in arguments.results:
         runs = run_set.read_runs(folder)
         added = archive.add_runs(arguments.to, runs, policy)
-        new = run_set.pluralize(added, "run")
+        new = pluralize(added, "run")
         known = len(runs.rows) - added
         printing.print_line(
             f"{new} of {folder} added to {arguments.to}, {known} already archived"
@@ -54,7 +55,7 @@ def execute(arguments: argparse.Namespace) -> int:
         printing.print_lines(runs.exclusion_messages())
     if unfiltered := archive.count_unfiltered(arguments.to):
         printing.print_line(
-            f"warning: {arguments.to} has {run_set.pluralize(unfiltered, 'run')} with "
+            f"warning: {arguments.to} has {pluralize(unfiltered, 'run')} with "
             "an unfiltered machine file from an earlier version, which may hold "
             "secrets: "
             "archive the results into a new file before you share it"

@@ -10,6 +10,7 @@ from dsgd_bench.cli.arguments import Subparsers, add_command, add_machine_option
 from dsgd_bench.cli.console import create_console
 from dsgd_bench.cli.exit_codes import FAILED
 from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec import argument_types
 
 if TYPE_CHECKING:
@@ -156,7 +157,7 @@ class CheckDisplay:
             if failure is None:
                 continue
             case = failure.case
-            ranks = f"{case.size} rank{'s' * (case.size > 1)}"
+            ranks = pluralize(case.size, "rank")
             where = f"schedule {case.seed}" if result.backend == "virtual" else "MPI"
             self._console.print()
             self._console.print(f"{name} failed on {ranks}, {where}:")

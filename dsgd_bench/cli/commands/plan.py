@@ -33,6 +33,7 @@ from dsgd_bench.config import naming
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import plan
@@ -133,7 +134,7 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
     main, pilots = split_alternatives(study.trials)
     study = structs.replace(study, trials=(*main, *pilots))
     costs = plan.estimate_costs(study, machine)
-    count = f"{len(main)} trial{'s' * (len(main) != 1)}"
+    count = pluralize(len(main), "trial")
     count += f" and {len(pilots)} of other forms in a pilot" * bool(pilots)
     if any(map(rounds.may_be_confirmed, main)):
         count += ", then a few to confirm the advice"
@@ -179,7 +180,7 @@ def _describe_groups(study: Study) -> list[str]:
     """Return one line for each way in which the trials group their ranks."""
     shapes = sorted({(trial.ranks, trial.ranks_per_worker) for trial in study.trials})
     return [
-        f"groups: {count * size} ranks form {count} group{'s' * (count != 1)} of {size}"
+        f"groups: {count * size} ranks form {pluralize(count, 'group')} of {size}"
         for count, size in shapes
         if size > 1
     ]

@@ -25,6 +25,7 @@ from dsgd_bench.cli.save_option import add_save_models_option
 from dsgd_bench.cli.study_input import read_study_for_mpi, warn_about_mpi_bugs
 from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
 from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import pluralize
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.machine import Machine
@@ -135,7 +136,7 @@ def submit_jobs(
             array = f", an array of {record.jobs}" if record.jobs > 1 else ""
             message = (
                 f"job {record.job}{array}: {len(record.trials)} trials on "
-                f"{record.ranks} rank{'s' * (record.ranks > 1)}, nodes: {record.nodes}"
+                f"{pluralize(record.ranks, 'rank')}, nodes: {record.nodes}"
             )
             printing.print_lines([message])
     if plan.groups:

@@ -18,6 +18,7 @@ from dsgd_bench.fabric.virtual.flows import PendingCompletion
 from dsgd_bench.fabric.virtual.message_matching import MatchingQueues, Task
 from dsgd_bench.fabric.virtual.network import AdversarialNetwork, Interconnect
 from dsgd_bench.fabric.virtual.unflushed import UnflushedOperations
+from dsgd_bench.io.phrases import join_first
 
 WordAddress: TypeAlias = tuple[int, int, int]
 """The address of a control word: window, rank and index."""
@@ -220,13 +221,7 @@ class Scheduler:
             else:
                 activity = self._parked.get(task, "is polling a lock or sleeping")
                 parts.append(f"rank {rank} {activity}")
-        omitted = len(parts) - MAX_LISTED_RANKS
-        return ", ".join(
-            [
-                *parts[:MAX_LISTED_RANKS],
-                *([f"and {omitted} more"] if omitted > 0 else []),
-            ]
-        )
+        return join_first(parts, MAX_LISTED_RANKS)
 
     def draw(self) -> float:
         """Return the schedule's next uniform random number in [0, 1)."""

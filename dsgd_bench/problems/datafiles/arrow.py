@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import table_layout
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.table_layout import PADDING, SAMPLE_ROWS, TableLayout, quote
 from dsgd_bench.io.user_numbers import AMBIGUOUS
 from dsgd_bench.problems.datafiles import csv_names, former_layout, notation, table
@@ -276,7 +277,7 @@ def _check_multiline_cells(text: str, separator: str, first: int) -> None:
 
 def _ragged_error(row: Any, first: int, separator: str) -> ConfigError:
     return ConfigError(
-        f"has {row.actual_columns} cell{'s' * (row.actual_columns > 1)} at row "
+        f"has {pluralize(row.actual_columns, 'cell')} at row "
         f"{first + row.number - 1} ({quote(row.text)}), but {row.expected_columns} "
         f"columns: write one value per column and quote text with {quote(separator)}, "
         "or set problem.separator, or problem.header to the row of the header"

@@ -8,6 +8,8 @@ import numpy as np
 from msgspec import Meta
 from numpy.typing import NDArray
 
+from dsgd_bench.io.phrases import inflect
+
 Task = Literal["auto", "classification", "regression"]
 """The learning task; ``"auto"`` infers it from the labels."""
 
@@ -136,7 +138,7 @@ def describe_task(preprocessing: Mapping[str, NDArray[Any]]) -> str:
     if not preprocessing:
         return ""
     label, features = str(preprocessing["label_name"]), preprocessing["feature_names"]
-    inputs = f"from {len(features):,} feature{'s' * (len(features) > 1)}"
+    inputs = f"from {len(features):,} {inflect('feature', len(features))}"
     if is_regression(preprocessing):
         return f"regression of {label!r} {inputs}"
     classes = len(preprocessing["class_names"])

@@ -14,6 +14,7 @@ from dsgd_bench.analysis.metrics.servers import (
     median_loads,
     saturation_point,
 )
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind, add_legend
 from dsgd_bench.report.study import StudyReport
@@ -66,7 +67,7 @@ def plot_server_load(loads: Sequence[ServerLoad]) -> Figure:
 def _group_curves(loads: Sequence[ServerLoad]) -> LoadCurves:
     """Group the loads into curves by legend label, fewest servers first."""
     return {
-        f"{algorithm}, {servers} server{'s' * (servers > 1)}": list(curve)
+        f"{algorithm}, {pluralize(servers, 'server')}": list(curve)
         for (algorithm, servers), curve in groupby(
             median_loads(loads), lambda point: (point.algorithm, point.servers)
         )

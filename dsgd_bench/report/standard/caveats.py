@@ -9,6 +9,7 @@ from dsgd_bench.analysis.standard.hours.prediction import DRIFTING, SHORT, UNCOV
 from dsgd_bench.config.standard.benchmark_forms import BALANCED
 from dsgd_bench.config.standard.own_model import list_departures
 from dsgd_bench.exchanges.collective.batch_shares import GROSS_FACTOR
+from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.ranking import ONE_RANK, Standing
@@ -66,7 +67,7 @@ def describe_unranked(grid: ResultGrid) -> Iterator[str]:
         alike.setdefault(key, ([], reason))[0].append(row)
     for (words, where, _), (rows, reason) in alike.items():
         example = f"{rows[0]}, for example: " * (len(rows) > 1)
-        yield f"{words}: {places.join_names(rows)}{where}; {example}{reason}."
+        yield f"{words}: {join_names(rows)}{where}; {example}{reason}."
 
 
 def describe_omissions(grid: ResultGrid) -> Iterator[str]:
@@ -129,6 +130,6 @@ def describe_few_steps(grid: ResultGrid) -> Iterator[str]:
         )
     if short:
         yield (
-            f"Some trials of {places.join_names(list(short))} had fewer than"
+            f"Some trials of {join_names(list(short))} had fewer than"
             f" {MIN_STEPS} steps, so their throughput is imprecise."
         )

@@ -10,6 +10,7 @@ from dsgd_bench.analysis.standard.hours.prediction import FAILED
 from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.host.mpi_bugs import identify_library
 from dsgd_bench.io.machine_faults import find_fault
+from dsgd_bench.io.phrases import join_names
 from dsgd_bench.io.trial_folder import NOT_RUN
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
@@ -42,7 +43,7 @@ def describe_missing_rows(grid: ResultGrid) -> str:
     sizes = sorted({size for each in failed.values() for size in each})
     where = f" on {_name_sizes(sizes, grid)}" * (len(grid.sizes) > 1)
     unknown = ", so no row is known to beat allreduce" * (BASELINE in rows)
-    return f"The ranking lacks {places.join_names(rows)}, which failed{where}{unknown}."
+    return f"The ranking lacks {join_names(rows)}, which failed{where}{unknown}."
 
 
 def describe_failures(grid: ResultGrid, runs: Sequence[RunMetrics]) -> Iterator[str]:
@@ -131,4 +132,4 @@ def _describe_substitute(row: str, sizes: Sequence[JobSize], grid: ResultGrid) -
 
 
 def _name_sizes(sizes: Sequence[JobSize], grid: ResultGrid) -> str:
-    return places.join_names([places.name_size(size, grid.sizes) for size in sizes])
+    return join_names([places.name_size(size, grid.sizes) for size in sizes])

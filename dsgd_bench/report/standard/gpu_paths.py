@@ -3,6 +3,7 @@
 from collections import defaultdict
 
 from dsgd_bench.analysis.metrics import gpu_path
+from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
 
@@ -57,4 +58,4 @@ def _list_rows(entries: list[GridEntry]) -> str:
             template = "{} ({})"
         else:
             names.append(entry.row)
-    return places.join_names(names)
+    return join_names(names)

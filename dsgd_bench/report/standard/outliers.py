@@ -10,6 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.io.phrases import join_first
 from dsgd_bench.report.standard.rows import JobSize
 from dsgd_bench.report.tables.numbers import format_number, format_si
 from dsgd_bench.spec.benchmark import RATES_KEY, SLOW_LINK_FRACTION
@@ -77,7 +78,7 @@ def describe_slow_links(runs: Sequence[RunMetrics]) -> str:
     if count < max(2, len(slow)):
         names = [f"{source} to {target}" for source, target in sorted(slow)]
         verb = "carry as little as" if len(slow) > 1 else "carries"
-        subject = f"{_join(names)} {verb}"
+        subject = f"{join_first(names, MAX_NAMED, last=' ')} {verb}"
     slowest, others = (format_si(x, "bit/s") for x in (min(slow.values()), usual))
     quiet = sum(bool(read_rates(run)) and not run.times.disturbance for run in runs)
     return (
@@ -97,10 +98,11 @@ def describe_slow_ranks(runs: Sequence[RunMetrics], traces: Mapping[str, Path]) 
         return ""
     hosts = _hosts(runs[0])
     names = [f"rank {r}" + (f" on {hosts[r]}" if r < len(hosts) else "") for r in slow]
+    listed = join_first(names, MAX_NAMED, last=" ")
     verb = "take up to" if len(slow) > 1 else "takes"
     return (
         f"{_introduce('rank', len(ratios))}: without any injected slowdown, "
-        f"{_join(names)} {verb} {format_number(typical.max())} times as long per "
+        f"{listed} {verb} {format_number(typical.max())} times as long per "
         "gradient as the others."
     )
 
@@ -138,8 +140,3 @@ def _introduce(part: str, quiet_trials: int) -> str:
 def _hosts(run: RunMetrics) -> list[str]:
     hosts = run.provenance.get("hosts")
     return list(map(str, hosts)) if isinstance(hosts, list) else []
-
-
-def _join(names: Sequence[str]) -> str:
-    rest = len(names) - MAX_NAMED
-    return ", ".join(names[:MAX_NAMED]) + f" and {rest} more" * (rest > 0)

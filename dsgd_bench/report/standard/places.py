@@ -3,6 +3,7 @@
 from collections.abc import Collection, Sequence
 from itertools import groupby
 
+from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.conditions import format_nodes, format_ranks
 from dsgd_bench.report.standard.grid import ResultGrid
 from dsgd_bench.report.standard.rows import (
@@ -67,11 +68,6 @@ def title_condition(condition: str) -> str:
 def title_situation(situation: Situation, sizes: Sequence[JobSize]) -> str:
     """Return the title of a panel: "4 nodes, stress test"."""
     return f"{name_size(situation.size, sizes)}, {label_condition(situation.condition)}"
-
-
-def join_names(names: Sequence[str], conjunction: str = "and") -> str:
-    """Return "a, b and c"."""
-    return f" {conjunction} ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
 
 
 def locate(some: Collection[Situation], grid: ResultGrid) -> str:

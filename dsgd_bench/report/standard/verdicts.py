@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from dsgd_bench.io.escape import token
+from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.export.fields import FigureOfMerit
 from dsgd_bench.report.standard import ranking
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
-from dsgd_bench.report.standard.places import join_names
 from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import CONDITIONS
 from dsgd_bench.report.verdict import DISTURBED, Certainty, Verdict

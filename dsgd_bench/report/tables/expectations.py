@@ -13,6 +13,7 @@ from dsgd_bench.analysis.expectations.findings import (
 )
 from dsgd_bench.io.escape import markdown as escape_markdown
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.tables.numbers import DASH, MISSING, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
@@ -99,7 +100,7 @@ def format_count(result: ExpectationResult) -> str:
     if not holds + fails:
         return result.verdict
     total = holds + fails + unclear
-    text = f"{HOLDS} in {holds} of {total} case{'s' * (total > 1)}"
+    text = f"{HOLDS} in {holds} of {pluralize(total, 'case')}"
     return text + f", {unclear} outside the range with too few runs" * bool(unclear)
 
 

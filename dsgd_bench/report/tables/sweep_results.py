@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from math import inf
 
 from dsgd_bench.analysis.winners import median_seconds, speedup_bound
+from dsgd_bench.io.phrases import join_first
 from dsgd_bench.report.conditions import count_config_nodes
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number
 from dsgd_bench.report.tables.table import (
@@ -79,8 +80,7 @@ def _winner_cell(verdict: Verdict) -> str:
 
 def _runner_up_cell(verdict: Verdict) -> str:
     others = verdict.tied or verdict.behind[:1]
-    more = f" and {len(others) - 1} more" * (len(others) > 1)
-    return f"{others[0].algorithm}{more}" if others else MISSING
+    return join_first([other.algorithm for other in others], 1, last=" ") or MISSING
 
 
 def _margin_cell(verdict: Verdict) -> str:

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 
 from dsgd_bench.analysis.verification.results import CheckResult, TrialVerification
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
@@ -57,7 +58,7 @@ def failures_table(verified: Sequence[TrialVerification]) -> ReportTable | None:
 def format_summary(verified: Sequence[TrialVerification]) -> str:
     """Return "412 checks of 20 finished trials, all pass", or the failure counts."""
     checks = sum(len(trial.checks) for trial in verified)
-    trials = f"{len(verified)} finished trial{'s' * (len(verified) != 1)}"
+    trials = pluralize(len(verified), "finished trial")
     invalid = [trial for trial in verified if trial.failed]
     if not invalid:
         return f"{checks} checks of {trials}, all pass"

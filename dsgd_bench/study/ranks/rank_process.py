@@ -36,6 +36,7 @@ from dsgd_bench.host import (
 )
 from dsgd_bench.io import files, input_files, machine_faults, printing
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import TRACE, TrialFolder
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.job import Job
@@ -313,7 +314,7 @@ def _check_nodes(required: int, fabric: "MpiFabric") -> None:
     """Raise a `LaunchError` if a trial has a number of nodes, but is on another."""
     if required and (found := len(set(fabric.nodes()))) != required:
         raise LaunchError(
-            f"the trial needs {required} node{'s' * (required > 1)}, but the launcher "
+            f"the trial needs {pluralize(required, 'node')}, but the launcher "
             f"placed its {fabric.size} ranks on {found}: start it inside a job, or "
             "make the machine file's launcher and ranks_per_node agree"
         )

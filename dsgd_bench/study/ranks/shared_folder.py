@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import join_first
 from dsgd_bench.io.trial_folder import PROBE_PREFIX
 from dsgd_bench.study import results_folder
 
@@ -94,10 +95,8 @@ def _appears(path: Path) -> bool:
 
 
 def _not_shared_error(folder: Path, hosts: Sequence[str]) -> LaunchError:
-    names = list(dict.fromkeys(map(printable, hosts)))
-    if (others := len(names) - MAX_NAMED_HOSTS) > 0:
-        names[MAX_NAMED_HOSTS:] = [f"and {others} more"]
+    names = join_first(list(dict.fromkeys(map(printable, hosts))), MAX_NAMED_HOSTS)
     return LaunchError(
         f"{NOT_SHARED}: a new file in {folder} is not visible to ranks on "
-        f"{', '.join(names)}: give --results an absolute path on a shared file system"
+        f"{names}: give --results an absolute path on a shared file system"
     )

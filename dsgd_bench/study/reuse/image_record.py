@@ -23,6 +23,7 @@ from dsgd_bench.compat import formats
 from dsgd_bench.config.identity import with_first_paths
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files, user_text
+from dsgd_bench.io.phrases import join_first
 from dsgd_bench.problems.recipes import image_summary
 from dsgd_bench.problems.recipes.factory import read_images
 from dsgd_bench.problems.recipes.image_sets import PARTS, ImageData
@@ -141,20 +142,16 @@ def _messages(
             f"problem.path {source.path} continues the trials on {match.first.path} "
             f"in {record.folder}, because it has the same images ({compared})"
         )
-    if match.removed:
+    if names := join_first(match.removed, 3, last=" "):
         yield (
-            f"warning: {source.path} no longer has {_name_some(match.removed)}: the "
+            f"warning: {source.path} no longer has {names}: the "
             "trials continue with the next image of the class in place of each"
         )
-    if match.replaced:
+    if names := join_first(match.replaced, 3, last=" "):
         yield (
-            f"warning: {source.path} has other content in {_name_some(match.replaced)} "
+            f"warning: {source.path} has other content in {names} "
             "than when the study began: the trials continue with it"
         )
-
-
-def _name_some(paths: tuple[str, ...]) -> str:
-    return ", ".join(paths[:3]) + f" and {len(paths) - 3} more" * (len(paths) > 3)
 
 
 class _ImageRecord:

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from dsgd_bench.config.standard.benchmark_forms import form_of
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.memory import format_gib
 from dsgd_bench.spec.trial import Trial
@@ -46,7 +47,7 @@ def forecast_omissions(
                     else "another form will run in each row, but it may be weaker"
                 )
                 yield (
-                    f"on {nodes} node{'s' * (nodes > 1)}, where "
+                    f"on {pluralize(nodes, 'node')}, where "
                     f"{members[0].ranks_per_node} ranks per node {limit}, "
                     f"{', '.join(title for _, title in names)} will be omitted for "
                     f"{cause}, so {effect}: {REMEDIES[cause]}"

@@ -19,6 +19,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.io import files, printing
+from dsgd_bench.io.phrases import inflect
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -362,7 +363,7 @@ def _submit_group(
 def _rejection_error(system: BatchSystem, jobs: dict[str, list[str]]) -> LaunchError:
     """Return the error for rejected jobs, whose names are listed under each reason."""
     reasons = "; it rejected ".join(
-        f"the job{'s' * (len(names) > 1)} {', '.join(names)}: {reason}"
+        f"the {inflect('job', len(names))} {', '.join(names)}: {reason}"
         for reason, names in jobs.items()
     )
     return LaunchError(

@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 from torch.nn.functional import cross_entropy
 
 from dsgd_bench.arrays import Array, Device
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.pytorch.memory import allow_tf32
 from dsgd_bench.problems.torch_models import MODELS
@@ -189,4 +190,4 @@ def has_cuda() -> bool:
 def describe_torch() -> str:
     """Return PyTorch's version and thread count as text."""
     threads = torch.get_num_threads()
-    return f"{torch.__version__}, {threads} thread{'s' * (threads > 1)}"
+    return f"{torch.__version__}, {pluralize(threads, 'thread')}"

@@ -21,6 +21,7 @@ from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.fom_line import format_fom
+from dsgd_bench.io.phrases import join_first, pluralize
 from dsgd_bench.report import warnings
 from dsgd_bench.report.disturbance import check_disturbed
 from dsgd_bench.report.export import fom
@@ -29,7 +30,7 @@ from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.tools.history import provenance_diff, regression_table
 from dsgd_bench.tools.history.methods import METHODS, method_of
 from dsgd_bench.tools.history.regression_table import ChangeRow
-from dsgd_bench.tools.history.run_set import RunSet, pluralize
+from dsgd_bench.tools.history.run_set import RunSet
 from dsgd_bench.tools.history.time_method import TimeMethod
 
 MAX_LISTED_CONFIGS = 4
@@ -218,9 +219,7 @@ class RunComparison:
         return list(regression_table.group_by_study(self.changes))
 
     def _list_configs(self, groups: Sequence[RunGroup]) -> str:
-        names = [self._name(group) for group in groups[:MAX_LISTED_CONFIGS]]
-        omitted = len(groups) - MAX_LISTED_CONFIGS
-        return "; ".join([*names, *([f"and {omitted} more"] if omitted > 0 else [])])
+        return join_first([*map(self._name, groups)], MAX_LISTED_CONFIGS, "; ")
 
     def _name(self, group: RunGroup) -> str:
         """Return a configuration's name in messages; by default its FOM lines' name."""

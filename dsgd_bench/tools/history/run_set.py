@@ -15,6 +15,7 @@ from dsgd_bench.analysis.standard.hours.critical_batch import (
 from dsgd_bench.analysis.standard.hours.prediction import DAMAGED
 from dsgd_bench.config.report_settings import ReportSettings
 from dsgd_bench.errors import TraceError
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report.collect import collect
 from dsgd_bench.spec.trial import Trial
@@ -78,11 +79,6 @@ class RunSet:
             if count:
                 trials = pluralize(count, "trial")
                 yield f"Excluded from {self.name}: {trials} that {reason}."
-
-
-def pluralize(count: int, noun: str) -> str:
-    """Return "1 trial" or "2 trials"."""
-    return f"{count} {noun}{'s' * (count != 1)}"
 
 
 @np.errstate(all="ignore")  # damaged traces can contain infinities

@@ -7,12 +7,13 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import TimeChange, compare_groups, config_key
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import min_pairs
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.tools.history import regression_table
 from dsgd_bench.tools.history.provenance_diff import ValueSets
 from dsgd_bench.tools.history.regression_table import ChangeRow
-from dsgd_bench.tools.history.run_set import RunSet, pluralize
+from dsgd_bench.tools.history.run_set import RunSet
 
 TO_TARGET_UNIT = "s to target"
 

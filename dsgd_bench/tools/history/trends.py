@@ -18,6 +18,7 @@ from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import token
+from dsgd_bench.io.phrases import join_first
 from dsgd_bench.report import former_names, warnings
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate
@@ -267,9 +268,4 @@ def _format_other_changes(entry: HistoryEntry) -> str:
         earlier = method.name_config(entry.change.before)
         if earlier != method.name_config(entry.group):
             names.insert(0, f"follows {earlier}")
-    omitted = (
-        [f"and {len(names) - MAX_LISTED_DIFFERENCES} more"]
-        if len(names) > MAX_LISTED_DIFFERENCES
-        else []
-    )
-    return ", ".join([*names[:MAX_LISTED_DIFFERENCES], *omitted]) or MISSING
+    return join_first(names, MAX_LISTED_DIFFERENCES) or MISSING

@@ -29,6 +29,7 @@ import msgspec
 from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.argument_types import format_exact_size
 from dsgd_bench.spec.machine_profile import (
     INTER_NODE,
@@ -272,7 +273,7 @@ class ProfileImport:
         fits = {}
         for ranks, same in sorted(by_ranks.items()):
             _check_largest_size(same)
-            nodes = f"{same[0].nodes} node{'s' * (same[0].nodes > 1)}"
+            nodes = pluralize(same[0].nodes, "node")
             fits[ranks] = _lower_envelope(self._fit(f"{ranks} ranks on {nodes}", same))
         return fits
 

@@ -10,6 +10,7 @@ from msgspec import structs
 
 from dsgd_bench.config import from_dict, networks
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec import model_size
 from dsgd_bench.spec.model_size import DEFAULT_PRECISION, PRECISION_BYTES, Precision
 from dsgd_bench.spec.network import (
@@ -362,7 +363,7 @@ def _with_bonded_nics(
     used = nics if uses_all else given.nics_per_worker or 1
     if nics % used:
         raise ConfigError(
-            f"a node of {given.profile[:80]} has {nics} NIC{'s' * (nics > 1)}, so a "
+            f"a node of {given.profile[:80]} has {pluralize(nics, 'NIC')}, so a "
             f"worker cannot use {used}: give a divisor of {nics} as --nics-per-worker"
         )
     if (rails := nics // used) == network.rails:

@@ -12,6 +12,7 @@ from dsgd_bench.analysis.metrics import trace_metrics
 from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.config import failures
 from dsgd_bench.errors import TraceError
+from dsgd_bench.io.phrases import inflect
 from dsgd_bench.trace.reader import Trace
 from dsgd_bench.trace.trials import reject_user_loop
 from dsgd_bench.trace.user_loop import open_any_trace
@@ -151,7 +152,7 @@ class RecordedRun:
             str(worker) if size == 1 else f"{worker * size}-{(worker + 1) * size - 1}"
             for worker in sorted(workers)
         ]
-        return f"rank{'s' * (len(names) * size > 1)} {', '.join(names)}"
+        return f"{inflect('rank', len(names) * size)} {', '.join(names)}"
 
     def waited_for(self, worker: int) -> float | None:
         """Return the total seconds per epoch that other ranks waited for a worker.

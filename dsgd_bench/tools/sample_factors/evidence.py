@@ -13,6 +13,7 @@ from typing import Any
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.phrases import inflect, join_first
 from dsgd_bench.io.table_layout import quote
 from dsgd_bench.report.short_runs import MIN_PERIODS, MIN_STEPS
 from dsgd_bench.tools.sample_factors import published
@@ -262,10 +263,8 @@ def _assumptions(algorithm: Algorithm, row: RowScope) -> list[str]:
     return remarks
 
 
-def _format_lines(numbers: list[int], most: int = 4) -> str:
-    listed = ", ".join(map(str, numbers[:most]))
-    rest = f" and {len(numbers) - most} more" * (len(numbers) > most)
-    return f"line{'s' * (len(numbers) > 1)} {listed}{rest}"
+def _format_lines(numbers: list[int]) -> str:
+    return f"{inflect('line', len(numbers))} {join_first(numbers, 4, last=' ')}"
 
 
 def _is_published(entry: Entry, workers: int) -> bool:

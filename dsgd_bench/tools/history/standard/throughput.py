@@ -9,6 +9,7 @@ from dsgd_bench.analysis.metrics.run_record import Metric, RunMetrics, per_epoch
 from dsgd_bench.analysis.regressions import TimeChange
 from dsgd_bench.analysis.stats import few_repeats
 from dsgd_bench.analysis.stats.paired import CensoredTime, Significance, compare_pairs
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.standard.rows import CONDITIONS, find_form, find_situation
 from dsgd_bench.report.tables.numbers import MISSING, format_number, format_si
 from dsgd_bench.report.tables.table import (
@@ -18,7 +19,7 @@ from dsgd_bench.report.tables.table import (
 )
 from dsgd_bench.tools.history.provenance_diff import ValueSets
 from dsgd_bench.tools.history.regression_table import ChangeRow, format_verdict
-from dsgd_bench.tools.history.run_set import RunSet, pluralize
+from dsgd_bench.tools.history.run_set import RunSet
 from dsgd_bench.tools.history.standard import pairing
 from dsgd_bench.tools.history.time_method import (
     GroupPairs,

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from dsgd_bench.io.phrases import inflect, pluralize
 from dsgd_bench.report.tables.numbers import (
     TIMES,
     format_number,
@@ -98,7 +99,7 @@ def describe_nodes(forecast: Forecast, prediction: Prediction) -> str:
     text = f"{count} {unit}s" if count > 1 else f"one {unit}"
     if len(slow := cluster.unused(layout)) > MAX_NAMED_NODES:
         return f"{text} (without the {len(slow)} slowest)"
-    numbers = f"{unit}{'s' * (len(slow) > 1)} {', '.join(map(str, slow))}"
+    numbers = f"{inflect(unit, len(slow))} {', '.join(map(str, slow))}"
     return f"{text} (without the slow {numbers})" if slow else text
 
 
@@ -107,7 +108,7 @@ def describe_plan(prediction: Prediction) -> str:
     plan, layout = prediction.plan, prediction.plan.layout
     parts, passes = [], plan.batch.accumulation
     if layout.ranks_per_worker > 1:
-        workers = f"{layout.workers} worker{'s' * (layout.workers > 1)}"
+        workers = pluralize(layout.workers, "worker")
         parts.append(f"{workers} of {layout.ranks_per_worker} GPUs")
     batch = f"{passes} micro-batch{'es' * (passes > 1)}"
     if prediction.length.tokens:

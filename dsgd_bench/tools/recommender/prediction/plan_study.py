@@ -13,6 +13,7 @@ from dsgd_bench.config.study import read_study
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
 from dsgd_bench.exchanges.collective.low_rank_allreduce import sent_fraction
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.tools.recommender.prediction import step_time
@@ -80,7 +81,7 @@ def write_timing_study(cluster: Cluster, prediction: Prediction, folder: Path) -
     nbytes = _float32_bytes(cluster, plan.method)
     header = HEADER.format(
         name=prediction.name,
-        ranks=f"{ranks} rank{'s' * (ranks > 1)}",
+        ranks=pluralize(ranks, "rank"),
         seconds=prediction.state.step_seconds,
         note=confirmation.MACHINE_NOTE
         + SHARDING_NOTE * plan.layout.is_sharded

@@ -8,6 +8,7 @@ from typing import Any
 from dsgd_bench.algorithms import OVERLAPPED_BASELINE
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import median_seconds, sort_by_time
+from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report import verdict
 from dsgd_bench.report.short_runs import short_run_caveat
 from dsgd_bench.report.tables import results
@@ -184,8 +185,7 @@ def describe_sensitivity(
     ]:
         sentences.append(f"The winner would be {', and '.join(others)}.")
     elif winners:
-        *rest, last = winners
-        listed = f"{', '.join(rest)} or {last}" if rest else last
+        listed = join_names(list(winners), "or")
         sentences.append(f"The winner is unchanged with {listed}.")
     if unknown:
         conditions = ", or with ".join(unknown)
