@@ -330,6 +330,11 @@ def is_running(pid: int) -> bool:
     return state is not None and state[0] not in "ZX"
 
 
+def is_zombie(pid: int) -> bool:
+    """Return whether a process has ended, but no parent has collected its status."""
+    return _process_state(pid) is not None and not is_running(pid)
+
+
 def _is_rank_running(owner: SegmentOwner) -> bool:
     state = _process_state(owner.process)
     if state is None or state[0] in "ZX":

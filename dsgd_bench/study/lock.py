@@ -22,7 +22,7 @@ from typing import Annotated
 import msgspec
 
 from dsgd_bench.batch import job_env
-from dsgd_bench.host import identity
+from dsgd_bench.host import identity, shared_memory
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import LEASE, LOCK
 from dsgd_bench.study.results_folder import current_time, unwritable_error
@@ -282,7 +282,7 @@ def _is_other_process_running(pid: int) -> bool:
         return False
     except (PermissionError, OverflowError):
         return True
-    return True
+    return not shared_memory.is_zombie(pid)  # a container may reap killed ranks late
 
 
 def _refresh_lease(folder: Path, released: threading.Event) -> None:

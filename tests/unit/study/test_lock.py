@@ -386,7 +386,8 @@ def test_lease_of_a_dead_process_on_this_host_does_not_count_as_running(tmp_path
 
     assert not lock.is_leased(tmp_path)
     with subprocess.Popen(["true"]) as ended:
-        pass
+        os.waitid(os.P_PID, ended.pid, os.WEXITED | os.WNOWAIT)
+        assert not is_leased_by(process=ended.pid), "a zombie"
     assert is_leased_by()
     assert is_leased_by(process=os.getppid())
     assert not is_leased_by(process=ended.pid)
