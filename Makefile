@@ -29,8 +29,8 @@ REMOVE_OUTDATED_EXTENSION = for binary in $(EXTENSION); do \
     done
 INSTALL_EXTRA = DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(BIN)/pip install --quiet --editable
 
-# SAMPLE=1 runs only the sample of a suite that .ci/run runs.
-SUITE_SUFFIX := $(if $(SAMPLE),-sample)
+# Otherwise hundreds of test processes would each compile the package.
+unexport PYTHONDONTWRITEBYTECODE
 
 # What the samples of further MPI libraries need. A complete environment is never replaced.
 MINIMAL := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,minimal)
@@ -40,6 +40,7 @@ MINIMAL := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,minimal)
 .PHONY: fuzz chaos check docs reference leaderboard accuracy release coverage format clean
 .PHONY: test-oldest-torch test-hiprtc test-nccl install-tools sample-factors results
 .PHONY: install-libraries test-libraries install-minimal install-nccl bytecode
+.PHONY: install-packages install-slurm install-iproute2 install-simgrid install-chromium
 .DEFAULT_GOAL := help
 
 help: ## print this list
@@ -57,54 +58,260 @@ install-minimal: $(MINIMAL)
 # Compile the tests and what they import once, or every parallel worker would do so.
 # Errors are left for the suites to report.
 bytecode: install
-	-$(BIN)/python -m pytest --collect-only --ignore=tests/integration/torch >/dev/null
+	-$(BIN)/python -m pytest --collect-only --sample >/dev/null
 
 smoke: install ## run a small study on 4 ranks and print its table
 	$(BIN)/dsgd-bench run configs/smoke.toml
 
-test: install ## run the quick tests of the core: simulated, on 3 MPI ranks, and the command line
-	$(BIN)/python tests/run.py
+# Tests. Each pytest command is a target suite-NAME, which leaves the outcome and duration
+# of every case in build/tests. SAMPLE=1 reduces it to the cases that .ci/run runs.
+REPORT = build/tests/$(MPI)-$(@:suite-%=%)$(if $(SAMPLE),-sample).xml
+SELECTION = $(if $(SAMPLE),--sample)
+PYTEST = $(BIN)/python -m pytest --junit-xml=$(REPORT) --continue-on-collection-errors $(SELECTION)
+LAUNCHER := $(if $(filter system,$(MPI)),,$(BIN)/)mpiexec
+MPIEXEC = $(LAUNCHER)
 
-test-all: ## run every test that needs no GPU, with all three MPI libraries; resumes if interrupted
-	@.ci/run --all
+# One worker more than cores, because many tests wait for their ranks.
+CORES := $(shell env -u OMP_NUM_THREADS nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+PARALLEL := -n $(shell expr $(CORES) + 1) --dist worksteal --timeout 600
 
-# One suite of tests/suites.py, for example `make suite-cli-slow`.
-suite-%: install
-	$(BIN)/python tests/run.py $*
+suite-%: export OMP_NUM_THREADS := 1
+suite-%: export OPENBLAS_NUM_THREADS := 1
+suite-%: export MKL_NUM_THREADS := 1
+suite-%: export PYTHONSAFEPATH := 1
+suite-%: export MPIEXEC_TIMEOUT ?= 3600
+ifneq ($(filter openmpi system,$(MPI)),)
+# By default, Open MPI runs neither as root nor with more ranks than cores.
+suite-%: export OMPI_ALLOW_RUN_AS_ROOT := 1
+suite-%: export OMPI_ALLOW_RUN_AS_ROOT_CONFIRM := 1
+MPIEXEC += $(shell $(LAUNCHER) --version 2>&1 | \
+    grep -qE 'Open ?(MPI|RTE)|PRRTE' && echo --map-by :OVERSUBSCRIBE --bind-to none)
+endif
 
-SLOW_SUITES := slow cli-slow mpi-slow mpi-sizes mpi-transports
+# Run these suites, even if one fails, and end with `N passed, N failed, N skipped`.
+suites = @printf '$(MAKE) --no-print-directory suite-%s\n' $(1) | \
+    $(BIN)/python .ci/steps.py build/ci/$(MPI)-$@
+
+# As root, install a missing Debian package; otherwise its tests are skipped with a reason.
+apt-install = @{ $(2); } >/dev/null 2>&1 || test "$$(id -u)" -ne 0 || { \
+    apt-get update -qq && apt-get install -y -qq $(1) >/dev/null; } || \
+    echo "$(1) cannot be installed; its tests are skipped"
+
+CONTRACTS := tests/algorithms/test_contracts.py
+ON_DEVICE := $(CONTRACTS) tests/algorithms/test_device.py
+WITHOUT_MPI := tests/unit tests/algorithms tests/meta tests/fuzz tests/integration/compat
+
+test: install ## run the quick tests: plain pytest, then the core algorithms on 3 MPI ranks
+	$(call suites,plain mpi-core)
+
+suite-plain: install
+	$(PYTEST) -n $(CORES) --dist worksteal
+
+# Three ranks expose code that assumes a power of two.
+suite-mpi-core: install-minimal
+	$(MPIEXEC) -n 3 $(PYTEST) --with-mpi -m core $(CONTRACTS) \
+	    tests/integration/mpi/test_fabric.py tests/integration/mpi/test_large_counts.py
+
+suite-plain suite-mpi-core suite-numpy-ranks: SELECTION :=
+
+test-all: ## run every test that needs no GPU, or one LANE=core|torch|platforms; resumes if interrupted
+	@.ci/run --all $(if $(LANE),--job $(LANE))
+
+TRANSPORT_SUITES := gpu-aware $(if $(SAMPLE),,staged ipc without-shared-memory)
+RANK_SUITES := mpi-slow four-ranks $(if $(SAMPLE),,two-ranks) $(TRANSPORT_SUITES)
 test-slow: install ## run the other unit, algorithm, MPI and command-line tests
-	$(BIN)/python tests/run.py $(if $(SAMPLE),slow-sample mpi-sample,$(SLOW_SUITES))
+	$(call suites,slow cli-slow $(RANK_SUITES))
 
-test-ranks: $(if $(SAMPLE),install-minimal,install) ## run the tests whose outcome depends on the MPI library
-	$(BIN)/python tests/run.py $(if $(SAMPLE),library-sample,mpi-library cli-library)
+suite-slow: install
+	$(PYTEST) $(PARALLEL) -m "not quick" $(WITHOUT_MPI)
 
-test-torch: $(VENV)/torch-bytecode ## install PyTorch and run the tests that need it, also on emulated GPUs
-	$(BIN)/python tests/run.py $(if $(SAMPLE),torch-sample,torch)
+suite-cli-slow: install
+	$(PYTEST) $(PARALLEL) -m "not quick" tests/integration/cli
 
-test-oldest-torch: $(VENV)/oldest-torch-only ## test the oldest supported PyTorch; needs micromamba, or CONDA=conda
-	PYTHONPATH="$(CURDIR)/tests:$(OLDEST_TORCH)/lib/python$(PYTHON_VERSION)/site-packages" \
-	    $(BIN)/python tests/run.py oldest-torch
+suite-mpi-slow: install
+	$(MPIEXEC) -n 3 $(PYTEST) --with-mpi -m "not (core or four_ranks)"
 
-test-kernels: $(VENV)/kernels ## test the C kernels under sanitizers, and the CUDA kernels on the CPU
-	$(BIN)/python tests/run.py kernels$(SUITE_SUFFIX)
+# Further launches omit the longest files, and the cases on a single rank.
+SHORT_MPI_TESTS := tests/integration/mpi \
+    $(patsubst %,--ignore=tests/integration/mpi/test_%.py,bench probe threads)
+suite-two-ranks: install
+	$(MPIEXEC) -n 2 $(PYTEST) --with-mpi -m "not (one_rank or four_ranks)" \
+	    $(CONTRACTS) $(SHORT_MPI_TESTS)
 
-test-hiprtc: $(VENV)/hiprtc-only ## compile the kernels for AMD GPUs; needs micromamba, or CONDA=conda
-	DSGD_BENCH_TEST_ROCM="$(CURDIR)/$(VENV)/rocm" $(BIN)/python tests/run.py hiprtc
+# With four ranks, some pairs are not neighbors.
+suite-four-ranks: install
+	$(MPIEXEC) -n 4 $(PYTEST) --with-mpi -m "$(if $(SAMPLE),four_ranks,not one_rank)" \
+	    $(CONTRACTS) $(SHORT_MPI_TESTS)
+
+# The transports of GPUs, by default on mocks; see DEVICE_VARIABLE in tests/support/worlds.py.
+TEST_GPU := stand-in
+suite-staged suite-gpu-aware: suite-%: install
+	DSGD_BENCH_TEST_DEVICE=$(TEST_GPU):$* $(MPIEXEC) -n 3 $(PYTEST) --with-mpi -m "not one_rank" \
+	    $(ON_DEVICE) tests/algorithms/local_steps/test_diloco.py \
+	    $(patsubst %,tests/algorithms/compressed/test_%.py,allreduce_compressed choco sgp_compressed) \
+	    $(patsubst %,tests/algorithms/servers/test_%_servers.py,parameter pipelined)
+
+suite-ipc: install
+	DSGD_BENCH_TEST_DEVICE=$(TEST_GPU):ipc $(MPIEXEC) -n 3 $(PYTEST) --with-mpi -m "not one_rank" \
+	    $(ON_DEVICE) tests/algorithms/test_dasgd.py tests/algorithms/gossip/test_swift.py
+
+suite-without-shared-memory: install
+	DSGD_BENCH_TEST_DEVICE=mpi $(MPIEXEC) -n 3 $(PYTEST) --with-mpi -m "not one_rank" \
+	    $(CONTRACTS) tests/algorithms/test_sgp.py tests/algorithms/gossip/test_dpsgd.py
 
 test-numpy: install ## run the tests of kernels and algorithms without the C extension
-	$(BIN)/python tests/run.py numpy$(SUITE_SUFFIX)
+	$(call suites,$(if $(SAMPLE),,numpy-serial) numpy-ranks)
+
+suite-numpy-serial: install
+	DSGD_BENCH_KERNELS=numpy $(PYTEST) $(PARALLEL) -m "not (slow or one_rank)" \
+	    tests/unit/arrays tests/unit/exchanges tests/unit/trial $(CONTRACTS)
+
+suite-numpy-ranks: install
+	DSGD_BENCH_KERNELS=numpy $(MPIEXEC) -n 3 $(PYTEST) --with-mpi \
+	    -m "core or not (contract or one_rank or four_ranks)" \
+	    $(CONTRACTS) $(if $(SAMPLE),,$(SHORT_MPI_TESTS))
+
+LIBRARY_INSTALL := $(if $(SAMPLE),install-minimal,install)
+test-ranks: $(LIBRARY_INSTALL) ## run the tests whose outcome depends on the MPI library
+	$(call suites,mpi-core $(if $(SAMPLE),,library-exchanges library-contracts) cli-library)
+
+# Algorithms reach the MPI library only through the exchanges and fabrics.
+suite-library-exchanges: install
+	$(MPIEXEC) -n 4 $(PYTEST) --with-mpi --one-per-function -m "not (core or one_rank)" \
+	    tests/unit tests/integration/mpi
+
+suite-library-contracts: install
+	DSGD_BENCH_TEST_DEVICE=mpi $(MPIEXEC) -n 4 $(PYTEST) --with-mpi -m core $(CONTRACTS)
+
+suite-cli-library: $(LIBRARY_INSTALL)
+ifdef SAMPLE
+	$(PYTEST) -m "library and not slow" tests/integration/cli/test_run.py
+else
+	$(PYTEST) $(PARALLEL) -m library tests/integration/cli
+endif
+
+test-torch: $(VENV)/torch-bytecode ## install PyTorch and run the tests that need it, also on emulated GPUs
+	$(call suites,torch)
+
+RARE_COLLECTIONS := $(CURDIR)/tests/support/rare_collections
+suite-torch: install
+	PYTHONPATH="$${PYTHONPATH:+$$PYTHONPATH:}$(RARE_COLLECTIONS)" \
+	    $(PYTEST) $(PARALLEL) tests/integration/torch
+
+test-oldest-torch: $(VENV)/oldest-torch-only ## test the oldest supported PyTorch; needs micromamba, or CONDA=conda
+	$(call suites,oldest-torch)
+
+# FSDP, Muon and the adapters need a later PyTorch. mpi4py replaces the first entry of the path.
+suite-oldest-torch: install
+	PYTHONPATH="$(RARE_COLLECTIONS):$(OLDEST_TORCH)/lib/python$(PYTHON_VERSION)/site-packages" \
+	    $(PYTEST) --timeout 600 --one-per-function \
+	    $(patsubst %,tests/integration/torch/test_torch_%.py,loop flat_optimizer gradients compat checkpoints)
+
+test-kernels: $(VENV)/kernels ## test the C kernels under sanitizers, and the CUDA kernels on the CPU
+	$(call suites,kernels)
+
+suite-kernels: install
+	$(PYTEST) $(PARALLEL) -m "not (gpu or hiprtc)" tests/integration/kernels
+
+test-hiprtc: $(VENV)/hiprtc-only ## compile the kernels for AMD GPUs; needs micromamba, or CONDA=conda
+	$(call suites,hiprtc)
+
+suite-hiprtc: install
+	DSGD_BENCH_TEST_ROCM="$(CURDIR)/$(VENV)/rocm" \
+	    $(PYTEST) $(PARALLEL) -m hiprtc tests/integration/kernels/test_compiling.py
+
+test-nccl: install-nccl ## test CuPy's NCCL binding over a mock library, without a GPU
+	$(call suites,nccl-ranks nccl-library)
 
 # CuPy and NCCL are kept out of the environment, where they would change other tests.
-# mpi4py replaces the first entry of the path by the folder of the script that it runs.
-test-nccl: install-nccl ## test CuPy's NCCL binding over a mock library, without a GPU
-	PYTHONPATH="$(CURDIR)/tests:$(CURDIR)/$(VENV)/cupy" \
-	    DSGD_BENCH_TEST_NCCL="$(CURDIR)/$(VENV)/nccl" \
-	    $(BIN)/python tests/run.py nccl$(SUITE_SUFFIX)
+WITH_CUPY = PYTHONPATH="$(CURDIR)/tests:$(CURDIR)/$(VENV)/cupy" DSGD_BENCH_TEST_NCCL="$(CURDIR)/$(VENV)/nccl"
+suite-nccl-ranks: install
+	$(WITH_CUPY) DSGD_BENCH_TEST_DEVICE=stand-in:nccl $(MPIEXEC) -n 3 $(PYTEST) --with-mpi -m "not one_rank" \
+	    tests/integration/nccl $(ON_DEVICE) tests/algorithms/compressed/test_allreduce_compressed.py
+
+suite-nccl-library: install
+	$(WITH_CUPY) $(PYTEST) -m "not mpi" tests/integration/nccl
+
+install-packages: install-slurm install-iproute2 install-simgrid install-chromium
+
+install-slurm:
+	@command -v slurmctld || test -x /usr/sbin/slurmctld || \
+	    test "$$(id -u)" -ne 0 || jobs/emulate/slurm.sh install
+
+install-iproute2:
+	$(call apt-install,iproute2,command -v ip)
+
+install-simgrid:
+	$(call apt-install,python3-simgrid,/usr/bin/python3 -c "import simgrid")
+
+install-chromium:
+	$(call apt-install,chromium,command -v chromium)
+
+test-slurm: install install-slurm ## run the tests on a virtual Slurm cluster on this machine
+	$(call suites,$(if $(filter mpich,$(MPI)),slurm,slurm-library))
+
+suite-slurm: install
+	$(PYTEST) tests/integration/slurm
+
+suite-slurm-library: install
+	$(PYTEST) --one-per-function -m library tests/integration/slurm
+
+test-hosts: install install-iproute2 ## run the tests on virtual hosts with slow links
+	$(call suites,hosts)
+
+# A build that cannot be installed on this machine is reported, and its tests are skipped.
+install-libraries: install ## install builds of Open MPI, MPICH and MVAPICH into build/mpi; needs micromamba or conda
+	$(PYTHON) tests/integration/libraries/builds.py $(if $(SAMPLE),openmpi)
+
+test-libraries: install-libraries ## run the core algorithms on these builds, through MPI=system
+	$(call suites,libraries)
+
+test-simgrid: install install-simgrid ## compare simulated messages with those of SimGrid
+	$(call suites,simgrid)
+
+test-wheel: $(VENV)/torch-tests ## build the wheel and test it with the oldest supported dependencies
+	$(call suites,wheel)
+
+suite-hosts suite-libraries suite-simgrid suite-wheel: suite-%: install
+	$(PYTEST) --timeout 600 tests/integration/$*
+
+test-page: install install-chromium ## test the HTML report in a browser
+	$(call suites,page)
+
+suite-page: install
+	$(PYTEST) tests/integration/browser
+
+suite-page suite-simgrid: SELECTION := $(if $(SAMPLE),--one-per-function)
 
 # The CuPy package must match the driver's CUDA version, which nvidia-smi prints.
 test-gpu: $(VENV)/$(if $(CUDA),nccl$(CUDA),compiled) ## run the tests that need a GPU; CUDA=12|13 installs CuPy and NCCL
-	$(BIN)/python tests/run.py gpu
+	@$(MAKE) --no-print-directory suite-gpu
+
+suite-gpu show-gpu-tests: install
+	$(call suites,gpu-serial "staged TEST_GPU=cuda" "ipc TEST_GPU=cuda")
+
+suite-gpu-serial: install
+	$(PYTEST) --timeout 600 -m gpu tests/integration/gpu tests/integration/kernels tests/integration/torch
+
+# Subsets and groups of the suites above.
+suite-serial: install
+	$(PYTEST) $(PARALLEL) -m "not slow" $(WITHOUT_MPI)
+suite-cli: install
+	$(PYTEST) $(PARALLEL) -m "not slow" tests/integration/cli
+suite-mpi: install
+	$(MPIEXEC) -n 3 $(PYTEST) --with-mpi
+suite-mpi-sizes: install
+	$(call suites,two-ranks four-ranks)
+suite-mpi-transports: install
+	$(call suites,$(TRANSPORT_SUITES))
+suite-mpi-library: install
+	$(call suites,mpi-core library-exchanges library-contracts)
+suite-quick: test
+suite-library: test-ranks
+suite-nccl: test-nccl
+suite-numpy: test-numpy
+suite-%-sample:
+	@$(MAKE) --no-print-directory suite-$* SAMPLE=1
 
 # Correctness tests first, then studies, then benchmarks.
 GPU_STEPS := tests study-smoke study-straggler study-papers \
@@ -122,9 +329,6 @@ show-gpu: ## run tests, studies and benchmarks on a GPU, into results/gpu; CUDA=
 	done; \
 	if test -n "$$failed"; then echo "show-gpu: failed:$$failed" >&2; exit 1; fi; \
 	echo "show-gpu: no part failed; results are in results/gpu"
-
-show-gpu-tests:
-	$(BIN)/python tests/run.py gpu
 
 # Exit status 4 (target not reached) is a valid result, not a failure.
 show-gpu-study-%:
@@ -147,40 +351,6 @@ show-gpu-loop:
 	@if test $(GPUS) -lt 2; then echo "show-gpu: loop is skipped; DDP needs two GPUs"; else \
 	    $(BIN)/dsgd-bench bench loop --case gpu -n $(GPUS) >build/gpu/loop.txt; status=$$?; \
 	    cat build/gpu/loop.txt; test $$status -eq 0 && mv build/gpu/loop.txt results/gpu/; fi
-
-# As root, these targets install missing packages; otherwise tests that cannot run give the
-# reason. Slurm tests that do not depend on the MPI library run with MPICH only.
-test-slurm: install ## run the tests on a virtual Slurm cluster on this machine
-	@command -v slurmctld || test -x /usr/sbin/slurmctld || \
-	    test "$$(id -u)" -ne 0 || jobs/emulate/slurm.sh install
-	$(BIN)/python tests/run.py slurm$(or $(SUITE_SUFFIX),$(if $(filter mpich,$(MPI)),,-library))
-
-test-hosts: install ## run the tests on virtual hosts with slow links
-	@command -v ip || test "$$(id -u)" -ne 0 || { \
-	    apt-get update -qq && apt-get install -y -qq iproute2; }
-	$(BIN)/python tests/run.py hosts$(SUITE_SUFFIX)
-
-# A build that cannot be installed on this machine is reported, and its tests are skipped.
-install-libraries: install ## install builds of Open MPI, MPICH and MVAPICH into build/mpi; needs micromamba or conda
-	$(PYTHON) tests/integration/libraries/builds.py $(if $(SAMPLE),openmpi)
-
-test-libraries: install-libraries ## run the core algorithms on these builds, through MPI=system
-	$(BIN)/python tests/run.py libraries$(SUITE_SUFFIX)
-
-test-simgrid: install ## compare simulated messages with those of SimGrid
-	@/usr/bin/python3 -c "import simgrid" 2>/dev/null || test "$$(id -u)" -ne 0 || { \
-	    apt-get update -qq && apt-get install -y -qq python3-simgrid >/dev/null; } || \
-	    echo "test-simgrid: python3-simgrid cannot be installed; its tests are skipped"
-	$(BIN)/python tests/run.py simgrid$(SUITE_SUFFIX)
-
-test-page: install ## test the HTML report in a browser
-	@command -v chromium >/dev/null || test "$$(id -u)" -ne 0 || { \
-	    apt-get update -qq && apt-get install -y -qq chromium >/dev/null; } || \
-	    echo "test-page: chromium cannot be installed; its tests are skipped"
-	$(BIN)/python tests/run.py page$(SUITE_SUFFIX)
-
-test-wheel: $(VENV)/torch-tests ## build the wheel and test it with the oldest supported dependencies
-	$(BIN)/python tests/run.py wheel$(SUITE_SUFFIX)
 
 SEED ?= 1
 SCALE ?= 1
@@ -225,7 +395,8 @@ release: $(VENV)/release ## dry run of a release: build and check the package, p
 
 coverage: $(VENV)/checked $(VENV)/kernels ## measure line coverage, including MPI ranks; requires 90 %
 	rm -rf build/coverage && mkdir -p build/coverage
-	$(BIN)/coverage run tests/run.py quick $(SLOW_SUITES) kernels; status=$$?; \
+	COVERAGE_PROCESS_START="$(CURDIR)/pyproject.toml" COVERAGE_FILE="$(CURDIR)/build/coverage/data" \
+	    $(MAKE) --keep-going test test-slow test-kernels; status=$$?; \
 	    $(BIN)/coverage combine --quiet && $(BIN)/coverage report && exit $$status
 
 format: $(VENV)/checked ## apply the formatter and the linter's fixes

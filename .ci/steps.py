@@ -3,7 +3,7 @@
     python3 .ci/steps.py FOLDER <PLAN
 
 A plan has one shell command per line, and blank lines divide it into stages. Within a
-stage, the lines that begin with ``&`` form a second lane, which runs beside the others.
+stage, the lines that begin with ``&`` form a side queue, which runs beside the others.
 All steps run even if one fails. The last line of the output is ``N passed, N failed,
 N skipped``, and the exit status is 0 only if nothing failed.
 
@@ -26,8 +26,18 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-COUNTS = re.compile(rb"^(\d+) passed, (\d+) failed, (\d+) skipped$", re.MULTILINE)
-OPTION_PREFIXES = ("MAKEFLAGS", "MPI", "PYTHON", "PYTEST_ADDOPTS", "DSGD_BENCH_")
+SUMMARY = re.compile(
+    r"^(?:=+ )?((?:\d+ [a-z]+, )*\d+ [a-z]+)(?: in \d.*)?$", re.MULTILINE
+)
+"""The last line of pytest, or of this program."""
+OPTION_PREFIXES = (
+    "MAKEFLAGS",
+    "MPI",
+    "SAMPLE",
+    "PYTHON",
+    "PYTEST_ADDOPTS",
+    "DSGD_BENCH_",
+)
 """Prefixes of the environment variables that can change what a step does."""
 POLL_SECONDS = 0.05
 CLEANUP_SECONDS = 90
@@ -101,8 +111,11 @@ class Step:
 
     def result(self) -> Result:
         """Return the last counts in the log; a non-zero status counts as a failure."""
-        *_, counts = [(0, 0, 0), *COUNTS.findall(self.log.read_bytes())]
-        passed, failed, skipped = map(int, counts)
+        *_, summary = "", *SUMMARY.findall(self.log.read_text(errors="replace"))
+        passed, failed, skipped = (
+            sum(map(int, re.findall(rf"(\d+) (?:{outcomes})", summary)))
+            for outcomes in ("passed", "failed|error", "skipped|xfailed")
+        )
         failed = failed or int(self.process.returncode != 0)
         return Result(time.monotonic() - self.started, passed, failed, skipped)
 
@@ -112,7 +125,7 @@ class Step:
 
 
 def parse_plan(text: str) -> list[tuple[list[str], list[str]]]:
-    """Return the commands of each stage's main lane and side lane."""
+    """Return the commands of each stage's main queue and side queue."""
     stages = []
     for block in re.split(r"\n\s*\n", text.strip()):
         lines = [" ".join(line.split()) for line in block.splitlines()]
@@ -139,21 +152,21 @@ def compute_fingerprint(plan: str) -> str | None:
 
 
 def run_stage(
-    lanes: tuple[list[str], list[str]], progress: Progress, signals: list[int]
+    queues: tuple[list[str], list[str]], progress: Progress, signals: list[int]
 ) -> None:
-    """Run two lanes side by side, until they end or `signals` gets an entry."""
-    waiting = [[c for c in lane if c not in progress.resumed] for lane in lanes]
+    """Run two queues side by side, until they end or `signals` gets an entry."""
+    waiting = [[c for c in queue if c not in progress.resumed] for queue in queues]
     running: dict[int, Step] = {}
     unshown: list[Step] = []  # in the order of starting, so that outputs do not mix
     while (running or any(waiting)) and not signals:
-        for lane, commands in enumerate(waiting):
-            if commands and lane not in running:
-                running[lane] = Step(commands.pop(0), progress.folder)
-                unshown.append(running[lane])
+        for queue, commands in enumerate(waiting):
+            if commands and queue not in running:
+                running[queue] = Step(commands.pop(0), progress.folder)
+                unshown.append(running[queue])
         time.sleep(POLL_SECONDS)
-        for lane, step in list(running.items()):
+        for queue, step in list(running.items()):
             if step.process.poll() is not None:
-                progress.record(step.command, running.pop(lane).result())
+                progress.record(step.command, running.pop(queue).result())
         show_output(unshown, running, progress)
     interrupt(list(running.values()))
 
@@ -161,7 +174,7 @@ def run_stage(
 def show_output(
     unshown: list[Step], running: dict[int, Step], progress: Progress
 ) -> None:
-    """Print one step at a time; the side lane waits for a break in the main lane."""
+    """Print one step at a time; the side queue waits for a break in the main queue."""
     while unshown:
         begun = [step for step in unshown if step.shown_bytes is not None]
         ended = [step for step in unshown if step not in running.values()]
@@ -198,12 +211,13 @@ def print_table(
 ) -> None:
     """Print the time and the counts of every step that has ended."""
     row = "{:>7} {:>7} {:>7} {:>7}  {}".format
-    print("\n" + row("time", "passed", "failed", "skipped", "step (&: side lane)"))
+    print("\n" + row("time", "passed", "failed", "skipped", "step"))
     for main, side in stages:
         for command in (*main, *side):
             if result := progress.results.get(command):
-                name = "& " * (command in side) + command
-                name += " (before the interruption)" * (command in progress.resumed)
+                name = f"& {command}" if command in side else command
+                if command in progress.resumed:
+                    name += " (before the interruption)"
                 counts = result.passed, result.failed, result.skipped
                 print(row(clock(result.seconds), *counts, name))
     print(row(clock(seconds), "", "", "", f"elapsed; logs are in {progress.folder}"))
@@ -219,8 +233,8 @@ def main(folder: Path, plan: str) -> int:
     progress = Progress(folder, compute_fingerprint(plan))
     if progress.resumed:
         print(f"resuming; to start afresh, remove {folder}", flush=True)
-    for lanes in stages:
-        run_stage(lanes, progress, signals)
+    for queues in stages:
+        run_stage(queues, progress, signals)
     print_table(stages, progress, time.monotonic() - started)
     if signals:
         print("interrupted; the same command resumes the run")

@@ -1,10 +1,4 @@
-"""Shared fixtures for running contract tests on simulated ranks or on MPI ranks.
-
-Without MPI, a test that takes `world` (and `size`, if the number of ranks matters) runs
-on the virtual fabric for every rank count in `SIZES`. Under ``mpiexec`` with
-``--with-mpi``, the same test runs on one rank and on all ranks. Tests that do not need
-MPI are then deselected, so that they are not repeated on every rank.
-"""
+"""Fixtures that all tests share, and the plugins for ranks and test selection."""
 
 import gc
 import os
@@ -20,91 +14,16 @@ from dsgd_bench.arrays import blocks, compiled, vectors
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
 from dsgd_bench.host.garbage import collection_paused
-from tests.selection import (
-    add_derived_markers,
-    choose_sample,
-    describe,
-    may_run_on_ranks,
-)
 from tests.support.kernel_paths import using_path
-from tests.support.sweeps import SAMPLE_VARIABLE
-from tests.support.worlds import SIZES, MpiRanks, VirtualRanks
 
-TESTS = Path(__file__).resolve().parent
-ON_REQUEST = {
-    TESTS / "integration" / name
-    for name in (
-        *("browser", "gpu", "hosts", "kernels", "libraries", "mpi"),
-        *("nccl", "simgrid", "slurm", "wheel"),
-    )
-}
-
-ALL = 0
-"""Rank count that means all launched ranks."""
-
-QUICK_SIZE = 3
-"""Tests on more simulated ranks than this are marked slow."""
-
-SIZE_MARKERS = {1: [pytest.mark.one_rank], 3: [pytest.mark.three_ranks]}
+pytest_plugins = ["tests.ranks", "tests.selection"]
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--sample",
-        action="store_const",
-        const="all",
-        help="run one of the selected cases of each test function, as CI does",
-    )
-    parser.addoption(
-        "--sample-slow",
-        action="store_const",
-        const="slow",
-        dest="sample",
-        help="like --sample, but keep all cases that are not marked slow",
-    )
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    if among := config.getoption("sample"):
-        os.environ[SAMPLE_VARIABLE] = among
+def pytest_configure() -> None:
     # Hide this site's Slurm, or a virtual cluster that other tests have started. Inside
     # a job, mpiexec may need it.
     if "SLURM_JOB_ID" not in os.environ:
         os.environ["SLURM_CONF"] = os.devnull
-
-
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if "world" not in metafunc.fixturenames:
-        return
-    if not may_run_on_ranks(metafunc.definition.path):
-        pytest.fail("add `world` to the arguments, or MPI ranks will omit this file")
-    with_mpi = metafunc.config.getoption("--with-mpi", default=False)
-    marks = [pytest.mark.mpi] if with_mpi else []
-    world = MpiRanks() if with_mpi else VirtualRanks()
-    if "size" not in metafunc.fixturenames:
-        metafunc.parametrize("world", [pytest.param(world, marks=marks, id=world.kind)])
-        return
-    sizes = (1, ALL) if with_mpi else SIZES
-    cases = [
-        pytest.param(
-            world,
-            size,
-            marks=SIZE_MARKERS.get(size, [])
-            + ([pytest.mark.slow] if size > QUICK_SIZE else marks),
-            id=f"{world.kind}-{size or 'all'}",
-        )
-        for size in sizes
-    ]
-    metafunc.parametrize(("world", "size"), cases, indirect=["size"])
-
-
-@pytest.fixture
-def size(request: pytest.FixtureRequest) -> int:
-    if request.param != ALL:
-        return int(request.param)
-    from mpi4py import MPI
-
-    return int(MPI.COMM_WORLD.size)
 
 
 @pytest.fixture(scope="session")
@@ -207,51 +126,3 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
     return result
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Ignore suites that need ranks, root or extra packages, unless they are named.
-
-    MPI ranks also ignore the files that have no test for them.
-    """
-    with_mpi = config.getoption("--with-mpi", default=False)
-    if with_mpi and collection_path.match("test_*.py"):
-        return None if may_run_on_ranks(collection_path) else True
-    if collection_path not in ON_REQUEST or (
-        with_mpi and collection_path.name == "mpi"
-    ):
-        return None
-    named = any(path.is_relative_to(collection_path) for path in named_paths(config))
-    return None if named else True
-
-
-def named_paths(config: pytest.Config) -> set[Path]:
-    folder = config.invocation_params.dir
-    return {(folder / word.partition("::")[0]).resolve() for word in config.args}
-
-
-def is_default_run(config: pytest.Config) -> bool:
-    """Return whether this is a plain ``pytest`` or ``pytest tests``."""
-    selected = config.option.markexpr or config.option.keyword
-    return named_paths(config) <= {TESTS, TESTS.parent} and not selected
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(
-    config: pytest.Config, items: list[pytest.Item]
-) -> Generator[None, None, None]:
-    """Derive markers before ``-m`` and ``-k`` are applied, and sample afterwards."""
-
-    def keep(wanted: Callable[[pytest.Item], object]) -> None:
-        config.hook.pytest_deselected(items=[i for i in items if not wanted(i)])
-        items[:] = filter(wanted, items)
-
-    if config.getoption("--with-mpi", default=False):
-        keep(lambda item: item.get_closest_marker("mpi"))
-    elif is_default_run(config):
-        keep(lambda item: not item.get_closest_marker("slow"))
-    add_derived_markers(items)
-    yield
-    if among := config.getoption("sample"):
-        sample = choose_sample(map(describe, items), among)
-        keep(lambda item: item.nodeid in sample)

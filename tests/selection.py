@@ -1,25 +1,79 @@
-"""Selection of test cases: derived markers, and the sample that CI runs.
+"""Pytest plugin that selects tests: the quick tier, derived markers, and CI's sample.
 
-The launches in ``tests/suites.py`` select by paths and markers, never by the names of
-tests, so that renaming a test cannot remove it from a suite.
+The Makefile selects by paths and markers, never by the names of tests, so that renaming
+a test cannot remove it from a suite.
 """
 
-import re
+import os
 import zlib
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Generator
 from functools import cache
 from pathlib import Path
 
 import pytest
 
-from tests.suites import QUICK
+from tests.support.sweeps import SAMPLE_VARIABLE
 
-CONTRACTS = "tests/algorithms/test_contracts.py"
+TESTS = Path(__file__).resolve().parent
+
+SEED_VARIABLE = "DSGD_BENCH_TEST_SEED"
+"""An integer that selects another sample."""
+
+QUICK = (
+    "algorithms",
+    "integration/cli/test_plan.py",
+    "integration/cli/test_run.py",
+    "integration/cli/test_simulate.py",
+    "unit/algorithms",
+    "unit/analysis/metrics",
+    "unit/analysis/stats",
+    "unit/analysis/test_winners.py",
+    "unit/config/validation/test_checks.py",
+    "unit/exchanges",
+    "unit/fabric",
+    "unit/graphs",
+    "unit/slowdowns",
+    "unit/spec",
+    "unit/trace",
+    "unit/trial",
+)
+"""The path of a trial from the command to its trace and its time to target."""
+
+NOT_QUICK = (
+    "algorithms/compressed",
+    "algorithms/gossip",
+    "algorithms/local_steps",
+    "algorithms/servers",
+    "algorithms/test_accumulation.py",
+    "algorithms/test_algorithm_mutants.py",
+    "algorithms/test_contract_mutants.py",
+    "algorithms/test_own_update.py",
+    "algorithms/test_pauses.py",
+    "algorithms/test_reforming.py",
+    "algorithms/test_resuming.py",
+    "algorithms/test_sixteen_bit.py",
+    "algorithms/test_time_to_target.py",
+    "unit/exchanges/pairwise/test_staged_replicas.py",
+    "unit/exchanges/sums/test_sum_replicas.py",
+    "unit/fabric/gpu",
+    "unit/trial/groups",
+    "unit/trial/scoring/test_model_saver.py",
+    "unit/trial/scoring/test_snapshot_budget.py",
+    "unit/trial/standard",
+    "unit/trial/test_resume_probe.py",
+    "unit/trial/test_update_cost.py",
+)
+"""The parts of `QUICK` that are left to CI: rival algorithms, and expensive files."""
+
+SELF_CONTAINED = ("integration/cli", "integration/compat")
+"""The integration tests that need no ranks, root or extra packages."""
+
+CONTRACTS = "algorithms/test_contracts.py"
 CORE_FILES = (
-    "tests/integration/mpi/test_fabric.py",
-    "tests/integration/mpi/test_large_counts.py",
+    CONTRACTS,
+    "integration/mpi/test_fabric.py",
+    "integration/mpi/test_large_counts.py",
 )
 CORE_ALGORITHMS = (
     "allreduce",
@@ -37,76 +91,144 @@ CORE_ALGORITHMS = (
 )
 
 
-@dataclass(frozen=True)
-class CollectedCase:
-    """The facts about a collected test that decide which launches run it."""
-
-    nodeid: str
-    markers: frozenset[str]
-    min_ranks: int = 0
-
-    @property
-    def path(self) -> str:
-        return self.nodeid.partition("::")[0]
-
-    @property
-    def function(self) -> str:
-        return self.nodeid.partition("[")[0]
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--sample", action="store_true", help="run the cases that CI runs")
+    parser.addoption(
+        "--one-per-function",
+        action="store_true",
+        help="run the cases of each test function that are marked ci, or else one case",
+    )
 
 
-def describe(item: pytest.Item) -> CollectedCase:
-    sizes = [marker.kwargs.get("min_size", 0) for marker in item.iter_markers("mpi")]
-    markers = frozenset(marker.name for marker in item.iter_markers())
-    return CollectedCase(item.nodeid, markers, max(sizes, default=0))
+def pytest_configure(config: pytest.Config) -> None:
+    if config.option.sample or config.option.one_per_function:
+        os.environ[SAMPLE_VARIABLE] = "1"
+
+
+def pytest_report_header(config: pytest.Config) -> str | None:
+    if is_quick_run(config):
+        return "the quick tier; name a file or folder to run all of its tests"
+    return None
+
+
+def is_quick_run(config: pytest.Config) -> bool:
+    """Return whether this is a plain ``pytest`` or ``pytest tests``."""
+    selectors = "keyword", "markexpr", "lf", "with_mpi", "sample", "one_per_function"
+    if any(config.getoption(name, default=False) for name in selectors):
+        return False
+    return named_paths(config) <= {TESTS, TESTS.parent}
 
 
 @cache
-def may_run_on_ranks(file: Path) -> bool:
-    """Return whether a file names the fixture `world` or the marker ``mpi``."""
-    return bool(re.search(rb"\bworld\b|mark\.mpi\b", file.read_bytes()))
+def named_paths(config: pytest.Config) -> set[Path]:
+    folder = config.invocation_params.dir
+    return {(folder / word.partition("::")[0]).resolve() for word in config.args}
 
 
-def add_derived_markers(items: Sequence[pytest.Item]) -> None:
+@cache
+def is_within(path: Path, *names: str) -> bool:
+    """Return whether a path belongs to one of these files or folders of ``tests``."""
+    return f"{path}/".startswith(tuple(f"{TESTS}/{name}/" for name in names))
+
+
+def is_quick_file(path: Path) -> bool:
+    return is_within(path, *QUICK) and not is_within(path, *NOT_QUICK)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Collect only the quick tier by default, and external systems only if named."""
+    path = collection_path
+    if path.match("test_*.py") and is_quick_run(config):
+        return None if is_quick_file(path) else True
+    if path.parent == TESTS / "integration":
+        default = ("integration/mpi",) if config.option.with_mpi else SELF_CONTAINED
+        is_named = any(named.is_relative_to(path) for named in named_paths(config))
+        return None if is_named or is_within(path, *default) else True
+    return None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Generator[None, None, None]:
+    """Derive markers before ``-m`` and ``-k`` are applied, and sample afterwards."""
+
+    def keep(wanted: Callable[[pytest.Item], bool]) -> None:
+        config.hook.pytest_deselected(items=[i for i in items if not wanted(i)])
+        items[:] = filter(wanted, items)
+
+    option = config.option
+    if option.with_mpi:  # every rank would repeat the other tests
+        keep(lambda item: is_marked(item, "mpi"))
+    for item in items:
+        add_derived_markers(item)
+    if is_quick_run(config):
+        keep(lambda item: is_marked(item, "quick"))
+    with_fast_cases = {function_id(i) for i in items if not is_marked(i, "slow")}
+    yield
+    if option.sample:
+        keep(lambda item: is_marked(item, "ci") or not is_exhaustive(item))
+    if option.one_per_function or (option.sample and option.with_mpi):
+        chosen = choose_per_function(items)
+        keep(lambda item: item in chosen)
+    elif option.sample:
+        only_slow = [item for item in items if function_id(item) not in with_fast_cases]
+        chosen = choose_per_function(only_slow)
+        keep(lambda i: i in chosen or is_marked(i, "ci") or not is_marked(i, "slow"))
+
+
+def is_marked(item: pytest.Item, *names: str) -> bool:
+    return any(marker.name in names for marker in item.iter_markers())
+
+
+def function_id(item: pytest.Item) -> str:
+    return item.nodeid.partition("[")[0]
+
+
+def add_derived_markers(item: pytest.Item) -> None:
     """Add the markers that follow from a case's file, parameters and fixtures."""
-    cases = [describe(item) for item in items]
-    not_slow = {case.function for case in cases if "slow" not in case.markers}
-    quick_files = set(filter(QUICK.collects, {case.path for case in cases}))
-    for item, case in zip(items, cases, strict=True):
-        core = case.path in CORE_FILES
-        if case.path == CONTRACTS and hasattr(item, "callspec"):
-            core = item.callspec.params.get("kind") in CORE_ALGORITHMS
-        applies = {
-            "contract": case.path == CONTRACTS,
-            "core": core and not {"slow", "one_rank"} & case.markers,
-            "four_ranks": case.min_ranks > 3,
-            "gpu": "gpu_job" in getattr(item, "fixturenames", ()),
-            "only_slow": case.function not in not_slow,
-            "quick": case.path in quick_files and "slow" not in case.markers,
-        }
-        for name in filter(applies.get, applies):
-            item.add_marker(name)
+    is_slow = is_marked(item, "slow", "exhaustive")
+    is_contract = is_within(item.path, CONTRACTS)
+    is_core = is_within(item.path, *CORE_FILES)
+    if is_core and "kind" in item.fixturenames:
+        is_core = item.callspec.params["kind"] in CORE_ALGORITHMS
+    sizes = [marker.kwargs.get("min_size", 0) for marker in item.iter_markers("mpi")]
+    applies = {
+        "contract": is_contract,
+        "core": is_core and not is_slow and not is_marked(item, "one_rank"),
+        "four_ranks": max(sizes, default=0) > 3,
+        "gpu": "gpu_job" in item.fixturenames,
+        "quick": is_quick_file(item.path) and not is_slow,
+        "slow": is_slow,
+    }
+    for name in filter(applies.get, applies):
+        item.add_marker(name)
 
 
-def choose_sample(cases: Iterable[CollectedCase], among: str = "all") -> set[str]:
-    """Return the node ids of each function's cases marked ``ci``, or else of one case.
+def is_exhaustive(item: pytest.Item) -> bool:
+    """Return whether CI runs a case only if it is marked ``ci``."""
+    if is_within(item.path, "integration/torch", "integration/libraries"):
+        return is_marked(item, "slow")
+    return is_marked(item, "exhaustive", "hosts", "slurm")
 
-    That case is the one with the smallest hash of its node id. All ranks and xdist
-    workers therefore agree, and different functions get different parameters. If
-    `among` is ``slow``, the cases without that marker are all kept.
+
+def choose_per_function(items: list[pytest.Item]) -> set[pytest.Item]:
+    """Return each function's cases that are marked ``ci``, or else one of its cases.
+
+    That case has the smallest hash of its node id. All ranks and xdist workers thus
+    agree, and different functions get different parameters. Skipped cases and those
+    without communication come last.
     """
-    sample, functions = set(), defaultdict(list)
-    for case in cases:
-        if among in {"all", *case.markers}:
-            functions[case.function].append(case)
-        else:
-            sample.add(case.nodeid)
-    for candidates in functions.values():
-        marked = [case for case in candidates if "ci" in case.markers]
-        sample |= {case.nodeid for case in marked or [min(candidates, key=_priority)]}
-    return sample
+    seed = int(os.environ.get(SEED_VARIABLE) or 0)
 
+    def priority(item: pytest.Item) -> tuple[bool, bool, int]:
+        checksum = zlib.crc32(item.nodeid.encode(), seed)
+        return is_marked(item, "skip"), is_marked(item, "one_rank"), checksum
 
-def _priority(case: CollectedCase) -> tuple[bool, bool, int, str]:
-    """Order cases so that skipped ones and those without communication come last."""
-    checksum = zlib.crc32(case.nodeid.encode())
-    return "skip" in case.markers, "one_rank" in case.markers, checksum, case.nodeid
+    chosen, functions = set(), defaultdict(list)
+    for item in items:
+        functions[function_id(item)].append(item)
+    for cases in functions.values():
+        marked = [case for case in cases if is_marked(case, "ci")]
+        chosen.update(marked or [min(cases, key=priority)])
+    return chosen

@@ -19,25 +19,28 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}-${{ github.event_name }}
   cancel-in-progress: true
 
+env:
+  TIER: ${{ (github.event_name == 'schedule' || inputs.all) && '--all' || '' }}
+
 jobs:
-  # The steps and their jobs are listed in .ci/run only. The nightly run has one job, all.
+  # The steps and their jobs are listed in .ci/run only.
   plan:
     runs-on: ubuntu-24.04
     timeout-minutes: 5
     outputs:
-      jobs: ${{ (github.event_name == 'schedule' || inputs.all) && '["all"]' || steps.list.outputs.jobs }}
+      jobs: ${{ steps.list.outputs.jobs }}
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list
-        run: echo "jobs=$(.ci/run --jobs)" >>"$GITHUB_OUTPUT"
+        run: echo "jobs=$(.ci/run ${TIER:+"$TIER"} --jobs)" >>"$GITHUB_OUTPUT"
 
   test:
     name: ${{ matrix.job }}, Python ${{ matrix.python }}
     needs: plan
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ matrix.job == 'all' && 360 || 45 }}
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
@@ -51,7 +54,7 @@ jobs:
       # get no repository variables, so neither setting may come from one.
       PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu
       DSGD_BENCH_TEST_EMULATED_GPUS: required
-      COMMAND: ${{ matrix.job == 'all' && 'make test-all' || format('.ci/run --job {0}', matrix.job) }}
+      COMMAND: .ci/run --job ${{ matrix.job }}
     steps:
       - uses: actions/checkout@v7
         with:
@@ -66,7 +69,7 @@ jobs:
       - name: Run the job as root, which the virtual hosts and Slurm need
         run: >-
           sudo --preserve-env=CI,PIP_EXTRA_INDEX_URL,DSGD_BENCH_TEST_EMULATED_GPUS
-          env "PATH=$PATH" sh -c "$COMMAND"
+          env "PATH=$PATH" sh -c "$COMMAND $TIER"
       - if: failure()
         uses: actions/upload-artifact@v7
         with:

@@ -1,4 +1,4 @@
-"""The step runner of ``.ci/run``: counts, times, lanes and resumption."""
+"""The step runner of ``.ci/run``: counts, times, queues and resumption."""
 
 import os
 import re
@@ -57,18 +57,18 @@ def test_counts_are_added_and_a_failure_stops_no_other_step(run):
         false
         & echo '10 passed, 0 failed, 0 skipped'
 
-        echo '100 passed, 0 failed, 0 skipped'
+        echo '== 1 failed, 100 passed, 7 deselected, 2 errors in 61.0s (0:01:01) =='
     """)
     assert done.returncode == 1
-    assert done.stdout.endswith("\n111 passed, 3 failed, 3 skipped\n")
+    assert done.stdout.endswith("\n111 passed, 6 failed, 3 skipped\n")
     assert (
         len(re.findall(r"(?m)^== .*: (?:done|FAILED) in \d+:\d\d$", done.stdout)) == 4
     )
     rows = re.findall(r"(?m)^ +\d+:\d\d +(\d+) +(\d+) +\d+  ", done.stdout)
-    assert rows == [("1", "2"), ("0", "1"), ("10", "0"), ("100", "0")]
+    assert rows == [("1", "2"), ("0", "1"), ("10", "0"), ("100", "3")]
 
 
-def test_lanes_run_side_by_side_and_their_outputs_do_not_mix(run):
+def test_queues_run_side_by_side_and_their_outputs_do_not_mix(run):
     done = run("""
         echo m1; touch out/m; until test -e out/s; do sleep 0.05; done; echo m2
         & echo s1; until test -e out/m; do sleep 0.05; done; touch out/s; echo s2

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 SAMPLE_VARIABLE = "DSGD_BENCH_TEST_SAMPLE"
-"""Set by pytest's ``--sample`` and ``--sample-slow``, and inherited by ranks."""
+"""Set by pytest's ``--sample`` and ``--one-per-function``, and inherited by ranks."""
 
 STRIDE = 3
 

@@ -142,7 +142,7 @@ def test_exchanges_lose_no_data_over_tcp(hosts, tmp_path):
     ]
     tests += ["unit/exchanges/gossip/test_latest_mailbox.py"]
     tests += ["integration/mpi/test_fabric.py"]
-    arguments = [str(ROOT / "tests/run.py"), "rank", "3", str(tmp_path)]
+    arguments = ["-m", "pytest", "--with-mpi"]
     arguments += [str(ROOT / "tests" / name) for name in tests]
     # Testing every graph would take minutes. The preflight is tested above.
     arguments += ["-k", "not mpi-1 and not many_exchanges and not preflight"]

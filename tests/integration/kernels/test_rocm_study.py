@@ -60,6 +60,7 @@ def dsgd_bench(tmp_path, library):
     return run
 
 
+@pytest.mark.exhaustive
 def test_a_study_equals_the_cpu_and_notes_its_fallbacks(dsgd_bench, tmp_path):
     (tmp_path / "amd.toml").write_text(STUDY)
     on_gpus = "--set", "compute.device=cuda", "--set", "compute.precision=tf32"

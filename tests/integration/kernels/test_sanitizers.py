@@ -82,6 +82,7 @@ def test_extension_is_built_where_there_is_a_compiler():
     )
 
 
+@pytest.mark.exhaustive
 @pytest.mark.timeout(600)
 def test_kernel_tests_pass_and_cover_every_kernel(tmp_path, environment):
     library, output = build_sanitized(tmp_path), tmp_path / "missing.json"

@@ -49,7 +49,7 @@ def test_the_core_contracts_hold_on_the_provider_chosen_for_srun(slurm):
     job = 4, read_machine(slurm.machine(LAUNCHERS["srun"])), sys.executable
     variables = launch.launcher_environment(*job, {"MPIR_CVAR_DEBUG_SUMMARY": "1"})
     words = ["env", *map("=".join, variables.items()), *launch.launcher_command(*job)]
-    words += [sys.executable, "-m", "mpi4py", f"{ROOT}/tests/run.py", "rank", "4", "."]
+    words += [sys.executable, "-m", "pytest", "--with-mpi"]
     words += ["-m", "core", f"{ROOT}/tests/algorithms/test_contracts.py"]
     number = slurm.submit(shlex.join(words))
     assert slurm.wait(number)["JobState"] == "COMPLETED", slurm.output(number)

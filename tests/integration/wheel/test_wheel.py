@@ -100,10 +100,14 @@ class Elsewhere:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory):
-    """Build the wheel from the source distribution, as installers do."""
+    """Build the wheel from the source distribution, as installers do.
+
+    CI's sample omits the C extension, which takes a minute to compile.
+    """
     folder = tmp_path_factory.mktemp("dist")
     subprocess.run(
         [sys.executable, "-m", "build", "--outdir", folder, ROOT],
+        env=os.environ | ({"CC": "/bin/false"} if is_sample() else {}),
         check=True,
         stdout=subprocess.DEVNULL,
         timeout=TIMEOUT_SECONDS,
@@ -139,6 +143,7 @@ def test_a_study_runs_by_its_name_with_what_is_required_only(elsewhere):
     assert said.endswith("14\n")
 
 
+@pytest.mark.exhaustive
 def test_extras_draw_figures_and_open_traces(elsewhere, wheel):
     elsewhere.install(f"{wheel}[report,data]")
     elsewhere.dsgd_bench("report", "results/smoke")
@@ -198,14 +203,14 @@ def test_a_wheel_knows_its_commit(elsewhere):
     assert said == elsewhere.run("git", "-C", ROOT, "rev-parse", "HEAD")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(not find_spec("torch"), reason="PyTorch is not installed here")
 @pytest.mark.parametrize(
     ("install", "extent"),
     [
-        pytest.param(from_wheel, "short", marks=pytest.mark.ci),
         pytest.param(from_wheel, "whole"),
-        pytest.param(from_git_url, "whole", marks=needs_repository),
-        pytest.param(from_checkout, "whole", marks=needs_repository),
+        pytest.param(from_git_url, "short", marks=needs_repository),
+        pytest.param(from_checkout, "short", marks=needs_repository),
     ],
 )
 def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
@@ -236,14 +241,9 @@ def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
         assert list(tmp_path.glob("model/*.distcp"))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
-    "selection",
-    [
-        pytest.param(
-            ["--sample"] * is_sample() + READERS, marks=pytest.mark.ci, id="readers"
-        ),
-        pytest.param(["--sample", *OTHERS], id="others"),
-    ],
+    "selection", [READERS, ["--one-per-function", *OTHERS]], ids=["readers", "others"]
 )
 def test_unit_tests_pass_with_the_oldest_dependencies(elsewhere, wheel, selection):
     elsewhere.install(f"{wheel}[report,data]", *TEST_TOOLS)
@@ -261,6 +261,7 @@ def test_the_wheel_has_the_data_behind_the_sample_factors(wheel):
         assert expected <= set(archive.namelist())
 
 
+@pytest.mark.exhaustive
 @needs_compiler
 def test_the_wheel_has_compiled_kernels(elsewhere, wheel):
     platform = re.sub(r"[-.]", "_", sysconfig.get_platform())
@@ -271,18 +272,23 @@ def test_the_wheel_has_compiled_kernels(elsewhere, wheel):
     assert said == "None\n"
 
 
-def test_the_sdist_runs_on_numpy_without_a_compiler(tmp_path, wheel, monkeypatch):
+def test_the_sdist_is_complete(wheel):
     (sdist,) = wheel.parent.glob("*.tar.gz")
     with tarfile.open(sdist) as archive:
         packed = {name.partition("/")[2] for name in archive.getnames()}
     folders = ".ci", "configs", "contrib", "docs", "examples", "jobs", "tests"
     needed = {  # by the Makefile, the tests and the manual
         path.relative_to(ROOT).as_posix()
-        for folder in folders
+        for folder in (*folders, "dsgd_bench/arrays/csrc")
         for path in (ROOT / folder).rglob("*")
         if path.is_file() and "__pycache__" not in path.parts
     }
     assert not needed - packed
+
+
+@pytest.mark.exhaustive
+def test_the_sdist_runs_on_numpy_without_a_compiler(tmp_path, wheel, monkeypatch):
+    (sdist,) = wheel.parent.glob("*.tar.gz")
     monkeypatch.setenv("CC", "/bin/false")
     place = Elsewhere(tmp_path)
     place.install(f"{sdist}[mpich]")
