@@ -35,7 +35,6 @@ from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.config.nodes import NodeLayout
 from dsgd_bench.config.overrides import alternatives, budgets, replaced_settings
-from dsgd_bench.config.overrides.selected_slowdowns import select_slowdowns
 from dsgd_bench.config.pinning import pin_references
 from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
 from dsgd_bench.config.shipped import is_shipped_study, study_file
@@ -197,7 +196,7 @@ def _apply_overrides(
     tables = selected or replaced_settings.without_replaced_algorithms(
         tables, overrides
     )
-    if slowdowns := select_slowdowns(tables, overrides):
+    if slowdowns := alternatives.select_slowdowns(tables, overrides):
         tables = tables | {"slowdown": slowdowns if slowdowns[1:] else slowdowns[0]}
 
     def convert(override: Table) -> Table:

@@ -41,7 +41,9 @@ from dsgd_bench.report.file_names import (
 )
 from dsgd_bench.report.former_names import respell, were_used
 from dsgd_bench.report.html import page
-from dsgd_bench.report.standard.versions import analyze_benchmark
+from dsgd_bench.report.standard.answer import BenchmarkReport
+from dsgd_bench.report.standard.hours import HoursReport
+from dsgd_bench.report.standard.throughput import ThroughputReport
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     expectations,
@@ -502,3 +504,9 @@ def _draw_figures(
 def _wrap_warning(text: str, width: int, mark: str = "! ") -> str:
     """Return a warning as a list item of at most 100 characters per line."""
     return renderers.wrap_paragraph(text, width, mark)
+
+
+def analyze_benchmark(collected: CollectedTrials) -> BenchmarkReport:
+    """Analyze the trials of one definition of the benchmark."""
+    is_predicted = any(has_hours(run.trial) for run in collected.rows)
+    return (HoursReport if is_predicted else ThroughputReport).of(collected)

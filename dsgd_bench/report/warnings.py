@@ -36,9 +36,7 @@ from dsgd_bench.report import (
     disturbance,
     failure_warnings,
     gpu_warnings,
-    loading,
-    memory_warnings,
-    traffic_warnings,
+    resource_warnings,
     tuning_warnings,
     verdict,
 )
@@ -661,7 +659,7 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
         for run in context.rows
         if run.target.resolution
         and run.target.seconds
-        and not memory_warnings.is_limited(run)
+        and not resource_warnings.is_limited(run)
     }
     if gaps and max(gaps) > MAX_RELATIVE_RESOLUTION:
         run = gaps[max(gaps)]
@@ -738,7 +736,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "obsolete-rule": check_obsolete_rule,
     "workload": check_workload,
     "diverged": check_diverged,
-    "loading": _adapt_check(loading.check_loading, "rows"),
+    "loading": _adapt_check(resource_warnings.check_loading, "rows"),
     "not-exercised": check_not_exercised,
     NO_TRAFFIC: check_no_traffic,
     "unreached": check_target_never_reached,
@@ -755,7 +753,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "mixed-provenance": check_mixed_provenance,
     "mixed-machines": check_mixed_machines,
     "known-bugs": check_known_mpi_bugs,
-    "excess-traffic": _adapt_check(traffic_warnings.check_excess_traffic, "rows"),
+    "excess-traffic": _adapt_check(resource_warnings.check_excess_traffic, "rows"),
     "strange-links": check_unknown_link_hosts,
     SHORT_RECORDINGS: check_recording_coverage,
     "unsaid": check_incomplete_facts,
@@ -772,7 +770,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "progress": check_rma_progress,
     "interrupted": check_interrupted,
     "pauses": check_pauses,
-    "snapshot-memory": _adapt_check(memory_warnings.check_snapshot_budget, "rows"),
+    "snapshot-memory": _adapt_check(resource_warnings.check_snapshot_budget, "rows"),
     "coarse-copies": check_time_resolution,
     "doubtful-target": check_target_within_sampling_error,
     "mixed-evaluation": check_mixed_evaluation,

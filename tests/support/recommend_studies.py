@@ -4,7 +4,7 @@ from msgspec import structs
 
 from dsgd_bench.spec.tuning import TuneSpec
 from dsgd_bench.tools.recommender.condition_studies import build_study
-from dsgd_bench.tools.recommender.short_runs.entrants import complete_study
+from dsgd_bench.tools.recommender.short_runs.selection import complete_study
 from dsgd_bench.tools.tuning.tasks import search_tasks
 
 TWO_ALGORITHMS_STUDY = """

@@ -14,7 +14,7 @@ from dsgd_bench.report.figures.drawing import (
     label_log_panels,
 )
 from dsgd_bench.report.standard import places
-from dsgd_bench.report.standard.hours_answer import HoursAnswer
+from dsgd_bench.report.standard.hours import HoursReport
 from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.table import format_amount
 from dsgd_bench.report.study import StudyReport
@@ -24,7 +24,7 @@ MAX_LINE_RATIO = 1.5
 """Multiple of the longest bar at which a range is cut, to keep the bars legible."""
 
 
-def select_standings(study: HoursAnswer) -> dict[str, Standing]:
+def select_standings(study: HoursReport) -> dict[str, Standing]:
     """Return the standings of the size on which the answer opens, by panel title."""
     return {
         places.title_situation(situation, study.grid.sizes): standing
@@ -33,7 +33,7 @@ def select_standings(study: HoursAnswer) -> dict[str, Standing]:
     }
 
 
-def plot_hours(study: HoursAnswer, columns: int = 3) -> Figure:
+def plot_hours(study: HoursReport, columns: int = 3) -> Figure:
     """Draw one panel per condition, with one bar per row and the fastest on top."""
     standings, styles = select_standings(study), style.assign_styles(study.grid.rows)
     figure, panels = create_panels(list(standings), columns)
@@ -67,7 +67,7 @@ def plot_hours(study: HoursAnswer, columns: int = 3) -> Figure:
     return figure
 
 
-def plot_batches(study: HoursAnswer, columns: int = 3) -> Figure:
+def plot_batches(study: HoursReport, columns: int = 3) -> Figure:
     """Draw one panel per condition, with one curve per row and a marker at its best."""
     standings, styles = select_standings(study), style.assign_styles(study.grid.rows)
     figure, panels = create_panels(list(standings), columns, sharey=True)
@@ -89,7 +89,7 @@ def plot_batches(study: HoursAnswer, columns: int = 3) -> Figure:
     return figure
 
 
-def list_hours(study: HoursAnswer) -> list[Record]:
+def list_hours(study: HoursReport) -> list[Record]:
     """Return the time of each ranked row at every size, with its interval."""
     return [
         {
@@ -107,7 +107,7 @@ def list_hours(study: HoursAnswer) -> list[Record]:
     ]
 
 
-def list_batches(study: HoursAnswer) -> list[Record]:
+def list_batches(study: HoursReport) -> list[Record]:
     """Return the points of the curves."""
     return [
         {
@@ -122,7 +122,7 @@ def list_batches(study: HoursAnswer) -> list[Record]:
     ]
 
 
-def _name_times(study: HoursAnswer, *values: float) -> dict[FieldHeading, Any]:
+def _name_times(study: HoursReport, *values: float) -> dict[FieldHeading, Any]:
     name, unit = (
         ("relative_time", "1") if study.is_relative else ("hours_to_target", "h")
     )
@@ -131,7 +131,7 @@ def _name_times(study: HoursAnswer, *values: float) -> dict[FieldHeading, Any]:
 
 
 def _select_study(study: StudyReport) -> StudyReport | None:
-    return study if select_standings(cast(HoursAnswer, study)) else None
+    return study if select_standings(cast(HoursReport, study)) else None
 
 
 FIGURE: FigureKind[StudyReport] = FigureKind(

@@ -35,7 +35,7 @@ from dsgd_bench.report.figures.drawing import (
     FigurePlan,
     RenderedFigure,
 )
-from dsgd_bench.report.standard.hours_answer import HoursAnswer
+from dsgd_bench.report.standard.hours import HoursReport
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.user_loop import LoopReport
 
@@ -145,7 +145,7 @@ def plan_figures(studies: Sequence[StudyReport], folder: Path) -> Iterator[Figur
     configs = [config for study in studies for config in study.configs]
     configs.sort(key=lambda config: not config.is_reference)
     styles = {c.algorithm: style.CONTROL_STYLE for c in configs if c.is_control}
-    rows = [row for x in studies if isinstance(x, HoursAnswer) for row in x.grid.rows]
+    rows = [row for x in studies if isinstance(x, HoursReport) for row in x.grid.rows]
     styles |= style.assign_styles(
         rows + [c.algorithm for c in configs if not c.is_control]
     )
@@ -192,7 +192,7 @@ def _choose_kinds(study: StudyReport) -> StudyAndCaseKinds:
     of_time = (time_breakdown.FIGURE, blocked_time.FIGURE)
     kinds: dict[type, StudyAndCaseKinds] = {
         LoopReport: ((), LOOP_FIGURES),
-        HoursAnswer: (BENCHMARK_FIGURES, [x for x in CASE_FIGURES if x in of_time]),
+        HoursReport: (BENCHMARK_FIGURES, [x for x in CASE_FIGURES if x in of_time]),
     }
     return kinds.get(type(study), (STUDY_FIGURES, CASE_FIGURES))
 

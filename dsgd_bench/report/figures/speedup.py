@@ -13,7 +13,7 @@ from dsgd_bench.report.figures import drawing, style
 from dsgd_bench.report.figures.drawing import FigureKind, Subject
 from dsgd_bench.report.figures.hours import select_standings
 from dsgd_bench.report.standard import places, rows
-from dsgd_bench.report.standard.hours_answer import HoursAnswer
+from dsgd_bench.report.standard.hours import HoursReport
 from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.study import StudyReport
 
@@ -71,7 +71,7 @@ def plot_speedups(points: Sequence[SpeedupPoint], columns: int = 3) -> Figure:
 
 
 def _sweep_sizes(study: StudyReport) -> Iterator[Position]:
-    answer = cast(HoursAnswer, study)
+    answer = cast(HoursReport, study)
     sizes = answer.grid.sizes
     unit = places.find_size_unit(sizes)
     for (condition, size), standing in answer.standings.items():
@@ -82,7 +82,7 @@ def _sweep_sizes(study: StudyReport) -> Iterator[Position]:
 
 
 def _sweep_slowdowns(study: StudyReport) -> Iterator[Position]:
-    answer = cast(HoursAnswer, study)
+    answer = cast(HoursReport, study)
     for (condition, size), standing in answer.standings.items():
         family, factor = rows.split_condition(condition)
         name = places.label_condition(family)
@@ -93,7 +93,7 @@ def _sweep_slowdowns(study: StudyReport) -> Iterator[Position]:
 
 def _sweep_settings(studies: Sequence[StudyReport]) -> Iterator[Position]:
     for study in studies:
-        if isinstance(study, HoursAnswer) and study.swept:
+        if isinstance(study, HoursReport) and study.swept:
             first, *others = study.swept
             value = first.label  # "gradient time 200 ms", "124M parameters" or a name
             if found := re.search(r"(?<!\S)\d.*", value):

@@ -1,6 +1,6 @@
 """The report of version 2, which ranks by the predicted hours to the model's target."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -11,10 +11,16 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.standard.hours import prediction
 from dsgd_bench.analysis.standard.hours.prediction import predict_hours
 from dsgd_bench.analysis.standard.hours.targets import Target
+from dsgd_bench.analysis.stats.medians import Interval
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
+from dsgd_bench.config.standard.training_call import format_training_call
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.export.fields import FigureOfMerit
+from dsgd_bench.report.overview import Note
+from dsgd_bench.report.standard import advice, gpu_paths, heading, health, places
+from dsgd_bench.report.standard.advice import DERIVED
 from dsgd_bench.report.standard.advisor import Advisor
-from dsgd_bench.report.standard.answer import BenchmarkReport
+from dsgd_bench.report.standard.answer import BenchmarkReport, explain_marks
 from dsgd_bench.report.standard.candidates import find_trial
 from dsgd_bench.report.standard.details import HOURS_COLUMN
 from dsgd_bench.report.standard.grid import (
@@ -25,7 +31,19 @@ from dsgd_bench.report.standard.grid import (
 )
 from dsgd_bench.report.standard.ranking import Standing
 from dsgd_bench.report.standard.rows import Situation, find_form
+from dsgd_bench.report.standard.table import (
+    AnswerTables,
+    format_amount,
+    format_interval,
+    format_rate,
+)
+from dsgd_bench.report.tables.numbers import MISSING, TIMES
 from dsgd_bench.spec.trial import Trial
+
+ALARM = "This machine damaged data in transit; have it checked before you train on it."
+
+CODE_ALARM = "An algorithm lost or altered gradients; test it with dsgd-bench check."
+"""The alarm if no machine is to blame, because only plug-ins or simulations failed."""
 
 
 class HoursReport(BenchmarkReport):
@@ -113,6 +131,155 @@ class HoursReport(BenchmarkReport):
         hours = self.describe_run(run)["hours_to_target"]
         own = [FigureOfMerit("hours_to_target", hours, "h")] if hours else []
         return [*own, *super().list_run_figures(run)]
+
+    @property
+    def is_relative(self) -> bool:
+        """Whether the samples to the target are unknown, and so are the hours."""
+        return bool(self.target and not self.target.has_samples)
+
+    @property
+    def quantity(self) -> str:
+        """The name of the figures that `scale_cost` returns."""
+        if not self.is_relative:
+            return "predicted hours"
+        return f"predicted time / {self._reference}'s"
+
+    @property
+    def lead(self) -> str:
+        """The advice, after an alarm if an exchange was damaged."""
+        if not health.describe_damage(self.grid):
+            return super().lead
+        alarm = ALARM if health.is_machine_faulty(self.rows) else CODE_ALARM
+        return f"{alarm} {super().lead}"
+
+    @property
+    def findings(self) -> list[str]:
+        """The machine's health, and its outliers."""
+        return [health.describe_health(self.rows, self.grid), *super().findings]
+
+    def find_unit_cost(self, situation: Situation) -> float:
+        """Return the cost that is shown as 1: an hour, or that of the reference row."""
+        if not self.is_relative:
+            return 1.0
+        costs = {x.row: x.cost.value for x in self.standings[situation].ranked}
+        return costs.get(self._reference) or min(costs.values(), default=1.0)
+
+    def scale_cost(self, entry: GridEntry, situation: Situation) -> Interval:
+        """Return the `quantity` of a ranked entry."""
+        return Interval(*(x / self.find_unit_cost(situation) for x in entry.cost))
+
+    def describe_cost(self, entry: GridEntry, situation: Situation) -> str:
+        """Return the time of an entry as a verb phrase."""
+        unit = f"times {self._reference}'s time" if self.is_relative else "hours"
+        value = self._format_value(entry, situation)
+        return f"is predicted to take {value} {unit}"
+
+    def create_tables(self) -> AnswerTables:
+        """Return the formatter of the best times, and of the papers' setting."""
+        name = "time" if self.is_relative else "hours"
+        return AnswerTables(
+            self.grid,
+            self.standings,
+            self.quantity,
+            self._format_cost,
+            f"papers' setting {TIMES}1",
+            {name: self._format_value, "samples/s": format_rate},
+            accumulates=True,
+        )
+
+    def list_notes(self, main: Standing) -> Iterator[Note]:
+        """Yield the key, the cause, the limits, the set-up and the code to train."""
+        origin = "simulated" if self.simulated else "measured"
+        why = advice.explain_advice(main)
+        faster = " ".join(self._describe_alternatives(main))
+        key = explain_marks(self.main_tables, why + faster)
+        yield Note("", "; ".join([*key, f"samples/s are {origin}"]))
+        yield Note("Why", why)
+        yield Note("Faster", faster)
+        yield Note("Trust", " ".join(self._describe_limits(main)))
+        machine = self.findings
+        if runs := self.finished_runs:
+            yield Note("Model", heading.summarize_model(runs[0], self.target))
+            machine.insert(0, heading.describe_machine(runs, self.grid.sizes))
+        yield Note("Machine", " ".join([*machine, gpu_paths.describe_paths(self.grid)]))
+        yield Note("Train", self._format_call(main), is_code=True)
+
+    @property
+    def _reference(self) -> str:
+        """The row to which times are relative: the baseline, if it is always ranked."""
+        rows = ({entry.row for entry in x.ranked} for x in self.standings.values())
+        return BASELINE if all(BASELINE in x for x in rows if x) else "the fastest"
+
+    def _format_cost(self, entry: GridEntry, situation: Situation) -> tuple[str, str]:
+        value, low, high = self.scale_cost(entry, situation)
+        return format_amount(value), format_interval(low, high, 2 if high < 10 else 3)
+
+    def _format_value(self, entry: GridEntry, situation: Situation) -> str:
+        if not entry.is_ranked:
+            return MISSING
+        value, _ = self._format_cost(entry, situation)
+        return DERIVED + value if entry.is_derived else value
+
+    def _describe_alternatives(self, main: Standing) -> Iterator[str]:
+        """Yield a sentence on each choice outside the table that beats the advice."""
+        if not main.leaders:
+            return
+
+        def compare(rival: GridEntry) -> str:
+            saving = 1 - rival.cost.value / main.leaders[0].cost.value
+            return (
+                f"{DERIVED if rival.is_derived else ''}{100 * saving:.0f} % less time"
+            )
+
+        if smaller := self.advisor.find_smaller_job(main.situation):
+            size = places.name_size(smaller.situation.size, self.grid.sizes)
+            best = smaller.leaders[0]
+            yield f"On only {size}, {best.row} takes {compare(best)}."
+        if rival := self.advisor.find_sixteen_bit_rival(main.situation):
+            yield f"With 16-bit gradients, {BASELINE} takes {compare(rival)}."
+
+    def _describe_limits(self, main: Standing) -> Iterator[str]:
+        """Yield a sentence on each assumption that the advice depends on."""
+        grid, standings = self.grid, self.standings.values()
+        if main.leaders and (target := self.target):
+            batches = self.advisor.find_critical_batch_range(main.situation)
+            low, high = (format_amount(float(f"{x:.2g}")) for x in batches)
+            own = format_amount(target.critical_batch)
+            if target.assumes_critical_batch:
+                own += ", assumed; give --critical-batch"
+            span = f"{low} to {high} (here {own})"
+            yield f"The winner holds for critical batches of {span}."
+            if rival := self.advisor.find_gpu_update_winner(main.situation):
+                yield f"CPU updates decide the ranking: on GPUs, {rival.row} would win."
+        withheld = {x.withheld.row: x.withheld for x in standings if x.withheld}
+        for row, entry in sorted(withheld.items()):
+            if entry.is_usable:
+                yield f"Not advised: {row} where it leads only at a low cost of delay."
+            else:
+                yield f"Not advised: {entry.form.title}, which cannot train with Adam."
+        outside = [
+            (x.situation, e.row) for x in standings for e in x.ranked if e.remark
+        ]
+        if outside:
+            situations, rows = zip(*outside, strict=True)
+            smallest = places.name_size(min(x.size for x in situations), grid.sizes)
+            where = f" from {smallest} on" if grid.sizes[1:] else ""
+            yield f"Extrapolated{where}: {', '.join(sorted(set(rows)))}."
+
+    def _format_call(self, main: Standing) -> str:
+        """Return the Python lines that train as advised; none for one node alone."""
+        if not (main.leaders and (entry := main.leaders[0]).form.kind):
+            return ""
+        trial = (entry.runs or self.rows)[0].trial
+        lines = format_training_call(
+            entry.form,
+            trial.factors["problem.batch"],
+            entry.accumulation,
+            ranks_per_worker=entry.ranks_per_worker,
+            uses_adam=bool(self.target and self.target.uses_adam),
+            facts=trial.facts,
+        )
+        return "\n".join(lines)
 
 
 def rank_groups(

@@ -9,16 +9,19 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+from dsgd_bench.config.plugin_facts import algorithm_plugins
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.escape import printable
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.tools.replay.engine import fit_network, replay_run
-from dsgd_bench.tools.replay.plugin_trust import permit_plugins
 from dsgd_bench.tools.replay.recorded_run import (
     STRAGGLER_THRESHOLD,
     RecordedRun,
     ReplayScenario,
     seconds_per_epoch,
 )
+from dsgd_bench.trace.reader import Trace
 
 FREE_NETWORK_SPEEDUP = 1e6
 """Speedup factor at which the network's cost is negligible."""
@@ -180,3 +183,33 @@ def _candidate_causes(recorded: RecordedRun) -> list[tuple[str, ReplayScenario]]
         ("jitter of gradient times", ReplayScenario(remove_jitter=True)),
         ("update, snapshot, other", ReplayScenario(keep_overhead=False)),
     ]
+
+
+def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
+    """Make the trace's algorithm and graph loadable, if the user has allowed that.
+
+    A replay uses recorded times, so it needs no problem, optimizer or slowdown.
+    Code that a study has named in this process needs no further permission.
+
+    Raises
+    ------
+    ConfigError
+        If a plug-in is needed and not allowed, or its source is not in the trace.
+    """
+    for name in algorithm_plugins(trace.trial.algorithm):
+        if loader.is_trusted(name):
+            continue
+        digest = name.partition("@")[2]
+        source = trace.trial.sources.get(digest)
+        if source is None:
+            raise ConfigError(
+                f"{trace.path} lacks the source of the plug-in {name}: run the trial "
+                "again"
+            )
+        if not run_plugins:
+            raise ConfigError(
+                f"replaying {trace.path} executes the plug-in {name} "
+                f"({printable(source.place)}): pass --run-plugins if you trust its "
+                "author"
+            )
+        loader.trust({digest: source})

@@ -6,8 +6,8 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.trial import SlowdownSpec
-from dsgd_bench.tools.replay.whatif import analyze_run
+from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec
+from dsgd_bench.tools.replay.whatif import analyze_run, permit_plugins
 from tests.support.replay_runs import make_trial, simulate_trial
 
 
@@ -43,3 +43,11 @@ def test_replays_a_single_rank(tmp_path: Path) -> None:
     results = analyze_run(simulate_trial(tmp_path, alone))
     assert results.error == pytest.approx(0.0, abs=0.01)
     assert results.recorded.slowdowns == [1.0]
+
+
+def test_rejects_a_plugin_whose_source_is_not_in_the_trace(results):
+    trace = results.recorded.trace
+    permit_plugins(trace, run_plugins=False)  # a built-in algorithm needs no permission
+    trace.trial = structs.replace(trace.trial, algorithm=AlgorithmSpec("mine@0123abcd"))
+    with pytest.raises(ConfigError, match="lacks the source of the plug-in mine@"):
+        permit_plugins(trace, run_plugins=True)

@@ -1,0 +1,131 @@
+"""Warnings about runs that memory, data loading or unrecorded traffic affected."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from statistics import median
+
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.host.provenance_lookup import find_value
+from dsgd_bench.report.tables.numbers import format_number, format_percent
+
+MIN_LOADING_FRACTION, MIN_LOADING_SECONDS = 0.1, 2e-3
+"""Loading time from which a run counts: its fraction of a worker's time, and seconds
+per step. A loader process would save little of a shorter time."""
+
+MAX_NIC_RATIO = 1.3
+"""Most bytes on the links per recorded byte that headers and control words explain."""
+
+MIN_MODEL_BYTES = 2**18
+"""Size below which a model's transfers do not stand out from the polling of locks."""
+
+RMA_PATTERNS = ("pairs", "put")
+"""Traffic patterns of the algorithms that exchange their models through windows."""
+
+
+def is_limited(run: RunMetrics) -> bool:
+    """Return whether a run kept fewer snapshots than it would have without a budget."""
+    budget = run.origin.snapshot_budget
+    return budget is not None and budget.limited
+
+
+def check_snapshot_budget(runs: Sequence[RunMetrics]) -> Iterator[str]:
+    """Warn if memory made the resolution coarser than requested, or unequal."""
+    budgets = [run.origin.snapshot_budget for run in runs if is_limited(run)]
+    if not budgets:
+        return
+    kept, requested = min((b.kept, b.requested) for b in budgets if b)
+    effect = "Their loss curves have fewer points."
+    timed = [run.target for run in runs if is_limited(run) and run.target.seconds]
+    if timed:
+        worst = max(timed, key=lambda t: (t.resolution or 0.0) / (t.seconds or 1.0))
+        effect = (
+            "Their times to target are upper bounds, with a resolution as coarse as"
+            f" {format_number(worst.resolution or 0.0)} s in"
+            f" {format_number(worst.seconds or 0.0)} s."
+        )
+    yield (
+        f"Memory limited the snapshots of {len(budgets)} of {len(runs)} runs, to as few"
+        f" as {kept} per rank instead of {requested}. {effect} Raise"
+        " measure.snapshot_gib, or use fewer ranks per node."
+    )
+    if counts := _unequal_counts(runs):
+        yield (
+            "Runs that are compared kept different numbers of snapshots"
+            f" ({', '.join(map(str, counts))}), because the available memory differed,"
+            " so their resolutions differ. Set measure.snapshot_gib to give all runs"
+            " the same budget."
+        )
+
+
+def _unequal_counts(runs: Sequence[RunMetrics]) -> list[int]:
+    """Return the snapshot counts of the first comparable runs that differ in them."""
+    counts: dict[str, set[int]] = defaultdict(set)
+    for run in runs:
+        if budget := run.origin.snapshot_budget:
+            conditions = sorted(
+                (key, str(value))
+                for key, value in run.trial.factors.items()
+                if not key.startswith(("algorithm.", "optimizer."))
+            )
+            count = budget.kept if budget.limited else budget.requested
+            counts[str(conditions)].add(count)
+    return next((sorted(group) for group in counts.values() if len(group) > 1), [])
+
+
+def check_loading(rows: Sequence[RunMetrics]) -> Iterator[str]:
+    """Warn about runs in which a worker spent a tenth of its time loading data."""
+    slowed = [
+        run
+        for run in rows
+        if run.times.loading_fraction >= MIN_LOADING_FRACTION
+        and run.times.loading_per_step >= MIN_LOADING_SECONDS
+    ]
+    if not slowed:
+        return
+    worst = max(slowed, key=lambda run: run.times.loading_fraction)
+    remedy = "Set compute.loaders, so that other processes prefetch the batches."
+    if worst.trial.factors.get("compute.loaders"):
+        remedy = (
+            "Raise compute.loaders and give each rank a core for every loader, or copy"
+            " the data to a faster file system."
+        )
+    yield (
+        f"Loading data decided the times of {len(slowed)} of {len(rows)} runs: a worker"
+        f" spent up to {format_percent(worst.times.loading_fraction)} % of its time on"
+        f" it ({worst.trial.algorithm}). That hides the differences in communication."
+        f" {remedy}"
+    )
+
+
+def check_excess_traffic(runs: Sequence[RunMetrics]) -> Iterator[str]:
+    """Warn if the links carried far more bytes than an algorithm sent."""
+    ratios = defaultdict(list)
+    for run in runs:
+        if run.traffic.nic_ratio and run.traffic.model_bytes >= MIN_MODEL_BYTES:
+            ratios[_explain_excess(run), run.trial.algorithm].append(
+                run.traffic.nic_ratio
+            )
+    affected = defaultdict(list)
+    for (explanation, algorithm), values in ratios.items():
+        if (ratio := median(values)) > MAX_NIC_RATIO:
+            affected[explanation].append(f"{algorithm} ({ratio:.1f} times)")
+    for explanation, algorithms in affected.items():
+        yield (
+            "The links carried more than the recorded bytes of"
+            f" {', '.join(algorithms)}, which can change the ranking: {explanation}."
+        )
+
+
+def _explain_excess(run: RunMetrics) -> str:
+    """Return the cause and the remedy, should this run's links have carried more."""
+    facts, library = run.trial.facts, str(run.provenance.get("mpi_library"))
+    if (
+        facts is not None
+        and facts.traffic in RMA_PATTERNS
+        and library.startswith("Open MPI")
+        and find_value(run.provenance, "OMPI_MCA_osc") != "ucx"
+    ):
+        return (
+            "Open MPI's osc/rdma inflates every get over TCP, so use osc/ucx or MPICH"
+        )
+    return "check the MPI library's tuning, and other traffic on these nodes"
