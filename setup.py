@@ -5,9 +5,12 @@ import os
 import subprocess
 import sys
 import sysconfig
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 from setuptools import Extension, setup
+from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
 
@@ -18,6 +21,7 @@ COMMIT_FILE = Path("dsgd_bench/host/commit.json")
 
 FLAGS = [
     "-O3",
+    "-g0",  # Python's own flags ask for debug information, which slows the build
     # Round every operation as NumPy does: no reordering and no fused multiply-add.
     "-fno-fast-math",
     "-ffp-contract=off",
@@ -76,6 +80,26 @@ def record_commit(root: Path) -> None:
     target.write_text(json.dumps(commit))
 
 
+class BuildExt(build_ext):
+    """The ``build_ext`` command, which compiles the source files in parallel."""
+
+    def build_extensions(self) -> None:
+        """Build the extension; ``--parallel`` applies only to several extensions."""
+        compile_serially = self.compiler.compile
+
+        def compile_in_parallel(sources: list[str], **options: Any) -> list[str]:
+            # Only three files are large, so they finish soonest by sharing the cores.
+            with ThreadPoolExecutor(len(sources)) as pool:
+                jobs = [
+                    pool.submit(compile_serially, [source], **options)
+                    for source in sources
+                ]
+            return [path for job in jobs for path in job.result()]
+
+        self.compiler.compile = compile_in_parallel
+        super().build_extensions()
+
+
 class BuildPy(build_py):
     """The ``build_py`` command, which also records the commit."""
 
@@ -96,7 +120,7 @@ class Sdist(sdist):
 
 
 setup(
-    cmdclass={"build_py": BuildPy, "sdist": Sdist},
+    cmdclass={"build_ext": BuildExt, "build_py": BuildPy, "sdist": Sdist},
     ext_modules=[] if MODE == "skip" else [KERNELS],
     options={"bdist_wheel": {"py_limited_api": "cp311"}} if STABLE_ABI else {},
 )
