@@ -19,6 +19,8 @@ DESCRIPTION = """\
 Write a template for an algorithm, a problem, a PyTorch workload, a study or a
 machine file. Existing files are never overwritten."""
 
+DEFAULT_MACHINE = "slurm-cpu"
+
 TEMPLATE_HELP = {
     "algorithm": (
         "Write a commented algorithm template, or a copy of a built-in algorithm.",
@@ -38,7 +40,7 @@ TEMPLATE_HELP = {
     ),
     "machine": (
         "Copy a machine file, which describes how to launch ranks and submit jobs.",
-        "dsgd-bench new machine cluster.toml --from slurm-cpu",
+        "dsgd-bench new machine cluster.toml --from slurm-gpu",
     ),
 }
 """Description and example of each subcommand."""
@@ -67,7 +69,7 @@ def add_parser(subparsers: Subparsers) -> None:
     template = _add_template_command(
         kinds, "machine", "write a machine file", write_machine
     )
-    _add_source_option(template, "slurm-cpu", [*shipped.machines(), "a file"])
+    _add_source_option(template, DEFAULT_MACHINE, [*shipped.machines(), "a file"])
 
 
 def _add_template_command(
@@ -153,6 +155,11 @@ def write_machine(arguments: argparse.Namespace) -> int:
     """Write a copy of a machine file."""
     file = _copy_template(shipped.machine_file(arguments.source), arguments.file)
     _print_next_step(file, "doctor", "--machine", str(file))
+    if arguments.source == DEFAULT_MACHINE:
+        printing.print_line(
+            "if your nodes have GPUs, set gpus_per_node and ranks_per_node to their "
+            "number: otherwise the jobs request none"
+        )
     return 0
 
 

@@ -126,6 +126,15 @@ def test_new_copies_a_builtin_algorithm(capsys):
     assert "did you mean 'dpsgd'?" in capsys.readouterr().err
 
 
+def test_new_machine_asks_for_the_gpus_that_its_jobs_then_request(capsys):
+    assert dispatch.main(["new", "machine", "mine.toml"]) == 0
+    assert "set gpus_per_node" in capsys.readouterr().out
+    file = Path("mine.toml")
+    file.write_text(file.read_text().replace("gpus_per_node = 0", "gpus_per_node = 2"))
+    assert dispatch.main(["submit", "smoke", "--machine=mine.toml", "--dry-run"]) == 0
+    assert "#SBATCH --gpus-per-node=2" in capsys.readouterr().out
+
+
 def test_copied_machine_file_finds_bundled_templates():
     assert dispatch.main(["new", "machine", "mine.toml"]) == 0
     template = Path(read_machine("mine.toml").slurm.template)
