@@ -178,7 +178,9 @@ def parse_duration(text: str) -> float:
     value = parse_seconds(text)
     if not 0 < value <= SECONDS_PER_DAY:
         raise _argument_error(
-            text, f"is not a number of seconds above 0 and up to {SECONDS_PER_DAY:g}"
+            text,
+            f"is not a number of seconds above 0 and up to {SECONDS_PER_DAY:g}: "
+            "the unit may be s, ms, us or ns, as in 120s or 250ms",
         )
     return value
 
