@@ -13,26 +13,22 @@ endif
 
 VENV := .venv$(if $(filter mpich,$(MPI)),,-$(MPI))
 BIN := $(VENV)/bin
-comma := ,
-EXTRAS := test$(if $(filter system,$(MPI)),,$(comma)$(MPI))
+MPI_EXTRA := $(filter-out system,$(MPI))
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
 # Serialize installs, because all environments write to the same dsgd_bench.egg-info.
 INSTALL_LOCK := $(if $(shell command -v flock),flock setup.cfg)
 
-# An editable install builds the C extension in place, for all environments. The build may
-# fail, for example without a compiler, so an outdated binary must be removed first.
+# The C extension is built in place, and all environments share it.
 EXTENSION_SOURCES := $(wildcard setup.py dsgd_bench/arrays/csrc/*)
 EXTENSION := dsgd_bench/arrays/_kernels*.so
-REMOVE_OUTDATED_EXTENSION = for binary in $(EXTENSION); do \
-    test -z "$$(find $(EXTENSION_SOURCES) -newer "$$binary" 2>/dev/null)" || rm "$$binary"; \
-    done
 INSTALL_EXTRA = DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(BIN)/pip install --quiet --editable
 
 # Otherwise hundreds of test processes would each compile the package.
 unexport PYTHONDONTWRITEBYTECODE
 
-# What the samples of further MPI libraries need. A complete environment is never replaced.
+# The smaller installations, which a complete one includes.
+RUNTIME := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,runtime)
 MINIMAL := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,minimal)
 
 .PHONY: help install smoke test test-all test-slow test-ranks test-torch test-kernels
@@ -47,7 +43,7 @@ help: ## print this list
 	@echo "make TARGET [MPI=mpich|openmpi|impi|system] [PYTHON=python3]"
 	@sed -n 's/^\([a-z-]*\):.*## /    \1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
-install: $(VENV)/compiled ## create the virtual environment for the selected MPI library
+install: $(VENV)/compiled ## install the package with the selected MPI library, and what the tests need
 
 # Everything that .ci/run needs in addition, so that no test runs during an installation.
 # PyTorch needs no lock, so other environments can be installed meanwhile.
@@ -60,8 +56,8 @@ install-minimal: $(MINIMAL)
 bytecode: install
 	-$(BIN)/python -m pytest --collect-only --sample >/dev/null
 
-smoke: install ## run a small study on 4 ranks and print its table
-	$(BIN)/dsgd-bench run configs/smoke.toml
+smoke: $(RUNTIME) ## install only what a run needs, and compare the algorithms on 4 ranks
+	@PYTHONDONTWRITEBYTECODE= $(BIN)/dsgd-bench smoke
 
 # Tests. Each pytest command is a target suite-NAME, which leaves the outcome and duration
 # of every case in build/tests. SAMPLE=1 reduces it to the cases that .ci/run runs.
@@ -409,37 +405,77 @@ clean: ## remove environments, builds and caches, but not results
 	rm -rf .mypy_cache .pytest_cache .ruff_cache
 	find configs dsgd_bench tests -name __pycache__ -prune -exec rm -rf {} +
 
-define CREATE_ENVIRONMENT
+.PHONY: packages extension
+.DELETE_ON_ERROR:
+
+# Nothing can run beside ensurepip, which takes seconds. So the interpreter's own pip, if it
+# has one, installs the first packages, and a pip for the environment among them.
+PIP = $(shell test -x $(BIN)/pip && echo $(BIN)/pip || echo $(PYTHON) -m pip --python $(BIN)/python)
+HAS_RECENT_PIP = $(PYTHON) -c 'import pip; exit(int(pip.__version__.split(".")[0]) < 23)'
+
+# The environment is recreated only when the package metadata changes.
+$(VENV)/pyvenv.cfg: setup.cfg
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit(\
 	    "Python >= 3.11 is needed, this is " + sys.version.split()[0] \
 	    + "; select another with make PYTHON=...")'
 	@test "$(MPI)" != system || command -v mpiexec || command -v srun || { \
 	    echo "MPI=system, but there is no mpiexec or srun; load the site's MPI" \
 	    "module, or use MPI=mpich" >&2; exit 1; }
-	$(PYTHON) -m venv --clear $(VENV)
-	@$(REMOVE_OUTDATED_EXTENSION)
-endef
+	@echo "Creating the virtual environment $(VENV)"
+	@$(PYTHON) -m venv --clear --without-pip $(VENV)
+	@$(HAS_RECENT_PIP) 2>/dev/null || $(PYTHON) -m venv $(VENV)
 
-# The environment is recreated only when the package metadata changes.
-$(VENV)/installed: setup.cfg
-	$(CREATE_ENVIRONMENT)
-	$(INSTALL_LOCK) $(BIN)/pip install --quiet --editable ".[$(EXTRAS)]"
-	@# With PYTHONDONTWRITEBYTECODE set, every rank would otherwise compile all modules.
-	$(BIN)/python -m compileall -q dsgd_bench
-	@touch $@ $(VENV)/compiled
+# Most modules of the dependencies are never imported, so each is compiled at its first use.
+packages extension: export PIP_COMPILE := 0
+packages extension: export PYTHONDONTWRITEBYTECODE :=
 
-# Only the required dependencies and pytest, which is a fraction of the extra `test`.
-$(VENV)/minimal: setup.cfg $(EXTENSION_SOURCES)
-	$(CREATE_ENVIRONMENT)
-	$(INSTALL_LOCK) $(BIN)/pip install --quiet $$(sed -n '/^ *pytest/p' setup.cfg) \
-	    --editable ".$(if $(filter system,$(MPI)),,[$(MPI)])"
+packages: $(VENV)/pyvenv.cfg
+	@echo "Installing dsgd-bench$(EXTRAS:%=[%])" $(PACKAGES)
+	@DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(PIP) install --quiet \
+	    --no-warn-script-location pip $(PACKAGES) --editable ".$(EXTRAS:%=[%])"
+	@$(BIN)/python -m compileall -q dsgd_bench
+
+# The build may fail, for example without a compiler, so an outdated binary is removed first.
+# The compilers yield to pip, which can use only one core and would otherwise finish last.
+extension: $(VENV)/pyvenv.cfg
+	@for binary in $(EXTENSION); do \
+	    test -z "$$(find $(EXTENSION_SOURCES) -newer "$$binary" 2>/dev/null)" || rm "$$binary"; \
+	done
+	@test "$$DSGD_BENCH_EXTENSION" = skip || \
+	    $(BIN)/python -c "import sys; sys.path = ['$(dir $(EXTENSION))']; import _kernels" \
+	        2>/dev/null || { \
+	    echo "Compiling the C kernels" && rm -rf $(VENV)/build && \
+	    $(PIP) install --quiet --no-deps --target $(VENV)/build "setuptools>=77" && \
+	    PYTHONPATH=$(VENV)/build nice -n 5 $(BIN)/python setup.py --quiet \
+	        build_ext --inplace --build-lib $(VENV)/build/lib --build-temp $(VENV)/build; }
+
+SIDE_BY_SIDE := --no-print-directory --silent --jobs=2 packages extension
+
+# The requirements in setup.cfg that begin with a name, quoted for the shell.
+requirements = $(patsubst %,'%',$(shell grep '^ *$(1)' setup.cfg))
+
+# With PYTHONDONTWRITEBYTECODE set, every rank would otherwise compile all that it imports.
+COMPILE_UNLESS_CACHED = test -z "$$PYTHONDONTWRITEBYTECODE" || \
+    $(BIN)/python -m compileall -qq -j 0 -x '/site-packages/.*/tests/' $(VENV)/lib || true
+
+# What a run and the figures of its report need.
+$(VENV)/runtime: setup.cfg $(EXTENSION_SOURCES)
+	@$(MAKE) $(SIDE_BY_SIDE) EXTRAS=$(MPI_EXTRA) PACKAGES="$(call requirements,matplotlib)"
 	@touch $@
 
-# Rebuild the extension when its sources change, unless the rule above has just built it.
+# What the tests of further MPI libraries need.
+$(VENV)/minimal: setup.cfg $(EXTENSION_SOURCES)
+	@$(MAKE) $(SIDE_BY_SIDE) EXTRAS=$(MPI_EXTRA) PACKAGES="$(call requirements,pytest)"
+	@$(COMPILE_UNLESS_CACHED)
+	@touch $@
+
+$(VENV)/installed: setup.cfg
+	@$(MAKE) $(SIDE_BY_SIDE) EXTRAS=$(MPI_EXTRA:%=%,)test PACKAGES=
+	@$(COMPILE_UNLESS_CACHED)
+	@touch $@
+
 $(VENV)/compiled: $(EXTENSION_SOURCES) | $(VENV)/installed
-	@test -e $@ && test -z "$$(find $^ -newer $@)" || { \
-	    echo "building the C extension"; $(REMOVE_OUTDATED_EXTENSION); \
-	    $(INSTALL_LOCK) $(BIN)/pip install --quiet --no-deps --editable .; }
+	@$(MAKE) --no-print-directory --old-file=setup.cfg extension
 	@touch $@
 
 # Install an extra into the environment, for example .venv/kernels or .venv/cuda13.

@@ -44,14 +44,15 @@ COMMANDS = Registry[Callable[[Subparsers], None]](
         "doctor": "doctor.add_parser",
         "bench": "bench.add_parser",
         "probe": "probe.add_parser",
+        "smoke": "smoke.add_parser",
         "worker": "worker.add_parser",
         "check-rank": "check_rank.add_parser",
         "doctor-rank": "doctor_rank.add_parser",
         "bench-rank": "bench_rank.add_parser",
     },
 )
-"""Registry of the functions that add each subcommand. The last four subcommands are
-internal: the suite launches them on MPI ranks."""
+"""Registry of the functions that add each subcommand. The last five subcommands are
+internal: the Makefile runs the first, and the suite launches the others on ranks."""
 
 RANK_COMMANDS = ("run", "probe", "worker", "check-rank", "doctor-rank", "bench-rank")
 """The commands whose processes form one MPI job if a launcher starts them."""
@@ -97,18 +98,14 @@ HELP_SECTIONS = {
 """Sections of ``--help``: title -> command -> summary. Omits the internal commands."""
 
 DESCRIPTION = """\
-Benchmark distributed SGD algorithms on MPI or in simulation: find out which
-one reaches a target loss first on your cluster, and why. The study named
-standard is the benchmark; it needs no download, tuning or editing."""
+Find out which distributed SGD algorithm reaches a target first on your cluster.
 
-EPILOG = """\
 examples:
-  dsgd-bench doctor                       # check the installation
-  dsgd-bench run smoke                    # try a study in about a minute
-  mpiexec -n 8 dsgd-bench run standard    # run the standard benchmark
-  dsgd-bench simulate standard --nodes 4  # simulate it for a cluster
+  dsgd-bench run smoke                       # check the installation
+  mpiexec -n 8 dsgd-bench run standard       # benchmark this machine
+  dsgd-bench simulate standard --nodes 4,32  # benchmark a simulated cluster"""
 
-Each command has its own help, such as: dsgd-bench run --help"""
+EPILOG = "Each command has its own help, such as: dsgd-bench run --help"
 
 OUTPUT_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
 """Error numbers that indicate a full or unusable standard output."""

@@ -20,7 +20,7 @@ from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.tools.bench import options
 from dsgd_bench.tools.bench.registry import BENCHMARKS
 
-INTERNAL = {"worker", "check-rank", "doctor-rank", "bench-rank"}
+INTERNAL = {"smoke", "worker", "check-rank", "doctor-rank", "bench-rank"}
 
 
 def walk(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
@@ -54,7 +54,8 @@ def parsers() -> list[argparse.ArgumentParser]:
 def test_every_command_has_a_description_and_an_example_that_parses(parsers):
     for parser in parsers:
         assert parser.description, parser.prog
-        examples = re.findall(r"(?m)^  .*?(dsgd-bench .*)$", parser.epilog or "")
+        text = parser.description if parser is parsers[0] else parser.epilog
+        examples = re.findall(r"(?m)^  .*?(dsgd-bench .*)$", text or "")
         assert examples, parser.prog
         for example in examples:
             assert f"{example} ".startswith(f"{parser.prog} ")
@@ -79,7 +80,8 @@ def test_help_lists_each_public_command_once_and_no_internal_command():
     text = dispatch.parser().format_help()
     listed = re.findall(r"(?m)^  ([a-z][a-z-]*)  +\S", text)
     assert sorted(listed) == sorted(dispatch.COMMANDS.keys() - INTERNAL)
-    assert [name for name in INTERNAL if name in text] == []
+    assert text.index("examples:") < text.index(f"  {listed[0]} ")
+    assert [name for name in INTERNAL if name in text] == ["smoke"]  # the study
 
 
 def test_invalid_command_error_lists_only_public_commands(capsys):
