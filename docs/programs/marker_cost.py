@@ -37,7 +37,7 @@ def measure_share(workers: int) -> float:
     for _ in range(STEPS):
         x += g  # an update evicts the markers from the caches
         started = time.thread_time()
-        worker.gradient(x, g, lambda _: None)
+        worker.gradient_hook(worker.gradient, x, g, lambda _: None)
         seconds.append(time.thread_time() - started)
     return median(seconds) / trial.compute.seconds
 

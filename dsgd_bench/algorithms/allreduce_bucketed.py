@@ -87,7 +87,7 @@ def create_buckets(
     """Return the all-reduce of `g`, which may leave the division to the update."""
     if buckets:
         bucket_bytes = max(1, g.size // buckets) * g.itemsize
-    may_sum = getattr(worker.optimizer, "scales_exactly", False)
+    may_sum = worker.optimizer.scales_exactly
     return BucketedAllReduce(worker.fabric, g, bucket_bytes, may_sum=may_sum)
 
 

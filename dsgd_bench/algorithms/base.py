@@ -26,9 +26,12 @@ from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from typing import Any, Protocol, cast
 
+import numpy as np
+from msgspec import Struct, structs
+
 from dsgd_bench import graphs
 from dsgd_bench.algorithms.facts import Facts, Setup
-from dsgd_bench.arrays import Array
+from dsgd_bench.arrays import Array, SgdRule
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
@@ -39,7 +42,29 @@ from dsgd_bench.spec.ranges import GraphName, ServerCount
 from dsgd_bench.spec.signatures import settings_of
 
 
-class Worker(Protocol):
+class WorkerDefaults(Protocol):
+    """The members of a `Worker` that have defaults."""
+
+    in_training_loop: bool = False
+    updates_parts: bool = False
+    """Whether it is a `PartUpdatingWorker`."""
+
+    def gradient_buffer(self, x: Array) -> Array:
+        """Allocate for `buffers.gradient_buffer`."""
+        return np.zeros_like(x)
+
+    def outer_buffer(self, x: Array) -> Array:
+        """Allocate for `buffers.outer_state`."""
+        return np.zeros_like(x)
+
+    def split(self, size: int, count: int) -> list[slice]:
+        """Cut the model for `buffers.model_fragments`."""
+        from dsgd_bench.exchanges.collective.fragments import split_model
+
+        return split_model(size, count)
+
+
+class Worker(WorkerDefaults, Protocol):
     """The services that a rank provides to an algorithm.
 
     Attributes
@@ -162,8 +187,68 @@ class PartUpdatingWorker(Worker, Protocol):
         """
 
 
+class OptimizerUse(Struct, frozen=True):
+    """The properties of an optimizer that decide which algorithms accept it.
+
+    Attributes
+    ----------
+    name : str
+        The optimizer's name in messages.
+    sgd : bool
+        Whether it is SGD, with or without momentum and weight decay.
+    momentum, weight_decay, clip : bool
+        Whether it uses them.
+    """
+
+    name: str
+    sgd: bool = False
+    momentum: bool = False
+    weight_decay: bool = False
+    clip: bool = False
+
+    def with_clip(self, norm: float) -> "OptimizerUse":
+        """Return the optimizer with gradients clipped to `norm`, unless that is 0."""
+        return structs.replace(self, clip=norm > 0)
+
+    @property
+    def unclipped_sgd(self) -> bool:
+        """Whether the update is linear in the gradients, so that they may be summed."""
+        return self.sgd and not self.clip
+
+    @property
+    def plain(self) -> bool:
+        """Whether the update is -lr g."""
+        return self.unclipped_sgd and not (self.momentum or self.weight_decay)
+
+    def __str__(self) -> str:
+        extras = ["momentum"] * self.momentum + ["weight decay"] * self.weight_decay
+        if self.sgd and extras:
+            return f"{self.name} with {' and '.join(extras)}"
+        return self.name
+
+
 class UntimedOptimizer(Protocol):
     """The optimizer's update rule, without timing."""
+
+    @property
+    def use(self) -> OptimizerUse:
+        """The properties on which an algorithm's update rule may depend."""
+        return OptimizerUse("SGD", sgd=True)
+
+    @property
+    def sgd_rule(self) -> SgdRule | None:
+        """The current rule, if a fused kernel may apply it in place of `update`."""
+        return None
+
+    @property
+    def velocity(self) -> Array | None:
+        """The momentum buffer of `sgd_rule`; None without momentum."""
+        return None
+
+    @property
+    def scales_exactly(self) -> bool:
+        """Whether `PartUpdatingWorker.update_part` may scale, with the same bits."""
+        return False
 
     def update(self, x: Array, g: Array) -> None:
         """Apply the update for the gradient `g` to `x`, in place."""

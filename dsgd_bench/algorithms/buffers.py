@@ -4,14 +4,8 @@ An algorithm that allocates a vector here promises to use it in a limited way. O
 host each is an ordinary vector.
 """
 
-from collections.abc import Callable
-
-import numpy as np
-
 from dsgd_bench.algorithms.base import Worker
 from dsgd_bench.arrays import Array, copy, on_gpu
-
-Allocator = Callable[[Array], Array]
 
 
 def gradient_buffer(worker: Worker, x: Array) -> Array:
@@ -20,13 +14,12 @@ def gradient_buffer(worker: Worker, x: Array) -> Array:
     The update must follow in the same step, and on the same thread. A loop on a GPU
     returns a placeholder, and steps with the module's own gradients.
     """
-    allocate: Allocator = getattr(worker, "gradient_buffer", np.zeros_like)
-    return allocate(x)
+    return worker.gradient_buffer(x)
 
 
 def is_memory_scarce(worker: Worker, x: Array) -> bool:
     """Return whether `x` is the model of a training loop on a GPU."""
-    return on_gpu(x) and hasattr(worker, "gradient_buffer")
+    return on_gpu(x) and worker.in_training_loop
 
 
 def outer_state(worker: Worker, name: str, x: Array, *, is_zero: bool = False) -> Array:
@@ -34,8 +27,7 @@ def outer_state(worker: Worker, name: str, x: Array, *, is_zero: bool = False) -
 
     A loop may store it in host memory, which the GPU accesses over the bus.
     """
-    allocate: Allocator = getattr(worker, "outer_buffer", np.zeros_like)
-    vector = allocate(x)
+    vector = worker.outer_buffer(x)
     if not is_zero:
         copy(x, vector)
     return worker.state.keep(name, vector, portable=True)
@@ -59,7 +51,4 @@ def model_fragments(worker: Worker, x: Array, count: int) -> list[slice]:
 
     In a loop `x` may be one shard of the model, of which a fragment may have no part.
     """
-    from dsgd_bench.exchanges.collective.fragments import split_model
-
-    split: Callable[[int, int], list[slice]] = getattr(worker, "split", split_model)
-    return split(x.size, count)
+    return worker.split(x.size, count)

@@ -90,10 +90,15 @@ def dasgd(x: Array, worker: Worker, *, every: NonNegativeInt = 1) -> Steps:
         while True:
             yield x
             worker.gradient(x, out=g)
-            if rule := getattr(worker.optimizer, "sgd_rule", None):
-                replicas.step(g, getattr(worker.optimizer, "velocity", None), rule)
-            else:
-                replicas.apply(lambda replica: worker.update(replica, g))
+            update_replica_and_sum(worker, replicas, g)
             if replicas.unsent >= (every or worker.workers):
                 replicas.spread()
             replicas.record()
+
+
+def update_replica_and_sum(worker: Worker, replicas: SumReplicas, g: Array) -> None:
+    """Add the optimizer's change to x_i and D_i, and the arrived sums to x_i."""
+    if rule := worker.optimizer.sgd_rule:  # in one pass
+        replicas.step(g, worker.optimizer.velocity, rule)
+    else:
+        replicas.apply(lambda replica: worker.update(replica, g))

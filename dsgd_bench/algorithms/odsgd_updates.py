@@ -51,7 +51,7 @@ class LocalUpdate:
         self._optimizer: Any = worker.optimizer
         kind, _, strength, memory, uses_optimizer = settings
         self._strength = 0.0 if kind == "none" else strength
-        has_rule = getattr(self._optimizer, "sgd_rule", None) is not None
+        has_rule = worker.optimizer.sgd_rule is not None
         has_memory = kind == "adaptive" and memory > 0
         self.is_fused = has_rule and not (uses_optimizer or has_memory)
         self._scratch = ScratchPair.like(y)

@@ -44,16 +44,9 @@ from itertools import count
 
 import numpy as np
 
-from dsgd_bench.algorithms import bounds
+from dsgd_bench.algorithms import bounds, facts
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import (
-    Bound,
-    BoundInputs,
-    Facts,
-    Setup,
-    dissemination_time,
-    to_neighbors,
-)
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.fused_update import create_fused_update
 from dsgd_bench.exchanges.gossip.overlapped_push_sum import OverlappedPushSum
@@ -96,13 +89,17 @@ def gpu_vectors(setup: Setup) -> int:
         pinned_vectors=lambda setup: vectors(setup) - 3,
         gpu_vectors=gpu_vectors,
         waits_for="neighbors, late",
-        models_sent=lambda setup: to_neighbors(setup) / max(setup.settings["tau"], 1),
+        models_sent=lambda setup: (
+            facts.to_neighbors(setup) / max(setup.settings["tau"], 1)
+        ),
         traffic="put",
         staleness="steps",
         delay=lambda setup: setup.settings["tau"],
         bound=lower_bound,
         staleness_limits=lambda setup: (0.0, setup.settings["tau"]),
-        max_skew=lambda setup: dissemination_time(setup) * (1 + setup.settings["tau"]),
+        max_skew=lambda setup: (
+            facts.dissemination_time(setup) * (1 + setup.settings["tau"])
+        ),
         weighted=lambda setup: setup.settings["weights"],
         former_settings={"biased": lambda biased: {"weights": not biased}},
         overlapped_form_of="sgp",

@@ -5,20 +5,15 @@ this update instead, so that every place receives the whole step, with its momen
 state of the optimizer stays local, and sees only the worker's own gradients.
 """
 
-from typing import Any
-
 import numpy as np
 
-from dsgd_bench.algorithms.base import Worker
-from dsgd_bench.algorithms.optimizers import OptimizerUse
+from dsgd_bench.algorithms.base import OptimizerUse, Worker
 from dsgd_bench.arrays import Array, finish
 
 
 def optimizer_use(worker: Worker) -> OptimizerUse:
     """Return the properties of a worker's optimizer; plain SGD if it declares none."""
-    optimizer: Any = worker.optimizer
-    use: OptimizerUse = getattr(optimizer, "use", OptimizerUse("SGD", sgd=True))
-    return use
+    return worker.optimizer.use
 
 
 def own_update(worker: Worker, x: Array, g: Array, out: Array) -> None:

@@ -26,7 +26,7 @@ def create_server(
         updater.update_part(shard[part], mean, part.start)
 
     def respond(shard: Array, mean: Array, _last: int) -> Array:
-        if shard.size < x.size and hasattr(worker, "update_part"):
+        if shard.size < x.size and worker.updates_parts:
             updater.update_part(shard, mean)
         else:
             worker.update(shard, mean)

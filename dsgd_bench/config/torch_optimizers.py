@@ -52,7 +52,8 @@ def check(trial: Trial) -> None:
                 "optimizer: set optimizer.kind to one, such as torch.optim.AdamW"
             )
         return
-    from dsgd_bench.algorithms.optimizers import OptimizerUse, check_optimizer
+    from dsgd_bench.algorithms.base import OptimizerUse
+    from dsgd_bench.algorithms.optimizers import check_optimizer
 
     _check_keys(spec)
     algorithm = ALGORITHMS[trial.algorithm.kind]

@@ -1,8 +1,8 @@
 """The optimizer's step, fused with the arithmetic of a gossip exchange."""
 
-from typing import Any
+from typing import Any, Protocol, runtime_checkable
 
-from dsgd_bench.arrays import Array, finish
+from dsgd_bench.arrays import Array, SgdRule, finish
 from dsgd_bench.arrays.gossip_step import gossip_step
 from dsgd_bench.arrays.updates import ScratchPair
 from dsgd_bench.arrays.vectors import GossipRule
@@ -12,11 +12,16 @@ PLAIN_STREAMS = 4
 """Streams without momentum and message: x and g are read, and x and z are written."""
 
 
+@runtime_checkable
+class _Fusable(Protocol):
+    sgd_rule: SgdRule | None
+
+
 def create_fused_update(
     fabric: Fabric, optimizer: object, like: Array
 ) -> "FusedUpdate | None":
     """Return the fused step, or None unless `optimizer` is built-in, unclipped SGD."""
-    if getattr(optimizer, "sgd_rule", None) is None:
+    if not isinstance(optimizer, _Fusable) or optimizer.sgd_rule is None:
         return None
     return FusedUpdate(fabric, optimizer, like)
 

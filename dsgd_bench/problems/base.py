@@ -1,9 +1,10 @@
 """The `Problem` protocol: loss and gradient of a flat parameter vector."""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
@@ -243,6 +244,32 @@ class OptionalValidation(Protocol):
     """
 
     evaluates_validation_loss: bool
+
+
+class ProblemExtras:
+    """Optional members of a problem, with their defaults; see `extras_of`.
+
+    Attributes
+    ----------
+    fused : bool
+        Whether one kernel finishes all parts of a gradient at once.
+    preprocessing : mapping of str to array
+        As in `data.LabeledData`.
+    caveats : sequence of str
+        Warnings about the workload, for the report.
+    mixed_precision : str
+        The settings of ``compute.precision = "mixed"``; empty with another precision.
+    """
+
+    fused = False
+    preprocessing: Mapping[str, NDArray[Any]] = MappingProxyType({})
+    caveats: Sequence[str] = ()
+    mixed_precision = ""
+
+
+def extras_of(problem: Problem) -> ProblemExtras:
+    """Return the optional members of a problem, which need not declare any."""
+    return problem if isinstance(problem, ProblemExtras) else ProblemExtras()
 
 
 def metric_of(problem: Problem) -> MetricInfo | None:

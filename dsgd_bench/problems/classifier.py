@@ -23,6 +23,7 @@ from dsgd_bench.arrays.cuda_graphs import CudaGraphCache
 from dsgd_bench.arrays.layers import conv_kernels, gather
 from dsgd_bench.problems.base import (
     Evaluation,
+    ProblemExtras,
     ReadyCallback,
     check_at_least,
     parse_dtype,
@@ -90,7 +91,7 @@ class ClassifierSettings:
         check_at_least(0, regularization=self.regularization)
 
 
-class Classifier:
+class Classifier(ProblemExtras):
     """A neural network trained on labeled data; see `Problem` for the methods.
 
     Parameters

@@ -21,6 +21,7 @@ from dsgd_bench.arrays.layers import gather
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.base import (
     Evaluation,
+    ProblemExtras,
     ReadyCallback,
     check_at_least,
     parse_dtype,
@@ -50,7 +51,7 @@ class _LogisticWorkspace:
     losses: Array
 
 
-class Logistic:
+class Logistic(ProblemExtras):
     """Logistic regression between two classes; see `Problem` for the methods.
 
     Parameters

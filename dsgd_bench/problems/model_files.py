@@ -13,7 +13,7 @@ from typing import Any, Protocol, runtime_checkable
 import numpy as np
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.problems.base import Problem
+from dsgd_bench.problems.base import Problem, extras_of
 
 
 @runtime_checkable
@@ -49,7 +49,7 @@ def write(problem: Problem, x: Array, path: Path) -> None:
     if isinstance(problem, StateDictWriter):
         problem.save_state_dict(x, path)
         return
-    preprocessing: Mapping[str, Any] = getattr(problem, "preprocessing", {})
+    preprocessing: Mapping[str, Any] = extras_of(problem).preprocessing
     with path.open("wb") as file:
         np.savez(file, **_parameter_tensors(problem, x), **preprocessing)
     _add_version(path)

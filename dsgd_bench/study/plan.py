@@ -19,7 +19,7 @@ from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.graphs import Graph
 from dsgd_bench.host import environment
 from dsgd_bench.problems import model_files
-from dsgd_bench.problems.base import Loading
+from dsgd_bench.problems.base import Loading, extras_of
 from dsgd_bench.problems.classifier import Classifier
 from dsgd_bench.problems.datafiles import of_problem
 from dsgd_bench.problems.datafiles.settings import Reading, describe_task
@@ -32,7 +32,7 @@ from dsgd_bench.study import capacity, memory
 from dsgd_bench.study.plugin_checks import check_plugins
 from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.budget import step_limits, total_samples
-from dsgd_bench.trial.pauses import check_pausable
+from dsgd_bench.trial.resuming import check_pausable
 from dsgd_bench.trial.scoring.evaluation_limits import EvaluationLimits, choose_limits
 from dsgd_bench.trial.scoring.live_evaluation import frame_capacity
 from dsgd_bench.trial.scoring.snapshot_budget import RankMemory, memory_demand
@@ -196,7 +196,7 @@ def estimate_cost(
             gradient_seconds,
         ),
         snapshots=snapshots,
-        task=describe_task(getattr(problem, "preprocessing", {})),
+        task=describe_task(extras_of(problem).preprocessing),
         reading=_reading(trial),
         max_steps=_max_worker_steps(
             trial, problem.samples, algorithm, gradient_seconds

@@ -30,7 +30,7 @@ from contextlib import AbstractContextManager, contextmanager
 
 import numpy as np
 
-from dsgd_bench.algorithms.optimizers import OptimizerUse
+from dsgd_bench.algorithms.base import OptimizerUse
 from dsgd_bench.arrays import AdamRule, Array, Scratch, SgdRule, updates
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState, PrefixedState
 from dsgd_bench.spec.trial import OptimizerSpec

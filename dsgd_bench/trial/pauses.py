@@ -12,204 +12,170 @@ all ranks have written it. A synchronous algorithm may pause up to one period af
 
 import gc
 import math
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from typing import Any
 
 import numpy as np
-from msgspec import Struct, structs
+from msgspec import structs
 
-from dsgd_bench import arrays, trace
-from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench import arrays
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.checkpoint_state import INCOMPLETE
-from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.exchanges.checkpoint_state import INCOMPLETE, CheckpointState
 from dsgd_bench.plugins import loader
-from dsgd_bench.problems import Problem
-from dsgd_bench.spec.trial import BudgetSpec, Trial
+from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
-from dsgd_bench.trial.budget import gradient_limit
-from dsgd_bench.trial.checkpoint_saver import CheckpointSaver, SegmentEnd
+from dsgd_bench.trace.progress import RowLog
+from dsgd_bench.trial.budget import (
+    gradient_limit,
+)
+from dsgd_bench.trial.plan import SegmentEnd, SegmentPlan
+from dsgd_bench.trial.resuming import (
+    OPTIMIZER_REMEDY,
+    PAUSE_REMEDY,
+)
 from dsgd_bench.trial.scoring.epoch_evaluation import EpochEvaluation
-from dsgd_bench.trial.scoring.evaluation import TimedModel
-from dsgd_bench.trial.scoring.snapshot_budget import free_unused_models
-
-if TYPE_CHECKING:
-    from dsgd_bench.trial.segments import TimedPhaseResult
+from dsgd_bench.trial.scoring.evaluation import (
+    TimedModel,
+)
+from dsgd_bench.trial.segments import SegmentResult
 
 EVALUATED_MODEL = "evaluated model"
 """Name of the saved model of a plug-in, which may yield another than it was given."""
-
-PAUSE_REMEDY = "remove measure.evaluate_every and measure.checkpoint_interval"
 
 ROUNDING_DIGITS = 9
 """Decimals to which multiples of ``measure.evaluate_every`` are rounded."""
 
 
-class PauseTimes(Struct, frozen=True):
-    """The pauses of a trial with `epoch` samples per epoch; counts are of gradients."""
+class PausedTraining(SegmentPlan):
+    """The plan of a trial that `Trial.pauses`: one segment up to each pause."""
 
-    trial: Trial
-    workers: int
-    epoch: int
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        trial, runtime, fabric = self._trial, self.runtime, self.fabric
+        problem, folder = runtime.problem, runtime.folder
+        self._budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
+        self._due: int | None = None  # gradients of all workers at the next evaluation
+        self._epochs: EpochEvaluation | None = None
+        if trial.measure.evaluate_every:
+            score, saver = partial(runtime.score, fabric), runtime.model_saver
+            self._epochs = EpochEvaluation(trial, problem, fabric, score, folder, saver)
+        if self.saves and trial.pauses:
+            self._row_log = RowLog(folder, fabric.rank)
+        if (saved := self._checkpoint) is not None:
+            fabric.ledger.open(saved.step, saved.elapsed)  # resets the warm-up's counts
+            if self._epochs is not None:
+                self._epochs.restore(saved.evaluations)
+
+    def training(self) -> AbstractContextManager[None]:
+        """Record nothing between the segments, where the clock stands still."""
+        return nullcontext()
+
+    def advance(self) -> bool:
+        """Evaluate the models if it is time; a stopped evaluation will be repeated."""
+        fabric, stop = self.fabric, self.runtime.stop
+        if self._epochs is not None:
+            self._evaluate_if_due(self._epochs)
+            self.evaluations = self._epochs.table
+        if self._is_complete:
+            return False
+        if not self._has_run:  # every run makes progress
+            return True
+        return not fabric.agree(fabric.rank == 0 and stop is not None and stop(), any)
+
+    def run_segment(self) -> None:
+        """Train until the next pause, and replace the checkpoint."""
+        fabric, start_offset = self.fabric, self.fabric.clock_offset()
+        with self._recording():
+            self._run_until(self._next_pause())
+        if self._checkpoint is not None:
+            self._checkpoint.arrays.clear()  # free them, although `_start` may hold it
+        offsets = start_offset, fabric.clock_offset()
+        end = SegmentEnd.agree(fabric, self.result.final.time, offsets)
+        steps = self.result.final.steps
+        trained = self._is_exhausted(self.count_gradients(steps), end.elapsed)
+        state = {"model": self.result.final.x.copy()} if trained else self._copy_state()
+        if self.saves:
+            self._save(state, end, trained=trained)
+        self.shard.end_segment(end.origin)
+        self._checkpoint = Checkpoint(
+            steps, end.elapsed, state, {}, np.empty(0), trained=trained
+        )
+
+        # Free the vectors of this segment, which reference cycles may hold.
+        del self.result
+        if fabric.kind == "mpi":
+            gc.collect()
+        else:
+            self.runtime.free_unused_models(fabric)
+        fabric.reclaim()
+
+    def end_training(self) -> bool:
+        """Return whether the training is complete; the last pause has saved it."""
+        final, self.is_saved = self._current_model(), self.saves
+        self.result = SegmentResult(final, final.time, CheckpointState())
+        return self._is_complete
 
     @property
-    def _budget(self) -> BudgetSpec:
-        return self.trial.budget.in_samples(self.trial.problem, self.trial.mpi_ranks)
+    def _is_complete(self) -> bool:
+        saved, epochs = self._checkpoint, self._epochs
+        return bool((epochs and epochs.ends_early) or (saved and saved.trained))
 
-    def epochs(self, gradients: int) -> float:
-        """Convert the gradients of all workers to epochs."""
-        return gradients * self.trial.step_batch / self.epoch
+    def _is_exhausted(self, gradients: int, elapsed: float) -> bool:
+        """Return whether the trial's own budget is used up."""
+        budget, epoch = self._budget, self.runtime.problem.samples
+        limit = gradient_limit(budget, self.workers, self._trial.step_batch, epoch)
+        return gradients >= limit or elapsed >= (budget.seconds or math.inf)
 
-    def next_evaluation(self, evaluated: int) -> int:
-        """Return the count at which the evaluation after that at `evaluated` is due."""
-        every, batch = self.trial.measure.evaluate_every, self.trial.step_batch
-        passed = math.floor(round(self.epochs(evaluated) / every, ROUNDING_DIGITS))
-        epochs = round((passed + 1) * every, ROUNDING_DIGITS)
-        return max(evaluated + 1, math.ceil(epochs * self.epoch / batch))
-
-    def limits(self, due: int | None, elapsed: float) -> BudgetSpec:
-        """Return the budget up to the next pause, given the next evaluation if any."""
-        budget, interval = self._budget, self.trial.measure.checkpoint_interval
-        if due is not None:
-            samples = due * self.trial.step_batch
-            budget = structs.replace(
-                budget, samples=min(samples, budget.samples or samples)
-            )
-        if interval and self.trial.network is None:
+    def _next_pause(self) -> BudgetSpec:
+        """Return the budget up to the next evaluation or checkpoint."""
+        trial, budget = self._trial, self._budget
+        if self._due is not None:
+            samples = self._due * trial.step_batch
+            samples = min(samples, budget.samples or samples)
+            budget = structs.replace(budget, samples=samples)
+        if (interval := trial.measure.checkpoint_interval) and trial.network is None:
+            elapsed = self._checkpoint.elapsed if self._checkpoint else 0.0
             end = math.nextafter(elapsed + interval, math.inf)
             budget = structs.replace(budget, seconds=min(end, budget.seconds or end))
         return budget
 
-    def is_exhausted(self, gradients: int, elapsed: float) -> bool:
-        """Return whether the trial's own budget is used up."""
-        budget, batch = self._budget, self.trial.step_batch
-        limit = gradient_limit(budget, self.workers, batch, self.epoch)
-        return gradients >= limit or elapsed >= (budget.seconds or math.inf)
+    def _evaluate_if_due(self, epochs: EpochEvaluation) -> None:
+        saved = self._checkpoint
+        if saved is not None and not saved.trained:
+            evaluated = self.count_gradients(epochs.table.copy_steps[-1])
+            self._due = self._next_evaluation(evaluated)
+            if self.count_gradients(saved.step) < self._due:
+                return
+        model, is_final = self._current_model(), saved is not None and saved.trained
+        gradients = self.count_gradients(model.steps)
+        epoch = gradients * self._trial.step_batch / self.runtime.problem.samples
+        epochs.evaluate(model, epoch, is_final=is_final)
+        self._due = self._next_evaluation(gradients)
 
+    def _next_evaluation(self, evaluated: int) -> int:
+        """Return the gradients at the next evaluation, given those at the last one."""
+        every, batch = self._trial.measure.evaluate_every, self._trial.step_batch
+        samples = self.runtime.problem.samples
+        passed = math.floor(round(evaluated * batch / samples / every, ROUNDING_DIGITS))
+        epochs = round((passed + 1) * every, ROUNDING_DIGITS)
+        return max(evaluated + 1, math.ceil(epochs * samples / batch))
 
-class PausedTraining(Struct, frozen=True):
-    """One rank's training of a trial that `Trial.pauses`.
+    def _current_model(self) -> TimedModel:
+        if self._checkpoint is None:
+            return TimedModel(arrays.to_host(self.runtime.problem.initial()), 0, 0.0)
+        return saved_model(self._checkpoint)
 
-    Attributes
-    ----------
-    trial, problem, fabric
-        The trial, its problem and this rank's fabric.
-    shard : ShardWriter or MemoryShardWriter
-        Records all run segments.
-    train : callable
-        Runs a timed phase from a checkpoint, or from the start, up to a budget.
-    stop : callable or None
-        Called on rank 0; returns whether to stop before the budget is exhausted.
-    saver : CheckpointSaver or None
-        Saves the state at each pause; None if the trial cannot resume.
-    epochs : EpochEvaluation or None
-        Evaluates the models; None if the pauses are only for checkpoints.
-    """
-
-    trial: Trial
-    problem: Problem
-    fabric: Fabric
-    shard: trace.ShardWriter | trace.MemoryShardWriter
-    train: Callable[[Checkpoint | None, BudgetSpec], "TimedPhaseResult"]
-    stop: Callable[[], bool] | None
-    saver: CheckpointSaver | None
-    epochs: EpochEvaluation | None
-
-    @property
-    def _schedule(self) -> PauseTimes:
-        spec, ranks = self.trial.algorithm, self.trial.ranks
-        servers = ALGORITHMS[spec.kind].servers(spec.settings, ranks)
-        return PauseTimes(self.trial, ranks - servers, self.problem.samples)
-
-    def run(self, state: Checkpoint | None) -> TimedModel | None:
-        """Train to the end, and return the final model; None if stopped. Collective.
-
-        Raises
-        ------
-        EvaluationStoppedError
-            If the trial is stopped during an evaluation, which its next run repeats.
-        """
-        if self.epochs is not None and state is not None:
-            self.epochs.restore(state.evaluations)
-        has_trained = False
-        while True:
-            due = self._evaluate_if_due(state)
-            ends_early = self.epochs is not None and self.epochs.ends_early
-            if ends_early or (state is not None and state.trained):
-                return self._model(state)
-            if has_trained and self._is_stop_requested():
-                return None
-            limits = self._schedule.limits(due, state.elapsed if state else 0.0)
-            state, has_trained = self._train_until_pause(state, limits), True
-            self._free_segment()
-
-    def _free_segment(self) -> None:
-        """Free the vectors of the last segment, which reference cycles may hold."""
-        if self.fabric.kind == "mpi":
-            gc.collect()
-        elif self.fabric.rank == 0:  # simulated ranks share a process
-            free_unused_models(self.problem)
-        self.fabric.reclaim()
-
-    def _model(self, state: Checkpoint | None) -> TimedModel:
-        if state is None:
-            return TimedModel(arrays.to_host(self.problem.initial()), 0, 0.0)
-        return saved_model(state)
-
-    def _gradients(self, steps: float) -> int:
-        workers = self._schedule.workers
-        return int(self.fabric.agree(steps, lambda counts: sum(counts[:workers])))
-
-    def _is_stop_requested(self) -> bool:
-        asks = self.fabric.rank == 0 and self.stop is not None and self.stop()
-        return self.fabric.agree(asks, any)
-
-    def _evaluate_if_due(self, state: Checkpoint | None) -> int | None:
-        """Evaluate the models if it is time; return the next evaluation's count."""
-        epochs, schedule = self.epochs, self._schedule
-        if epochs is None:
-            return None
-        if state is not None and not state.trained:
-            due = schedule.next_evaluation(self._gradients(epochs.table.copy_steps[-1]))
-            if self._gradients(state.step) < due:
-                return due
-        model, is_final = self._model(state), state is not None and state.trained
-        gradients = self._gradients(model.steps)
-        epochs.evaluate(model, schedule.epochs(gradients), is_final=is_final)
-        return schedule.next_evaluation(gradients)
-
-    def _train_until_pause(
-        self, state: Checkpoint | None, limits: BudgetSpec
-    ) -> Checkpoint:
-        """Run a segment and save its checkpoint; return the state, without records."""
-        fabric, start_offset = self.fabric, self.fabric.clock_offset()
-        result = self.train(state, limits)
-        if state is not None:
-            state.arrays.clear()  # free them, although the callers still hold the state
-        offsets = start_offset, fabric.clock_offset()
-        end, step = (
-            SegmentEnd.agree(fabric, result.final.time, offsets),
-            result.final.steps,
-        )
-        trained = self._schedule.is_exhausted(self._gradients(step), end.elapsed)
-        saved = {"model": result.final.x.copy()} if trained else self._copy(result)
-        if self.saver is not None:
-            evaluations = vars(self.epochs.table) if self.epochs else None
-            self.saver.save(saved, end, trained=trained, evaluations=evaluations)
-        self.shard.end_segment(end.origin)
-        return Checkpoint(step, end.elapsed, saved, {}, np.empty(0), trained=trained)
-
-    def _copy(self, result: "TimedPhaseResult") -> Arrays:
+    def _copy_state(self) -> Arrays:
         """Copy the state to the host, since the next segment may reuse its memory."""
-        state = result.state.export()
+        state = self.result.state.export()
         if self.fabric.agree(INCOMPLETE in state, any):
             raise ConfigError(
-                f"optimizer {self.trial.optimizer.kind} would lose state at every "
-                "pause: keep only tensors, numbers, strings, lists and dicts in its "
-                f"state, or {PAUSE_REMEDY}"
+                f"optimizer {self._trial.optimizer.kind} would lose state at every "
+                f"pause: {OPTIMIZER_REMEDY}, or {PAUSE_REMEDY}"
             )
-        if loader.is_pinned(self.trial.algorithm.kind):
-            state[EVALUATED_MODEL] = result.final.x
+        if loader.is_pinned(self._trial.algorithm.kind):
+            state[EVALUATED_MODEL] = self.result.final.x
         return {name: np.array(arrays.to_host(array)) for name, array in state.items()}
 
 
@@ -217,16 +183,3 @@ def saved_model(checkpoint: Checkpoint) -> TimedModel:
     """Return the model to evaluate at a checkpoint."""
     x = checkpoint.arrays.get(EVALUATED_MODEL, checkpoint.arrays["model"])
     return TimedModel(x, checkpoint.step, checkpoint.elapsed)
-
-
-def check_pausable(trial: Trial) -> None:
-    """Raise `ConfigError` if pauses would change the training of a plug-in."""
-    if not (trial.pauses and loader.is_pinned(trial.algorithm.kind)):
-        return
-    from dsgd_bench.trial import resume_probe  # lazy: it imports the simulator
-
-    if resume_probe.loses_state(trial):
-        raise ConfigError(
-            f"algorithm {trial.algorithm.kind} would lose state at every pause: "
-            f"{resume_probe.REMEDY}, or {PAUSE_REMEDY}"
-        )

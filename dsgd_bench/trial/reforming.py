@@ -10,9 +10,9 @@ failures.
 """
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack, nullcontext
-from itertools import chain, islice, pairwise
+from itertools import chain, islice
 from typing import Any, NamedTuple, cast
 
 import numpy as np
@@ -27,14 +27,13 @@ from dsgd_bench.exchanges.event_stop import EventStop
 from dsgd_bench.exchanges.state_transfer import copy_to_newcomers
 from dsgd_bench.fabric import slow_links
 from dsgd_bench.fabric.base import DivisibleFabric, Fabric
-from dsgd_bench.problems import Problem
 from dsgd_bench.slowdowns.failures import Change
-from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trace.segments import SegmentRow
-from dsgd_bench.trial.budget import Budget, ServerBudget, StepBudget, gradient_limit
+from dsgd_bench.trace.segments import SegmentRow, Segments
+from dsgd_bench.trial.budget import Budget, StepBudget, gradient_limit
+from dsgd_bench.trial.plan import SegmentPlan
+from dsgd_bench.trial.resuming import OPTIMIZER_REMEDY
 from dsgd_bench.trial.scoring.evaluation import TimedModel
-from dsgd_bench.trial.scoring.snapshot_budget import free_unused_models
-from dsgd_bench.trial.shared_state import SharedState
+from dsgd_bench.trial.segments import Segment, SegmentResult
 from dsgd_bench.trial.worker import Membership, Recorder, TrialWorker
 
 ROWS = "segments"
@@ -42,10 +41,6 @@ ROWS = "segments"
 
 HEARTBEAT_SECONDS = 0.5
 """Longest sleep in a stall on MPI, where the watchdog expects progress."""
-
-
-Train = Callable[[Fabric, CheckpointState, "MemberSegment"], tuple[TimedModel, bool]]
-"""Runs a segment; returns the model, and whether a stop was requested."""
 
 
 class _Report(NamedTuple):
@@ -77,15 +72,15 @@ class _Report(NamedTuple):
         return cls(min(began), max(end), sum(gradients), max(batches), *ended)
 
 
-class MemberSegment:
-    """The clock and the limits of one segment, on one of its members.
+class MemberSegment(Segment):
+    """A segment between two events, on one of its members; also its own budget.
 
     Parameters
     ----------
     run : Reforming
         The trial's sequence of segments.
     fabric : Fabric
-        The fabric over the members.
+        The fabric over the members, with any slow links.
     membership : Membership
         The members, and their position in the order of samples.
     stall_end : float
@@ -106,18 +101,18 @@ class MemberSegment:
     def __init__(
         self, run: "Reforming", fabric: Fabric, membership: Membership, stall_end: float
     ) -> None:
-        self._run, self._fabric, self._stall_end = run, fabric, stall_end
-        self.membership, self.gradients = membership, run.report.gradients
+        super().__init__(run.runtime, fabric, run.state)
+        self._run, self.membership, self._stall_end = run, membership, stall_end
         self.last_second = self.last_step = math.inf
         self.event_stop: EventStop | None = None
         self.began, self.exhausted = math.inf, False
 
-    def restrict(
-        self, budget: Budget | ServerBudget, worker: TrialWorker
-    ) -> StepBudget:
+    def _count_earlier_gradients(self, workers: int) -> int:
+        super()._count_earlier_gradients(workers)  # the members meet here
+        return self._run.report.gradients
+
+    def _adjust(self, budget: Budget, worker: TrialWorker) -> StepBudget:
         """Return a budget that also ends a worker's steps at the next event."""
-        if isinstance(budget, ServerBudget):
-            return budget
         worker.on_abandon = budget.announce_stop
         self._budget = budget
         self._missed = worker.state.step - self._fabric.ledger.steps
@@ -144,17 +139,20 @@ class MemberSegment:
             return self.event_stop.allows_step(is_due=elapsed >= self.last_second)
         return elapsed < self.last_second and steps < self.last_step
 
-    def start_clock(self, x: Array) -> float:
+    def _start_clock(
+        self, x: Array, worker: TrialWorker, record: Recorder | None
+    ) -> float:
         """Wait for the end of the stall, record `x`, and return the elapsed seconds."""
-        run, ledger = self._run, self._fabric.ledger
+        run, ledger = self._run, worker.fabric.ledger
+        record = record or (lambda *_: False)
         if not run.is_clock_running:
             self.began = run.report.end
-            run.record(x, ledger.steps, self.began, math.nan, 0.0)
+            record(x, ledger.steps, self.began, math.nan, 0.0)
             run.start_clock()
             return self.began
         self._stall(run.report.end, min(self._stall_end, self._deadline))
         self.began = ledger.elapsed()
-        run.record(x, ledger.steps, self.began, math.nan, ledger.training.snapshot)
+        record(x, ledger.steps, self.began, math.nan, ledger.training.snapshot)
         self._fabric.barrier()
         return ledger.reopen()
 
@@ -167,19 +165,8 @@ class MemberSegment:
         fabric.pause(max(0.0, end - fabric.ledger.elapsed()))
 
 
-class Reforming:
-    """One rank's way through the segments of a trial.
-
-    Parameters
-    ----------
-    trial, problem, shared
-        As in `run.TrialRun`.
-    world : Fabric
-        The fabric over all ranks, without slow links.
-    train : callable
-        Runs the algorithm in each segment.
-    record : Recorder
-        Receives this rank's models.
+class Reforming(SegmentPlan):
+    """The plan of a trial with failures: one segment up to each failure or return.
 
     Attributes
     ----------
@@ -187,61 +174,83 @@ class Reforming:
         This rank's records of the segments so far.
     report : _Report
         The outcome of the latest segment, which is the same on all ranks.
+    state : CheckpointState
+        The state from which this rank starts its next segment.
     """
 
-    def __init__(
-        self,
-        trial: Trial,
-        problem: Problem,
-        shared: SharedState | None,
-        *,
-        world: Fabric,
-        train: Train,
-        record: Recorder,
-    ) -> None:
-        self._trial, self._problem, self._train = trial, problem, train
-        self._world = cast(DivisibleFabric, world)
-        self._schedule, self.record = schedule_of(trial), record
-        self._live = shared.live if shared else None
-        self._workers = workers = self._schedule.workers
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        trial, workers = self._trial, self.workers
+        self._world = world = cast(DivisibleFabric, self.fabric)
+        self._schedule, self._live = schedule_of(trial), self.runtime.live
         self._servers = tuple(range(workers, world.size))
-        budget, batch = (
-            trial.budget.in_samples(trial.problem, trial.mpi_ranks),
-            trial.step_batch,
-        )
-        self._budget_gradients = gradient_limit(budget, workers, batch, problem.samples)
+        budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
+        batch, epoch = trial.step_batch, self.runtime.problem.samples
+        self._budget_gradients = gradient_limit(budget, workers, batch, epoch)
         self.budget_seconds = trial.budget.seconds or math.inf
         self.is_clock_running = False
-        self.report, self.rows = _Report(), list[SegmentRow]()
-        self._state = CheckpointState()
         self._model: Array | None = None
 
-    def _restore(self, state: CheckpointState) -> None:
-        self._state, self._world.ledger.steps = state, state.step
-        self._world.ledger.exchanges.clear()  # those of the warm-up
+        self.state = state = self._restore_state()
+        world.ledger.steps = state.step
+        world.ledger.exchanges.clear()  # those of the warm-up
         self.report = self._agree(_Report(end=state.elapsed))
         self.rows = [*map(SegmentRow.from_floats, state.saved.get(ROWS, ()))]
         if self.rows:
             state.step = self.rows[-1].first_step + self.rows[-1].steps
-
-    def run(self, state: CheckpointState) -> tuple[TimedModel, CheckpointState]:
-        """Run from `state` until the end or a stop; return the model and the state."""
-        self._restore(state)
-        first = Change(0.0, (), (), tuple(range(self._workers)))
+        first = Change(0.0, (), (), tuple(range(workers)))
         changes = chain([first], self._schedule.changes(), [None])
         resumed = max(0, len(self.rows) - 1)
-        for change, following in islice(pairwise(changes), resumed, None):
-            self._run_segment(cast(Change, change), following)
-            if self._has_ended():
-                break
-            if self._world.kind == "mpi" or self._world.rank == 0:  # once per process
-                free_unused_models(self._problem)
-        ledger, report = self._world.ledger, self.report
+        self._changes = islice(changes, resumed, None)
+        self._following = next(self._changes)
+
+    def advance(self) -> bool:
+        """Return whether another event follows; if not, set the `result`."""
+        world, report = self._world, self.report
+        if not self.is_clock_running:
+            return True
+        if self._following is not None and not self._has_ended():
+            self.runtime.free_unused_models(world)
+            return True
         if self._model is None:  # a use of a failed worker's model must show
-            self._model = np.full_like(self._problem.initial(), math.nan)
+            self._model = np.full_like(self.runtime.problem.initial(), math.nan)
         state = CheckpointState()
-        state.arrays = {**self._state.saved, ROWS: np.array(self.rows, float)}
-        return TimedModel(self._model, ledger.steps, report.end), state
+        state.arrays = {**self.state.saved, ROWS: np.array(self.rows, float)}
+        final = TimedModel(self._model, world.ledger.steps, report.end)
+        self.result = SegmentResult(final, report.end, state, report.stopped)
+        self.shard.segment_rows = self.rows
+        self.memberships = world.agree(self.rows, Segments.from_rows)
+        return False
+
+    def run_segment(self) -> None:
+        """Run the segment after the next event, or resume it if it has a row."""
+        change, self._following = cast(Change, self._following), next(self._changes)
+        world, start = self._world, self.report.end
+        members, steps = change.living + self._servers, world.ledger.steps
+        is_resumed = bool(self.rows) and not self.is_clock_running
+        if not is_resumed:
+            is_member, joins = world.rank in members, world.rank in change.returned
+            self.rows.append(SegmentRow(start, 0.0, start, is_member, joins, 0, 0, 0))
+        if not is_resumed and world.rank in change.failed:
+            self._discard_state()
+        everybody = len(members) == world.size
+        with nullcontext(world) if everybody else world.subgroup(members) as fabric:
+            report = _Report()
+            if fabric is not None:
+                report = self._take_part(fabric, change)
+            elif not self.is_clock_running:
+                self.start_clock()
+            world.wait_idle()
+            self.report = self._agree(report)
+            if fabric is not None:
+                self._keep(self.state)
+        world.reclaim()
+        row = self.rows[-1]
+        self.rows[-1] = row._replace(
+            stall=row.stall if is_resumed else self.report.began - start,
+            end=self.report.end,
+            steps=row.steps + world.ledger.steps - steps,
+        )
 
     def start_clock(self) -> None:
         """Start the clocks of all ranks, including the absent ones; collective."""
@@ -257,40 +266,11 @@ class Reforming:
 
     def _agree(self, report: _Report) -> _Report:
         world = self._world
-        gradients = world.ledger.steps * (world.rank < self._workers)
+        gradients = world.ledger.steps if world.rank < self.workers else 0
         return world.agree(report._replace(gradients=gradients), _Report.combine)
 
-    def _run_segment(self, change: Change, following: Change | None) -> None:
-        """Run the segment from `change`, or resume it if it has a row already."""
-        world, start = self._world, self.report.end
-        members, steps = change.living + self._servers, world.ledger.steps
-        is_resumed = bool(self.rows) and not self.is_clock_running
-        if not is_resumed:
-            is_member, joins = world.rank in members, world.rank in change.returned
-            self.rows.append(SegmentRow(start, 0.0, start, is_member, joins, 0, 0, 0))
-        if not is_resumed and world.rank in change.failed:
-            self._discard_state()
-        everybody = len(members) == world.size
-        with nullcontext(world) if everybody else world.subgroup(members) as fabric:
-            report, state = _Report(), None
-            if fabric is not None:
-                report, state = self._take_part(fabric, change, following)
-            elif not self.is_clock_running:
-                self.start_clock()
-            world.wait_idle()
-            self.report = self._agree(report)
-            if state is not None:
-                self._keep(state)
-        world.reclaim()
-        row = self.rows[-1]
-        self.rows[-1] = row._replace(
-            stall=row.stall if is_resumed else self.report.began - start,
-            end=self.report.end,
-            steps=row.steps + world.ledger.steps - steps,
-        )
-
     def _discard_state(self) -> None:
-        self._state, self._model = CheckpointState(), None
+        self.state, self._model = CheckpointState(), None
         if self._live is not None:
             self._live.remove(self._world.rank, self.report.end)
 
@@ -301,13 +281,11 @@ class Reforming:
         if not self.report.stopped:
             saved["model"] = cast(Array, self._model)  # a plug-in's may be elsewhere
         row = self.rows[-1]
-        steps = self._world.ledger.steps - sum(each.steps for each in self.rows[:-1])
-        self._state = CheckpointState(row.first_step + steps, saved=saved)
+        steps = self._world.ledger.steps - sum(past.steps for past in self.rows[:-1])
+        self.state = CheckpointState(row.first_step + steps, saved=saved)
 
-    def _take_part(
-        self, fabric: Fabric, change: Change, following: Change | None
-    ) -> tuple[_Report, CheckpointState]:
-        """Run a segment as one of its members; return the outcome and the new state."""
+    def _take_part(self, fabric: Fabric, change: Change) -> _Report:
+        """Run a segment as one of its members, and return the outcome."""
         members, workers = change.living + self._servers, len(change.living)
         linked = fabric
         if self._trial.network is None:  # else the simulated network has them
@@ -315,7 +293,8 @@ class Reforming:
             linked = slow_links.with_slow_links(fabric, links)
         stall_end = self._regroup(linked, change) if self.is_clock_running else 0.0
         membership = Membership(members, self.rows[-1].sample_offset)
-        segment, state = MemberSegment(self, fabric, membership, stall_end), self._state
+        segment = MemberSegment(self, linked, membership, stall_end)
+        following = self._following
         with fabric.ledger.renumbered(members), ExitStack() as resources:
             if following is not None and self._schedule.in_steps:
                 segment.last_step = following.at
@@ -324,26 +303,26 @@ class Reforming:
                 if ALGORITHMS[self._trial.algorithm.kind].end_together:
                     stop = resources.enter_context(EventStop(fabric, workers))
                     segment.event_stop = stop
-            final, stopped = self._train(linked, state, segment)
-        self._model = final.x
-        batches = membership.sample_offset + _drawn(state.arrays) * workers
-        ended = stopped, segment.exhausted
-        return _Report(segment.began, final.time, 0, batches, *ended), state
+            result = segment.run(self._trial.budget, self._record)
+        self._model = result.final.x
+        batches = membership.sample_offset + _drawn(self.state.arrays) * workers
+        ended = result.stopped, segment.exhausted
+        return _Report(segment.began, result.final.time, 0, batches, *ended)
 
     def _regroup(self, fabric: Fabric, change: Change) -> float:
         """Give the newcomers a state; return the time at which the stall ends."""
-        if fabric.agree(INCOMPLETE in self._state.saved, any):
+        if fabric.agree(INCOMPLETE in self.state.saved, any):
             raise ConfigError(
                 f"optimizer {self._trial.optimizer.kind} would lose state when the "
-                "workers re-form: keep only tensors, numbers, strings, lists and dicts "
-                'in its state, or set failures.recovery to "rollback"'
+                f"workers re-form: {OPTIMIZER_REMEDY}, or set failures.recovery to "
+                '"rollback"'
             )
         workers, started, transfer = len(change.living), fabric.now(), 0.0
         if change.returned:
             newcomers = [change.living.index(rank) for rank in change.returned]
-            self._state = copy_to_newcomers(fabric, self._state, newcomers, workers)
+            self.state = copy_to_newcomers(fabric, self.state, newcomers, workers)
             transfer = fabric.agree(fabric.now() - started, max)
-        state = self._state
+        state = self.state
         self.rows[-1] = self.rows[-1]._replace(
             first_step=state.step,
             sample_offset=self.report.batches - _drawn(state.saved) * workers,

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.base import Steps
+from dsgd_bench.algorithms.base import Steps, WorkerDefaults
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.arrays import Array, finish, on_gpu, rng
 from dsgd_bench.errors import AlgorithmError
@@ -19,7 +19,12 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.fabric.step_timers import STREAMS_PER_PASS
 from dsgd_bench.problems import Problem
-from dsgd_bench.problems.base import BatchSequence, ReadyCallback, step_setter
+from dsgd_bench.problems.base import (
+    BatchSequence,
+    ReadyCallback,
+    extras_of,
+    step_setter,
+)
 from dsgd_bench.slowdowns import Slowdown, slow_ranks
 from dsgd_bench.spec.trial import OptimizerSpec, Trial
 from dsgd_bench.trial import gradient_time
@@ -54,6 +59,9 @@ messages at the same instant.
 Recorder = Callable[[Array, int, float, float, float], bool]
 """Receives every yielded model; see `Snapshots.record` for the arguments."""
 
+Gradient = Callable[[Array, Array, ReadyCallback | None], float]
+GradientHook = Callable[[Gradient, Array, Array, ReadyCallback | None], float]
+
 
 class Membership(NamedTuple):
     """The ranks of a re-formed trial that take part in a segment.
@@ -80,7 +88,7 @@ def _count_update_streams(spec: OptimizerSpec) -> int:
     return STREAMS_PER_PASS + 2 * state_vectors + (spec.clip > 0)
 
 
-class TrialWorker:
+class TrialWorker(WorkerDefaults):
     """An algorithm's interface to its rank: gradients, optimizer and communication.
 
     Parameters
@@ -105,6 +113,11 @@ class TrialWorker:
 
     samples: int
     """The number of samples in each micro-batch of the latest gradient."""
+
+    gradient_hook: GradientHook | None = None
+    """Wraps every `gradient`, given the plain function and its arguments."""
+
+    updates_parts = True
 
     def __init__(
         self,
@@ -237,6 +250,11 @@ class TrialWorker:
         emulated or slowed down, these calls are spread over the whole time: see
         `ReadyNotifier`.
         """
+        if self.gradient_hook is not None:
+            return self.gradient_hook(self._gradient, x, out, ready)
+        return self._gradient(x, out, ready)
+
+    def _gradient(self, x: Array, out: Array, ready: ReadyCallback | None) -> float:
         fabric, step = self.fabric, self._gradients[0]
         self._gradients[0] = step + 1
         if self._loader is not None:
@@ -371,7 +389,7 @@ class TrialWorker:
             if ready is not None:
                 factor = self._slowdown.factor(attempt, started - ledger.origin)
                 deferred = self._padded or factor != 1.0
-                fused = getattr(self.problem, "fused", False)
+                fused = extras_of(self.problem).fused
                 notifier = ReadyNotifier(
                     fabric, ready, deferred=deferred, fused=fused, is_ahead=on_gpu(out)
                 )
@@ -635,6 +653,16 @@ class RandomNeighbors:
         return self._neighbors[int(self._draws[drawn] * self._degree)]
 
 
+def start_common_clock(x: Array, worker: TrialWorker, record: Recorder | None) -> float:
+    """Record the first model, start the clocks together, and return the time."""
+    step, elapsed = worker.state.step, worker.state.elapsed
+    if record is not None:
+        record(x, step, elapsed, worker.loss, 0.0)
+    worker.fabric.barrier()
+    worker.fabric.ledger.open(step, elapsed)
+    return elapsed
+
+
 def run_steps(
     steps: Steps,
     worker: TrialWorker,
@@ -642,13 +670,13 @@ def run_steps(
     record: Recorder | None,
     batch: int,
     *,
-    start_clock: Callable[[Array], float] | None = None,
+    start_clock: Callable[[Array, TrialWorker, Recorder | None], float] | None = None,
 ) -> float:
     """Run one rank's training loop; timing starts after the set-up and a barrier.
 
     A server's generator ends by itself once every worker has left. If the run is
     resumed, the step count and the clock continue from the checkpoint. A re-formed
-    run has its own `start_clock`, which takes the first model and returns the time.
+    run has its own `start_clock`, in place of `start_common_clock`.
 
     Returns
     -------
@@ -667,7 +695,7 @@ def run_steps(
     # The algorithm allocates its buffers and windows here.
     x = _first_model(steps, worker)
     worker.prefetch()
-    elapsed = start_clock(x) if start_clock else _start_clock(x, worker, record)
+    elapsed = (start_clock or start_common_clock)(x, worker, record)
     spans = ledger.training
     batch = 0 if worker.serves else batch
     while budget.allows_step(ledger.steps, elapsed):
@@ -689,15 +717,6 @@ def run_steps(
             spans.snapshot += fabric.now() - started
     worker.last_yielded = x
     worker.on_abandon = lambda: None  # a reference cycle would keep the state alive
-    return elapsed
-
-
-def _start_clock(x: Array, worker: TrialWorker, record: Recorder | None) -> float:
-    step, elapsed = worker.state.step, worker.state.elapsed
-    if record is not None:
-        record(x, step, elapsed, worker.loss, 0.0)
-    worker.fabric.barrier()
-    worker.fabric.ledger.open(step, elapsed)
     return elapsed
 
 

@@ -34,7 +34,7 @@ from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trace.segments import Segments
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.scoring.live_evaluation import LiveEvaluation
-from dsgd_bench.trial.segments import TimedPhase
+from dsgd_bench.trial.segments import Segment
 from dsgd_bench.trial.shared_state import SharedState
 from tests.algorithms import test_resuming as resuming
 
@@ -126,15 +126,15 @@ def on_segment_end(
     monkeypatch: pytest.MonkeyPatch, callback: Callable[[int, Drained], None]
 ) -> None:
     """Call back with the original rank and its state, whenever a segment has ended."""
-    train = TimedPhase._train
+    train = Segment.run
 
-    def spy(phase, fabric, state, record, segment):
-        result = train(phase, fabric, state, record, segment)
-        rank = segment.membership.ranks[fabric.rank]
-        callback(rank, Drained(result.final.x, state.arrays))
+    def spy(segment, *arguments):
+        result = train(segment, *arguments)
+        rank = segment.membership.ranks[segment._fabric.rank]
+        callback(rank, Drained(result.final.x, result.state.arrays))
         return result
 
-    monkeypatch.setattr(TimedPhase, "_train", spy)
+    monkeypatch.setattr(Segment, "run", spy)
 
 
 @pytest.fixture

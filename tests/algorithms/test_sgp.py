@@ -16,6 +16,7 @@ import pytest
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.base import UntimedOptimizer, WorkerDefaults
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
@@ -475,7 +476,7 @@ def test_osgp_with_split_first_splits_and_then_adds() -> None:
         assert w.column("weight").tolist() == [0.5, 0.75, 0.625, 0.6875]
 
 
-class MinimalWorker:
+class MinimalWorker(WorkerDefaults, UntimedOptimizer):
     """A minimal worker, so that many schedules run quickly."""
 
     def __init__(self, fabric: Fabric, slope: GradientFunction) -> None:

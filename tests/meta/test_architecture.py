@@ -570,7 +570,7 @@ def test_an_algorithm_is_short():
         relative_name(path): len(path.read_text().splitlines())
         for path in ALGORITHM_FILES
     }
-    assert {name: lines for name, lines in lengths.items() if lines > 180} == {}
+    assert {name: lines for name, lines in lengths.items() if lines > 175} == {}
 
 
 def test_algorithms_contain_only_their_update_rules():

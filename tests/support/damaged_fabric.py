@@ -3,7 +3,7 @@
 from contextlib import contextmanager
 
 from dsgd_bench.fabric.wrapped import WrappedFabric
-from dsgd_bench.trial.segments import TimedPhase
+from dsgd_bench.trial.runtime import Runtime
 
 BLOCK = 256
 """Elements of the damaged block, which has four check elements in `marked_trials`."""
@@ -37,7 +37,7 @@ def damage_one_transfer(monkeypatch, operation, kind, rank):
         is_faulty = rank is None or fabric.rank == rank % fabric.size
         return DamagedFabric(fabric, operation if is_faulty else "", kind, steps)
 
-    monkeypatch.setattr(TimedPhase, "with_slow_links", wrap)
+    monkeypatch.setattr(Runtime, "with_slow_links", wrap)
     return steps
 
 

@@ -20,7 +20,7 @@ import torch
 from dsgd_bench.arrays import memory
 from dsgd_bench.exchanges.sums import sum_receiver
 from dsgd_bench.fabric.step_timers import StepTimers
-from dsgd_bench.trial.segments import TimedPhase
+from dsgd_bench.trial.segments import Segment
 from tests.support.emulated_cuda import arrays, build, driver, runtime, streams
 
 FORMS = "allreduce-bucketed", "adpsgd-shared", "dasgd", "osgp", "odsgd-colocated"
@@ -88,7 +88,7 @@ def report_timed_steps() -> None:
     """Print the mean counts between each trial's start and its last step."""
     from mpi4py import MPI
 
-    open_clock, close_step, run = StepTimers.open, StepTimers.close_step, TimedPhase.run
+    open_clock, close_step, run = StepTimers.open, StepTimers.close_step, Segment.run
     readings = []
 
     def counted_open(*arguments, **options):
@@ -99,9 +99,9 @@ def report_timed_steps() -> None:
         readings.append(read_counts())
         return close_step(*arguments, **options)
 
-    def counted_run(phase, *arguments):
-        result, trial = run(phase, *arguments), phase.trial
-        assert phase.problem.dimension == PARAMETERS
+    def counted_run(segment, *arguments):
+        result, trial = run(segment, *arguments), segment._runtime.trial
+        assert segment._runtime.problem.dimension == PARAMETERS
         assert not (races := driver.take_races()), races
         total, form = readings[-1] - readings[0], trial.algorithm.kind
         form += " every=0" * (trial.algorithm.settings.get("every") == 0)
@@ -113,7 +113,7 @@ def report_timed_steps() -> None:
         return result
 
     StepTimers.open, StepTimers.close_step = counted_open, counted_close
-    TimedPhase.run = counted_run
+    Segment.run = counted_run
 
 
 def main() -> None:

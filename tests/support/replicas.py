@@ -10,6 +10,7 @@ import numpy as np
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.base import UntimedOptimizer, WorkerDefaults
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.pairwise.accelerated_replicas import AcceleratedReplicas
@@ -55,7 +56,7 @@ They also make the quantized residues often move by their full range.
 """
 
 
-class MinimalWorker:
+class MinimalWorker(WorkerDefaults, UntimedOptimizer):
     """A minimal worker, so that many schedules run quickly."""
 
     serves = False

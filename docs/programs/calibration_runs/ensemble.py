@@ -15,7 +15,7 @@ import numpy as np
 from calibration_runs import kernels
 from calibration_runs.workloads import WORKLOADS, evaluate, get_initial, get_model
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.optimizers import OptimizerUse
+from dsgd_bench.algorithms.base import OptimizerUse, UntimedOptimizer
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.simulation import build_world
@@ -80,7 +80,7 @@ class Ensemble:
         return 0.0
 
 
-class EnsembleOptimizer:
+class EnsembleOptimizer(UntimedOptimizer):
     """SGD with each run's own momentum, learning rate and linear decay."""
 
     use = OptimizerUse("sgd", sgd=True, momentum=True)

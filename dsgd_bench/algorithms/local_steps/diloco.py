@@ -43,14 +43,7 @@ from dsgd_bench.exchanges.collective.fragments import (
     fragment_all_reduce,
     fragment_schedule,
 )
-from dsgd_bench.spec.ranges import (
-    Fraction,
-    FractionBelowOne,
-    NonNegativeInt,
-    PositiveFloat,
-    PositiveInt,
-    SmallPositiveInt,
-)
+from dsgd_bench.spec import ranges
 from dsgd_bench.spec.search_space import Linear, Log, Momentum, SearchSpace
 
 
@@ -62,7 +55,7 @@ def compresses(setup: Setup) -> bool:
 def search_space(setup: Setup) -> SearchSpace:
     """Return the settings to tune; the search limits H to a tenth of the run."""
     start = {"every": 8, "outer_lr": 1.0, "outer_momentum": 0.0}
-    ranges = {
+    tuned = {
         "every": Log(1, 1024),
         "outer_lr": Log(0.2, 1.5),
         "outer_momentum": Momentum(scales="outer_lr"),
@@ -70,8 +63,8 @@ def search_space(setup: Setup) -> SearchSpace:
         "fragments": Log(1, 16, maximum=64),
     }
     if codec_settings(setup.settings)[0] in SPARSE_CODECS:
-        ranges["density"] = Log(0.005, 0.5, maximum=1.0)
-    return SearchSpace(ranges, starts=[start])
+        tuned["density"] = Log(0.005, 0.5, maximum=1.0)
+    return SearchSpace(tuned, starts=[start])
 
 
 def lower_bound(case: BoundInputs) -> Bound:
@@ -114,15 +107,15 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     x: Array,
     worker: Worker,
     *,
-    every: PositiveInt = 50,
-    outer_lr: PositiveFloat = 0.7,
-    outer_momentum: FractionBelowOne = 0.9,
+    every: ranges.PositiveInt = 50,
+    outer_lr: ranges.PositiveFloat = 0.7,
+    outer_momentum: ranges.FractionBelowOne = 0.9,
     nesterov: bool = True,
-    fragments: SmallPositiveInt = 1,
-    tau: NonNegativeInt = 0,
-    alpha: Fraction = 0.0,
+    fragments: ranges.SmallPositiveInt = 1,
+    tau: ranges.NonNegativeInt = 0,
+    alpha: ranges.Fraction = 0.0,
     codec: CodecName = "none",
-    density: Fraction = 0.01,
+    density: ranges.Fraction = 0.01,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 

@@ -32,7 +32,13 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import Array, Device, on_gpu, to_host
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
-from dsgd_bench.problems.base import ACCURACY, BatchSequence, Evaluation, ReadyCallback
+from dsgd_bench.problems.base import (
+    ACCURACY,
+    BatchSequence,
+    Evaluation,
+    ProblemExtras,
+    ReadyCallback,
+)
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.divergence import is_divergence
 from dsgd_bench.problems.pytorch.buffers import ModuleBuffers
@@ -89,7 +95,7 @@ POOLING_TOLERANCE, LOW_PRECISION_TOLERANCE = 1e-4, 1e-2
 with TF32 or bfloat16."""
 
 
-class TorchProblem:
+class TorchProblem(ProblemExtras):
     """Training of a PyTorch module or workload; see `Problem` and `Stochastic`.
 
     A workload is also `Loading`.

@@ -16,7 +16,7 @@ import torch
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, Device
-from dsgd_bench.problems.base import Evaluation, ReadyCallback
+from dsgd_bench.problems.base import Evaluation, ProblemExtras, ReadyCallback
 from dsgd_bench.problems.pytorch.hooks import BackwardPass
 from dsgd_bench.problems.pytorch.large_models import Architecture
 from dsgd_bench.problems.pytorch.memory import ParameterViews, TorchContext, allow_tf32
@@ -44,7 +44,7 @@ class _Network(NamedTuple):
     placement: ModulePlacement
 
 
-class SyntheticProblem:
+class SyntheticProblem(ProblemExtras):
     """A built-in model with one random batch for all steps; see `Problem`."""
 
     def __init__(
@@ -70,7 +70,7 @@ class SyntheticProblem:
         """Let cuDNN time its kernels in the first gradient of each of these sizes."""
         self._autotuning.batch_sizes = batch_sizes
 
-    @property
+    @cached_property
     def mixed_precision(self) -> str:
         """The settings of ``compute.precision = "mixed"``; empty with another one."""
         if not self._is_mixed:

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from dsgd_bench import graphs
-from dsgd_bench.algorithms.optimizers import OptimizerUse
+from dsgd_bench.algorithms.base import OptimizerUse, UntimedOptimizer, WorkerDefaults
 from dsgd_bench.arrays import Array, finish, on_gpu, rng
 from dsgd_bench.errors import AlgorithmError, LoopError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
@@ -37,7 +37,7 @@ NEIGHBOR_DRAWS = "neighbors"
 """Name of the array that counts the draws of a neighbor."""
 
 
-class LoopOptimizer:
+class LoopOptimizer(UntimedOptimizer):
     """The user's optimizers as an algorithm's `UntimedOptimizer`.
 
     Parameters
@@ -211,8 +211,10 @@ def _reject_overflow() -> None:
     )
 
 
-class LoopWorker:
+class LoopWorker(WorkerDefaults):
     """`base.Worker` that suspends the algorithm while the user computes a gradient."""
+
+    in_training_loop = True
 
     def __init__(
         self,

@@ -149,13 +149,11 @@ class GroupLeader(TrialWorker, ABC):
         self._buckets = GroupBuckets(transport, out, length, ready)
         return self._buckets if ready or length < out.size else None
 
-    def gradient(
-        self, x: Array, out: Array, ready: ReadyCallback | None = None
-    ) -> float:
+    def _gradient(self, x: Array, out: Array, ready: ReadyCallback | None) -> float:
         """Compute the group's mean gradient; a part is `ready` once it is averaged."""
         report = self._open_buckets(x, out, ready)
         with self._buckets:
-            loss = super().gradient(x, out, report)
+            loss = super()._gradient(x, out, report)
         self.loss = self._mean_loss(loss)
         return self.loss
 

@@ -10,7 +10,7 @@ import numpy as np
 import torch
 from torch.optim import Optimizer
 
-from dsgd_bench.algorithms.optimizers import OptimizerUse
+from dsgd_bench.algorithms.base import OptimizerUse
 from dsgd_bench.arrays import HOST, Array, Device, Scratch, updates
 from dsgd_bench.errors import AlgorithmError, ConfigError
 from dsgd_bench.problems.pytorch.memory import FlatViews, ParameterViews, TorchContext

@@ -6,6 +6,7 @@ from functools import partial
 
 import numpy as np
 
+from dsgd_bench.algorithms.base import OptimizerUse, UntimedOptimizer
 from dsgd_bench.arrays import HOST, Array, get_device, on_gpu
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.problems import Problem
@@ -16,7 +17,7 @@ from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 from dsgd_bench.trial.schedule import lr_multiplier
 
 
-class TorchOptimizer:
+class TorchOptimizer(UntimedOptimizer):
     """PyTorch optimizers with the interface of `dsgd_bench.trial.optimizer.Optimizer`.
 
     A scheduler takes one step per round: as many gradients as there are workers,
@@ -59,7 +60,6 @@ class TorchOptimizer:
         device = get_device("cuda", x.device.id) if on_gpu(x) else HOST  # type: ignore[attr-defined]
         self._flat = FlatOptimizer(parameters, optimizers, device)
         self._flat.lr_factor = lr_scale
-        self.use = self._flat.use.with_clip(settings.clip)
         self._schedulers = [
             factory.build_scheduler(settings.schedule, optimizer)
             for optimizer in optimizers
@@ -77,6 +77,10 @@ class TorchOptimizer:
             optimizer_state.unpack(optimizers, state.saved, parameters[0].device)
         state.keep_exported(partial(optimizer_state.pack, optimizers), portable=True)
         self.schedule(0.0)
+
+    @property
+    def use(self) -> OptimizerUse:
+        return self._flat.use.with_clip(self._settings.clip)
 
     @property
     def lr(self) -> float:

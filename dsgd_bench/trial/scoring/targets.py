@@ -6,6 +6,7 @@ from dsgd_bench.problems.base import (
     OptionalValidation,
     Problem,
     Validated,
+    extras_of,
     metric_of,
 )
 from dsgd_bench.spec.trial import MeasureSpec
@@ -31,7 +32,7 @@ def prepare_for_target(problem: Problem, measure: MeasureSpec) -> None:
         return
     from dsgd_bench.problems.datafiles.settings import is_regression  # slow to import
 
-    if is_regression(getattr(problem, "preprocessing", {})):
+    if is_regression(extras_of(problem).preprocessing):
         raise ConfigError(
             "measure.target.accuracy is set, but problem.file has a continuous target: "
             "use measure.target.loss, or set problem.task = 'classification'"

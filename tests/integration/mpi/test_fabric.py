@@ -15,6 +15,7 @@ from numpy.typing import DTypeLike
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.base import UntimedOptimizer, WorkerDefaults
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.pairwise.lock_free_replicas import LockFreeReplicas
@@ -266,7 +267,7 @@ def test_sum_is_conserved_without_pauses(all_ranks: Any, kind: str) -> None:
     assert np.abs(lost).max() < 1e-12
 
 
-class InstantWorker:
+class InstantWorker(WorkerDefaults, UntimedOptimizer):
     """A worker whose gradients take no time but differ from step to step."""
 
     epochs = 0.0

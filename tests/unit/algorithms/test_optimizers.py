@@ -3,12 +3,8 @@
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.base import placeholder_algorithm
-from dsgd_bench.algorithms.optimizers import (
-    OptimizerUse,
-    accepts_optimizer,
-    check_optimizer,
-)
+from dsgd_bench.algorithms.base import OptimizerUse, placeholder_algorithm
+from dsgd_bench.algorithms.optimizers import accepts_optimizer, check_optimizer
 from dsgd_bench.errors import ConfigError
 
 MUON = OptimizerUse("Muon", momentum=True)

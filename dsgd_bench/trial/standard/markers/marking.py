@@ -1,8 +1,8 @@
-"""The marking of a worker's gradients, and the reading of its models."""
+"""The marking of a worker's gradients, and the reading and checking of its models."""
 
 import math
 from array import array
-from collections.abc import Callable
+from dataclasses import dataclass
 
 import numpy as np
 from numpy.typing import NDArray
@@ -10,12 +10,12 @@ from numpy.typing import NDArray
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array, finish, rng
 from dsgd_bench.arrays.selection import ElementSelection
+from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems.base import ReadyCallback
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace.variables import MARKER_STEP_VARIABLES
-from dsgd_bench.trial.standard.markers.final_check import FinalMarkers
-from dsgd_bench.trial.standard.markers.layout import create_layout
-from dsgd_bench.trial.worker import TrialWorker
+from dsgd_bench.trial.standard.markers.layout import MarkerLayout, create_layout
+from dsgd_bench.trial.worker import Gradient, TrialWorker
 
 MARKER_GRADIENT = 2.0**-20
 """Size of a marker in a gradient. It is so small that terms of higher order vanish,
@@ -31,11 +31,9 @@ REPLICA_TRAITS = {"identical", "eventually-identical"}
 MAX_PARTS = 64
 """Maximum number of parts in which a gradient is marked; each costs a kernel launch."""
 
-Gradient = Callable[[Array, Array, ReadyCallback | None], float]
-
 
 class Marking:
-    """The markers of one rank; the constructor makes `worker.gradient` apply them.
+    """The markers of one rank; the constructor sets the worker's `gradient_hook`.
 
     Parameters
     ----------
@@ -66,13 +64,12 @@ class Marking:
         self._selection.stage(self._values)
         self._selection.write(x)
         finish(x)
-        self._compute: Gradient = worker.gradient
-        worker.gradient = self._gradient  # type: ignore[method-assign]
+        worker.gradient_hook = self._gradient
 
-    def finish(self, x: Array) -> FinalMarkers:
+    def finish(self, x: Array) -> "FinalMarkers":
         """End the marking, given the rank's model once no message is in flight."""
         worker = self._worker
-        del worker.gradient  # a reference cycle would keep the worker's vectors
+        worker.gradient_hook = None  # a reference cycle would keep the worker's vectors
         push_sum_weight = np.nan_to_num(worker.fabric.ledger.weight, nan=1.0)
         return FinalMarkers(
             self._layout,
@@ -90,16 +87,16 @@ class Marking:
         return np.multiply(selected, self._to_weight, self._weights, dtype=np.float64)
 
     def _gradient(
-        self, x: Array, out: Array, ready: ReadyCallback | None = None
+        self, compute: Gradient, x: Array, out: Array, ready: ReadyCallback | None
     ) -> float:
         self._read(x)
         self._stage_markers()
         if ready is None:
-            loss = self._compute(x, out, None)
+            loss = compute(x, out, None)
             self._selection.write(out)
         else:
             parts = _MarkedParts(self._selection, out, ready)
-            loss = self._compute(x, out, parts)
+            loss = compute(x, out, parts)
             parts.mark_rest()
         finish(out)
         return loss
@@ -160,3 +157,70 @@ class _MarkedParts:
         """Mark the elements that were never reported as ready."""
         if self._marked_from:
             self._selection.write(self._out, slice(0, self._marked_from))
+
+
+@dataclass(frozen=True)
+class FinalMarkers:
+    """What one rank's markers showed during a trial, and at its end.
+
+    `check` tests that the final model holds every gradient with its promised weight.
+
+    Attributes
+    ----------
+    layout : MarkerLayout
+        The places of the markers.
+    readings : array of shape (gradients, 3)
+        The `MARKER_STEP_VARIABLES` of the model of each of the rank's gradients.
+    check_sum : float
+        Sum of the numbers that these gradients had in their check elements.
+    weights : array
+        The compact form of the final model, or of a server's part of it. Under
+        push-sum it is the numerator.
+    workers : int
+        Number of ranks that are not servers.
+    is_replica : bool
+        Whether every worker must end with the global model.
+    tolerance : float
+        Largest error of a weight that rounding explains.
+    """
+
+    layout: MarkerLayout
+    readings: NDArray[np.float64]
+    check_sum: float
+    weights: NDArray[np.float64]
+    workers: int
+    is_replica: bool
+    tolerance: float
+
+    def check(self, fabric: Fabric) -> dict[str, float]:
+        """Return the rank's `MARKER_RANK_VARIABLES`; collective."""
+        promised = fabric.agree((len(self.readings), self.check_sum), self._promise)
+        errors = np.abs(self._final_weights(fabric) - promised)
+        errors[np.isnan(errors)] = math.inf
+        errors[self.layout.counter] = 0.0  # its large value makes it the least precise
+        errors[errors <= self.tolerance] = 0.0
+        own = errors[self.layout.slots_of(fabric.rank, len(self.readings))]
+        return {
+            "marker_model_error": self.workers * float(errors.max()),
+            "marker_gradient_error": self.workers * float(own.max(initial=0.0)),
+        }
+
+    def _final_weights(self, fabric: Fabric) -> NDArray[np.float64]:
+        """Return the weights of the model for which the algorithm makes its promise."""
+        if self.workers < fabric.size:  # the servers' parts add up
+            weights = self.weights * (fabric.size if fabric.rank >= self.workers else 0)
+        elif self.is_replica:
+            return self.weights
+        else:
+            weights = self.weights.copy()
+        fabric.average(weights)
+        return weights
+
+    def _promise(self, totals: list[tuple[int, float]]) -> NDArray[np.float64]:
+        """Return the correct weights, given each rank's gradients and `check_sum`."""
+        weights = np.zeros_like(self.weights)
+        for rank, (gradients, _) in enumerate(totals):
+            weights[self.layout.slots_of(rank, gradients)] = 1.0
+        check = math.fsum(check_sum for _, check_sum in totals)
+        weights[:: self.layout.width] = check * self.layout.factors
+        return weights / self.workers

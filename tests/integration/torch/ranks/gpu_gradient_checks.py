@@ -20,7 +20,7 @@ from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.trial.accumulation import Accumulator
 from dsgd_bench.trial.batch_sizes import expected_batch_sizes
 from dsgd_bench.trial.run import TrialRun
-from dsgd_bench.trial.segments import TimedPhase
+from dsgd_bench.trial.segments import Segment
 from dsgd_bench.trial.standard import omission
 from tests.integration.torch.ranks import gpus
 from tests.support.emulated_cuda import cupy_modules, driver, torch_cuda
@@ -246,7 +246,7 @@ def no_batch_size_is_autotuned_on_the_clock():
     trial = trial_of("algorithm.kind=allreduce-balanced", "study.budget.steps=4")
     compute_loss, run, tuned, tuned_before = (
         SyntheticProblem._loss,
-        TimedPhase.run,
+        Segment.run,
         [],
         [],
     )
@@ -261,7 +261,7 @@ def no_batch_size_is_autotuned_on_the_clock():
 
     with (
         patch.object(SyntheticProblem, "_loss", record_loss),
-        patch.object(TimedPhase, "run", record_start),
+        patch.object(Segment, "run", record_start),
     ):
         run_trial(trial)
     expected = set(expected_batch_sizes(trial, get_rank()))

@@ -133,7 +133,7 @@ def test_one_damaged_block_invalidates_a_trial(
 def test_one_unmarked_element_that_is_not_finite_invalidates_a_trial(
     kind, value, measure, monkeypatch
 ):
-    compute = TrialWorker.gradient
+    compute = TrialWorker._gradient
 
     def spoil(worker, x, out, ready=None):
         loss = compute(worker, x, out, ready)
@@ -141,7 +141,7 @@ def test_one_unmarked_element_that_is_not_finite_invalidates_a_trial(
             out[1] = value
         return loss
 
-    monkeypatch.setattr(TrialWorker, "gradient", spoil)
+    monkeypatch.setattr(TrialWorker, "_gradient", spoil)
     found = measure({"kind": kind}, 3, 4)
     assert (found.status, "is not finite" in found.reason) == ("damaged", True)
 

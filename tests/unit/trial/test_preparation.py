@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from dsgd_bench.trial.preflight_reuse import MATCHING_KEYS, reuse_preflight
+from dsgd_bench.trial.preparation import MATCHING_KEYS, reuse_preflight
 from tests.support.synthetic import make_trace, make_trial, save
 
 PROVENANCE = {

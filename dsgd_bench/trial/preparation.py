@@ -1,0 +1,198 @@
+"""The set-up of a trial: transport, raw-MPI baseline, preflight and trace metadata."""
+
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+
+import msgspec
+from msgspec import structs
+
+from dsgd_bench import trace
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.arrays import Device
+from dsgd_bench.errors import TraceError
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.preflight import PreflightResult
+from dsgd_bench.io.escape import valid_utf8
+from dsgd_bench.problems.base import extras_of, metric_of
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.machine import GpuSpec
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace import reader
+from dsgd_bench.trial import devices
+from dsgd_bench.trial.runtime import (
+    Runtime,
+)
+from dsgd_bench.trial.scoring.evaluation_limits import evaluated_held_out
+
+if TYPE_CHECKING:
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+REPETITIONS = 5
+"""Number of timed repetitions of the baseline, which follow an untimed one."""
+
+TIME_LIMIT_SECONDS = 3.0
+"""Time limit for all repetitions together; at least one is always timed."""
+
+MATCHING_KEYS = (
+    "mpi_library",
+    "thread_level",
+    "placement",
+    "gpu",
+    "transport",
+    "gpu_transport",
+)
+"""Provenance keys that must match for a preflight result to be reused.
+
+`placement` has the host and cores of every rank. The machine file is not compared,
+since it is the same for all trials of one run.
+"""
+
+
+def prepare_workload(
+    runtime: Runtime, fabric: Fabric, device: Device
+) -> dict[str, Any]:
+    """Autotune kernels and plan a benchmark's trial; return provenance. Collective."""
+    trial, problem = runtime.trial, runtime.problem
+    provenance: dict[str, Any] = {}
+    if autotunes := trial.compute.precision == "mixed":
+        from dsgd_bench.trial import batch_sizes  # other trials do not need it
+
+        batch_sizes.enable_autotuning(problem, trial, fabric.rank)
+    if trial.may_be_omitted:
+        from dsgd_bench.trial.standard.benchmark_setup import prepare  # likewise
+
+        provenance, runtime.length = prepare(fabric, trial, problem, device)
+        if runtime.length and not runtime.length.warms_up:
+            runtime.warms_up = False
+    if autotunes:
+        batch_sizes.warm_up_batch_sizes(fabric, trial, problem)
+    return provenance
+
+
+def connect(
+    runtime: Runtime,
+    fabric: Fabric,
+    device: Device,
+    provenance: dict[str, Any],
+    *,
+    transport: str,
+    gpu: GpuSpec,
+) -> tuple[Fabric, dict[str, Any]]:
+    """Return the fabric with its transport, and the extended provenance; collective."""
+    trial, problem = runtime.trial, runtime.problem
+    transport = transport if device.kind == "cpu" else gpu.transport
+    nbytes = problem.dimension * problem.dtype.itemsize
+    baseline = time_baseline(fabric, trial, nbytes, provenance)
+    wrap = partial(devices.with_transport, fabric, device, transport, nbytes, gpu)
+    if runtime.length is None:
+        fabric = wrap()
+    else:
+        from dsgd_bench.trial.standard import benchmark_setup
+
+        fabric = wrap(has_collectives=benchmark_setup.has_collectives(trial))
+        baseline |= benchmark_setup.time_all_reduce(fabric, trial, problem)
+    return fabric, provenance | devices.describe(fabric, device) | baseline
+
+
+def time_baseline(
+    fabric: Fabric, trial: Trial, nbytes: int, provenance: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Time a trial's communication pattern with raw MPI calls; collective.
+
+    This is done only if the link bandwidth is known and compute is emulated, because
+    only then does the report have a lower bound. The baseline shows how much of the gap
+    to that bound is due to the MPI library and the network.
+
+    `nbytes` is the size of the model. On every rank, `provenance` must include the
+    machine file's ``[links]``.
+    """
+    pattern = ALGORITHMS[trial.algorithm.kind].traffic
+    compute = trial.compute
+    has_bound = provenance.get("links", {}).get("rate") and compute.mode == "emulated"
+    if fabric.kind != "mpi" or len(fabric.near) == fabric.size:  # no inter-node link
+        return {}
+    if not (pattern and has_bound) or compute.device != "cpu":
+        return {}
+    from dsgd_bench.fabric.mpi.raw_traffic import time_patterns
+
+    sent = communication.sent_fraction(trial.algorithm.settings, trial.problem.dtype)
+    seconds = time_patterns(
+        cast("MpiFabric", fabric),
+        [pattern],
+        round(nbytes * sent),
+        iterations=REPETITIONS,
+        budget_seconds=TIME_LIMIT_SECONDS,
+    )
+    return {"bare_traffic": {"form": pattern, "seconds": seconds[pattern]}}
+
+
+def reuse_preflight(
+    fabric: Fabric, earlier_trace: Path | None, provenance: dict[str, Any]
+) -> PreflightResult | None:
+    """Return the preflight result of an earlier trial of the same run; collective.
+
+    Testing asynchronous RMA progress takes half a second, which is as long as all other
+    overhead of a short trial. The result is None if hosts, cores, library or transport
+    differ. The progress thread is started if the earlier trial used it.
+
+    Only rank 0 reads `provenance` and `earlier_trace`, which must have as many ranks.
+    """
+    if fabric.kind == "virtual":
+        return None
+    local = None
+    if fabric.rank == 0 and earlier_trace:
+        local = _read_if_matching(earlier_trace, provenance)
+    verdict: PreflightResult | None = fabric.gather(local)[0]
+    if verdict is not None and verdict.thread:
+        fabric.start_progress()
+    return verdict
+
+
+def _read_if_matching(
+    earlier_trace: Path, provenance: dict[str, Any]
+) -> PreflightResult | None:
+    try:
+        stored, progress = reader.read_provenance(earlier_trace)
+        verdict = msgspec.convert(progress, PreflightResult)
+    except (TraceError, msgspec.ValidationError):
+        return None  # the preflight is then run again
+    current = valid_utf8(provenance)
+    if any(stored.get(name) != current.get(name) for name in MATCHING_KEYS):
+        return None
+    return structs.replace(verdict, trial=verdict.trial or earlier_trace.parent.name)
+
+
+def describe(
+    runtime: Runtime,
+    fabric: Fabric,
+    study: str,
+    verdict: PreflightResult,
+    provenance: dict[str, Any],
+) -> trace.TrialMetadata:
+    """Return the trace metadata that is known before the trial starts."""
+    trial, problem = runtime.trial, runtime.problem
+    algorithm = ALGORITHMS[trial.algorithm.kind]
+    scale = fabric.ledger.traffic.scale
+    sample = 0 if trial.measure.evaluate_every else trial.measure.sample
+    held = evaluated_held_out(problem, sample)
+    validation: dict[str, Any] = {"held_out_samples": held}
+    if metric := metric_of(problem):
+        validation["metric_name"] = metric.name
+    if caveats := extras_of(problem).caveats:
+        validation["workload_caveats"] = caveats
+    if settings := extras_of(problem).mixed_precision:
+        validation["mixed_precision"] = settings
+    return trace.TrialMetadata(
+        trial=trial,
+        study=study,
+        provenance=provenance | validation,
+        progress=verdict,
+        epoch_samples=problem.samples,
+        fabric=fabric.kind,
+        servers=algorithm.servers(trial.algorithm.settings, fabric.size),
+        staleness=algorithm.staleness,
+        model_bytes=round(problem.dimension * problem.dtype.itemsize * scale),
+        optimum=problem.optimum,
+    )

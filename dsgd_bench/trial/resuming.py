@@ -1,0 +1,121 @@
+"""Resuming from a checkpoint, unless the algorithm or optimizer would lose state."""
+
+from pathlib import Path
+
+from msgspec import Struct
+
+from dsgd_bench import trace
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import AlgorithmError, ConfigError
+from dsgd_bench.exchanges.checkpoint_state import INCOMPLETE
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.io import printing
+from dsgd_bench.plugins import loader
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
+from dsgd_bench.trial.optimizer import STATE_PREFIX
+
+ADAM_ARRAYS = "mean gradient", "mean square", "updates"
+
+OPTIMIZER_REMEDY = "keep only tensors, numbers, strings, lists and dicts in its state"
+PAUSE_REMEDY = "remove measure.evaluate_every and measure.checkpoint_interval"
+
+
+class StartingPoint(Struct, frozen=True):
+    """The checkpoint from which a rank starts, or the reason for discarding it.
+
+    Attributes
+    ----------
+    resumes : bool
+        Whether the run reads and writes checkpoints.
+    discarded_steps : int
+        This rank's steps in a checkpoint that lacks the state of `culprit`.
+    """
+
+    resumes: bool
+    checkpoint: Checkpoint | None = None
+    discarded_steps: int = 0
+    culprit: str = ""
+    remedy: str = ""
+
+    def check_restart_advanced(self, fabric: Fabric) -> None:
+        """Fail a restarted trial that would be requeued forever; collective."""
+        gained = fabric.ledger.steps - self.discarded_steps
+        if self.culprit and fabric.agree(gained, sum) <= 0:
+            raise AlgorithmError(
+                f"{self.culprit} loses state when stopped, and the restarted trial was "
+                "stopped again without getting further: give the job enough time for "
+                f"the whole trial, or {self.remedy}"
+            )
+
+
+def find_starting_point(
+    trial: Trial, folder: Path, fabric: Fabric, *, resumes: bool
+) -> StartingPoint:
+    """Read this rank's part of the latest checkpoint that rank 0 finds; collective."""
+    looks = resumes and fabric.rank == 0
+    path = fabric.gather(trace.checkpoint.find(folder) if looks else None)[0]
+    if path is None:
+        return StartingPoint(resumes)
+    saved = trace.checkpoint.read(path, fabric.rank, trial=trial_id(trial))
+    upgrade_optimizer_arrays(saved.arrays, trial, fabric)
+    if saved.trained:
+        return StartingPoint(resumes, saved)
+    culprit = remedy = ""
+    if trial.optimizer.uses_torch and fabric.agree(INCOMPLETE in saved.arrays, any):
+        culprit, remedy = f"optimizer {trial.optimizer.kind}", OPTIMIZER_REMEDY
+    elif loader.is_pinned(trial.algorithm.kind):  # the others pass contract ``resumes``
+        from dsgd_bench.trial import resume_probe  # lazy: it imports the simulator
+
+        if fabric.agree(fabric.rank == 0 and resume_probe.loses_state(trial), any):
+            culprit, remedy = f"algorithm {trial.algorithm.kind}", resume_probe.REMEDY
+    if not culprit:
+        return StartingPoint(resumes, saved)
+    if fabric.rank == 0:
+        printing.print_stderr(
+            f"warning: {culprit} loses state when stopped, so the trial restarts from "
+            f"step 0: {remedy}"
+        )
+    return StartingPoint(resumes, None, saved.step, culprit, remedy)
+
+
+def check_pausable(trial: Trial) -> None:
+    """Raise `ConfigError` if pauses would change the training of a plug-in."""
+    if not (trial.pauses and loader.is_pinned(trial.algorithm.kind)):
+        return
+    from dsgd_bench.trial import resume_probe  # lazy: it imports the simulator
+
+    if resume_probe.loses_state(trial):
+        raise ConfigError(
+            f"algorithm {trial.algorithm.kind} would lose state at every pause: "
+            f"{resume_probe.REMEDY}, or {PAUSE_REMEDY}"
+        )
+
+
+def upgrade_optimizer_arrays(arrays: Arrays, trial: Trial, fabric: Fabric) -> None:
+    """Rename the optimizer's `arrays`, or drop them if one is lost; collective.
+
+    Before format 5 they had no prefix, so an algorithm's array could replace one.
+    """
+    spec = trial.optimizer
+    if spec.uses_torch:
+        return
+    needed = {"velocity"} if spec.momentum else set()
+    needed.update(ADAM_ARRAYS if spec.kind != "sgd" else ())
+    former = {x for x in needed if x in arrays and STATE_PREFIX + x not in arrays}
+    if not fabric.agree(bool(former), any):
+        return
+    from dsgd_bench.trial import resume_probe  # lazy: it imports the simulator
+
+    kept = resume_probe.find_kept_names(trial) if fabric.rank == 0 else set()
+    lost = needed & fabric.gather(kept)[0]
+    renamed = {STATE_PREFIX + name: arrays.pop(name) for name in former - lost}
+    if not lost:
+        arrays.update(renamed)
+    elif fabric.rank == 0:
+        printing.print_stderr(
+            f"warning: the checkpoint of {trial.algorithm.kind} lacks the "
+            f"'{min(lost)}' of {spec.kind}, which release 0.5.0 and earlier did not "
+            "save, so the optimizer starts anew. Every earlier pause lost it too: for "
+            "a valid result, remove the trial's folder and run it again"
+        )
