@@ -1,6 +1,7 @@
 """The law that converts the statistics of marked gradients into a sample factor.
 
-With n workers, and s the batch of a worker divided by the critical batch:
+The factor is the samples to target divided by the least samples. With n workers, and
+s the batch of a worker divided by the critical batch:
 
     factor = 1 + n s                                 the global batch
              + a max(unseen - (n - 1) / 2, 0) s      late gradients
@@ -23,7 +24,7 @@ class Calibration(NamedTuple):
     """The fitted constants of the law.
 
     `scatter` is the factor by which a run may differ from the law with the weights of
-    its own workload.
+    its own workload. The interval of a weight is that for an unknown workload.
     """
 
     delay: Interval
