@@ -104,7 +104,7 @@ def test_kit_exports_all_imports_of_the_example_algorithms():
     text = (ROOT / "docs/developers/adding-an-algorithm.md").read_text()
     rows = re.findall(r"^ +\| .+ \| (`.+`) \| (.+) \|$", text, re.M)
     needed = set(re.findall(r"`(\w+)`", " ".join(exchanges for _, exchanges in rows)))
-    modules = {"buffers", "codecs"}  # the kit offers their functions instead
+    modules = {"buffers", "codecs", "facts", "ranges"}  # the kit offers their members
     for name in re.findall(r"[\w/]+\.py", " ".join(files for files, _ in rows)):
         source = ast.parse((ROOT / "dsgd_bench/algorithms" / name).read_text())
         for node in ast.walk(source):
