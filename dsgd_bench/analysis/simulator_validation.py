@@ -22,13 +22,7 @@ RESAMPLED = "resampled"
 
 @dataclass(frozen=True)
 class ValidationPair:
-    """One configuration, both measured and simulated.
-
-    Attributes
-    ----------
-    measured, simulated : ConfigSummary
-        The configuration's measured and simulated results.
-    """
+    """One configuration, both measured and simulated."""
 
     measured: ConfigSummary
     simulated: ConfigSummary

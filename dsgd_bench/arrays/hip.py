@@ -42,15 +42,7 @@ def open_linked_libraries(extension: str) -> ctypes.CDLL:
 
 
 class HipRuntime:
-    """Memory functions of the HIP runtime.
-
-    Parameters
-    ----------
-    library : ctypes.CDLL
-        The runtime that CuPy uses.
-    check_status : callable
-        Raises the error for a nonzero ``hipError_t``.
-    """
+    """Memory functions of the HIP runtime."""
 
     def __init__(
         self, library: ctypes.CDLL, check_status: Callable[[int], None]
@@ -87,15 +79,7 @@ class HipRuntime:
 
 
 class Hipblas:
-    """A `blas.Gemm` that runs ``hipblasGemmEx`` on the calling thread's stream.
-
-    Parameters
-    ----------
-    library : ctypes.CDLL
-        The hipBLAS that CuPy uses.
-    current_stream : callable
-        Returns the address of the calling thread's stream.
-    """
+    """A `blas.Gemm` that runs ``hipblasGemmEx`` on the calling thread's stream."""
 
     def __init__(self, library: ctypes.CDLL, current_stream: Callable[[], int]) -> None:
         self._library, self._current_stream = library, current_stream

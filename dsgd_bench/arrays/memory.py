@@ -183,13 +183,7 @@ class IpcVector:
 
 
 class PeerIpcVector:
-    """Another process's `IpcVector` vector, opened by its handle, length and dtype.
-
-    Attributes
-    ----------
-    vector : array
-        View of the other process's memory.
-    """
+    """Another process's `IpcVector` vector, opened by its handle, length and dtype."""
 
     def __init__(self, handle: IpcHandle, length: int, dtype: DTypeLike) -> None:
         self._address = runtime.ipcOpenMemHandle(handle, LAZY_PEER_ACCESS)

@@ -222,15 +222,7 @@ def dimensions(
 
 
 def expand(table: Table, sweep_dimensions: Sequence[Dimension]) -> Iterator[Table]:
-    """Yield one table per combination of the swept values.
-
-    Parameters
-    ----------
-    table : dict
-        A table that contains no lists of tables.
-    sweep_dimensions : sequence of Dimension
-        The `sweep_dimensions` of its `axes`.
-    """
+    """Yield one table per combination of the swept values."""
     for combination in itertools.product(*sweep_dimensions):
         result = copy.deepcopy(table)
         for path, value in itertools.chain(*combination):

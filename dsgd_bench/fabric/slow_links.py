@@ -72,15 +72,7 @@ def links_among(settings: SlowLinksSpec, ranks: Sequence[int]) -> SlowLinksSpec:
 
 
 class SlowLinkFabric(WrappedFabric):
-    """A fabric wrapper that delays transfers over the selected links.
-
-    Parameters
-    ----------
-    fabric : Fabric
-        The fabric that performs the transfers.
-    settings : SlowLinksSpec
-        The slow links with their latency and bandwidth.
-    """
+    """A fabric wrapper that delays transfers over the selected links."""
 
     def __init__(self, fabric: Fabric, settings: SlowLinksSpec) -> None:
         super().__init__(fabric)
@@ -151,13 +143,6 @@ OUT, IN = "out", "in"
 
 class SlowPorts:
     """The slow links of a rank and the time until which each is busy.
-
-    Parameters
-    ----------
-    fabric : Fabric
-        This rank's fabric, for its clock.
-    settings : SlowLinksSpec
-        The slow links with their latency and bandwidth.
 
     Attributes
     ----------

@@ -10,11 +10,6 @@ class StagingTimer:
 
     Any thread of a real rank enters it while it waits for a copy, or averages staged
     vectors. The simulator instead adds the intervals in which the bus or CPU is busy.
-
-    Parameters
-    ----------
-    now : callable
-        The rank's clock in seconds.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:

@@ -43,13 +43,6 @@ class EnergyMeter:
     RAPL counters wrap around every few minutes, so `read` must be called more often
     than that. GPUs without an energy counter are left out, unless `require_gpus` was
     called.
-
-    Parameters
-    ----------
-    powercap : Path
-        The sysfs directory of the RAPL zones.
-    library : str
-        Name of the NVML shared library.
     """
 
     def __init__(self, powercap: Path = POWERCAP, library: str = NVML) -> None:

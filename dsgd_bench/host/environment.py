@@ -230,15 +230,7 @@ def site_mpi(variables: Mapping[str, str]) -> str:
 
 
 def shadowing_warning(library: str | None, variables: Mapping[str, str]) -> str:
-    """Return a warning if a wheel's MPI library shadows the site's; empty otherwise.
-
-    Parameters
-    ----------
-    library : str or None
-        Path of the MPI library in this process.
-    variables : mapping
-        The environment variables.
-    """
+    """Return a warning if a wheel's MPI library shadows the site's; empty otherwise."""
     if not library or not library.startswith(sys.prefix + os.sep):
         return ""
     site = site_mpi(variables)

@@ -70,13 +70,7 @@ def read_namespace(path: Path) -> str:
 
 
 def unique_names(hosts: Iterable[HostIdentity]) -> list[str]:
-    """Return a unique host name per rank; a second host named ``a`` becomes ``a (2)``.
-
-    Parameters
-    ----------
-    hosts : iterable of HostIdentity
-        The host of each rank, in rank order.
-    """
+    """Return a unique host name per rank; a second host named ``a`` becomes ``a (2)``."""
     boot_ids: dict[str, list[str]] = {}
     result = []
     for host in hosts:

@@ -306,13 +306,6 @@ def bugs_of_planned_job(
 
     This serves planning and submission, which do not load MPI. The result is empty
     unless exactly one wheel provides an MPI library.
-
-    Parameters
-    ----------
-    ranks, nodes : int
-        Number of ranks and nodes of the planned job.
-    variables : mapping
-        The environment that its ranks will have.
     """
     wheel = installed_wheel()
     if wheel is None:
@@ -344,13 +337,7 @@ def parse_version(text: str) -> Version:
 
 
 def detect_networks(root: Path = Path("/")) -> frozenset[str]:
-    """Return the high-speed interconnects for which this host has devices.
-
-    Parameters
-    ----------
-    root : Path
-        Root of the file system.
-    """
+    """Return the high-speed interconnects for which this host has devices."""
     names = set()
     for pattern, name in NETWORK_DEVICES.items():
         if list(root.glob(pattern.lstrip("/"))):  # exhaust it to close the directories

@@ -30,11 +30,6 @@ def read(devices: Path = DEVICES, adapters: Path = ADAPTERS) -> tuple[float, flo
     counted. InfiniBand ports are added, because their transfers bypass the kernel.
     IPoIB devices are then skipped, as the port counters already include their traffic.
 
-    Parameters
-    ----------
-    devices, adapters : Path
-        The sysfs directories of network devices and InfiniBand adapters.
-
     Returns
     -------
     tuple of float

@@ -251,13 +251,7 @@ def _quotas_by_cgroup(quotas: Iterable[Mapping[str, float]]) -> dict[str, float]
 def usable_cores(
     cores: Sequence[Collection[int]], quotas: Sequence[Mapping[str, float]] = ()
 ) -> float:
-    """Return the total number of cores available to the ranks of one machine.
-
-    Parameters
-    ----------
-    cores, quotas : sequences
-        As in `oversubscribed_ranks`.
-    """
+    """Return the total number of cores available to the ranks of one machine."""
     bounds = [float(len(set().union(*cores)))]
     limits = _quotas_by_cgroup(quotas)
     bounds += [
@@ -298,13 +292,7 @@ def parse_cpu_list(text: str) -> set[int]:
 
 
 def describe_nodes(places: Sequence[LocalPlacement]) -> dict[str, str]:
-    """Describe the binding of ranks to CPUs and GPUs, with one entry per node.
-
-    Parameters
-    ----------
-    places : sequence of LocalPlacement
-        The placements of all ranks, in rank order.
-    """
+    """Describe the binding of ranks to CPUs and GPUs, with one entry per node."""
     nodes: dict[str, dict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     for rank, place in enumerate(places):
         binding = f"cpus {place.cpus}"

@@ -128,11 +128,6 @@ class _CapturedOutput:
     log : Path
         The log file; it is overwritten.
 
-    Attributes
-    ----------
-    sink : int
-        File descriptor that the command writes to.
-
     Raises
     ------
     LaunchError

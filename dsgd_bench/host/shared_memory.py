@@ -207,11 +207,6 @@ def remove_leftovers(folder: Path = SHM) -> list[str]:
     apply only if all processes of the machine are visible, and therefore not in a
     container. A record stays for as long as one of its `INIT_FILES` is in use.
 
-    Parameters
-    ----------
-    folder : Path
-        The shared-memory directory.
-
     Returns
     -------
     list of str

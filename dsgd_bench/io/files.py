@@ -82,13 +82,6 @@ def read_at_most(stream: IO[bytes], size: int) -> bytes:
 def read_bytes(path: Path, *, limit: int = MAX_READ_BYTES) -> bytes:
     """Return the content of a regular file, without blocking on a FIFO or device.
 
-    Parameters
-    ----------
-    path : Path
-        The file, or a link to it.
-    limit : int
-        Maximum file size in bytes.
-
     Raises
     ------
     OSError

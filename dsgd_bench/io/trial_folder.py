@@ -120,13 +120,7 @@ def shard_rank(shard: Path) -> int | None:
 
 
 class TrialFolder(Struct, frozen=True):
-    """The folder of one trial, which need not exist yet.
-
-    Attributes
-    ----------
-    path : Path
-        Path of the folder.
-    """
+    """The folder of one trial, which need not exist yet."""
 
     path: Path
 

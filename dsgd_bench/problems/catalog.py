@@ -48,17 +48,7 @@ LabeledImages: TypeAlias = list[tuple[Bytes, Bytes]]
 
 @dataclass(frozen=True)
 class PublishedFile:
-    """A published file.
-
-    Attributes
-    ----------
-    name : str
-        File name, without a directory.
-    md5 : str
-        MD5 checksum of the content, 32 hexadecimal digits.
-    nbytes : int
-        Size in bytes.
-    """
+    """A published file."""
 
     name: str
     md5: str

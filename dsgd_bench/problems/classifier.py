@@ -94,13 +94,6 @@ class ClassifierSettings:
 class Classifier(ProblemExtras):
     """A neural network trained on labeled data; see `Problem` for the methods.
 
-    Parameters
-    ----------
-    data : LabeledData
-        Training and held-out samples, on the host.
-    setup : ClassifierSettings
-        Common classifier settings.
-
     Raises
     ------
     ConfigError

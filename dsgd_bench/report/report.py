@@ -195,13 +195,6 @@ class Report:
     def draw(self, out: Path, kind: str) -> list[str]:
         """Draw only the figures of one kind, without writing the rest of the report.
 
-        Parameters
-        ----------
-        out : Path
-            Output folder of the report.
-        kind : str
-            Name of the figure kind, such as ``"winners"``.
-
         Returns
         -------
         list of str

@@ -159,15 +159,7 @@ class Verdict:
 def decide(
     configs: Sequence[ConfigSummary], invalid: Collection[str] = ()
 ) -> list[Verdict]:
-    """Return one verdict per condition of a study, in the order of its table.
-
-    Parameters
-    ----------
-    configs : sequence of ConfigSummary
-        All configurations of the study.
-    invalid : collection of str
-        Ids of the trials that fail verification.
-    """
+    """Return one verdict per condition of a study, in the order of its table."""
     conditions = split_by_condition(configs)
     any_slowdown = any(slowdown != "none" for _, slowdown in conditions)
     verdicts = []

@@ -449,13 +449,6 @@ def _max_worker_steps(
 def check_memory(costs: Sequence[TrialCost], processes: int = 1) -> None:
     """Reject simulated trials that do not fit in this machine's memory.
 
-    Parameters
-    ----------
-    costs : sequence of TrialCost
-        Cost estimates of the trials.
-    processes : int
-        Number of trials that are simulated in parallel.
-
     Raises
     ------
     ConfigError

@@ -52,13 +52,7 @@ from dsgd_bench.trial.standard.trial_length import count_rounds
 
 
 class SimulationProgress:
-    """Progress of one simulated trial, which can be queried at any time.
-
-    Attributes
-    ----------
-    trial : Trial
-        The trial being simulated.
-    """
+    """Progress of one simulated trial, which can be queried at any time."""
 
     def __init__(self, trial: Trial, world: World, shared: SharedState) -> None:
         self.trial = trial

@@ -38,11 +38,6 @@ LOCKING_VARIABLE = "HDF5_USE_FILE_LOCKING"
 def check_dataset(item: Any) -> None:
     """Reject a dataset whose declared size exceeds what its stored bytes can hold.
 
-    Parameters
-    ----------
-    item : h5py.Dataset
-        The HDF5 object to check.
-
     Raises
     ------
     ValueError

@@ -77,15 +77,7 @@ Arrays = dict[str, NDArray[np.float64]]
 
 
 def stored_names(names: Iterable[str], schema: int) -> dict[str, str]:
-    """Map the current name of each variable to its name in a file.
-
-    Parameters
-    ----------
-    names : iterable of str
-        Names of the datasets in the file.
-    schema : int
-        One of `READABLE_SCHEMAS`.
-    """
+    """Map the current name of each variable to its name in a file."""
     renamed = dict(RENAMED_VARIABLES) if schema < FIRST_CAUSAL_SCHEMA else {}
     if schema == 1:
         renamed["staleness"] = "changes"

@@ -57,19 +57,7 @@ class NetcdfWriter:
         units: str,
         description: str,
     ) -> None:
-        """Write a variable, with NaN as its fill value.
-
-        Parameters
-        ----------
-        name : str
-            Name of the variable.
-        values : array
-            The data, with one axis per entry of `dims`.
-        dims : sequence of str
-            Names of the variable's dimensions.
-        units, description : str
-            Values of the attributes ``units`` and ``long_name``.
-        """
+        """Write a variable, with NaN as its fill value."""
         if values.nbytes < MIN_COMPRESSED_BYTES:
             space = h5s.create_simple(values.shape)
             variable = h5d.create(

@@ -55,13 +55,6 @@ def access_error(path: Path, problem: str) -> AccessError:
 def translate_errors(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[None]:
     """Convert any exception in the ``with`` block into a `TraceError` about a file.
 
-    Parameters
-    ----------
-    path : Path
-        The file that is read in the block.
-    advice : str
-        Suggested remedy, which ends the error message.
-
     Raises
     ------
     TraceError
@@ -87,11 +80,6 @@ def translate_errors(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[None]
 def open_hdf5(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[h5py.File]:
     """Open an HDF5 file in a ``with`` block, after checking that it is safe to read.
 
-    Parameters
-    ----------
-    path, advice
-        As in `translate_errors`.
-
     Raises
     ------
     TraceError
@@ -113,11 +101,6 @@ class StoredVariable:
     The high-level API takes twice as long for the many variables of a trace.
     `open_hdf5` has already established that the dataset is numeric and has a plausible
     size.
-
-    Attributes
-    ----------
-    shape : tuple of int
-        Shape of the dataset.
     """
 
     def __init__(self, file: h5py.File, name: str) -> None:

@@ -13,15 +13,6 @@ def check_shapes(
 ) -> None:
     """Reject a trace whose variables disagree on the length of a dimension.
 
-    Parameters
-    ----------
-    shapes : mapping of str to tuple of int
-        Shape of each variable in the trace.
-    ranks : int
-        Number of ranks of the trial.
-    variables : mapping of str to Variable
-        Variable definitions of the trace's schema.
-
     Raises
     ------
     ValueError

@@ -43,11 +43,6 @@ class TrialLocator:
     A trial's folder is named after its id. Earlier versions assigned different ids to
     the same trials, so an existing folder is identified by the trial that it contains.
     A finished trial in such a folder is not rerun, and an unfinished one resumes there.
-
-    Attributes
-    ----------
-    study_folder : Path
-        The study's results folder.
     """
 
     def __init__(self, study_folder: Path) -> None:

@@ -320,13 +320,6 @@ def holm_significance(comparisons: Sequence[PairedComparison]) -> list[Significa
 def pairs_needed(comparison: PairedComparison, comparisons: int = 1) -> int | None:
     """Estimate the number of pairs needed to detect the currently observed difference.
 
-    Parameters
-    ----------
-    comparison : PairedComparison
-        The comparison so far.
-    comparisons : int
-        Number of comparisons in the test family.
-
     Returns
     -------
     int or None

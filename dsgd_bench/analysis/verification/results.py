@@ -33,15 +33,7 @@ class CheckResult:
 
 @dataclass(frozen=True)
 class TrialVerification:
-    """All checks of one trial.
-
-    Attributes
-    ----------
-    trial_id, label : str
-        Id and description of the trial.
-    checks : tuple of CheckResult
-        Results of the checks that apply to the trial.
-    """
+    """All checks of one trial."""
 
     trial_id: str
     label: str

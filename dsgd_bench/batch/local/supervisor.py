@@ -43,15 +43,7 @@ MAX_ALARM_SECONDS = 2**31 - 1
 
 
 class JobSupervisor:
-    """Supervisor that runs the script of one job and requeues it when needed.
-
-    Parameters
-    ----------
-    folder : Path
-        The folder of the job.
-    ticket : Ticket
-        Its place in the queue.
-    """
+    """Supervisor that runs the script of one job and requeues it when needed."""
 
     def __init__(self, folder: Path, ticket: Ticket) -> None:
         self._folder = folder

@@ -42,11 +42,6 @@ class SlurmJobLine(NamedTuple):
 def query_records(job_records: Mapping[Path, JobRecord]) -> dict[Path, str]:
     """Return each job's state from `combine_states`, or `UNCONFIRMED`.
 
-    Parameters
-    ----------
-    job_records : mapping of Path to JobRecord
-        Job records by folder, as returned by `records.read_records`.
-
     Raises
     ------
     LaunchError

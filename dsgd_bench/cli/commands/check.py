@@ -104,11 +104,6 @@ class CheckDisplay:
     command : str
         Command line that checks this algorithm, used to print how to reproduce a
         failure.
-
-    Attributes
-    ----------
-    failures : list of ContractResult
-        Results of the violated contracts.
     """
 
     def __init__(self, command: str) -> None:

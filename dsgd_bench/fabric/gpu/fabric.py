@@ -247,20 +247,7 @@ def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:
 
 
 class GpuFabric(WrappedFabric):
-    """A fabric for vectors in GPU memory.
-
-    Parameters
-    ----------
-    fabric : MpiFabric
-        The fabric over all ranks.
-    gpu : Gpu
-        This rank's GPU.
-    transport : GpuTransport
-        The result of `choose_transport`, identical on all ranks.
-    collectives : CollectivesLibrary
-    nccl : NcclCollectives, optional
-        The results of `choose_collectives`.
-    """
+    """A fabric for vectors in GPU memory."""
 
     def __init__(
         self,

@@ -58,13 +58,6 @@ def check_placement(nodes: Sequence[str], size: int) -> None:
 class RankGroup:
     """The group of one rank; the constructor and all methods are collective.
 
-    Parameters
-    ----------
-    world : MpiFabric
-        The fabric of all ranks.
-    size : int
-        Ranks per group, a divisor of their number.
-
     Attributes
     ----------
     size, index : int

@@ -33,15 +33,7 @@ class ModelBlock:
 
 
 class RawAllReduce:
-    """Raw-MPI baseline for an SGD step that averages gradients with an all-reduce.
-
-    Parameters
-    ----------
-    comm : MPI.Intracomm
-        All ranks.
-    x : array of shape (dim,)
-        Template for the model's shape and dtype.
-    """
+    """Raw-MPI baseline for an SGD step that averages gradients with an all-reduce."""
 
     def __init__(self, comm: MPI.Intracomm, x: Array) -> None:
         check_count(x.size)
@@ -66,11 +58,6 @@ class RawPairAverage:
         Two ranks; collective.
     x : array of shape (dim,)
         Initial model of this rank.
-
-    Attributes
-    ----------
-    memory : array of shape (dim,)
-        This rank's replica.
     """
 
     def __init__(self, comm: MPI.Intracomm, x: Array) -> None:

@@ -307,19 +307,7 @@ class VirtualFabric(VirtualRank):
 
 
 class _CollectiveCall:
-    """One rank's part in a collective, which the constructor enters.
-
-    Parameters
-    ----------
-    fabric : VirtualFabric
-        This rank's fabric.
-    kind : str
-        The collective operation.
-    nbytes : int
-        Size in bytes of each rank's result.
-    values : array
-        This rank's contribution.
-    """
+    """One rank's part in a collective, which the constructor enters."""
 
     def __init__(
         self, fabric: VirtualFabric, kind: Collective, nbytes: int, values: NDArray[Any]

@@ -18,15 +18,7 @@ from dsgd_bench.fabric.virtual.network import Interconnect
 
 
 class SimulatedGroupLink:
-    """The time and the bytes of a group's transfers, which run one after another.
-
-    Parameters
-    ----------
-    fabric : VirtualFabric
-        The worker's fabric.
-    backward_fraction : float
-        Share of the backward pass in a gradient's time.
-    """
+    """The time and the bytes of a group's transfers, which run one after another."""
 
     def __init__(self, fabric: VirtualFabric, backward_fraction: float) -> None:
         self._world, self.ledger = fabric.world, fabric.ledger

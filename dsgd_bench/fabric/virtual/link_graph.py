@@ -27,13 +27,6 @@ Endpoint: TypeAlias = range | str
 class LinkGraph:
     """A validated graph of the links between nodes and switches.
 
-    Parameters
-    ----------
-    network : NetworkSpec
-        A network whose topology is of kind ``cables``.
-    ranks : int
-        Number of ranks.
-
     Attributes
     ----------
     ports : list of (str, float)

@@ -24,15 +24,7 @@ from dsgd_bench.fabric.virtual.staging_costs import not_before
 
 
 class VirtualMessages:
-    """`base.Messages` in virtual time.
-
-    Parameters
-    ----------
-    fabric : VirtualRank
-        This rank.
-    channel : int
-        Channel number, identical on all ranks.
-    """
+    """`base.Messages` in virtual time."""
 
     def __init__(self, fabric: VirtualRank, channel: int) -> None:
         self._fabric, self._world = fabric, fabric.world

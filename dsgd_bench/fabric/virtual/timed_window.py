@@ -45,15 +45,6 @@ class TimedWindow:
     The cost is computed when an operation starts, so concurrent operations contend for
     ports. The data is copied in one piece on completion. If an operation needs the CPU
     of a busy target with no progress thread, it starts at the target's next MPI call.
-
-    Parameters
-    ----------
-    fabric : VirtualRank
-        This rank.
-    parts : list of array
-        The window memory of each rank.
-    network : Interconnect
-        The cost model.
     """
 
     def __init__(

@@ -42,15 +42,7 @@ ROUTES: dict[str, Callable[[int, int, int, int], list[LinkEnds]]] = {
 
 
 class BuiltInTopology:
-    """The links between groups of nodes in a built-in topology; see `TopologySpec`.
-
-    Parameters
-    ----------
-    network : NetworkSpec
-        Provides the topology.
-    ports : int
-        Total number of NICs on all nodes.
-    """
+    """The links between groups of nodes in a built-in topology; see `TopologySpec`."""
 
     def __init__(self, network: NetworkSpec, ports: int) -> None:
         spec = network.topology

@@ -61,17 +61,6 @@ class MapShape:
 class FeatureMaps(kernels.MapBuffer):
     """Zero-initialized feature maps of `count` images.
 
-    Parameters
-    ----------
-    shape : MapShape
-        Shape of one image.
-    count : int
-        Number of images.
-    device : Device
-        Device on which to allocate.
-    dtype : dtype
-        Element type.
-
     Attributes
     ----------
     flat : array of shape (channels, count * shape.image)
@@ -165,15 +154,7 @@ class FeatureMaps(kernels.MapBuffer):
 
 
 class ScratchArena:
-    """Scratch memory that layers use in turn, sized for the largest request.
-
-    Parameters
-    ----------
-    device : Device
-        Device on which to allocate.
-    dtype : dtype
-        Element type.
-    """
+    """Scratch memory that layers use in turn, sized for the largest request."""
 
     def __init__(self, device: Device, dtype: DTypeLike) -> None:
         self._xp: ModuleType = device.xp

@@ -177,15 +177,7 @@ class PooledConvolution:
 
 
 class Flatten:
-    """Flattens feature maps to one CHW row per image; see `Layer` for the methods.
-
-    Parameters
-    ----------
-    values, grad_in : FeatureMaps
-        Input and its gradient.
-    rows, grad_out : array of shape (images, channels * height * width)
-        Output and its gradient.
-    """
+    """Flattens feature maps to one CHW row per image; see `Layer` for the methods."""
 
     part = slice(0, 0)
 

@@ -99,21 +99,6 @@ class ClassificationTask:
     """Cross-entropy and accuracy of a module's logits; see `Task` for the methods.
 
     A sample may have one label per element, as in language modeling.
-
-    Parameters
-    ----------
-    name : str
-        Value of the problem setting ``module``.
-    module : torch.nn.Module
-        The module that it names.
-    data : LabeledData
-        Training and held-out samples, on the host.
-    shape : tuple of int
-        Shape of one sample.
-    placement : ModulePlacement
-        Device and precision.
-    evaluation_batch : int
-        Maximum number of samples in a batch during evaluation.
     """
 
     key = "module"

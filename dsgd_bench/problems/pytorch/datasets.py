@@ -41,17 +41,6 @@ STATISTICS_BATCH, STATISTICS_BATCH_BYTES = 32, 32 * 2**20
 class DatasetSamples:
     """Samples that are read from a dataset for each batch; see `Samples`.
 
-    Parameters
-    ----------
-    workload : Workload
-        The validated workload.
-    part : str
-        ``"train"`` or ``"validation"``.
-    code : UserCode
-        Reports errors of the workload.
-    placement : ModulePlacement
-        Device and floating-point type of the batches.
-
     Attributes
     ----------
     pool : LoaderPool or None

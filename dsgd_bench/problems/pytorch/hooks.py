@@ -19,15 +19,6 @@ class BackwardPass:
     The pass runs in the calling thread, and a hook reports immediately. On a GPU the
     kernels are then only queued, but the callback queues its work on the same stream.
     No parameter therefore needs an event or a synchronization.
-
-    Parameters
-    ----------
-    views : ParameterViews
-        Views of the trainable parameters.
-    guard : ParameterGuard
-        Their guard, for error messages.
-    context : TorchContext
-        The context on whose stream the passes run.
     """
 
     def __init__(

@@ -93,13 +93,6 @@ class ParameterViews:
         Parameters in their order in the flat vector.
     channels_last : bool
         Whether the vector stores convolution weights with their input channels last.
-
-    Attributes
-    ----------
-    parameters : list of torch.nn.Parameter
-        The parameters, in that order.
-    slices : list of slice
-        Slice of each parameter in the flat vector.
     """
 
     def __init__(
@@ -203,11 +196,6 @@ class TorchContext:
     purpose : str
         Selects the stream. An optimizer has its own, because a helper thread may take a
         step during a gradient.
-
-    Attributes
-    ----------
-    device : torch.device
-        The equivalent PyTorch device.
     """
 
     def __init__(self, device: Device, purpose: str = "gradient") -> None:

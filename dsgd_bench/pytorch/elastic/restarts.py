@@ -108,11 +108,6 @@ class Restarts:
     """Keeps a rank's state when its attempt ends, and restores it in the next one.
 
     The constructor is collective. Use `create`.
-
-    Attributes
-    ----------
-    origin : float
-        See `Summary`.
     """
 
     def __init__(self, trainee: Trainee, agent: int, origin: float | None) -> None:

@@ -92,13 +92,6 @@ class GradientStager:
     """`StagedGradient` of one rank.
 
     The order is fixed, so it does not matter in which order a rank's hooks fire.
-
-    Parameters
-    ----------
-    model : LocalModel
-        The user's model.
-    vector : array of shape (dim,)
-        Receives the copies.
     """
 
     on_staged: Callable[[], None]

@@ -150,17 +150,6 @@ def check_same_setup(
 class DistributedRun:
     """Runs an algorithm on one of several ranks; the constructor is collective.
 
-    Parameters
-    ----------
-    fabric : MpiFabric
-        The fabric of all ranks that run the algorithm.
-    model : LocalModel
-        The user's model.
-    optimizers : sequence of torch.optim.Optimizer
-        The user's optimizers.
-    settings : LoopSettings
-        The algorithm and its settings.
-
     Attributes
     ----------
     steps : int

@@ -37,13 +37,7 @@ POINT, START, END = "POINT_IN_TIME", "INTERVAL_START", "INTERVAL_END"
 
 
 def mllog_lines(trace: "Trace") -> Iterator[str]:
-    """Yield the log lines of one finished trial in chronological order.
-
-    Parameters
-    ----------
-    trace : Trace
-        A merged trace.
-    """
+    """Yield the log lines of one finished trial in chronological order."""
     log, row = _LogFormatter(_wall_clock(trace)), summarize(trace).at_first_crossing()
     if trace.trial.failures.rolls_back:
         trace = rollback.on_elapsed_clock(trace, rollback.rollback_of(trace))

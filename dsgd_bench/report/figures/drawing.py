@@ -140,12 +140,6 @@ class RenderedFigure:
 def draw(plan: FigurePlan, formats: Sequence[str] = ()) -> RenderedFigure:
     """Write a figure as PNG and its data as CSV, and render SVG for the HTML page.
 
-    Parameters
-    ----------
-    plan : FigurePlan
-    formats : sequence of str
-        Additional file formats, such as ``"pdf"``.
-
     Raises
     ------
     OSError

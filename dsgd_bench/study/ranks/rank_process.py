@@ -346,17 +346,6 @@ def launch_subcommand(
 ) -> int:
     """Launch a dsgd-bench subcommand on `ranks` ranks; return the exit status.
 
-    Parameters
-    ----------
-    machine : Machine
-        The machine whose launcher is used.
-    ranks : int
-        Number of ranks.
-    arguments : list of str
-        The subcommand and its arguments.
-    on_line : callable
-        Called with each line of output.
-
     Raises
     ------
     LaunchError
@@ -532,13 +521,6 @@ def prepare_process() -> None:
 
 def check_links(machine: Machine, names: Sequence[str]) -> None:
     """Reject host names in ``[links]`` that match no host of this trial or batch job.
-
-    Parameters
-    ----------
-    machine : Machine
-        The machine file.
-    names : sequence of str
-        The host of every rank.
 
     Raises
     ------

@@ -31,13 +31,6 @@ TIMEOUT_SECONDS = 60
 def cleanup_command(machine: Machine, variables: Mapping[str, str]) -> list[str]:
     """Return the command that removes stale segments from all nodes of this job.
 
-    Parameters
-    ----------
-    machine : Machine
-        The machine whose launcher starts the ranks.
-    variables : mapping
-        The environment.
-
     Returns
     -------
     list of str

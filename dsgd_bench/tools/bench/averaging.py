@@ -53,15 +53,7 @@ ranks, compared with raw MPI calls."""
 
 @dataclass(frozen=True)
 class AverageOptions(BenchmarkOptions):
-    """Options of ``dsgd-bench bench average``.
-
-    Attributes
-    ----------
-    sizes : tuple of int
-        Model sizes in bytes.
-    ranks, iterations, warm_up, percentiles, full, argv
-        See `BenchmarkOptions`.
-    """
+    """Options of ``dsgd-bench bench average``."""
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
 

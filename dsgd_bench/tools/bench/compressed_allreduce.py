@@ -47,19 +47,7 @@ class AllReduceTimings:
 def measure(
     fabric: "MpiFabric", nbytes: int, share: float, options: BenchmarkOptions
 ) -> Iterator[AllReduceTimings]:
-    """Time each codec interleaved with the uncompressed all-reduce. Collective.
-
-    Parameters
-    ----------
-    fabric : MpiFabric
-        This rank's fabric.
-    nbytes : int
-        Size of the float32 vector in bytes.
-    share : float
-        Fraction of elements that sparsifying codecs send.
-    options : BenchmarkOptions
-        Numbers of timed and warm-up iterations.
-    """
+    """Time each codec interleaved with the uncompressed all-reduce. Collective."""
     x = rng.generator(0, "bench", fabric.rank).random(max(1, nbytes // 4), np.float32)
     codec: CodecName
     for codec in CODECS:

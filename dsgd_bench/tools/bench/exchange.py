@@ -51,15 +51,7 @@ transport, compared with plain C loops over shared memory."""
 
 @dataclass(frozen=True)
 class ExchangeOptions(BenchmarkOptions):
-    """Options of ``dsgd-bench bench exchange``.
-
-    Attributes
-    ----------
-    sizes : tuple of int
-        Model sizes in bytes.
-    ranks, iterations, warm_up, percentiles, full, argv
-        See `BenchmarkOptions`.
-    """
+    """Options of ``dsgd-bench bench exchange``."""
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
     iterations: int = 20

@@ -43,19 +43,7 @@ LAYERS = ((784, 1024), (1024, 1024), (1024, 10))
 
 @dataclass(frozen=True)
 class TorchUpdate:
-    """The `torch.optim` step that is equivalent to a kernel, on the same vectors.
-
-    Attributes
-    ----------
-    optimizer : str
-        Name of the class in `torch.optim`.
-    settings : dict
-        Its keyword arguments.
-    model, gradient : Array
-        The parameter and its gradient.
-    state : dict of str to Array
-        The optimizer's state vectors, by their names in PyTorch.
-    """
+    """The `torch.optim` step that is equivalent to a kernel, on the same vectors."""
 
     optimizer: str
     settings: dict[str, Any]

@@ -44,19 +44,7 @@ class BenchmarkOptions:
 
 
 class BenchmarkParser(argparse.ArgumentParser):
-    """Argument parser with the options that all benchmarks share.
-
-    Parameters
-    ----------
-    name : str
-        Name of the benchmark.
-    description : str
-        Description for the help, which is not rewrapped.
-    example : str
-        Options of the example command in the help.
-    iterations, warm_up : int
-        Defaults of ``-i`` and ``-x``.
-    """
+    """Argument parser with the options that all benchmarks share."""
 
     def __init__(
         self,

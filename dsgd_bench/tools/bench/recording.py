@@ -350,17 +350,7 @@ def format_results(
     close_seconds: float,
     options: RecordingOptions,
 ) -> list[str]:
-    """Return the tables, the figures of merit and the command, as lines.
-
-    Parameters
-    ----------
-    by_rank : sequence of RecordingMeasurements
-        Measurements by rank.
-    close_seconds : float
-        Seconds per `close_step` call.
-    options : RecordingOptions
-        The benchmark's options.
-    """
+    """Return the tables, the figures of merit and the command, as lines."""
     untraced = [step for measurements in by_rank for step in measurements.untraced]
     traced = [step for measurements in by_rank for step in measurements.traced]
     flushes = [seconds for measurements in by_rank for seconds in measurements.flushes]

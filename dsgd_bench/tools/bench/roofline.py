@@ -52,15 +52,7 @@ class Roofline:
     flop_rate: float
 
     def lower_bound(self, *, nbytes: float, operations: float) -> float:
-        """Return the lower bound, assuming that arithmetic and memory traffic overlap.
-
-        Parameters
-        ----------
-        nbytes : float
-            Bytes that must be read or written.
-        operations : float
-            Additions and multiplications.
-        """
+        """Return the lower bound, assuming that arithmetic and memory traffic overlap."""
         return max(nbytes / self.bandwidth, operations / self.flop_rate)
 
 

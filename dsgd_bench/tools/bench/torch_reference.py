@@ -34,19 +34,7 @@ CAST_TYPES = {"fp16": torch.float16, "bfloat16": torch.bfloat16}
 
 
 class TorchReference:
-    """One network in PyTorch, in eager and compiled mode.
-
-    Parameters
-    ----------
-    case : NetworkCase
-        The network.
-    data : LabeledData
-        The samples, in host memory.
-    device : Device
-        Device to compute on.
-    precision : str
-        Precision of float32 GPU products: ``"float32"``, ``"tf32"`` or ``"bfloat16"``.
-    """
+    """One network in PyTorch, in eager and compiled mode."""
 
     def __init__(
         self, case: NetworkCase, data: LabeledData, device: Device, precision: str

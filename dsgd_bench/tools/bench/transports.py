@@ -42,19 +42,7 @@ MPI, by CUDA IPC and by NCCL."""
 
 @dataclass(frozen=True)
 class TransportOptions(BenchmarkOptions):
-    """Options of ``dsgd-bench bench transports``.
-
-    Attributes
-    ----------
-    sizes : tuple of int
-        Model sizes in bytes.
-    device : str
-        ``"cuda"``, or ``"cpu"`` to measure host memory only.
-    json : Path or None
-        Output file for all samples.
-    ranks, iterations, warm_up, percentiles, full, argv
-        See `BenchmarkOptions`.
-    """
+    """Options of ``dsgd-bench bench transports``."""
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
     device: str = "cuda"

@@ -53,15 +53,6 @@ def differences_table(
     """Return a table of when both sets were run and how their environments differ.
 
     A cell lists several values if the runs of that set differ among themselves.
-
-    Parameters
-    ----------
-    names : (str, str)
-        Display names of the two sets.
-    before, after : sequence of RunMetrics
-        The runs that are compared.
-    settings : mapping, optional
-        Further differences, which are listed first.
     """
     cells: list[tuple[str, ...]] = [
         ("results", *names),

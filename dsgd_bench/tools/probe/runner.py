@@ -54,18 +54,6 @@ MEMORY_FRACTION = 0.8
 class Probe:
     """One rank of a probe run; the constructor is collective.
 
-    Parameters
-    ----------
-    fabric : MpiFabric
-        This rank's fabric.
-    options : ProbeOptions
-        The command-line options.
-
-    Attributes
-    ----------
-    stages : int
-        Number of measurement stages.
-
     Raises
     ------
     ConfigError
@@ -334,13 +322,7 @@ def _identify_nodes(fabric: "MpiFabric") -> list[Any]:
 
 
 def choose_pairs(nodes: Sequence[Any]) -> dict[str, tuple[int, int]]:
-    """Pair rank 0 with the first other rank on its node and the first on another node.
-
-    Parameters
-    ----------
-    nodes : sequence
-        The node identifier of each rank.
-    """
+    """Pair rank 0 with the first other rank on its node and the first on another node."""
     same_node = [node == nodes[0] for node in nodes]
     chosen = {}
     for name, is_local in ((INTRA_NODE, True), (INTER_NODE, False)):

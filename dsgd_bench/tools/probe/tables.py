@@ -29,15 +29,7 @@ PROGRESS_TITLE = "Asynchronous RMA progress"
 
 
 def format_latencies(title: str, by_operation: Mapping[str, SampleSeries]) -> list[str]:
-    """Format the median times of all operations, with one row per size.
-
-    Parameters
-    ----------
-    title : str
-        Heading of the table.
-    by_operation : mapping
-        The series of each operation, by name.
-    """
+    """Format the median times of all operations, with one row per size."""
     medians = {
         name: dict(zip(series.sizes, series.measured().medians, strict=True))
         for name, series in by_operation.items()

@@ -71,15 +71,6 @@ SENSITIVITY_FACTOR = 4.0
 def build_study(conditions: Conditions, repeats: int, samples: int = 0) -> Study:
     """Return the study that compares the algorithms under the given conditions.
 
-    Parameters
-    ----------
-    conditions : Conditions
-        The conditions to simulate.
-    repeats : int
-        Number of repetitions of each algorithm.
-    samples : int
-        Minimum size of the proxy workload's training set.
-
     Raises
     ------
     ConfigError

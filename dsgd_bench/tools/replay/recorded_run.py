@@ -70,11 +70,6 @@ class ReplayScenario:
 class RecordedRun:
     """The timings of a recorded run that a replay needs.
 
-    Parameters
-    ----------
-    path : Path
-        Path of the run's trace.
-
     Attributes
     ----------
     trace : Trace
