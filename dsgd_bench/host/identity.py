@@ -70,7 +70,7 @@ def read_namespace(path: Path) -> str:
 
 
 def unique_names(hosts: Iterable[HostIdentity]) -> list[str]:
-    """Return a unique host name per rank; a second host named ``a`` becomes ``a (2)``."""
+    """Return a unique host name per rank; a second host ``a`` becomes ``a (2)``."""
     boot_ids: dict[str, list[str]] = {}
     result = []
     for host in hosts:

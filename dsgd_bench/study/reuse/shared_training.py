@@ -24,7 +24,7 @@ from dsgd_bench.trace.trials import TrialLocator
 
 
 class SharedTraining:
-    """The trials of a study and of its results folder, by the training that they need."""
+    """The trials of a study and its results folder, by the training that they need."""
 
     def __init__(self, planned: Sequence[Trial], places: TrialLocator) -> None:
         self._planned, self._places = planned, places

@@ -52,7 +52,7 @@ class Roofline:
     flop_rate: float
 
     def lower_bound(self, *, nbytes: float, operations: float) -> float:
-        """Return the lower bound, assuming that arithmetic and memory traffic overlap."""
+        """Return the lower bound if arithmetic and memory traffic overlap."""
         return max(nbytes / self.bandwidth, operations / self.flop_rate)
 
 

@@ -322,7 +322,7 @@ def _identify_nodes(fabric: "MpiFabric") -> list[Any]:
 
 
 def choose_pairs(nodes: Sequence[Any]) -> dict[str, tuple[int, int]]:
-    """Pair rank 0 with the first other rank on its node and the first on another node."""
+    """Pair rank 0 with the first other rank on its node and the first on another."""
     same_node = [node == nodes[0] for node in nodes]
     chosen = {}
     for name, is_local in ((INTRA_NODE, True), (INTER_NODE, False)):
