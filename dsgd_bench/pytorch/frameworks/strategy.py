@@ -12,6 +12,7 @@ from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
+import lightning
 import torch
 from lightning.fabric.utilities.data import _auto_add_worker_init_fn
 from lightning.pytorch import Callback, callbacks
@@ -159,6 +160,7 @@ class DistributedStrategy(DDPStrategy):
         timeout: timedelta = timedelta(minutes=30),
         **ddp_options: Any,
     ) -> None:
+        unsupported.warn_of_untested_version(lightning)
         environment = _MpiEnvironment()
         for name in ddp_options:
             raise unsupported.keyword_error(self, name)

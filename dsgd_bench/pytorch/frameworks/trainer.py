@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import torch
+import transformers
 from transformers import Trainer, TrainerCallback
 from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME
 from transformers.trainer_jit_checkpoint import JITCheckpointCallback
@@ -84,6 +85,7 @@ class DistributedTrainer(Trainer):
         balance: bool | Mapping[str, Any] = False,
         **kwargs: Any,
     ) -> None:
+        unsupported.warn_of_untested_version(transformers)
         self._method = Method(algorithm, settings, balance)
         self._balanced_loader: Any = None
         self._weights_by_tokens = False

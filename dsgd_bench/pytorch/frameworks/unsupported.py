@@ -3,11 +3,13 @@
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from types import ModuleType
 
 import torch
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.pytorch.frameworks.balanced import loaders
+from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.optimizer import DistributedOptimizer
 
 DEEPSPEED, FSDP, MEGATRON = "DeepSpeed", "the framework's FSDP", "Megatron-LM"
@@ -21,6 +23,19 @@ LAUNCH_VARIABLES = {
     MODEL_PARALLEL: "ACCELERATE_USE_PARALLELISM_CONFIG",
 }
 """The variables through which ``accelerate launch`` selects a kind of parallelism."""
+
+TESTED_MAJOR_VERSIONS = {"lightning": "2", "transformers": "5"}
+
+
+def warn_of_untested_version(framework: ModuleType) -> None:
+    """Warn once per job if a framework has a major version that was never tested."""
+    name, version = framework.__name__, framework.__version__
+    tested = TESTED_MAJOR_VERSIONS[name]
+    if version.partition(".")[0] != tested and world.get_rank() == 0:
+        world.warn_once(
+            f"{name} {version} is untested, and the adapter uses private members of "
+            f"version {tested}: check the results, or install '{name}=={tested}.*'"
+        )
 
 
 def reject_parallelism(kind: str, where: str) -> ConfigError:
