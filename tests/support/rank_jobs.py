@@ -1,11 +1,11 @@
 """MPI jobs that stay alive between tests, and run one named check at a time.
 
-The cases of a test function share a launch. A check that fails ends its job, and the
+The cases of a test file share a launch. A check that fails ends its job, and the
 next case starts another. `rank_checks` is the ranks' side.
 
-A check of `DistributedOptimizer` is a function in ``tests/support/loop_*.py`` that all
-ranks run. To add one, write the function and list its name in the test file. Each check
-is one test case, and a launch runs only the selected ones:
+A check is a function in ``tests/integration/torch/ranks/`` that all ranks run. To add
+one, write the function and list its name in the test file. Each check is one test case,
+and a launch runs only the selected ones:
 
     pytest tests/integration/torch/test_torch_loop_ranks.py -k 2-equals_ddp
 """
@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -25,19 +25,27 @@ from tests.support import warm_ranks
 from tests.support.paths import ROOT
 from tests.support.user_scripts import shared_core_environment
 
+PROGRAMS = "tests.integration.torch.ranks"
+
 CHECK_SECONDS = 600
 EXIT_SECONDS = 60
 POLL_SECONDS = 0.02
 
 
-def check_cases(ranks: int, checks: Sequence[str], ci: bool = True) -> list[object]:
-    """Return a ``(ranks, check)`` case for each check; CI runs all or none of them."""
-    marks = [pytest.mark.ci] * ci
-    return [pytest.param(ranks, c, id=f"{ranks}-{c}", marks=marks) for c in checks]
+def check_cases(
+    ranks: int, checks: Sequence[str], ci: Sequence[str] = ()
+) -> list[object]:
+    """Return a ``(ranks, check)`` case for each check; CI runs those in `ci`."""
+    assert set(ci) <= set(checks), "CI's sample names an unknown check"
+    marks = dict.fromkeys(ci, pytest.mark.ci)
+    return [
+        pytest.param(ranks, check, id=f"{ranks}-{check}", marks=marks.get(check, ()))
+        for check in checks
+    ]
 
 
 class RankJob:
-    """A module of `tests.support` on several ranks, started without ``-m mpi4py``.
+    """A module of `PROGRAMS` on several ranks, started without ``-m mpi4py``.
 
     With `on_gpus`, the ranks have emulated GPUs unless PyTorch supports real ones.
     """
@@ -47,9 +55,7 @@ class RankJob:
         self._path = Path(self._folder.name)
         self._requests = 0
         command = launch.launcher_command(ranks, Machine(), sys.executable)
-        command += warm_ranks.module_command(
-            f"tests.integration.torch.ranks.{module}", on_gpus
-        )
+        command += warm_ranks.module_command(f"{PROGRAMS}.{module}", on_gpus)
         command += ["--serve", str(self._path)]
         logs = self._path / "stdout", self._path / "stderr"
         with logs[0].open("w") as stdout, logs[1].open("w") as stderr:
@@ -122,10 +128,8 @@ class SharedJob:
         self._key: tuple[object, ...] = ()
         self._job: RankJob | None = None
 
-    def get(
-        self, owner: Callable[..., None], ranks: int, module: str, on_gpus: bool = False
-    ) -> RankJob:
-        key = owner, ranks, module, on_gpus
+    def get(self, ranks: int, module: str, on_gpus: bool = False) -> RankJob:
+        key = ranks, module, on_gpus
         if self._job is None or not self._job.is_alive or key != self._key:
             self.close()
             self._key, self._job = key, RankJob(ranks, module, on_gpus)

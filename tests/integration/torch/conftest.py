@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from functools import partial
 
 import pytest
 
@@ -17,17 +16,13 @@ def shared_job() -> Iterator[SharedJob]:
 
 
 @pytest.fixture
-def job(
-    request: pytest.FixtureRequest, shared_job: SharedJob
-) -> Callable[[int, str], RankJob]:
-    """Return ``job(ranks, module)``, one launch for all cases of a test function."""
-    return partial(shared_job.get, request.function)
+def job(shared_job: SharedJob) -> Callable[[int, str], RankJob]:
+    """Return ``job(ranks, module)``, one launch for consecutive cases of a file."""
+    return shared_job.get
 
 
 @pytest.fixture
-def gpu_job(
-    request: pytest.FixtureRequest, shared_job: SharedJob
-) -> Callable[[int, str], RankJob]:
+def gpu_job(shared_job: SharedJob) -> Callable[[int, str], RankJob]:
     """Return a function like `job`, whose ranks have a real or emulated GPU each."""
     torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
@@ -35,6 +30,6 @@ def gpu_job(
         gpus, reason = torch.cuda.device_count(), emulated_cuda.why_unavailable()
         if reason and gpus < ranks:
             pytest.skip(f"there are {gpus} GPUs for {ranks} ranks, and {reason}")
-        return shared_job.get(request.function, ranks, module, on_gpus=True)
+        return shared_job.get(ranks, module, on_gpus=True)
 
     return get

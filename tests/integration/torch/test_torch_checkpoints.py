@@ -18,6 +18,12 @@ CHECKS = (
     "a_state_without_settings_repeats_no_outer_step",
     "full-disk",  # it ends the launch
 )
+IN_CI = (
+    "a_signal_to_one_rank_leads_to_one_checkpoint",
+    "a_failed_write_leaves_the_earlier_checkpoint",
+    "full-disk",
+)
+
 CAN_MEASURE = platform.libc_ver()[0] == "glibc" and os.access(
     "/proc/self/clear_refs", os.W_OK
 )
@@ -27,7 +33,7 @@ CAN_MEASURE = platform.libc_ver()[0] == "glibc" and os.access(
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("ranks", "check"),
-    [*check_cases(2, CHECKS), *check_cases(3, CHECKS[1:7], ci=False)],
+    [*check_cases(2, CHECKS, IN_CI), *check_cases(3, CHECKS[1:7])],
 )
 def test_checkpoints(job, ranks, check):
     if "memory" in check and not CAN_MEASURE:

@@ -35,6 +35,7 @@ sys.exit(child.exitcode)
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(signal, "sigtimedwait"), reason="macOS lacks it")
 @pytest.mark.parametrize("method", ["forkserver", "spawn", "fork"])
+@pytest.mark.ci
 def test_a_child_obeys_only_its_rank(method):
     command = [sys.executable, "-c", PROGRAM, method]
     subprocess.run(command, cwd=ROOT, start_new_session=True, timeout=300, check=True)

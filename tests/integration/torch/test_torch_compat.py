@@ -20,6 +20,12 @@ from tests.integration.compat.released_data import (
 from tests.support.rank_jobs import check_cases
 
 GATHERED = "gathered_sampler_states_resume"
+CHECKS = (
+    "later_states_resume",
+    "sampler_states_resume",
+    GATHERED,
+    "checkpoint_files_resume",
+)
 
 
 def test_the_public_interface_is_offered():
@@ -51,11 +57,7 @@ def test_a_saved_model_has_a_version(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("ranks", "check"),
-    [
-        *check_cases(2, ["later_states_resume", "sampler_states_resume", GATHERED]),
-        *check_cases(2, ["checkpoint_files_resume"]),
-        *check_cases(3, [GATHERED], ci=False),
-    ],
+    [*check_cases(2, CHECKS, ci=CHECKS), *check_cases(3, [GATHERED])],
 )
 def test_released_loop_states(job, ranks, check):
     job(ranks, "loop_released").check(check)

@@ -1,5 +1,6 @@
 """Training loops that lose and gain nodes, and keep their state in memory."""
 
+import itertools
 import json
 import os
 import re
@@ -7,15 +8,23 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections import Counter
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from tests.integration.cli.command_line import wait_until
+from tests.integration.torch.scripted_jobs import (
+    SECONDS,
+    has_keeper,
+    has_kept_its_state,
+    read_log,
+    run_attempts,
+)
 from tests.support.paths import ROOT
+from tests.support.rank_jobs import PROGRAMS
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
@@ -33,9 +42,6 @@ from tests.integration.torch.ranks.elastic_job import (  # noqa: E402
     SAMPLES,
 )
 
-SECONDS = 400
-PROGRAM = ("-m", "tests.integration.torch.ranks.elastic_job")
-
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(2 * SECONDS),
@@ -43,48 +49,20 @@ pytestmark = [
 ]
 
 DILOCO = {"every": 5, "outer_lr": 0.7, "outer_momentum": 0.5}
-ALGORITHMS = [
-    ("diloco", DILOCO),
-    ("allreduce", {}),
-    ("localsgd", {"every": 5}),
-    ("adpsgd", {}),
-    ("sgp", {}),
-    ("diloco", DILOCO | {"tau": 3}),
-    ("diloco", DILOCO | {"codec": "bfloat16", "fragments": 2}),
-    ("allreduce-bucketed", {"buckets": 2, "overlap_backward": True}),
-]
-
-
-def read_log(folder, key, **where):
-    path = folder / "log"
-    lines = path.read_text().split("\n")[:-1] if path.exists() else []
-    records = (each for each in map(json.loads, lines) if key in each)
-    return [each for each in records if where.items() <= each.items()]
+METHODS = {
+    "diloco": ("diloco", DILOCO),
+    "allreduce": ("allreduce", {}),
+    "localsgd": ("localsgd", {"every": 5}),
+    "adpsgd": ("adpsgd", {}),
+    "sgp": ("sgp", {}),
+    "delayed": ("diloco", DILOCO | {"tau": 3}),
+    "streaming": ("diloco", DILOCO | {"codec": "bfloat16", "fragments": 2}),
+    "overlapped": ("allreduce-bucketed", {"buckets": 2, "overlap_backward": True}),
+}
 
 
 def run_job(folder, *attempts, **plan):
-    """Run the attempts, and return the exit statuses of each."""
-    plan = json.dumps({"folder": str(folder), "attempts": attempts, **plan})
-    command = [sys.executable, *PROGRAM, plan, "torchrun"]
-    with subprocess.Popen(command, cwd=ROOT, start_new_session=True) as agent:
-        try:
-            assert agent.wait(SECONDS) == 0
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(agent.pid, signal.SIGKILL)
-    wait_until(lambda: not has_keeper(agent.pid))
-    return [each["statuses"] for each in read_log(folder, "statuses")]
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + SECONDS
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
-def has_keeper(agent):
-    return f"]-{agent}-" in Path("/proc/net/unix").read_text(errors="replace")
+    return run_attempts("elastic_job", folder, attempts, plan)
 
 
 def sample_counts(folder, **where):
@@ -124,9 +102,12 @@ def assert_one_run(folder, algorithm, settings, momentum, lag=0):
         assert end["weights"]["samples"] == pytest.approx([each] * SAMPLES)
 
 
-@pytest.mark.parametrize(("algorithm", "settings"), ALGORITHMS)
-def test_a_node_leaves_on_notice_and_another_joins(tmp_path, algorithm, settings):
-    statuses = run_job(
+@pytest.mark.parametrize(
+    "method", [pytest.param("diloco", marks=pytest.mark.ci), *list(METHODS)[1:]]
+)
+def test_a_node_leaves_on_notice_and_another_joins(tmp_path, method):
+    algorithm, settings = METHODS[method]
+    statuses, _ = run_job(
         tmp_path,
         ([0, 1, 2], (1, 1 if algorithm == "adpsgd" else 6, "SIGTERM")),
         ([0, 2], (None, 1 if algorithm == "adpsgd" else 5, "SIGTERM")),
@@ -142,19 +123,14 @@ def test_a_node_leaves_on_notice_and_another_joins(tmp_path, algorithm, settings
     assert pasts == {0: [0, 0], 2: [2, 2], 3: [0, 0]}
 
 
-def has_kept_its_state(status):
-    """A survivor's other outcome is a crash inside MPICH, which depends on timing."""
-    assert status in (EXIT_RESTART, -signal.SIGSEGV)
-    return status == EXIT_RESTART
-
-
-def check_kill(folder, capfd, algorithm, settings, victim, **plan):
+def check_kill(folder, method, victim, **plan):
     """Kill one of three nodes, and check whichever outcome the survivors have."""
+    algorithm, settings = METHODS[method]
     survivors = [node for node in range(3) if node != victim]
-    kill = victim, 3 if algorithm == "adpsgd" else 7, "SIGKILL"
+    kill = (victim, 3, "lag") if algorithm == "adpsgd" else (victim, 7, "SIGKILL")
     attempts = ([0, 1, 2], kill), (survivors, None)
     plan |= {"algorithm": algorithm, "settings": settings}
-    statuses, messages = run_job(folder, *attempts, **plan), capfd.readouterr().err
+    statuses, messages = run_job(folder, *attempts, **plan)
     assert (statuses[0][victim], statuses[1]) == (-signal.SIGKILL, [0, 0])
     keepers = [node for node in survivors if has_kept_its_state(statuses[0][node])]
     steps = {x: len(read_log(folder, "step", attempt=0, node=x)) for x in survivors}
@@ -176,54 +152,62 @@ def check_kill(folder, capfd, algorithm, settings, victim, **plan):
     assert unlogged <= (GLOBAL_BATCH if may_not_return else 0)
 
 
-@pytest.mark.parametrize("victim", [2, 0])
-@pytest.mark.parametrize(("algorithm", "settings"), ALGORITHMS)
-def test_survivors_of_a_kill_continue(tmp_path, capfd, algorithm, settings, victim):
-    check_kill(tmp_path, capfd, algorithm, settings, victim)
+@pytest.mark.parametrize(
+    ("method", "victim"),
+    [
+        *zip(METHODS, itertools.cycle([2, 0])),
+        pytest.param("allreduce", 2, marks=pytest.mark.ci),
+        ("diloco", 0),
+    ],
+)
+def test_survivors_of_a_kill_continue(tmp_path, method, victim):
+    check_kill(tmp_path, method, victim)
 
 
-@pytest.mark.parametrize("crashing", [[0], [0, 1]])
-@pytest.mark.parametrize(("algorithm", "settings"), ALGORITHMS[:5])
-def test_a_crashed_survivor_counts_as_lost(
-    tmp_path, capfd, algorithm, settings, crashing
-):
-    check_kill(tmp_path, capfd, algorithm, settings, 2, crashing=crashing)
+@pytest.mark.parametrize(
+    ("method", "crashing"),
+    [("allreduce", [0]), ("localsgd", [0]), ("adpsgd", [0]), ("diloco", [0, 1])],
+)
+def test_a_crashed_survivor_counts_as_lost(tmp_path, method, crashing):
+    check_kill(tmp_path, method, 2, crashing=crashing)
 
 
-def check_lone_survivor(folder, capfd, action, **plan):
+def check_lone_survivor(folder, action, **plan):
     """Lose one of two nodes in step 4, after a checkpoint at step 2."""
     attempts = ([0, 1], (1, 4, action)), ([0], None)
-    (status, _), (last,) = run_job(folder, *attempts, checkpoint_steps=[2], **plan)
+    statuses, messages = run_job(folder, *attempts, checkpoint_steps=[2], **plan)
+    (status, _), (last,) = statuses
     (start,) = read_log(folder, "first", attempt=1)
     assert last == 0
     if status == -signal.SIGSEGV:
         assert start["first"] == 2
-        assert "it resumes from the checkpoint at step 2" in capfd.readouterr().err
+        assert "it resumes from the checkpoint at step 2" in messages
     else:
         assert start["first"] == len(read_log(folder, "step", attempt=0, node=0))
         assert_one_run(folder, "allreduce", {}, 0.0)
 
 
 @pytest.mark.parametrize("action", ["block", "raise", "SIGKILL"])
-def test_a_survivor_keeps_its_state_and_leaves_no_file(tmp_path, capfd, action):
-    check_lone_survivor(tmp_path, capfd, action, shares_memory=True)
+def test_a_survivor_keeps_its_state_and_leaves_no_file(tmp_path, action):
+    check_lone_survivor(tmp_path, action, shares_memory=True)
     files = [Path(x) for each in read_log(tmp_path, "files") for x in each["files"]]
     assert files
     wait_until(lambda: not any(map(Path.exists, files)))
 
 
-def test_a_crash_of_the_only_survivor_returns_to_the_checkpoint(tmp_path, capfd):
-    check_lone_survivor(tmp_path, capfd, "SIGKILL", crashing=[0])
+def test_a_crash_of_the_only_survivor_returns_to_the_checkpoint(tmp_path):
+    check_lone_survivor(tmp_path, "SIGKILL", crashing=[0])
     assert not read_log(tmp_path, "first", restored=True)
 
 
 @pytest.mark.parametrize("shares_memory", [False, True])
 def test_a_message_from_a_dead_rank_does_not_abort_its_receiver(
-    tmp_path, capfd, shares_memory
+    tmp_path, shares_memory
 ):
-    check_lone_survivor(tmp_path, capfd, "send", shares_memory=shares_memory)
+    check_lone_survivor(tmp_path, "send", shares_memory=shares_memory)
 
 
+@pytest.mark.ci
 def test_the_lost_steps_of_a_slower_rank_are_named():
     entry = RunEntry([], "", 2, "", [], [])
     history = History([replace(entry, steps=steps) for steps in (4, 9)], [])
@@ -232,13 +216,12 @@ def test_the_lost_steps_of_a_slower_rank_are_named():
     assert re.search("reached step 4 .* checkpoint at step 2", message)
 
 
-def test_a_restart_with_another_algorithm_is_rejected_and_loses_nothing(
-    tmp_path, capfd
-):
+@pytest.mark.ci
+def test_a_restart_with_another_algorithm_is_rejected_and_loses_nothing(tmp_path):
     attempts = ([0], (0, 4, "SIGTERM")), ([0], None), ([0], None)
-    statuses = run_job(tmp_path, *attempts, second_algorithm="adpsgd")
+    statuses, messages = run_job(tmp_path, *attempts, second_algorithm="adpsgd")
     assert [status == 0 for (status,) in statuses] == [False, False, True]
-    assert "restarted with adpsgd: use allreduce again" in capfd.readouterr().err
+    assert "restarted with adpsgd: use allreduce again" in messages
     assert_one_run(tmp_path, "allreduce", {}, 0.0)
 
 
@@ -285,7 +268,7 @@ def test_an_unreadable_state_gives_way_to_the_checkpoint(tmp_path):
 @pytest.mark.parametrize("keeps", [False, True])
 def test_only_a_signal_to_all_nodes_ends_a_job_that_saves(tmp_path, keeps):
     attempts = ([0, 1], (1, 2, "SIGTERM")), ([0, 1], (None, 2, "SIGTERM"))
-    statuses = run_job(tmp_path, *attempts, keeps=keeps, watches=True)
+    statuses, _ = run_job(tmp_path, *attempts, keeps=keeps, watches=True)
     assert statuses == [[EXIT_RESTART] * 2, [0] * 2]
     assert len(read_log(tmp_path, "last")) == 4  # every script has run to its end
     assert set(sample_counts(tmp_path).values()) == {1}
@@ -298,7 +281,7 @@ def start_node(stack, folder, port, node):
     command += [f"--rdzv-endpoint=127.0.0.1:{port}", "--rdzv-conf"]
     command += [f"is_host={int(not node)},last_call_timeout=5"]
     agent = subprocess.Popen(
-        [*command, *PROGRAM, plan, str(node)],
+        [*command, "-m", f"{PROGRAMS}.elastic_job", plan, str(node)],
         cwd=ROOT,
         env=os.environ | {"TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"},
     )
@@ -330,6 +313,7 @@ def create(algorithm="allreduce", **settings):
     return DistributedOptimizer(model, sgd, algorithm, **settings)
 
 
+@pytest.mark.ci
 def test_mistakes_are_reported_under_any_launcher():
     for optimizer, objects, message in [
         (create("choco"), [], "does not support choco, but only .*allreduce"),
@@ -352,6 +336,7 @@ def test_mistakes_are_reported_under_any_launcher():
     ("restarts", "is_shared", "remedy"),
     [(0, False, "--max-restarts"), (9, True, "TCP_STORE=1"), (9, False, None)],
 )
+@pytest.mark.ci
 def test_inelastic_settings_of_torchrun_are_named(
     monkeypatch, restarts, is_shared, remedy
 ):

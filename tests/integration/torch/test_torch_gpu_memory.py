@@ -28,7 +28,10 @@ CHECKS = (
 )
 
 
-@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS))
+@pytest.mark.parametrize(
+    ("ranks", "check"),
+    check_cases(2, CHECKS, ci=["allreduce", "adpsgd", "osgp", "dasgd"]),
+)
 def test_peak_memory(gpu_job, ranks, check):
     if check.startswith("pinned") and emulated_cuda.is_cuda_build():
         pytest.skip("only emulated GPUs count pinned memory")

@@ -17,9 +17,9 @@ CHECKS = (*COUNTS, "no_update_is_lost")
 
 @pytest.mark.parametrize(
     ("ranks", "check"),
-    check_cases(2, CHECKS)
-    + check_cases(2, ["memory_table_holds"], ci=False)
-    + check_cases(3, CHECKS, ci=False),
+    check_cases(2, CHECKS, ci=["bus_bytes_in_a_trial", "no_update_is_lost"])
+    + check_cases(2, ["memory_table_holds"])
+    + check_cases(3, CHECKS),
 )
 def test_two_nodes(gpu_job, ranks, check):
     if check in COUNTS and emulated_cuda.is_cuda_build():

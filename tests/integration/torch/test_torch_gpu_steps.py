@@ -1,18 +1,13 @@
 """The standard benchmark's steps on emulated GPUs: work, memory and precision."""
 
 import json
-import subprocess
-import sys
 
 import pytest
 
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.ranks import launch
 from dsgd_bench.trial.standard.markers.marking import MAX_PARTS
 from tests.support import emulated_cuda
-from tests.support.paths import ROOT
 from tests.support.rank_jobs import check_cases
-from tests.support.user_scripts import shared_core_environment
+from tests.support.user_scripts import run_module
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
 
@@ -35,6 +30,10 @@ CHECKS = (
     "the_recipe_keeps_its_model_vector_in_mixed_precision",
     "no_batch_size_is_autotuned_on_the_clock",
 )
+IN_CI = (
+    "the_memory_check_counts_activations",
+    "parts_are_final_on_the_callbacks_stream",
+)
 
 FIXED_SYNCHRONIZATIONS = 5
 """The loss, the update, and the reading, staging and writing of the markers."""
@@ -48,31 +47,15 @@ CHUNKS_AWAITED = {"adpsgd-shared": 0, "odsgd-colocated": 0, "osgp": 25, "dasgd":
 """Chunks of a model that are awaited in turn, since MPI reads or reuses the buffer."""
 
 
-@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS))
+@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS, IN_CI))
 def test_gradients(gpu_job, ranks, check):
     gpu_job(ranks, "gpu_gradient_checks").check(check)
 
 
-def count_steps(ranks, *options):
-    """Return the counts of `tests.support.gpu_step_counts` by form."""
-    command = launch.launcher_command(ranks, Machine(), sys.executable)
-    command += [sys.executable, "-m", emulated_cuda.__name__]
-    process = subprocess.run(
-        ["timeout", "600", *command, "tests.support.gpu_step_counts", *options],
-        cwd=ROOT,
-        env=shared_core_environment(ranks),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert process.returncode == 0, process.stdout + process.stderr
-    lines = (x.partition("counts: ")[2] for x in process.stdout.splitlines())
-    return {row["form"]: row for row in map(json.loads, filter(None, lines))}
-
-
 def test_a_step_does_no_more_work_than_its_algorithm_needs():
-    rows = count_steps(2)
+    output = run_module(2, "tests.support.gpu_step_counts", on_gpus=True)
+    lines = (line.partition("counts: ")[2] for line in output.splitlines())
+    rows = {row["form"]: row for row in map(json.loads, filter(None, lines))}
     assert len(rows) == 6
     for form, row in rows.items():
         models = 0.05 + (form not in NCCL_FORMS)  # the markers, and a staged model

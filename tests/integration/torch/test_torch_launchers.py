@@ -1,6 +1,7 @@
 """Training loops under torchrun: their numbers, restarts and failures."""
 
 import os
+import re
 import subprocess
 import sys
 from contextlib import ExitStack, closing
@@ -8,9 +9,9 @@ from contextlib import ExitStack, closing
 import pytest
 
 from dsgd_bench.pytorch.torchrun.store import StoreClient
-from tests.integration.torch.test_torch_loop_ranks import assert_passed, run_cases
 from tests.support.paths import ROOT
-from tests.support.user_scripts import TIMEOUT_SECONDS, run_torchrun
+from tests.support.rank_jobs import PROGRAMS
+from tests.support.user_scripts import TIMEOUT_SECONDS, run_module, run_torchrun
 
 dist = pytest.importorskip("torch.distributed", reason="PyTorch is not installed")
 
@@ -26,13 +27,16 @@ SRUN |= {"PMI_FD": "99", "PMI_SIZE": "8", "PMIX_NAMESPACE": "slurm"}
 """Variables of an srun that has started torchrun."""
 
 
-def results(process):
-    return {line for line in process.stdout.splitlines() if line.startswith("result:")}
+def passed_checks(output):
+    return tuple(re.findall(r"passed: (\w+)", output))
+
+
+def results(output):
+    return {line for line in output.splitlines() if line.startswith("result:")}
 
 
 @pytest.mark.parametrize(
-    ("ranks", "compared"),
-    [pytest.param(2, False, marks=pytest.mark.ci), (2, True), (4, False)],
+    ("ranks", "compared"), [pytest.param(2, True, marks=pytest.mark.ci), (4, False)]
 )
 def test_torchrun_restarts_a_job_with_the_numbers_of_mpiexec(ranks, compared, tmp_path):
     checks = (*SHARED, *["synchronous_algorithms_train"] * compared)
@@ -41,20 +45,19 @@ def test_torchrun_restarts_a_job_with_the_numbers_of_mpiexec(ranks, compared, tm
     arguments = (
         "--max-restarts=1",
         "-m",
-        "tests.integration.torch.ranks.loop_launch",
+        f"{PROGRAMS}.loop_launch",
         *own,
     )
     process = run_torchrun(
         ranks, *arguments, cwd=ROOT, LOOP_CHECKPOINT_FOLDER=str(tmp_path)
     )
-    assert_passed(process, (own[0], *own))
+    assert passed_checks(process.stdout) == (own[0], *own), process.stderr
     assert process.returncode == 0, process.stderr
     assert "resumed at step 4" in process.stdout
     if compared:
-        checks += ("gathered_states_of_every_algorithm_resume",)
-        expected = run_cases(ranks, *checks)
-        assert_passed(expected, checks)
-        assert results(process) == results(expected)
+        expected = run_module(ranks, f"{PROGRAMS}.loop_launch", *checks)
+        assert passed_checks(expected) == checks
+        assert results(process.stdout) == results(expected)
 
 
 @pytest.fixture
@@ -62,6 +65,7 @@ def store():
     return dist.TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
 
 
+@pytest.mark.ci
 def test_the_store_client_speaks_the_protocol_of_pytorch(store):
     with closing(StoreClient(store.host, store.port, TIMEOUT_SECONDS)) as client:
         assert client.get("key") is None
@@ -94,7 +98,7 @@ def run_on_nodes(store, nodes, actions=None, **variables):
                 [
                     sys.executable,
                     "-m",
-                    "tests.integration.torch.ranks.torchrun_rank",
+                    f"{PROGRAMS}.torchrun_rank",
                     action,
                 ],
                 cwd=ROOT,
@@ -134,6 +138,7 @@ def test_jobs_on_one_node_have_their_own_shared_memory(store):
     assert segments[0].isdisjoint(segments[1])
 
 
+@pytest.mark.ci
 def test_ranks_that_cannot_join_say_why_in_one_line(store):
     actions = {1: "import-first"}
     outcomes = run_on_nodes(store, [0, 1], actions, DSGD_BENCH_JOIN_SECONDS="1")

@@ -74,6 +74,7 @@ def results(problem):
     return np.concatenate(values)
 
 
+@pytest.mark.ci
 def test_loaders_change_no_gradient_or_evaluation_and_leave_nothing():
     expected, problem = results(build(seconds=1e-3)), build(seconds=1e-3)
     files = len(os.listdir("/proc/self/fd"))  # noqa: PTH208
@@ -87,6 +88,7 @@ def test_loaders_change_no_gradient_or_evaluation_and_leave_nothing():
     np.testing.assert_array_equal(results(problem), expected)
 
 
+@pytest.mark.ci
 def test_a_batch_keeps_its_types_and_memory_layout():
     from dsgd_bench.problems.pytorch import batch_file
 
@@ -121,6 +123,7 @@ def test_a_loaders_failure_is_raised_in_the_rank(fault, error, message):
             gradient(problem, 10)
 
 
+@pytest.mark.ci
 def test_plan_rejects_loaders_that_cannot_give_the_same_samples(dsgd_bench):
     changes = "problem.fault=private", "compute.loaders=2"
     with pytest.raises(ConfigError, match="all loader processes would repeat"):

@@ -30,6 +30,12 @@ MUTATIONS = (
     "without_the_clipping_before_the_update",
     "without_the_average_before_its_repetition",
 )
+IN_CI = (
+    "synchronous_algorithms_equal_the_cpu",
+    "asynchronous_algorithms_run",
+    "without_the_bucket_before_nccl",
+)
+
 SHARDED = (
     "synchronous_algorithms_equal_whole_models_on_the_cpu",
     "unsharded_workers_equal_the_cpu",
@@ -47,7 +53,7 @@ ADAPTERS = "with_trainer", "with_lightning", "with_accelerate"
 MISSING = [x for x in ("accelerate", "lightning", "transformers") if not find_spec(x)]
 
 
-@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS + MUTATIONS))
+@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS + MUTATIONS, IN_CI))
 def test_on_gpus(gpu_job, ranks, check):
     if check in MUTATIONS and emulated_cuda.is_cuda_build():
         pytest.skip("real GPUs do not report races")
@@ -65,7 +71,9 @@ def test_adapters_on_gpus(gpu_job, ranks, check):
     gpu_job(ranks, "framework_gpu").check(check)
 
 
-@pytest.mark.parametrize(("ranks", "check"), check_cases(2, ON_ROCM))
+@pytest.mark.parametrize(
+    ("ranks", "check"), check_cases(2, ON_ROCM, ci=["sixteen_bits_travel_through_rccl"])
+)
 def test_on_emulated_amd_gpus(gpu_job, ranks, check):
     if reason := emulated_cuda.why_unavailable():
         pytest.skip(reason)

@@ -3,14 +3,8 @@
 The checks are in the modules that `ranks.loop_launch` imports.
 """
 
-import subprocess
-import sys
-
 import pytest
 
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.ranks import launch
-from tests.support.paths import ROOT
 from tests.support.rank_jobs import check_cases
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
@@ -112,81 +106,47 @@ FAILURES = {
     "written-on-a-member": "parameter last.bias was written to on rank 1",
 }
 
+IN_CI = (
+    "equals_ddp",
+    "sixteen_bits_lose_no_update",
+    "equals_study",
+    "resumes_exactly",
+    "draining_loses_no_gradient",
+    "server_follows_the_scheduler",
+    "plug_in_runs",
+    "mixed_precision_and_several_optimizers",
+    "pairs_act_as_one_worker",
+    "rejects_misuse",
+    "states_resume_with_or_without_overlap",
+    "buffers_follow_the_chosen_rule",
+    "metrics_and_decisions_are_shared",
+    "released_states_resume",
+    "writes_take_effect_or_are_rejected",
+    "stored_gathered_states_resume",
+    "uneven",
+)
 
-def run_cases(ranks, *names, module="loop_launch"):
-    machine, python = Machine(), sys.executable
-    command = launch.launcher_command(ranks, machine, python)
-    return subprocess.run(
-        [*command, python, "-m", f"tests.integration.torch.ranks.{module}", *names],
-        cwd=ROOT,
-        env=launch.launcher_environment(ranks, machine, python),
-        capture_output=True,
-        text=True,
-        timeout=600,
-        check=False,
-    )
+# A failure ends its launch, so it follows the checks of that launch.
+CASES = [
+    *check_cases(2, ["gathered_states_of_every_algorithm_resume"]),
+    *check_cases(2, [*NUMBERS, *HABITS, *PROPERTIES, *FAILURES], IN_CI),
+    *check_cases(
+        3,
+        ["equals_ddp", *HABITS, *PROPERTIES, "exception"],
+        ci=["an_early_leaver_stalls_no_algorithm", "exception"],
+    ),
+    *check_cases(4, [*NUMBERS, "uneven-pair"]),
+]
 
 
-def assert_passed(result, checks):
-    passed = [
-        line.split()[1] for line in result.stdout.splitlines() if "passed" in line
-    ]
-    assert passed == list(checks), result.stdout + result.stderr
-
-
-def assert_failed(result, failure):
+@pytest.mark.parametrize(("ranks", "check"), CASES)
+def test_loop(job, ranks, check):
+    if check not in FAILURES:
+        job(ranks, "loop_launch").check(check)
+        return
+    result = job(ranks, "loop_launch").run(check)
     assert result.returncode, result.stdout + result.stderr
-    assert FAILURES[failure] in result.stderr
-    raises = failure in ("exception", "exception-before", "handler", "handler-thread")
+    assert FAILURES[check] in result.stderr
+    raises = check in ("exception", "exception-before", "handler", "handler-thread")
     assert ("Traceback" in result.stderr) == raises, result.stderr
     assert "not all ranks ended" not in result.stderr
-
-
-def verify(job, check):
-    if check in FAILURES:
-        assert_failed(job.run(check), check)
-    else:
-        job.check(check)
-
-
-# A failure ends its launch, so it comes last and needs no launch of its own.
-@pytest.mark.parametrize(
-    ("ranks", "check"),
-    check_cases(2, [*NUMBERS, "uneven"])
-    + check_cases(4, [*NUMBERS, "uneven-pair"], ci=False),
-)
-def test_numbers(job, ranks, check):
-    verify(job(ranks, "loop_launch"), check)
-
-
-@pytest.mark.parametrize(
-    ("ranks", "check"),
-    check_cases(2, [*HABITS, "handler"])
-    + check_cases(3, [*HABITS, "exception"], ci=False),
-)
-def test_ordinary_code(job, ranks, check):
-    verify(job(ranks, "loop_launch"), check)
-
-
-@pytest.mark.parametrize(
-    ("ranks", "check"),
-    check_cases(2, PROPERTIES) + check_cases(3, PROPERTIES, ci=False),
-)
-def test_every_algorithm(job, ranks, check):
-    verify(job(ranks, "loop_launch"), check)
-
-
-@pytest.mark.parametrize(
-    ("ranks", "check"),
-    check_cases(3, ["equals_ddp", "an_early_leaver_stalls_no_algorithm", "exception"]),
-)
-def test_odd_rank_count(job, ranks, check):
-    verify(job(ranks, "loop_launch"), check)
-
-
-@pytest.mark.parametrize(
-    "failure",
-    sorted(FAILURES.keys() - {"uneven", "uneven-pair", "handler", "exception"}),
-)
-def test_failures_end_the_job_with_a_message(job, failure):
-    verify(job(2, "loop_launch"), failure)

@@ -43,10 +43,16 @@ FAILURES = {
     "evaluate_on_one_rank": "rank 0 began a forward pass without gradients, but rank 1",
     "overwrite_a_loaded_replica": "load the checkpoint before the block",
 }
+IN_CI = (
+    "sharded_allreduce_equals_hsdp",
+    "a_straggling_shard_loses_no_gradient",
+    "released_states_resume",
+)
 
 
 @pytest.mark.parametrize(
-    ("ranks", "check"), check_cases(4, [*CORE, *FEATURES, *ALGORITHMS, *FAILURES])
+    ("ranks", "check"),
+    check_cases(4, [*CORE, *FEATURES, *ALGORITHMS, *FAILURES], IN_CI),
 )
 def test_two_workers_of_two_shards(job, ranks, check):
     if check not in FAILURES:

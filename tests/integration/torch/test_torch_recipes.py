@@ -6,8 +6,6 @@ import pickle
 import random
 import re
 import shutil
-import subprocess
-import sys
 import tarfile
 from pathlib import Path
 
@@ -23,14 +21,11 @@ from dsgd_bench.problems import PROBLEMS, first_rank
 from dsgd_bench.problems.recipes import image_folder, transforms
 from dsgd_bench.problems.recipes.factory import read_images
 from dsgd_bench.problems.recipes.image_sets import ImageArray, ImageData
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.ranks import launch
 from dsgd_bench.trace.reader import open_trace
 from tests.support import emulated_cuda, image_folders
 from tests.support.image_folders import SHORT_FORM, write_cifar, write_image_folder
-from tests.support.paths import ROOT
 from tests.support.standard_runs import as_options
-from tests.support.user_scripts import run_script, shared_core_environment
+from tests.support.user_scripts import run_module, run_script
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
@@ -98,6 +93,7 @@ def test_plan_names_ignored_images_once(folder, capsys):
 
 
 @pytest.mark.slow
+@pytest.mark.ci
 def test_a_study_continues_on_a_copy_without_its_damaged_image(folder, monkeypatch):
     monkeypatch.chdir(folder.parent)
     changes = *SHORT_FORM, "algorithm.kind=allreduce", "study.budget.epochs=1"
@@ -299,18 +295,7 @@ def test_cifar_trains_on_gpus_with_loaders_and_balancing(tmp_path):
     changes += "study.budget.epochs=1", "algorithm.kind=allreduce-balanced"
     changes += ("slowdown={kind='constant', ranks=[0], factor=4, mode='added'}",)
     options = "--results", tmp_path, *as_options((*changes, "measure.snapshots=3"))
-    command = [*launch.launcher_command(2, Machine(), sys.executable), sys.executable]
-    command += ["-m", emulated_cuda.__name__, "dsgd_bench", "run", "resnet20-cifar10"]
-    process = subprocess.run(
-        ["timeout", "600", *command, *options],
-        cwd=ROOT,
-        env=shared_core_environment(2),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert process.returncode == 0, process.stdout + process.stderr
+    run_module(2, "dsgd_bench", "run", "resnet20-cifar10", *options, on_gpus=True)
     (path,) = tmp_path.glob("*/*/trace.h5")
     trace = open_trace(path)
     assert (trace["samples"].sum(axis=0) == 8).all()

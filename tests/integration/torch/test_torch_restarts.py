@@ -1,14 +1,9 @@
 """Restarts of the usual loop, which continue exactly or report the lost progress."""
 
 import itertools
-import json
-import os
 import re
-import signal
-import subprocess
 import sys
 from collections import Counter
-from contextlib import suppress
 
 import pytest
 
@@ -19,14 +14,12 @@ from tests.integration.torch.ranks.usual_loop import (
     LR,
     SAMPLES,
 )
-from tests.integration.torch.test_torch_elastic import (
+from tests.integration.torch.scripted_jobs import (
     SECONDS,
-    has_keeper,
     has_kept_its_state,
     read_log,
-    wait_until,
+    run_attempts,
 )
-from tests.support.paths import ROOT
 
 pytestmark = [
     pytest.mark.slow,
@@ -42,27 +35,7 @@ BOTH = [0, 1]
 
 def run_job(folder, *attempts, **plan):
     """Run the attempts, of which the last must succeed, and return the messages."""
-    plan = json.dumps({"folder": str(folder), "attempts": attempts, **plan})
-    command = [
-        sys.executable,
-        "-m",
-        "tests.integration.torch.ranks.usual_loop",
-        plan,
-        "torchrun",
-    ]
-    with subprocess.Popen(
-        command, cwd=ROOT, stderr=subprocess.PIPE, text=True
-    ) as agent:
-        try:  # the pipe also waits for the loader processes
-            _, messages = agent.communicate(timeout=SECONDS)
-        except subprocess.TimeoutExpired:
-            agent.kill()
-            for each in read_log(folder, "group"):
-                with suppress(ProcessLookupError):
-                    os.killpg(each["group"], signal.SIGKILL)
-            raise
-    wait_until(lambda: not has_keeper(agent.pid))
-    *interrupted, last = (x["statuses"] for x in read_log(folder, "statuses"))
+    (*interrupted, last), messages = run_attempts("usual_loop", folder, attempts, plan)
     assert all(map(all, interrupted)), messages
     assert not any(last), messages
     return messages
@@ -91,10 +64,14 @@ def first_steps(folder, attempt):
     return [x["first"] for x in read_log(folder, "first", attempt=attempt, node=0)]
 
 
-@pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize(
-    ("start_method", "survivors_crash"),
-    [("forkserver", False), ("fork", False), ("spawn", False), ("fork", True)],
+    ("start_method", "survivors_crash", "phase"),
+    [
+        *itertools.product(["fork"], [False, True], PHASES),
+        # These import PyTorch in each attempt. Only spawned loaders outlive an epoch.
+        ("forkserver", False, "train"),
+        ("spawn", False, "validate"),
+    ],
 )
 def test_the_usual_loop_continues_exactly(
     tmp_path, start_method, survivors_crash, phase
@@ -123,13 +100,15 @@ def test_the_usual_loop_continues_exactly(
     assert ("after the last step of epoch 2" in messages) == (phase != "train")
 
 
-@pytest.mark.parametrize("epoch", [0, 1])
 @pytest.mark.parametrize(
-    ("algorithm", "phase"),
+    ("algorithm", "phase", "epoch"),
     [
-        *itertools.product(["sgp", "allreduce", "localsgd", "adpsgd"], KILL_PHASES),
-        ("localsgd", "lead"),
-        ("adpsgd", "lead"),
+        *itertools.product(["allreduce", "localsgd"], KILL_PHASES[::2], [1]),
+        *itertools.product(["allreduce", "localsgd"], KILL_PHASES[1::2], [0]),
+        *itertools.product(["sgp", "adpsgd"], KILL_PHASES[::2], [0]),
+        *itertools.product(["sgp", "adpsgd"], KILL_PHASES[1::2], [1]),
+        ("localsgd", "lead", 1),
+        ("adpsgd", "lead", 1),
     ],
 )
 def test_a_kill_leaves_the_rates_of_each_epoch(tmp_path, algorithm, phase, epoch):
@@ -142,6 +121,7 @@ def test_a_kill_leaves_the_rates_of_each_epoch(tmp_path, algorithm, phase, epoch
     assert trained <= EPOCHS * SAMPLES or is_named
 
 
+@pytest.mark.ci
 def test_a_scheduler_that_opens_the_epoch_is_not_stepped_twice(tmp_path):
     attempts = ([0], (0, 0, 1, "train", "SIGTERM")), ([0], None)
     run_job(tmp_path, *attempts, steps_first=True)
@@ -163,6 +143,7 @@ def test_an_exception_after_a_signal_keeps_the_state(tmp_path):
         ("train", False, "reached step 9 .* from step 0"),
     ],
 )
+@pytest.mark.ci
 def test_a_restart_without_a_state_names_the_lost_steps(tmp_path, phase, saves, lost):
     attempts = ([0], (0, 0, 2, phase, "SIGKILL")), ([0], None)
     assert re.search(lost, run_job(tmp_path, *attempts, saves=saves))

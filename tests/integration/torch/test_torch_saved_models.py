@@ -63,6 +63,7 @@ def tables(tmp_path, monkeypatch):
     }
 
 
+@pytest.mark.ci
 def test_frozen_and_tied_parameters_and_buffers_give_the_reported_loss(tables):
     results = db.simulate(tables, progress=False)
     ((name, models),) = results.models.items()

@@ -77,6 +77,7 @@ def make_problem(name, folder):
         "images",
     ],
 )
+@pytest.mark.ci
 def test_sharing_changes_no_result(name, tmp_path):
     problem = make_problem(name, tmp_path)
     x = problem.initial()

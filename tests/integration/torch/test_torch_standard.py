@@ -1,20 +1,14 @@
 """The standard benchmark's PyTorch models, and its computed gradients on GPUs."""
 
-import subprocess
-import sys
-
 import numpy as np
 import pytest
 
 from dsgd_bench.config import read_study
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.report import read_report
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.ranks import launch
 from tests.support import emulated_cuda
-from tests.support.paths import ROOT
 from tests.support.standard_runs import as_options
-from tests.support.user_scripts import shared_core_environment
+from tests.support.user_scripts import run_module
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
@@ -35,6 +29,7 @@ ARITHMETIC = {
 @pytest.mark.parametrize(
     ("size", "model"), [("medium", "resnet50"), ("large", "transformer")]
 )
+@pytest.mark.ci
 def test_an_emulated_size_has_the_parameters_of_its_model(size, model):
     changes = f"benchmark.size={size}", "benchmark.gradients=emulated"
     emulated = read_study("standard", changes).trials[0].problem.settings["dimension"]
@@ -63,20 +58,8 @@ def test_each_size_computes_its_gradients_on_gpus(size, tmp_path):
     changes = *REDUCED[size], "study.repeats=1", "study.budget.steps=3"
     changes += ("benchmark.round_seconds=1000", "slowdown=[{kind = 'none'}]")
     changes += ("algorithm.kind=allreduce-bucketed,adpsgd-shared",)
-    command = [*launch.launcher_command(2, Machine(), sys.executable), sys.executable]
-    command += ["-m", "tests.support.emulated_cuda", "dsgd_bench", "run", "standard"]
-    command += ["--size", size, "--results", str(tmp_path), *as_options(changes)]
-    process = subprocess.run(
-        command,
-        cwd=ROOT,
-        env=shared_core_environment(2),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=600,
-        check=False,
-    )
-    assert process.returncode == 0, process.stdout + process.stderr
+    options = "--size", size, "--results", tmp_path, *as_options(changes)
+    run_module(2, "dsgd_bench", "run", "standard", *options, on_gpus=True)
     (study,) = read_report(tmp_path).studies
     assert f"gradients computed with {ARITHMETIC[size]}." in study.heading
     assert "no GPUs" not in study.heading

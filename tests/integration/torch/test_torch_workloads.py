@@ -340,6 +340,7 @@ def only_trace(folder):
 
 
 @pytest.mark.slow
+@pytest.mark.ci
 def test_simulated_targets_on_the_validation_loss_and_the_metric(source, tmp_path):
     cases = {
         "validation loss ≤ 0.2": (1, {"validation_loss": 0.2}),

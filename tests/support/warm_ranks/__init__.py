@@ -23,18 +23,23 @@ from tests.support.paths import ROOT
 PROXY = Path(__file__).with_name("proxy.py")
 
 
-def module_command(module: str, on_gpus: bool = False) -> list[str]:
+def module_command(
+    module: str, on_gpus: bool = False, preloaded: tuple[str, ...] = ()
+) -> list[str]:
     """Return a command like ``python -m MODULE``.
 
     With `on_gpus`, the process has emulated GPUs unless PyTorch supports real ones.
+    The `preloaded` modules are imported before the fork too, and appear in the
+    process's command line.
     """
     if emulated_cuda.is_cuda_build():  # CUDA's driver does not survive a fork
         return [sys.executable, "-m", module]
-    return [sys.executable, "-I", "-S", str(PROXY), _start_server(on_gpus), module]
+    address = _start_server(on_gpus, preloaded)
+    return [sys.executable, "-I", "-S", str(PROXY), address, module]
 
 
 @cache
-def _start_server(on_gpus: bool) -> str:
+def _start_server(on_gpus: bool, preloaded: tuple[str, ...]) -> str:
     """Start a server that ends with this process, and return its address."""
     cleanup = ExitStack()
     atexit.register(cleanup.close)
@@ -42,7 +47,7 @@ def _start_server(on_gpus: bool) -> str:
     command = [sys.executable, "-m", *["tests.support.emulated_cuda"] * on_gpus]
     with socket.create_server(address, family=socket.AF_UNIX) as listener:
         server = subprocess.Popen(
-            [*command, f"{__name__}.server", str(listener.fileno())],
+            [*command, f"{__name__}.server", str(listener.fileno()), *preloaded],
             cwd=ROOT,
             env=os.environ | dict.fromkeys(THREAD_VARIABLES, "1"),
             stdin=subprocess.PIPE,

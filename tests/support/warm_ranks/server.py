@@ -1,6 +1,7 @@
 """The process that imports PyTorch and forks a rank for each `proxy`.
 
-Its argument is the descriptor of a listening socket. It ends with its standard input.
+Its arguments are the descriptor of a listening socket, and further modules to import.
+It ends with its standard input.
 """
 
 import fcntl
@@ -84,7 +85,7 @@ def run_rank(proxy: socket.socket) -> None:
 
 if __name__ == "__main__":
     gc.disable()
-    for name in PRELOADED:
+    for name in *PRELOADED, *sys.argv[2:]:
         importlib.import_module(name)
     gc.freeze()  # the checks collect garbage often, which the imports would make slow
     gc.set_threshold(700)  # Python's default, on which the peak memory can depend

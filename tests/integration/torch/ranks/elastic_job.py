@@ -8,6 +8,7 @@ a weight `drift` whose gradient is always 1, so that it depends on no rank.
 """
 
 import ctypes
+import gc
 import json
 import os
 import re
@@ -36,15 +37,17 @@ from dsgd_bench.pytorch.job import world
 
 SAMPLES, GLOBAL_BATCH, EPOCHS = 120, 12, 3
 LR, DECAY = 0.5, 0.95
+LAG_STEPS = 2
 
 
 @dataclass
 class Plan:
     """A job, and for each attempt its nodes and the event that ends it.
 
-    An event is a node, a step of it, and a signal's name, ``raise``,
-    ``block`` or ``send``. The last two are kills that find the other node inside MPI,
-    or about to receive a large message. With the node None it happens on all.
+    An event is a node, a step of it, and a signal's name, ``raise``, ``block``,
+    ``send`` or ``lag``. The last three are kills that find the other nodes inside MPI,
+    about to receive a large message, or `LAG_STEPS` ahead in an asynchronous run.
+    With the node None it happens on all.
     The `crashing` nodes do not survive the loss of another.
     """
 
@@ -139,9 +142,15 @@ def read_fault_handler():
 
 
 def happen(event, node, step):
-    if not event or step != event[1]:
+    if not event:
         return
-    victim, _, action = event
+    victim, due, action = event
+    if action == "lag" and node != victim:
+        due += LAG_STEPS
+    if step != due:
+        return
+    if action == "lag":
+        broadcast_value(None)  # or the others could use up the victim's batches
     if action == "send":
         send_across_a_kill(node, victim)
     if action == "block" and node != victim:
@@ -219,28 +228,35 @@ def set_rank_variables(rank, node, size, port, group):
     os.environ.update({name: str(value) for name, value in variables.items()})
 
 
-def fork_attempt(plan, attempt, nodes, event):
-    """Run an attempt, and return the exit status of each node."""
-    ranks, port = [], free_port()
-    for rank, node in enumerate(nodes):
-        if pid := os.fork():
-            ranks.append(pid)
-            continue
-        group = 0 if plan.shares_memory else rank
-        set_rank_variables(rank, node, len(nodes), port, group)
-        train(plan, node, attempt, event)
-        sys.exit()
-    return [os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid in ranks]
+def fork_attempts(plan, run_rank, shares_memory=False):
+    """Stand in for the agents, and log the exit statuses of each attempt.
+
+    Each rank is the leader of a process group, which a signal reaches as a whole.
+    """
+    torch.optim.SGD([torch.zeros(1)]).step()  # it imports much of PyTorch
+    gc.freeze()  # or each rank would take PyTorch apart at its end
+    for attempt, (nodes, event) in enumerate(plan.attempts):
+        ranks, port = [], free_port()
+        for rank, node in enumerate(nodes):
+            if pid := os.fork():
+                ranks.append(pid)
+                continue
+            os.setsid()
+            log(plan, group=os.getpid())
+            group = 0 if shares_memory else rank
+            set_rank_variables(rank, node, len(nodes), port, group)
+            run_rank(plan, node, attempt, event)
+            sys.exit()
+        statuses = [os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid in ranks]
+        log(plan, agent=os.getpid(), statuses=statuses)
 
 
 def main():
     plan = Plan(**json.loads(sys.argv[1]))
-    if sys.argv[2] != "torchrun":
+    if sys.argv[2] == "torchrun":
+        fork_attempts(plan, train, plan.shares_memory)
+    else:
         train(plan, int(sys.argv[2]))
-        return
-    torch.optim.SGD([torch.zeros(1)]).step()  # it imports much of PyTorch
-    for attempt, (nodes, event) in enumerate(plan.attempts):
-        log(plan, attempt=attempt, statuses=fork_attempt(plan, attempt, nodes, event))
 
 
 if __name__ == "__main__":

@@ -514,21 +514,3 @@ def the_benchmark_trains_on_all_samples_in_each_framework(_folder):
         )
         rows = [line.split()[:3] for line in lines[2:4]]
         assert rows == [["adpsgd", "balanced", "192"], ["ddp", "equal", "64"]], lines
-
-
-CHECKS = [
-    the_benchmark_trains_on_all_samples_in_each_framework,
-    balanced_allreduce_equals_one_process,
-    the_trainers_metrics_do_not_depend_on_the_shares,
-    trainer_evaluates_over_the_tokens_of_all_ranks,
-    frameworks_follow_global_progress_past_a_stalled_rank,
-    balance_works_with_loader_processes_and_other_algorithms,
-    a_rank_without_a_batch_evaluates_and_saves,
-    lightnings_epoch_metrics_count_every_sample_once,
-    trainer_logs_the_mean_loss_of_a_model_that_ignores_the_token_count,
-    claiming_ranks_stop_at_the_same_step,
-    a_balanced_epoch_continues_after_unfreezing,
-    balance_can_be_switched_at_a_checkpoint,
-    lightning_balances_short_reloaded_and_manual_epochs,
-    what_cannot_be_balanced_is_rejected,
-]

@@ -6,6 +6,7 @@ import inspect
 import io
 import os
 import pickle
+import pkgutil
 import signal
 import sys
 from contextlib import contextmanager, redirect_stderr
@@ -505,6 +506,27 @@ def misplaced_arguments_are_explained(_folder):
         DistributedStrategy(timeout=60)
 
 
+def an_untested_major_version_is_reported_once(folder):
+    create_trainer = partial(runs.create_trainer, Run(folder, "allreduce"))
+    adapters = {
+        "strategy.lightning": partial(DistributedStrategy, "allreduce"),
+        "trainer.transformers": create_trainer,
+    }
+    for path, create in adapters.items():
+        framework = pkgutil.resolve_name(f"dsgd_bench.pytorch.frameworks.{path}")
+        tested = int(framework.__version__.partition(".")[0])
+        for major in tested - 1, tested, tested + 1, 10 * tested:
+            version = f"{major}.99.0rc1"
+            with (
+                mock.patch.object(framework, "__version__", version),
+                printed_warnings() as lines,
+            ):
+                create()
+                create()
+            count = "".join(lines).count(f"{framework.__name__} {version} is untested")
+            assert count == (major != tested and get_rank() == 0), lines
+
+
 def remove_file(path):
     dist.barrier()
     path.unlink(missing_ok=True)
@@ -646,32 +668,3 @@ def released_checkpoints_resume(folder):
 
 def the_public_interface_is_offered(_folder):
     assert list(interface.breaks(read_interface("added")["frameworks"])) == []
-
-
-CHECKS = [
-    the_public_interface_is_offered,
-    released_checkpoints_resume,
-    metrics_of_a_training_step_make_no_rank_wait,
-    evaluated_and_saved_models_are_the_plain_loops_average,
-    a_run_resumes_to_the_same_weights,
-    asynchronous_algorithms_evaluate_and_save_one_model,
-    a_checkpoint_of_ddp_resumes,
-    a_script_without_the_adapter_resumes,
-    weights_that_were_changed_in_a_checkpoint_are_kept,
-    parameters_can_be_unfrozen_during_training,
-    accelerate_loads_the_average_and_ends_with_the_script,
-    an_optimizer_that_was_not_prepared_is_rejected,
-    a_wait_for_a_rank_in_another_collective_raises,
-    early_stopping_ends_with_the_best_average,
-    asynchronous_ranks_may_have_uneven_epochs,
-    no_rank_waits_for_another_within_an_epoch,
-    an_overflow_on_one_rank_skips_the_step_on_all,
-    a_use_of_one_replica_is_reported,
-    lightning_tunes_and_optimizes_manually,
-    other_parallelism_is_rejected,
-    what_cannot_be_honored_is_rejected,
-    misplaced_arguments_are_explained,
-    a_missing_optimizer_state_is_reported,
-    a_signal_leads_to_one_checkpoint,
-    a_head_trains_on_a_bfloat16_base,
-]

@@ -119,11 +119,3 @@ def the_memory_example_measures_every_framework(folder):
     ):
         runpy.run_path(str(EXAMPLES / argv[0]), run_name="__main__")
     assert output.getvalue().count("peak bytes") == (0 if get_rank() else 6)
-
-
-CHECKS = [
-    the_trainer_example_learns_and_resumes,
-    the_lightning_example_learns_and_resumes,
-    the_accelerate_example_learns_and_resumes,
-    the_memory_example_measures_every_framework,
-]

@@ -1,12 +1,10 @@
 """The usual loop under interruptions: ``python -m MODULE PLAN ...``.
 
 The loop trains, validates, saves, and steps its scheduler. With the further argument
-``torchrun``, this process stands in for the agents, as in `elastic_job`. Each rank is
-the leader of a process group, which a signal reaches as a whole. With a run's index, it
-is one script of a sweep.
+``torchrun``, this process stands in for the agents, as in `elastic_job`. With a run's
+index, it is one script of a sweep.
 """
 
-import gc
 import json
 import multiprocessing
 import os
@@ -23,9 +21,8 @@ from dsgd_bench import pytorch as db
 from dsgd_bench.pytorch.job import child_signals
 from tests.integration.torch.ranks.elastic_job import (
     crash_instead_of_keeping,
-    free_port,
+    fork_attempts,
     log,
-    set_rank_variables,
     step_and_log,
 )
 
@@ -140,30 +137,12 @@ def run_rank(plan, node, attempt, event):
         train(plan, run, node, attempt, event)
 
 
-def fork_attempt(plan, attempt, nodes, event):
-    """Run an attempt, and return the exit status of each node."""
-    ranks, port = [], free_port()
-    for rank, node in enumerate(nodes):
-        if pid := os.fork():
-            ranks.append(pid)
-            continue
-        os.setsid()
-        set_rank_variables(rank, node, len(nodes), port, group=rank)
-        log(plan, group=os.getpid())
-        run_rank(plan, node, attempt, event)
-        sys.exit()
-    return [os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid in ranks]
-
-
 def main():
     plan = Plan(**json.loads(sys.argv[1]))
-    if sys.argv[2] != "torchrun":
+    if sys.argv[2] == "torchrun":
+        fork_attempts(plan, run_rank)
+    else:
         train(plan, int(sys.argv[2]), *json.loads(os.environ["RANK_ARGUMENTS"]))
-        return
-    torch.optim.SGD([torch.zeros(1)]).step()  # it imports much of PyTorch
-    gc.freeze()  # or each rank would take PyTorch apart at its end
-    for attempt, (nodes, event) in enumerate(plan.attempts):
-        log(plan, attempt=attempt, statuses=fork_attempt(plan, attempt, nodes, event))
 
 
 if __name__ == "__main__":
