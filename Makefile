@@ -24,9 +24,6 @@ EXTENSION_SOURCES := $(wildcard setup.py dsgd_bench/arrays/csrc/*)
 EXTENSION := dsgd_bench/arrays/_kernels*.so
 INSTALL_EXTRA = DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(BIN)/pip install --quiet --editable
 
-# Otherwise hundreds of test processes would each compile the package.
-unexport PYTHONDONTWRITEBYTECODE
-
 # The smaller installations, which a complete one includes.
 RUNTIME := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,runtime)
 MINIMAL := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,minimal)
@@ -71,6 +68,8 @@ MPIEXEC = $(LAUNCHER)
 CORES := $(shell env -u OMP_NUM_THREADS nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 PARALLEL := -n $(shell expr $(CORES) + 1) --dist worksteal --timeout 600
 
+# Otherwise hundreds of test processes would each compile the package.
+suite-%: export PYTHONDONTWRITEBYTECODE :=
 suite-%: export OMP_NUM_THREADS := 1
 suite-%: export OPENBLAS_NUM_THREADS := 1
 suite-%: export MKL_NUM_THREADS := 1
@@ -165,16 +164,17 @@ suite-numpy-serial: install
 suite-numpy-ranks: install
 	DSGD_BENCH_KERNELS=numpy $(MPIEXEC) -n 3 $(PYTEST) --with-mpi \
 	    -m "core or not (contract or one_rank or four_ranks)" \
-	    $(CONTRACTS) $(if $(SAMPLE),,$(SHORT_MPI_TESTS))
+	    $(CONTRACTS) $(patsubst %,tests/integration/mpi/test_%.py,atomic_words shared_memory_fabric)
 
+LIBRARY_SUITES := library-exchanges library-contracts four-ranks-sample
 LIBRARY_INSTALL := $(if $(SAMPLE),install-minimal,install)
 test-ranks: $(LIBRARY_INSTALL) ## run the tests whose outcome depends on the MPI library
-	$(call suites,mpi-core $(if $(SAMPLE),,library-exchanges library-contracts) cli-library)
+	$(call suites,mpi-core $(if $(SAMPLE),,$(LIBRARY_SUITES)) cli-library)
 
 # Algorithms reach the MPI library only through the exchanges and fabrics.
 suite-library-exchanges: install
-	$(MPIEXEC) -n 4 $(PYTEST) --with-mpi --one-per-function -m "not (core or one_rank)" \
-	    tests/unit tests/integration/mpi
+	$(MPIEXEC) -n 3 $(PYTEST) --with-mpi --one-per-function -m "not (core or one_rank or four_ranks)" \
+	    tests/unit tests/algorithms/test_device.py tests/integration/mpi
 
 suite-library-contracts: install
 	DSGD_BENCH_TEST_DEVICE=mpi $(MPIEXEC) -n 4 $(PYTEST) --with-mpi -m core $(CONTRACTS)
@@ -301,7 +301,7 @@ suite-mpi-sizes: install
 suite-mpi-transports: install
 	$(call suites,$(TRANSPORT_SUITES))
 suite-mpi-library: install
-	$(call suites,mpi-core library-exchanges library-contracts)
+	$(call suites,mpi-core $(LIBRARY_SUITES))
 suite-quick: test
 suite-library: test-ranks
 suite-nccl: test-nccl

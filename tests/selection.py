@@ -54,9 +54,11 @@ NOT_QUICK = (
     "algorithms/test_resuming.py",
     "algorithms/test_sixteen_bit.py",
     "algorithms/test_time_to_target.py",
+    "unit/exchanges/gossip/test_scheduled_push_sum.py",
     "unit/exchanges/pairwise/test_staged_replicas.py",
     "unit/exchanges/sums/test_sum_replicas.py",
     "unit/fabric/gpu",
+    "unit/trace/test_merging.py",
     "unit/trial/groups",
     "unit/trial/scoring/test_model_saver.py",
     "unit/trial/scoring/test_snapshot_budget.py",
@@ -192,13 +194,16 @@ def add_derived_markers(item: pytest.Item) -> None:
     is_core = is_within(item.path, *CORE_FILES)
     if is_core and "kind" in item.fixturenames:
         is_core = item.callspec.params["kind"] in CORE_ALGORITHMS
+    is_quick = is_quick_file(item.path) and not is_slow
+    if is_contract and not is_core and "size" in item.fixturenames:
+        is_quick = is_quick and item.callspec.params["size"] == 3
     sizes = [marker.kwargs.get("min_size", 0) for marker in item.iter_markers("mpi")]
     applies = {
         "contract": is_contract,
         "core": is_core and not is_slow and not is_marked(item, "one_rank"),
         "four_ranks": max(sizes, default=0) > 3,
         "gpu": "gpu_job" in item.fixturenames,
-        "quick": is_quick_file(item.path) and not is_slow,
+        "quick": is_quick,
         "slow": is_slow,
     }
     for name in filter(applies.get, applies):

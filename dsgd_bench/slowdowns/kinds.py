@@ -5,7 +5,8 @@ bounds, predictions and tables all get these properties from the class.
 
 To add a kind, subclass `SlowdownKind`, and register it in `KINDS`. Add its name to
 ``SlowdownKind`` and to the docstring of ``SlowdownSpec`` in ``spec/trial.py``, and a
-case to ``SLOWDOWNS`` in ``tests/algorithms/test_slowdowns.py``.
+case to ``SLOWDOWNS`` in ``tests/algorithms/test_slowdowns.py``. Then run pytest on that
+file and on ``tests/unit/slowdowns``, and ``make reference``.
 """
 
 import sys
