@@ -409,8 +409,9 @@ clean: ## remove environments, builds and caches, but not results
 .DELETE_ON_ERROR:
 
 # Nothing can run beside ensurepip, which takes seconds. So the interpreter's own pip, if it
-# has one, installs the first packages, and a pip for the environment among them.
+# has one, installs the first packages, and a copy of itself among them.
 PIP = $(shell test -x $(BIN)/pip && echo $(BIN)/pip || echo $(PYTHON) -m pip --python $(BIN)/python)
+PIP_COPY = $(shell test -x $(BIN)/pip || $(PYTHON) -c 'import pip; print("pip==" + pip.__version__)')
 HAS_RECENT_PIP = $(PYTHON) -c 'import pip; exit(int(pip.__version__.split(".")[0]) < 23)'
 
 # The environment is recreated only when the package metadata changes.
@@ -432,7 +433,7 @@ packages extension: export PYTHONDONTWRITEBYTECODE :=
 packages: $(VENV)/pyvenv.cfg
 	@echo "Installing dsgd-bench$(EXTRAS:%=[%])" $(PACKAGES)
 	@DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(PIP) install --quiet \
-	    --no-warn-script-location pip $(PACKAGES) --editable ".$(EXTRAS:%=[%])"
+	    --no-warn-script-location $(PIP_COPY) $(PACKAGES) --editable ".$(EXTRAS:%=[%])"
 	@$(BIN)/python -m compileall -q dsgd_bench
 
 # The build may fail, for example without a compiler, so an outdated binary is removed first.
