@@ -181,7 +181,7 @@ def from_checkout(place, request):
     place.run("git", "clone", "--quiet", ROOT, "clone")
     study = place.folder / "clone" / "configs" / "smoke.toml"
     text = study.read_text()
-    study.write_text(re.sub(r"factor = \[.*\]", "factor = 1", text))
+    study.write_text(re.sub(r"factor = \[.*\]", "factor = 4", text))
     with_make, _, as_wheel, checks = shell_blocks(INSTALLATION)
     (smoke, test), (activate, *_), *_ = shell_blocks(README)
     assert test.startswith("make test ")  # a step of .ci/run
@@ -224,7 +224,7 @@ def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
     predict = re.search(r"\$ (dsgd-bench recommend .*)", example)[1]
     train = "mpiexec -n 2 python train.py"
     if extent == "whole":
-        assert "my_sgd" in place.shell(*start, *readme_block("new algorithm"))
+        assert "my-sgd" in place.shell(*start, *readme_block("new algorithm"))
     said = place.shell(*start, f"dsgd-bench run smoke {shlex.join(SHORT)}")
     assert "DSGD_BENCH_RESULT OK" in said
     answer = re.search(r"^ +(Use [^:]+:)", example, re.MULTILINE)[1]
