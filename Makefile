@@ -60,7 +60,7 @@ smoke: $(RUNTIME) ## install only what a run needs, and compare the algorithms o
 # of every case in build/tests. SAMPLE=1 reduces it to the cases that .ci/run runs.
 REPORT = build/tests/$(MPI)-$(@:suite-%=%)$(if $(SAMPLE),-sample).xml
 SELECTION = $(if $(SAMPLE),--sample)
-PYTEST = $(BIN)/python -m pytest --junit-xml=$(REPORT) --continue-on-collection-errors $(SELECTION)
+PYTEST = $(BIN)/python -m pytest --junit-xml=$(REPORT) --color=no --continue-on-collection-errors $(SELECTION)
 LAUNCHER := $(if $(filter system,$(MPI)),,$(BIN)/)mpiexec
 MPIEXEC = $(LAUNCHER)
 

@@ -3,10 +3,11 @@
 Each class defines its settings, its slowdown factor and its description. Validation,
 bounds, predictions and tables all get these properties from the class.
 
-To add a kind, subclass `SlowdownKind`, and register it in `KINDS`. Add its name to
-``SlowdownKind`` and to the docstring of ``SlowdownSpec`` in ``spec/trial.py``, and a
-case to ``SLOWDOWNS`` in ``tests/algorithms/test_slowdowns.py``. Then run pytest on that
-file and on ``tests/unit/slowdowns``, and ``make reference``.
+To add a kind, subclass `SlowdownKind` and register it in `KINDS`. Define `factor`, and
+also `slowest` if the factor is random. Add the name to ``SlowdownKind`` and to the
+docstring of ``SlowdownSpec`` in ``spec/trial.py``, and a case to ``SLOWDOWNS`` in
+``tests/algorithms/test_slowdowns.py``. Then run pytest on that file and on
+``tests/unit/slowdowns``, and ``make reference``.
 """
 
 import sys
