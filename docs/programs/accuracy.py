@@ -36,7 +36,6 @@ FIT_LABELS = {
     "other sizes": ", preset of that machine",
     "another machine": ", preset of another machine",
 }
-SGP_PAPER_EPOCHS = 90
 ALGORITHM_NAMES = {
     "allreduce": "AllReduce-SGD",
     "allreduce-bucketed": "AllReduce-SGD, overlapped",
@@ -134,19 +133,18 @@ def allreduce_rows() -> Iterator[Comparison]:
         )
 
 
-def paper_rows(study: str, *changes: str) -> Iterator[Comparison]:
-    """Yield the predictions of a paper's hours of training or milliseconds per step."""
+def paper_rows(study: str) -> Iterator[Comparison]:
+    """Yield the predictions of a paper's milliseconds per step."""
     rows = [row for row in read_measurements("papers") if row["study"] == study]
     runs = {
         (trial.algorithm.kind, trial.ranks, network.name): (trial, seconds)
-        for trial, network, seconds in simulate(study, *changes)
+        for trial, network, seconds in simulate(study)
     }
     for row in rows:
         trial, seconds = runs[row["algorithm"], int(row["nodes"]), row["network"]]
         steps = trial.problem.settings["samples"] / (trial.ranks * trial.problem.batch)
-        scale = SGP_PAPER_EPOCHS / 3600 if row["unit"] == "h" else 1e3 / steps
         case = f"{ALGORITHM_NAMES[row['algorithm']]}, {row['nodes']} x 8"
-        yield Comparison(case, float(row["value"]), scale * seconds, row["fitted"])
+        yield Comparison(case, float(row["ms"]), 1e3 * seconds / steps, row["fitted"])
 
 
 def compare() -> dict[str, list[Comparison]]:
@@ -154,10 +152,7 @@ def compare() -> dict[str, list[Comparison]]:
     return {
         "DiLoCo on AWS, s per round": [*diloco_rows(1, 10), *diloco_rows(32, 4)],
         "NCCL all-reduce, ms": [*allreduce_rows()],
-        "SGP paper, h for 90 epochs": [
-            *paper_rows("sgp-paper-gpus"),
-            *paper_rows("sgp-paper"),
-        ],
+        "SGP paper, ms per step": [*paper_rows("sgp-paper")],
         "SlowMo paper, ms per step": [*paper_rows("slowmo-paper-gpus")],
     }
 

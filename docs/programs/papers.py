@@ -3,31 +3,18 @@
 from result_files import Row, markdown, read_rows
 
 from dsgd_bench.analysis.claims.catalog import read_catalog
-from dsgd_bench.analysis.claims.verdicts import NOT_JUDGED, overall_verdict
+from dsgd_bench.analysis.claims.verdicts import NOT_JUDGED
 
 CLAIMS = "reference/papers-claims.csv"
 
-HEADLINES = {
-    "adpsgd": (
-        "It tolerates stragglers and shared networks.",
-        "It is {0} times as fast with a 100-fold straggler. On our shared network it "
-        "is {2} times as fast, but at {3} points.",
-    ),
-    "dasgd": (
-        "It is faster, and staleness ceases to matter.",
-        "It is {0} times as fast with a 10-fold straggler, but 64 workers end at {3} "
-        "points.",
-    ),
-    "sgp": (
-        "It is 3 times as fast, within 1.2 points.",
-        "It is {0} times as fast, with inputs fitted to the paper, at {1} points.",
-    ),
-    "odsgd": (
-        "It is faster, at the same accuracy.",
-        "It is {0} times as fast, at {2} points.",
-    ),
-}
-"""The README's claim and result by paper; a number selects a claim that has a value."""
+HEADLINES = (
+    ("adpsgd", "straggler, 16 workers", "100-fold straggler", "plain all-reduce"),
+    ("adpsgd", "shared network, 128 workers", "shared network", "plain all-reduce"),
+    ("dasgd", "straggler, 4 workers", "10-fold straggler", "plain all-reduce"),
+    ("sgp", "32 nodes", "32 Ethernet nodes", "recursive doubling"),
+    ("odsgd", "SSGD", "12 workers", "a synchronous server"),
+)
+"""The README's rows: a paper, words of its claims' titles, condition and baseline."""
 
 
 def claims_of(key: str) -> list[Row]:
@@ -38,7 +25,7 @@ def claims_of(key: str) -> list[Row]:
 
 def number(row: Row, column: str) -> str:
     """Format a cell; a difference in accuracy always has its sign."""
-    sign = "+" * row.get("claim", "").startswith("accuracy")
+    sign = "+" if row["claim"].startswith("accuracy") else ""
     return f"{float(row[column]):{sign}.2f}" if row[column] else ""
 
 
@@ -48,25 +35,28 @@ def interval(row: Row, column: str) -> str:
     return value if low == high else f"{value} [{low}, {high}]"
 
 
-def headline_number(row: Row) -> str:
-    """Format a claim's value briefly: points to one decimal, ratios to two digits."""
-    is_accuracy = row["claim"].startswith("accuracy")
-    return format(float(row["here"]), "+.1f" if is_accuracy else ".2g")
-
-
 def papers_table() -> str:
-    """Return one row per paper."""
+    """Return each headline's speedups over both baselines, and its accuracy."""
     lines = []
-    for key, (claim, result) in HEADLINES.items():
-        rows = claims_of(key)
-        values = [headline_number(row) for row in rows if row["here"]]
-        verdict = overall_verdict(row["verdict"] for row in rows)
-        lines.append((rows[0]["paper"], claim, result.format(*values), verdict))
+    for key, words, condition, baseline in HEADLINES:
+        speed, accuracy, *_ = (row for row in claims_of(key) if words in row["claim"])
+        fitted = " (fitted)" if speed["fitted"] else ""
+        lines.append(
+            (
+                f"{speed['paper']}, {condition}",
+                f"{float(speed['here']):.2g} over {baseline}{fitted}",
+                number(speed, "over_strongest"),
+                speed["verdict"],
+                f"{accuracy['verdict']}: {float(accuracy['here']):+.1f} points "
+                f"(paper: {accuracy['published']})",
+            )
+        )
     header = (
-        "paper",
-        "claim",
-        "speed and accuracy here, against the paper's baseline",
-        "verdict",
+        "paper and condition",
+        "speedup over the paper's baseline",
+        "over our strongest all-reduce",
+        "claimed speed",
+        "claimed accuracy",
     )
     return markdown(header, lines)
 

@@ -195,30 +195,6 @@ def loaders_table() -> str:
     return markdown(list(columns), [[row[name] for name in columns.values()]])
 
 
-def group_table() -> str:
-    """Return the time per step in ``group``, without and with buckets."""
-    rows: dict[str, list[str]] = {}
-    for row in read_rows("reference/group-overlap.csv"):
-        seconds = float(row["group [1]"]) * float(row["time_per_step [s]"])
-        rows.setdefault(f"`{row['algorithm.kind']}`", []).append(f"{1e3 * seconds:.2f}")
-    header = "algorithm", "`group` per step, one bucket [ms]", "eight buckets [ms]"
-    return markdown(header, ((kind, *cells) for kind, cells in rows.items()))
-
-
-def startup_table() -> str:
-    """Return the start-up times of a trial and of the command."""
-    lines = [line.split() for line in read_lines("reference/startup.txt")]
-    at = next(index for index, words in enumerate(lines) if "Trial(s)" in words)
-    row = dict(zip(lines[at][1:], lines[at + 1], strict=True))
-    labels = {
-        "Libraries(s)": "launching, and importing mpi4py, NumPy and h5py",
-        "Trial(s)": "a trial that reuses a preflight",
-        "Command(s)": "`dsgd-bench run`, with preflight and report",
-    }
-    rows = ((label, f"{float(row[key]):.2f}") for key, label in labels.items())
-    return markdown(("scope", "time [s]"), rows)
-
-
 def plot_ratios(axes: "Axes", ratios: dict[str, float], digits: int) -> None:
     """Draw labeled bars from top to bottom, and a line at a ratio of 1."""
     color = style.LIGHT_BLUE
@@ -264,6 +240,4 @@ TABLES = (
     loaders_table,
     loop_table,
     node_loss_table,
-    group_table,
-    startup_table,
 )

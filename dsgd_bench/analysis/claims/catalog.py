@@ -24,8 +24,10 @@ class Claim(Struct, frozen=True, forbid_unknown_fields=True):
         The measured quantity: in words, and as a key of `verdicts.RULES`.
     published : float
         The paper's value; that of the baseline if the paper only compares in words.
+        In the file, a table of values by number of workers makes one claim of each.
     place, wording : str
-        The place in the paper, and the statement if it is not just `published`.
+        The place in the paper, and its statement if that is in words. `published` is
+        then a bound, which a better result also meets, and not a measurement.
     of : Labels
         Selects the configuration of the paper's algorithm.
     against, strongest : Labels
@@ -67,7 +69,10 @@ class Claim(Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def statement(self) -> str:
         """The paper's value as text."""
-        return self.wording or f"{self.published:g}"
+        if self.wording or self.quantity != "accuracy":
+            return self.wording or f"{self.published:g}"
+        change = "loss" if self.published < 0 else "gain"
+        return f"a {change} of {abs(self.published):.2f} points"
 
 
 class Panel(Struct, frozen=True, forbid_unknown_fields=True):
@@ -75,7 +80,7 @@ class Panel(Struct, frozen=True, forbid_unknown_fields=True):
 
     title: str
     x: Literal["straggler", "workers", "ranks", "staleness", "steps"]
-    y: Literal["slowdown", "epoch", "accuracy", "loss"]
+    y: Literal["slowdown", "epoch", "accuracy", "gain", "loss"]
     of: Labels
     lines: dict[str, Labels]
     published: dict[str, list[tuple[float, float]]] = {}
@@ -142,5 +147,20 @@ class Catalog(Struct, frozen=True, forbid_unknown_fields=True):
 @cache
 def read_catalog() -> Catalog:
     """Return the content of ``papers.toml``."""
-    content = Path(__file__).with_name("papers.toml").read_bytes()
-    return msgspec.toml.decode(content, type=Catalog)
+    tables = msgspec.toml.decode(Path(__file__).with_name("papers.toml").read_bytes())
+    for paper in tables["papers"].values():
+        for key in paper.keys() & {"claims", "recipe_claims"}:
+            paper[key] = [claim for table in paper[key] for claim in _expand(table)]
+    return msgspec.convert(tables, Catalog)
+
+
+def _expand(claim: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    if not isinstance(claim["published"], dict):
+        yield claim
+        return
+    for workers, value in claim["published"].items():
+        yield claim | {
+            "title": claim["title"].format(workers=workers),
+            "published": value,
+            "of": claim["of"] | {"workers": int(workers)},
+        }

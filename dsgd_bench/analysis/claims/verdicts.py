@@ -5,7 +5,7 @@ import statistics
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from math import inf
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from dsgd_bench.analysis.claims.catalog import Claim, Quantity
 from dsgd_bench.analysis.claims.observations import (
@@ -89,32 +89,51 @@ class Rule(NamedTuple):
     """A quantity's measurement, and its two ranges as functions of the paper's value.
 
     A value in the `close` range reproduces a claim, and one in the `wide` range does
-    so partly.
+    so partly. `neutral` is the value at which an algorithm equals its baseline, and
+    `better` is the side on which both ranges are open if the paper gives only a bound.
     """
 
     measure: Callable[[Observation, Observation], Estimate | None]
     close: Callable[[float], tuple[float, float]]
     wide: Callable[[float], tuple[float, float]]
+    neutral: float | None = None
+    better: Literal["higher", "lower"] | None = None
+
+
+def _within_factor(factor: float) -> Callable[[float], tuple[float, float]]:
+    return lambda p: (p / factor, p * factor)
 
 
 RULES: dict[Quantity, Rule] = {
     "speedup": Rule(
         lambda own, other: time_ratio(other, own),
-        lambda p: (max(1, 0.75 * p), inf),
-        lambda _: (1, inf),
+        _within_factor(4 / 3),
+        lambda p: (1, inf) if p >= 1 else (0, 1),
+        neutral=1,
+        better="higher",
     ),
-    "slowdown": Rule(time_ratio, lambda p: (-inf, 1.25 * p), lambda p: (-inf, 1.5 * p)),
+    "slowdown": Rule(
+        time_ratio, _within_factor(1.25), _within_factor(1.5), neutral=1, better="lower"
+    ),
     "epoch": Rule(
         lambda own, _: estimate_mean(list(own.epoch.values())),
-        lambda p: (p / 1.1, 1.1 * p),
-        lambda p: (p / 1.25, 1.25 * p),
+        _within_factor(1.1),
+        _within_factor(1.25),
     ),
     "sample factor": Rule(
         lambda own, _: own.sample_factor,
-        lambda p: (-inf, 1.25 * p),
-        lambda p: (-inf, 1.5 * p),
+        _within_factor(1.25),
+        _within_factor(1.5),
+        neutral=1,
+        better="lower",
     ),
-    "accuracy": Rule(_accuracy_gain, lambda p: (p - 0.5, inf), lambda p: (p - 1, inf)),
+    "accuracy": Rule(
+        _accuracy_gain,
+        lambda p: (p - 0.5, p + 0.5),
+        lambda p: (p - 1, p + 1),
+        neutral=0,
+        better="higher",
+    ),
     "exponent": Rule(_exponent, lambda p: (0, p), lambda p: (0, 2 * p)),
 }
 
@@ -145,7 +164,7 @@ def _test(claim: Claim, observations: Sequence[Observation]) -> Outcome:
     if steps and steps < MIN_STEPS:
         shown = value if steps >= MIN_SHOWN_STEPS else None
         return Outcome(claim, NOT_CHECKED, f"only {steps} steps", shown)
-    if any(each.diverged for each in trained):
+    if any(run.diverged for run in trained):
         return Outcome(claim, NOT_REPRODUCED, "diverged")
     if value is None:
         return Outcome(claim, NOT_CHECKED, "no result")
@@ -158,6 +177,16 @@ def _test(claim: Claim, observations: Sequence[Observation]) -> Outcome:
 def _judge(claim: Claim, value: Estimate) -> tuple[str, str]:
     rule = RULES[claim.quantity]
     close, wide = rule.close(claim.published), rule.wide(claim.published)
+    if (
+        rule.neutral is not None
+        and not close[0] < rule.neutral < close[1]  # the paper found a difference
+        and (value.value - rule.neutral) * (claim.published - rule.neutral) < 0
+    ):
+        return NOT_REPRODUCED, "the paper found the opposite"
+    if claim.wording and rule.better == "higher":
+        close, wide = (close[0], inf), (wide[0], inf)
+    elif claim.wording and rule.better == "lower":
+        close, wide = (-inf, close[1]), (-inf, wide[1])
     if miss := _describe_miss(value.value, *wide):
         return NOT_REPRODUCED, miss
     if miss := _describe_miss(value.value, *close):

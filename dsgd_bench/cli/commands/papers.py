@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 DESCRIPTION = """\
 Test the claims of the AD-PSGD, DASGD, SGP and OD-SGD papers in the simulator,
 print each published value beside the measured one, and draw a figure per
-paper. It needs Fashion-MNIST and about 45 CPU-minutes. The same command
+paper. It needs Fashion-MNIST and about one CPU-hour. The same command
 resumes an interrupted run. A claim that fails does not change the exit status.
 With --measured it runs nothing, and judges your runs of the full-size recipes."""
 
@@ -49,8 +49,8 @@ def add_parser(subparsers: Subparsers) -> None:
     source.add_argument(
         "--quick",
         action="store_true",
-        help="time one seed and train briefly on built-in data, which leaves "
-        "the claims about accuracy untested; takes about one CPU-minute",
+        help="test only the claims about speed, on one seed and built-in data; "
+        "takes about two CPU-minutes",
     )
     command.add_argument(
         "-j",
@@ -82,13 +82,15 @@ def execute(arguments: argparse.Namespace) -> int:
         _judge_measured(chosen, arguments)
         return 0
     setup = TuningSetup(
-        arguments.results / ("paper-claims" + "-quick" * arguments.quick),
+        arguments.results
+        / ("paper-claims-quick" if arguments.quick else "paper-claims"),
         jobs=arguments.j or max(1, int(provenance.usable_cores())),
         announce=printing.print_stderr,
     )
     papers = list(chosen.values())
     observations = experiments.observe(papers, setup, quick=arguments.quick)
-    text = tables.render_text(papers, observations, tables.SIMULATED_NOTE)
+    note = tables.QUICK_NOTE if arguments.quick else tables.SIMULATED_NOTE
+    text = tables.render_text(papers, observations, note, speed_only=arguments.quick)
     printing.print_lines(text.splitlines())
     printing.print_lines(list(output.write_files(chosen, observations, setup.results)))
     return 0

@@ -9,7 +9,12 @@ from matplotlib.ticker import LogLocator, NullLocator
 
 from dsgd_bench.analysis.claims.catalog import Panel, Paper
 from dsgd_bench.analysis.claims.observations import Observation, select, with_changes
-from dsgd_bench.analysis.claims.verdicts import MIN_STEPS, estimate_mean, time_ratio
+from dsgd_bench.analysis.claims.verdicts import (
+    MIN_STEPS,
+    RULES,
+    estimate_mean,
+    time_ratio,
+)
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.report.figures import style
 
@@ -22,6 +27,7 @@ AXIS_LABELS = {
     "slowdown": "time per epoch / time without straggler",
     "epoch": "time per epoch [s]",
     "accuracy": "held-out accuracy [%]",
+    "gain": "accuracy against all-reduce [points]",
     "loss": "mini-batch loss of the workers",
 }
 
@@ -33,17 +39,19 @@ def draw(paper: Paper, observations: Sequence[Observation]) -> Figure:
     """Return a paper's figure."""
     figure = Figure(figsize=(11, 4.8), layout="constrained")
     is_brief = any(
-        each.losses and (each.updates or each.steps or 0) < MIN_STEPS
-        for each in observations
+        run.losses and (run.updates or run.steps or 0) < MIN_STEPS
+        for run in observations
     )
-    caveat = "; the training is too short to compare convergence" * is_brief
+    caveat = "; the training is too short to compare convergence" if is_brief else ""
     figure.suptitle(f"{paper.name} ({paper.source}), simulated{caveat}")
     for number, panel in enumerate(paper.panels, 1):
         axes = figure.add_subplot(1, len(paper.panels), number)
         axes.set(xlabel=AXIS_LABELS[panel.x], ylabel=AXIS_LABELS[panel.y])
         axes.set_title(panel.title)
         (_plot_losses if panel.y == "loss" else _plot_sweep)(axes, panel, observations)
-        if panel.y != "accuracy":
+        if panel.y == "gain":
+            axes.axhline(0, color=style.TEXT_COLOR, linewidth=0.8)
+        elif panel.y != "accuracy":
             _use_log_scale(axes)
         axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.17), ncols=2)
     return figure
@@ -60,16 +68,16 @@ def _use_log_scale(axes: Axes) -> None:
 
 def _plot_losses(axes: Axes, panel: Panel, observations: Sequence[Observation]) -> None:
     for name, line in style.assign_styles(list(panel.lines)).items():
-        for each in select(observations, with_changes(panel.of, panel.lines[name])):
-            ends = np.linspace(0, each.steps or 0, len(each.losses) + 1)
-            label = name if each.losses else f"{name} (diverged)"
+        for run in select(observations, with_changes(panel.of, panel.lines[name])):
+            ends = np.linspace(0, run.steps or 0, len(run.losses) + 1)
+            label = name if run.losses else f"{name} (diverged)"
             middles = (ends[1:] + ends[:-1]) / 2
-            axes.plot(middles, each.losses, color=line.color, label=label)
+            axes.plot(middles, run.losses, color=line.color, label=label)
 
 
 def _plot_sweep(axes: Axes, panel: Panel, observations: Sequence[Observation]) -> None:
-    def position(each: Observation) -> float:
-        return float(each.labels.get(panel.x) or each.staleness or 0)
+    def position(run: Observation) -> float:
+        return float(run.labels.get(panel.x) or run.staleness or 0)
 
     ticks = set()
     for name, line in style.assign_styles(list(panel.lines)).items():
@@ -78,9 +86,10 @@ def _plot_sweep(axes: Axes, panel: Panel, observations: Sequence[Observation]) -
             key=position,
         )
         points = [
-            (position(each), height.value, height.low, height.high)
-            for each in sweep
-            if (height := _height(panel, each, sweep[0])) and 0 < height.value < np.inf
+            (position(run), height.value, height.low, height.high)
+            for run in sweep
+            if (height := _height(panel, run, sweep[0], observations))
+            and np.isfinite(height.value)
         ]
         x, y, low, high = np.reshape(points, (-1, 4)).T
         axes.plot(x, y, color=line.color, marker=line.marker, markersize=4, label=name)
@@ -95,9 +104,17 @@ def _plot_sweep(axes: Axes, panel: Panel, observations: Sequence[Observation]) -
     axes.xaxis.set_minor_locator(NullLocator())
 
 
-def _height(panel: Panel, each: Observation, first: Observation) -> Estimate | None:
+def _height(
+    panel: Panel,
+    run: Observation,
+    first: Observation,
+    observations: Sequence[Observation],
+) -> Estimate | None:
     if panel.y == "slowdown":
-        return time_ratio(each, first)
+        return time_ratio(run, first)
+    if panel.y == "gain":
+        baseline = panel.of | {"algorithm": "allreduce", panel.x: run.labels[panel.x]}
+        return RULES["accuracy"].measure(run, select(observations, baseline)[0])
     if panel.y == "epoch":
-        return estimate_mean(list(each.epoch.values()))
-    return estimate_mean(list(each.accuracy.values()))
+        return estimate_mean(list(run.epoch.values()))
+    return estimate_mean(list(run.accuracy.values()))

@@ -21,6 +21,11 @@ SIMULATED_NOTE = (
     "judged do not enter their paper's verdict."
 )
 
+QUICK_NOTE = (
+    "Speedups are per epoch, and simulated on one seed. To test the claims about "
+    "accuracy as well, run the command without --quick."
+)
+
 MEASURED_NOTE = (
     "Speedups are per epoch. Brackets are 95 % intervals, which need three seeds. Rows "
     "that are not judged do not enter their paper's verdict."
@@ -39,15 +44,23 @@ CONFIGURATION_COLUMNS = (
 
 
 def render_text(
-    papers: Sequence[Paper], observations: Sequence[Observation], note: str
+    papers: Sequence[Paper],
+    observations: Sequence[Observation],
+    note: str,
+    *,
+    speed_only: bool = False,
 ) -> str:
     """Return each paper's verdict and claims, followed by a note."""
     width = min(renderers.terminal_width(), renderers.MAX_TEXT_COLUMNS)
-    lines = []
+    lines, scope = [], ", speed only" if speed_only else ""
     for paper in papers:
-        outcomes = [decide(claim, observations) for claim in paper.claims]
+        outcomes = [
+            decide(claim, observations)
+            for claim in paper.claims
+            if not speed_only or (claim.is_about_time and not claim.unjudged)
+        ]
         overall = overall_verdict(outcome.verdict for outcome in outcomes)
-        lines.append(f"{paper.name} ({paper.source}): {overall}")
+        lines.append(f"{paper.name} ({paper.source}){scope}: {overall}")
         for outcome in outcomes:
             lines.append(renderers.wrap_paragraph(outcome.claim.title, width, "  "))
             for part in describe(outcome):

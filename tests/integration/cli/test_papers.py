@@ -7,6 +7,7 @@ import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.analysis.claims.catalog import read_catalog
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import shipped
 from tests.integration.compat.planning_additions import PAPER_TABLES
 from tests.integration.compat.released_data import unpack
@@ -15,10 +16,12 @@ from tests.integration.compat.released_names import csv_rows
 pytestmark = pytest.mark.slow
 
 
-def test_quick_run_writes_its_files_and_is_not_repeated(command):
+def test_quick_run_writes_its_files_and_is_not_repeated(command, capsys):
     arguments = "papers", "DASGD", "--quick", "-j", "1"
-    status, output = command(*arguments)
-    assert status == 0, output
+    assert dispatch.main(list(arguments)) == 0
+    output = capsys.readouterr().out
+    assert "speed only: reproduced" in output
+    assert output.count("here: ") == 1
     folder = Path("results/paper-claims-quick")
     table = (folder / "claims.csv").read_text()
     verdicts = [row["verdict"] for row in csv.DictReader(table.splitlines())]
@@ -85,9 +88,11 @@ def test_measured_runs_are_judged_only_with_the_recipes_setup(command, monkeypat
     assert status == 0, output
     assert "optimizer.lr is 0.2, not 0.1" in output
     rows = csv_rows(Path("results/paper-claims-measured/claims.csv"))
-    assert [bool(row["here"]) for row in rows] == [True, False, False]
-    assert rows[0]["verdict"] in ("reproduced", "partly", "not reproduced")
-    assert [row["verdict"] for row in rows[1:]] == ["not tested", "not judged"]
+    (tested,) = (row for row in rows if row["here"])
+    assert "8 workers" in tested["claim"]
+    assert tested["verdict"] in ("reproduced", "partly", "not reproduced")
+    rows.remove(tested)
+    assert {row["verdict"] for row in rows} == {"not tested", "not judged"}
 
     slower = "--set", "compute.seconds=0.02", "--set", "algorithm.kind=sgp"
     assert command("simulate", "mine.toml", "-j", "1", *slower)[0] == 0

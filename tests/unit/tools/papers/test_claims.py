@@ -26,8 +26,10 @@ OWN, OTHER = {"algorithm": "own"}, {"algorithm": "other"}
 PAPERS = list(read_catalog().papers.values())
 
 
-def outcome_of(quantity, published, own, other, fitted=""):
-    claim = Claim("", quantity, published, "", OWN, OTHER, fitted=fitted)
+def outcome_of(quantity, published, own, other, fitted="", wording=""):
+    claim = Claim(
+        "", quantity, published, "", OWN, OTHER, fitted=fitted, wording=wording
+    )
     return decide(claim, [Observation(OWN, **own), Observation(OTHER, **other)])
 
 
@@ -60,6 +62,35 @@ def test_accuracy_is_paired_by_seed_and_needs_long_training(steps, verdict):
     outcome = outcome_of("accuracy", 0, own, {"accuracy": by_seed(70, 80, 90)})
     assert outcome.verdict == verdict
     assert outcome.value.low == pytest.approx(-0.2 - 4.303 * 0.1 / 3**0.5, abs=1e-3)
+
+
+@pytest.mark.parametrize(
+    ("quantity", "published", "here", "as_measurement", "as_bound"),
+    [
+        ("accuracy", -1.21, 1.07, "not reproduced", "not reproduced"),
+        ("accuracy", -0.64, 0.1, "not reproduced", "not reproduced"),
+        ("accuracy", 0.64, -0.1, "not reproduced", "not reproduced"),
+        ("accuracy", -1.21, -0.5, "partly", "reproduced"),
+        ("accuracy", -0.01, 0.3, "reproduced", "reproduced"),
+        ("accuracy", 0, 2, "not reproduced", "reproduced"),
+        ("speedup", 3, 9, "partly", "reproduced"),
+        ("speedup", 0.5, 2, "not reproduced", "not reproduced"),
+        ("slowdown", 1.3, 0.9, "not reproduced", "not reproduced"),
+        ("slowdown", 8, 2, "not reproduced", "reproduced"),
+        ("sample factor", 1.3, 0.9, "not reproduced", "not reproduced"),
+    ],
+)
+def test_a_better_result_meets_only_a_bound_and_an_opposite_one_nothing(
+    quantity, published, here, as_measurement, as_bound
+):
+    own = {
+        "accuracy": by_seed(70 + here),
+        "epoch": by_seed(1 / here if quantity == "speedup" else here),
+        "sample_factor": Estimate(here, here, here, 1, None),
+    }
+    claim = quantity, published, own, {"accuracy": by_seed(70), "epoch": by_seed(1)}
+    assert outcome_of(*claim).verdict == as_measurement
+    assert outcome_of(*claim, wording="or better").verdict == as_bound
 
 
 def test_divergence_refutes_a_claim():
@@ -109,7 +140,7 @@ def test_each_judged_speedup_has_the_accuracy_of_its_configuration(paper):
 
     judged = [claim for claim in paper.claims if not claim.unjudged]
     trained = [configuration(claim) for claim in judged if claim.quantity == "accuracy"]
-    timed = [configuration(claim) for claim in judged if claim.is_about_time]
+    timed = [configuration(claim) for claim in judged if claim.quantity == "speedup"]
     assert timed
     assert all(each in trained for each in timed)
     assert not [claim for claim in judged if claim.of["study"].startswith("reference")]
@@ -162,7 +193,7 @@ def test_image_experiments_have_batch_norm_and_enough_steps(plans):
         assert trial.budget.epochs * 60_000 / global_batch(trial) >= MIN_STEPS
 
 
-@pytest.mark.parametrize(("seconds", "lines"), [(0.295, 2), (0.1, 0)])
+@pytest.mark.parametrize(("seconds", "lines"), [(0.228, 2), (0.1, 0)])
 @pytest.mark.slow
 def test_report_compares_with_the_paper_only_in_its_setup(seconds, lines, tmp_path):
     changes = {"study.ranks": 32, "study.budget.steps": 3, "compute.seconds": seconds}
@@ -170,8 +201,8 @@ def test_report_compares_with_the_paper_only_in_its_setup(seconds, lines, tmp_pa
     trials = tuple(t for t in study.trials if t.algorithm.kind in ("allreduce", "sgp"))
     study = structs.replace(study, trials=trials)
     text = " ".join(str(db.simulate(study, results=tmp_path, progress=False)).split())
-    assert text.count("paper: about 3, here: ") == lines
-    assert ("here: 3.4" in text) == ("here: 1.2" in text) == bool(lines)
+    assert text.count("paper: 3.07, here: ") == lines
+    assert ("here: 4.2" in text) == ("here: 1.2" in text) == bool(lines)
 
 
 @pytest.mark.slow
