@@ -15,6 +15,7 @@ from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
 from dsgd_bench.host.garbage import collection_paused
 from tests.support.kernel_paths import using_path
+from tests.support.paths import WITHOUT_MATPLOTLIB
 
 pytest_plugins = ["tests.ranks", "tests.selection"]
 
@@ -89,6 +90,27 @@ def few_figures() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(registry, "CASE_FIGURES", ())
         yield
+
+
+@pytest.fixture
+def no_figures(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Omit all figures from reports, also in the commands that a test starts."""
+    monkeypatch.setattr(
+        "dsgd_bench.report.report._draw_figures", lambda *_, **__: ([], [])
+    )
+    monkeypatch.setenv("PYTHONPATH", str(WITHOUT_MATPLOTLIB), prepend=os.pathsep)
+
+
+@pytest.fixture
+def no_shuffling(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Skip the shuffling of the standard benchmark's samples, which have no data.
+
+    At the size ``large``, it takes longer than a simulated trial.
+    """
+    monkeypatch.setattr(
+        "dsgd_bench.problems.shards._shared_permutation",
+        lambda samples, *_: np.broadcast_to(np.intp(0), samples),
+    )
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
-from tests.support.paths import ROOT
+from tests.support.paths import ROOT, WITHOUT_MATPLOTLIB
 
 PACKAGE = ROOT / "dsgd_bench"
 OFFERED = [
@@ -54,7 +54,11 @@ def _command(
 ) -> None:
     from dsgd_bench.__main__ import main
 
-    if find_spec("matplotlib"):
+    if str(WITHOUT_MATPLOTLIB) in env.get("PYTHONPATH", ""):  # it is already imported
+        from dsgd_bench.report import report
+
+        report._draw_figures = lambda *_, **__: ([], [])
+    elif find_spec("matplotlib"):
         from dsgd_bench.report.figures import registry
 
         registry.CASE_FIGURES = ()  # they take longer than everything else

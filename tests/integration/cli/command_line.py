@@ -115,14 +115,6 @@ class CommandRunner:
         output = process.communicate(timeout=TIMEOUT_SECONDS)
         return subprocess.CompletedProcess(process.args, process.returncode, *output)
 
-    def sabotage(self, mode: str, rank: int, file: Path) -> dict[str, str]:
-        """Return the environment that makes `rank` fail once `file` exists."""
-        folders = [str(HERE / "sabotage"), os.environ.get("PYTHONPATH", "")]
-        return {
-            "PYTHONPATH": os.pathsep.join(filter(None, folders)),
-            "DSGD_TEST_SABOTAGE": f"{mode}:{rank}:{file}",
-        }
-
 
 def wait_until(condition: Callable[[], object], seconds: float = 240.0) -> None:
     """Wait for a condition that is normally met at once, but may be slow under load."""

@@ -1,7 +1,6 @@
 """Failures on real machines must lose little work and be reported clearly."""
 
 import signal
-import time
 from pathlib import Path
 
 import h5py
@@ -13,6 +12,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.cli.command_line import launched_by, wait_until
+from tests.support.failing_algorithms import inject, list_faults
 
 LONG_BUDGET = "study.budget={seconds=600}"  # runs until it is interrupted
 
@@ -21,13 +21,13 @@ LONG_BUDGET = "study.budget={seconds=600}"  # runs until it is interrupted
 def test_exception_on_a_rank_aborts_the_job_with_its_traceback(dsgd_bench):
     study = dsgd_bench.study()
     folder = dsgd_bench.folder_of(study, LONG_BUDGET)
-    broken = dsgd_bench.sabotage("raise", 1, folder / "rank-0001.h5")
+    broken = inject(".*:raise:step:1")
     process = dsgd_bench("run", study, "--set", LONG_BUDGET, **broken)
     assert process.returncode == 1
     log = (folder / "log.txt").read_text()
     assert "Traceback" in log
-    assert "ArithmeticError" in log
-    assert "rank 1 raised ArithmeticError" in (folder / ERROR).read_text()
+    assert "OSError" in log
+    assert "rank 1 raised OSError" in (folder / ERROR).read_text()
     assert "rank 1 raised" in process.stderr
 
 
@@ -36,7 +36,7 @@ def test_exception_on_a_rank_aborts_the_job_with_its_traceback(dsgd_bench):
 def test_killed_rank_leaves_readable_shards_and_is_rerun(dsgd_bench):
     study = dsgd_bench.study()
     folder = dsgd_bench.folder_of(study, LONG_BUDGET)
-    broken = dsgd_bench.sabotage("kill", 1, folder / "rank-0001.h5")
+    broken = inject(".*:kill:flushed:1")
     process = dsgd_bench("run", study, "--set", LONG_BUDGET, **broken)
     assert process.returncode == 1
     for rank in (0, 1):
@@ -66,7 +66,7 @@ def test_watchdog_aborts_an_unresponsive_rank(dsgd_bench):
     machine = dsgd_bench.machine("watchdog = 8.0\n")
     change = 'algorithm.kind="allreduce"'  # the others wait for it
     folder = dsgd_bench.folder_of(study, LONG_BUDGET, change)
-    broken = dsgd_bench.sabotage("stop", 1, folder / "rank-0001.h5")
+    broken = inject(".*:suspend:flushed:1")
     argv = ("run", study, "--machine", machine, "--set", LONG_BUDGET, "--set", change)
     process = dsgd_bench(*argv, **broken)
     assert process.returncode == 1
@@ -111,9 +111,8 @@ def test_rejects_an_unwritable_results_folder(dsgd_bench):
 @pytest.mark.slow
 def test_reports_a_full_disk(dsgd_bench):
     study = dsgd_bench.study()
-    changes = ("study.budget={seconds=10}", "compute.seconds=1e-5")  # many rows
-    folder = dsgd_bench.folder_of(study, *changes)
-    broken = dsgd_bench.sabotage("full", 1, folder / "rank-0001.h5")
+    changes = (LONG_BUDGET, "compute.seconds=1e-5")  # many rows
+    broken = inject(".*:file-limit:flushed:1")
     argv = ("run", study, "--set", changes[0], "--set", changes[1])
     process = dsgd_bench(*argv, **broken)
     assert process.returncode == 1
@@ -137,18 +136,18 @@ def test_divergence_is_a_result_and_not_a_crash(dsgd_bench):
 @pytest.mark.slow
 def test_ctrl_c_keeps_finished_trials_and_leaves_no_process(dsgd_bench):
     study = dsgd_bench.study()
-    change = "study.repeats=20"
-    running = dsgd_bench.start("run", study, "--set", change)
+    assert dsgd_bench("run", study).returncode == 0
+    hanging = inject(".*:hang:step:all")
+    running = dsgd_bench.start("run", study, "--set", "study.repeats=2", **hanging)
     results = dsgd_bench.folder / "results" / "tiny"
-    wait_until(lambda: any(results.glob(f"*/{READY}")))
-    time.sleep(0.5)  # wait until the next trial is running
+    wait_until(lambda: list_faults(dsgd_bench.folder))
     running.send_signal(signal.SIGINT)
     _, errors = running.communicate(timeout=240)
     assert running.returncode == 130
     assert "finished trials are kept" in errors
     assert "Traceback" not in errors
-    for trial in results.glob(f"*/{READY}"):
-        assert open_trace(trial.parent / "trace.h5").status in ("exhausted", "reached")
+    (ready,) = results.glob(f"*/{READY}")
+    assert open_trace(ready.parent / "trace.h5").status in ("exhausted", "reached")
     assert list(launched_by(running.pid)) == []
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.paths import ROOT
+from tests.support.paths import ROOT, WITHOUT_MATPLOTLIB
 
 PAGE = ROOT / "docs/getting-started/first-study.md"
 SHORTER = {
@@ -34,12 +34,10 @@ def test_tutorial_commands_run(tmp_path):
     (tmp_path / "first.toml").write_text(study)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     # Figures take long, so only the last command draws them.
-    without_figures = tmp_path / "site"
-    without_figures.mkdir()
-    (without_figures / "matplotlib.py").write_text("raise ImportError")
+    without_figures = {"PYTHONPATH": str(WITHOUT_MATPLOTLIB)}
     commands = re.findall(r"```sh\n(.*)\n```", text)
     for command in commands:
-        site = {} if command == commands[-1] else {"PYTHONPATH": str(without_figures)}
+        site = {} if command == commands[-1] else without_figures
         process = subprocess.run(
             ["sh", "-c", command],
             check=False,

@@ -8,6 +8,7 @@ from dsgd_bench.study.ranks import stopping
 from dsgd_bench.trace import reader
 from tests.integration.cli.command_line import TIMEOUT_SECONDS, wait_until
 from tests.integration.cli.test_stopped_runs import has_started
+from tests.support.failing_algorithms import inject
 from tests.support.small_study import small_study
 
 pytestmark = pytest.mark.slow
@@ -39,12 +40,12 @@ def test_a_stopped_trial_resumes_and_idle_ranks_outlast_the_watchdog(dsgd_bench)
 
 @pytest.mark.parametrize(
     ("fault", "message"),
-    [("raise", "rank 1 raised ArithmeticError"), ("stop", "has made no progress")],
+    [("raise", "rank 1 raised OSError"), ("suspend", "has made no progress")],
 )
 def test_a_failing_member_ends_the_job(dsgd_bench, fault, message):
     study = dsgd_bench.study(text=small_study(budget="seconds = 60.0"))
     folder = dsgd_bench.folder_of(study, IN_PAIRS[1])
-    broken = dsgd_bench.sabotage(fault, 1, folder / "rank-0000.h5")
+    broken = inject(f".*:{fault}:flushed:1")
     machine = dsgd_bench.machine("watchdog = 8.0\n")
     process = dsgd_bench("run", study, "--machine", machine, *IN_PAIRS, **broken)
     assert process.returncode == 1

@@ -16,13 +16,21 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.ranks import launch
 from tests.integration.cli.command_line import launched_by, wait_until
 from tests.support import process_table
+from tests.support.failing_algorithms import inject, list_faults
 
 MACHINE = "watchdog = 8.0\n"  # also the time limit for building the problem
-LONG_BUDGET = "study.budget={seconds=60}"
 DEADLINE_SECONDS = 240.0
 """Timeout in seconds: far above the watchdog timeout and its margins on a busy machine,
 but less than twice the default watchdog timeout.
 """
+
+
+def start_and_hold(dsgd_bench):
+    """Start a run whose ranks wait in their first step for the file ``continue``."""
+    words = "run", dsgd_bench.study(), "--machine", dsgd_bench.machine(MACHINE)
+    running = dsgd_bench.start(*words, **inject(".*:wait:step-1:all"))
+    wait_until(lambda: list_faults(dsgd_bench.folder))
+    return running
 
 
 @pytest.mark.slow
@@ -30,7 +38,7 @@ but less than twice the default watchdog timeout.
 def test_hang_at_shutdown_does_not_fail_the_trial(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
     folder = dsgd_bench.folder_of(study)
-    broken = dsgd_bench.sabotage("stop-leaving", 1, folder / "rank-0001.h5")
+    broken = inject(".*:suspend:finalize:1")
     running = dsgd_bench.start("run", study, "--machine", machine, **broken)
     wait_until((folder / READY).exists)
     _, errors = running.communicate(timeout=DEADLINE_SECONDS)
@@ -43,14 +51,11 @@ def test_hang_at_shutdown_does_not_fail_the_trial(dsgd_bench):
 @pytest.mark.slow
 @pytest.mark.library
 def test_suspended_launcher_does_not_block_the_study(dsgd_bench):
-    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
-    change = "study.budget={seconds=5}"  # time to find the launcher
-    folder = dsgd_bench.folder_of(study, change)
-    running = dsgd_bench.start("run", study, "--machine", machine, "--set", change)
-    wait_until((folder / "rank-0001.h5").exists)
+    running = start_and_hold(dsgd_bench)
     launched = {pid for pid, _ in launched_by(running.pid)}
     (launcher,) = process_table.children(running.pid) & launched
     os.kill(launcher, signal.SIGSTOP)
+    (dsgd_bench.folder / "continue").touch()
     _, errors = running.communicate(timeout=DEADLINE_SECONDS)
     assert running.returncode == 0, errors
     assert "completed and its results are kept, but" in errors
@@ -61,10 +66,8 @@ def test_suspended_launcher_does_not_block_the_study(dsgd_bench):
 @pytest.mark.slow
 @pytest.mark.library
 def test_suspended_ranks_are_killed_with_their_launcher(dsgd_bench):
-    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
-    folder = dsgd_bench.folder_of(study, LONG_BUDGET)
-    running = dsgd_bench.start("run", study, "--machine", machine, "--set", LONG_BUDGET)
-    wait_until((folder / "rank-0001.h5").exists)
+    folder = dsgd_bench.folder_of(dsgd_bench.study())
+    running = start_and_hold(dsgd_bench)
     ranks = [pid for pid, argv in launched_by(running.pid) if " worker " in argv]
     process_table.send(signal.SIGSTOP, ranks)
     _, errors = running.communicate(timeout=DEADLINE_SECONDS)
@@ -78,10 +81,8 @@ def test_suspended_ranks_are_killed_with_their_launcher(dsgd_bench):
 @pytest.mark.library
 @pytest.mark.slow
 def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
-    study = dsgd_bench.study()
-    folder = dsgd_bench.folder_of(study, LONG_BUDGET)
-    running = dsgd_bench.start("run", study, "--set", LONG_BUDGET)
-    wait_until((folder / "rank-0001.h5").exists)
+    folder = dsgd_bench.folder_of(dsgd_bench.study())
+    running = start_and_hold(dsgd_bench)
     ranks = [
         pid
         for pid, argv in launched_by(running.pid)
@@ -99,7 +100,7 @@ def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
 @pytest.mark.library
 def test_rank_suspended_between_trials_aborts_the_job(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
-    broken = dsgd_bench.sabotage("stop-between", 1, study)
+    broken = inject(".*:suspend:split:1")
     argv = launch.launcher_command(2, Machine(), sys.executable)
     argv += launch.rank_command(sys.executable, "run", str(study))
     environment = launch.launcher_environment(2, Machine(), sys.executable)
@@ -121,15 +122,12 @@ def test_rank_suspended_between_trials_aborts_the_job(dsgd_bench):
 @pytest.mark.slow
 def test_job_continues_after_being_suspended_as_a_whole(dsgd_bench):
     """As with ``scontrol suspend``, all processes are silent for the same time."""
-    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
-    change = "study.budget={seconds=2}"
-    folder = dsgd_bench.folder_of(study, change)
-    running = dsgd_bench.start("run", study, "--machine", machine, "--set", change)
-    wait_until((folder / "rank-0001.h5").exists)
+    running = start_and_hold(dsgd_bench)
     everybody = [running.pid, *(pid for pid, _ in launched_by(running.pid))]
     process_table.send(signal.SIGSTOP, everybody)
     time.sleep(20.0)  # exceeds the watchdog, fallback and listener timeouts
     process_table.send(signal.SIGCONT, everybody)
+    (dsgd_bench.folder / "continue").touch()
     _, errors = running.communicate(timeout=DEADLINE_SECONDS)
     assert running.returncode == 0, errors
 

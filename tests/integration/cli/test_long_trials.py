@@ -10,6 +10,7 @@ from dsgd_bench.trace.progress import LatestEpoch
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.cli.command_line import TIMEOUT_SECONDS, launched_by, wait_until
 from tests.support import process_table
+from tests.support.failing_algorithms import inject, list_faults
 from tests.support.plugin_algorithms import PLUGINS
 
 STUDY = """
@@ -46,15 +47,15 @@ def only_trace(folder):
 @pytest.mark.library
 def test_a_killed_trial_shows_its_epoch_and_resumes(dsgd_bench):
     study = dsgd_bench.study(text=STUDY)
-    changes = "study.ranks=2", "compute.seconds=0.04"
-    options = [word for change in changes for word in ("--set", change)]
-    folder = dsgd_bench.folder_of(study, *changes)
-    running = dsgd_bench.start("run", study, *options)
-    wait_until(lambda: (latest := LatestEpoch.read(folder)) and latest.epoch >= 1)
+    options = "--set", "study.ranks=2"
+    folder = dsgd_bench.folder_of(study, options[1])
+    in_second_epoch = inject("sgp:hang:step-40:all")
+    running = dsgd_bench.start("run", study, *options, **in_second_epoch)
+    wait_until(lambda: list_faults(dsgd_bench.folder))
     process_table.send(signal.SIGKILL, [pid for pid, _ in launched_by(running.pid)])
     running.communicate(timeout=TIMEOUT_SECONDS)
     latest, status = LatestEpoch.read(folder), dsgd_bench("status", folder.parent)
-    assert f"epoch {latest.epoch:g} of 4 after" in status.stdout
+    assert "epoch 1 of 4 after" in status.stdout
     assert "resumes" in status.stdout
     assert f"accuracy {latest.values['accuracy']:.4g}, training loss" in status.stdout
     for results in ("results", "whole"):

@@ -10,7 +10,7 @@ OPTIONS = as_options([*QUICK, "compute.device=cpu"])
 
 
 def test_a_job_runs_the_benchmark_on_all_its_ranks(dsgd_bench):
-    process = dsgd_bench.in_job(2, "run", "standard", *OPTIONS)
+    process = dsgd_bench.in_job(2, "run", "standard", *OPTIONS, PYTHONPATH="")
     assert process.returncode == 0, process.stderr
     assert "FOM trials_finished 21 count" in process.stdout
     answer = " ".join(process.stdout.rpartition("FOM ")[2].split())

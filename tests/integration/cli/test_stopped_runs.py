@@ -15,7 +15,7 @@ from dsgd_bench.io.trial_folder import READY, STOPPED
 from dsgd_bench.study.ranks import stopping
 from dsgd_bench.trace import reader
 from tests.integration.cli.command_line import TIMEOUT_SECONDS, launched_by, wait_until
-from tests.support import process_table
+from tests.support.failing_algorithms import inject, list_faults
 from tests.support.small_study import small_study
 
 
@@ -60,12 +60,10 @@ def test_stopped_trial_resumes_from_its_checkpoint(dsgd_bench, kind):
 def test_ranks_stop_before_the_batch_job_ends(dsgd_bench):
     text = small_study(budget="seconds = 60.0", seconds=0.02)
     study = dsgd_bench.study(text=text)
-    machine = dsgd_bench.machine("stop_margin = 30.0\n")
-    end = str(int(time.time()) + 40)
-    started = time.monotonic()
+    machine = dsgd_bench.machine("stop_margin = 600.0\n")
+    end = str(int(time.time()) + 610)  # without the margin, the trial would finish
     process = dsgd_bench("run", study, "--machine", machine, **{VARIABLES.end: end})
     assert process.returncode == 75, process.stderr
-    assert time.monotonic() - started < 40
 
 
 @pytest.mark.slow
@@ -73,22 +71,19 @@ def test_ranks_stop_before_the_batch_job_ends(dsgd_bench):
 def test_a_killed_launcher_leaves_no_orphan_and_no_trial_behind(dsgd_bench):
     """Two runs share a folder, and one gets SIGKILL in the middle of a trial."""
     study = dsgd_bench.study()
-    change = ("--set", "study.repeats=4", "--set", "study.budget.seconds=1.0")
-    victim = dsgd_bench.start("run", study, *change)
+    change = ("--set", "study.repeats=2")
+    victim = dsgd_bench.start("run", study, *change, **inject(".*:hang:step:all"))
     results = dsgd_bench.folder / "results" / "tiny"
-    wait_until(has_started(results))
-    # Suspend the victim, or it could finish all trials before the other run starts.
-    suspended = [victim.pid, *(pid for pid, _ in launched_by(victim.pid))]
-    process_table.send(signal.SIGSTOP, suspended)
-    other = dsgd_bench.start("run", study, *change)
-    wait_until(lambda: len(list(launched_by(other.pid))) > 2)
-    process_table.send(signal.SIGCONT, suspended[1:])
+    wait_until(lambda: list_faults(dsgd_bench.folder))
+    other = dsgd_bench.start("run", study, *change, **inject(".*:wait:step-1:all"))
+    wait_until(lambda: len(list_faults(dsgd_bench.folder)) == 2)
     os.kill(victim.pid, signal.SIGKILL)
     victim.communicate(timeout=TIMEOUT_SECONDS)
     wait_until(lambda: not list(launched_by(victim.pid)))
+    (dsgd_bench.folder / "continue").touch()
     output, errors = other.communicate(timeout=TIMEOUT_SECONDS)
     assert other.returncode == 0, errors
     ready = [path.parent for path in results.glob(f"*/{READY}")]
-    assert len(ready) == 4, output + errors
+    assert len(ready) == 2, output + errors
     for folder in ready:
         assert reader.open_trace(folder / "trace.h5").status in ("exhausted", "reached")

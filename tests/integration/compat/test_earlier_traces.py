@@ -17,6 +17,8 @@ from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trace.variables import RENAMED_VARIABLES
 from tests.support.paths import DATA
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 EARLIER = DATA / "traces"
 BY_SCHEMA = {
     1: ("1-allreduce", "1-adpsgd-overlapped"),

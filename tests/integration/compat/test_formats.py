@@ -55,12 +55,9 @@ def unpacked(tmp_path_factory):
 
 
 @pytest.fixture
-def stored(unpacked, tmp_path, monkeypatch):
-    """Work in a copy of the data that a1bab741 has written; draw no figures."""
+def stored(unpacked, tmp_path, monkeypatch, no_figures):
+    """Work in a copy of the data that a1bab741 has written."""
     monkeypatch.chdir(shutil.copytree(unpacked, tmp_path / "data"))
-    monkeypatch.setattr(
-        "dsgd_bench.report.figures.registry.plan_figures", lambda *_: ()
-    )
     for name in environment.THREAD_VARIABLES:  # commands set them
         monkeypatch.setenv(name, "1")
     yield

@@ -22,12 +22,9 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
-def stored(tmp_path, monkeypatch):
-    """Work in a copy of the release's data; draw no figures for reports."""
+def stored(tmp_path, monkeypatch, no_figures):
+    """Work in a copy of the release's data."""
     monkeypatch.chdir(unpack("7fa615a9", tmp_path))
-    monkeypatch.setattr(
-        "dsgd_bench.report.figures.registry.plan_figures", lambda *_: ()
-    )
     for name in environment.THREAD_VARIABLES:  # commands set them
         monkeypatch.setenv(name, "1")
 

@@ -29,6 +29,8 @@ from dsgd_bench.trace.trials import SUPERSEDED
 from tests.support.bundle_files import read_members, repack
 from tests.support.paths import DATA
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 RELEASED = DATA / "published"
 BUNDLE = RELEASED / "fbbef06-target-bundle.tar.gz"
 OPTION = "--rerun-legacy"
@@ -77,11 +79,6 @@ def simulated_study(home, changes=()):
     return networks.with_simulated_network(
         db.read_study(home / "aimed.toml", changes), None, None
     )
-
-
-@pytest.fixture(autouse=True)
-def no_figures(monkeypatch):
-    monkeypatch.setattr(report.report, "find_spec", lambda _: None)
 
 
 @pytest.fixture

@@ -20,12 +20,9 @@ from tests.integration.compat.released_names import csv_rows, figures_of_merit
 
 
 @pytest.fixture(autouse=True)
-def stored(tmp_path, monkeypatch):
-    """Work in a copy of the data; draw no figures."""
+def stored(tmp_path, monkeypatch, no_figures):
+    """Work in a copy of the data."""
     monkeypatch.chdir(unpack("long-trials-0.4.0", tmp_path))
-    monkeypatch.setattr(
-        "dsgd_bench.report.figures.registry.plan_figures", lambda *_: ()
-    )
     for name in environment.THREAD_VARIABLES:  # commands set them
         monkeypatch.setenv(name, "1")
 

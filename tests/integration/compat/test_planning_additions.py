@@ -24,12 +24,9 @@ from tests.integration.compat.released_names import (
 
 
 @pytest.fixture(autouse=True)
-def stored(tmp_path, monkeypatch):
-    """Work in a copy of the release's data; draw no figures for reports."""
+def stored(tmp_path, monkeypatch, no_figures):
+    """Work in a copy of the release's data."""
     monkeypatch.chdir(unpack("32a2772e", tmp_path))
-    monkeypatch.setattr(
-        "dsgd_bench.report.figures.registry.plan_figures", lambda *_: ()
-    )
     for name in environment.THREAD_VARIABLES:  # commands set them
         monkeypatch.setenv(name, "1")
 

@@ -21,11 +21,8 @@ SGP = "simulate", "standard", *WHOLE_SIMULATED, "--set=algorithm.kind=osgp"
 
 
 @pytest.fixture(autouse=True)
-def stored(tmp_path, monkeypatch):
+def stored(tmp_path, monkeypatch, no_figures):
     monkeypatch.chdir(unpack("standard-0.5.0", tmp_path))
-    monkeypatch.setattr(
-        "dsgd_bench.report.figures.registry.plan_figures", lambda *_: ()
-    )
 
 
 def update_rates(folder):

@@ -36,12 +36,9 @@ WITH_ARCHIVES = [release for release in RELEASES if release != "cf87a62"]
 
 
 @pytest.fixture(autouse=True)
-def stored(version, tmp_path, monkeypatch):
-    """Work in a copy of the data that `version` has written; draw no figures."""
+def stored(version, tmp_path, monkeypatch, no_figures):
+    """Work in a copy of the data that `version` has written."""
     monkeypatch.chdir(unpack(version, tmp_path))
-    monkeypatch.setattr(
-        "dsgd_bench.report.figures.registry.plan_figures", lambda *_: ()
-    )
     for name in environment.THREAD_VARIABLES:  # commands set them
         monkeypatch.setenv(name, "1")
 

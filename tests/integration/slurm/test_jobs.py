@@ -9,7 +9,7 @@ from tests.integration.slurm.virtual_cluster import LAUNCHERS, ROOT, wait_until
 from tests.support.small_study import on_two_nodes
 
 LAUNCHER = next(iter(LAUNCHERS.values()), [])
-SABOTAGE = ROOT / "tests" / "integration" / "cli" / "sabotage"
+FAULTS = ROOT / "tests" / "support" / "faults"
 
 RUN = "$PYTHON -m dsgd_bench run {study} --machine {machine}"
 
@@ -20,9 +20,8 @@ def test_exception_on_a_rank_fails_the_job_and_cancels_dependents(slurm):
     machine = slurm.machine(LAUNCHER)
     (trial,) = read_study(study).trials
     folder = slurm.folder / "results" / "tiny" / trial_id(trial)
-    broken = f"raise:1:{folder / 'rank-0001.h5'}"
     job = slurm.submit(
-        f"export PYTHONPATH={SABOTAGE}:$PYTHONPATH DSGD_TEST_SABOTAGE={broken}\n"
+        f"export PYTHONPATH={FAULTS}:$PYTHONPATH DSGD_TEST_FAULTS=adpsgd:raise:step:1\n"
         + RUN.format(study=study, machine=machine),
     )
     after = slurm.submit(
@@ -31,7 +30,7 @@ def test_exception_on_a_rank_fails_the_job_and_cancels_dependents(slurm):
     ended = slurm.wait(job)
     assert ended["JobState"] == "FAILED"
     assert ended["ExitCode"] == "1:0"
-    assert "rank 1 raised ArithmeticError" in (folder / ERROR).read_text()
+    assert "rank 1 raised OSError" in (folder / ERROR).read_text()
     assert slurm.wait(after, seconds=30)["JobState"] == "CANCELLED"
     assert slurm.output(after) == ""
 

@@ -2,15 +2,23 @@
 
 Python imports this module at start-up if its folder is on PYTHONPATH. DSGD_TEST_FAULTS
 has words ``KINDS:HOW:WHEN:RANK``, where KINDS is a regular expression and RANK may be
-``all``. WHEN is ``setup``, ``step`` or ``cleanup`` of the generator, ``slowed`` for a
-step of a trial with a slowdown, ``confirming`` for the set-up of one with accumulation,
-or ``after`` for the end of a finished trial.
+``all``. HOW is a key of `FAULTS`, and WHEN is one of these points:
+
+- ``setup``, ``step`` or ``cleanup`` of the generator, or ``step-N`` of the process;
+- ``slowed``: a step of a trial with a slowdown;
+- ``confirming``: the set-up of a trial with accumulation;
+- ``flushed``: a classifier's first gradient after all shards have steps on disk;
+- ``after``: the end of a finished trial;
+- ``split`` or ``finalize`` of the fabric, before a job's first trial and at its end.
+
 A fault first appends its algorithm and word to ``faults-RANK.txt`` in the work folder.
 """
 
 import ctypes
 import errno
 import importlib.machinery
+import io
+import itertools
 import os
 import re
 import resource
@@ -19,6 +27,9 @@ import sys
 import time
 from contextlib import closing
 from pathlib import Path
+
+current = {"kind": ""}
+"""The rank of this process, and the trial that it runs."""
 
 
 def raise_error():
@@ -29,7 +40,18 @@ def raise_errno(number):
     raise OSError(number, os.strerror(number))
 
 
+def limit_file_size():
+    size = min(shard.stat().st_size for shard in list_shards())
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size, size))
+
+
+def wait_for_test():
+    while not Path("continue").exists():
+        time.sleep(0.02)
+
+
 FAULTS = {
+    "file-limit": limit_file_size,
     "full-disk": lambda: raise_errno(errno.ENOSPC),
     "no-memory": lambda: raise_errno(errno.ENOMEM),
     "raise": raise_error,
@@ -38,29 +60,53 @@ FAULTS = {
     "mpi-abort": lambda: sys.modules["mpi4py.MPI"].COMM_WORLD.Abort(7),
     "segfault": lambda: ctypes.string_at(0),
     "kill": lambda: os.kill(os.getpid(), signal.SIGKILL),
+    "suspend": lambda: os.kill(os.getpid(), signal.SIGSTOP),
+    "wait": wait_for_test,
     "hang": lambda: time.sleep(3600),
     "hang-in-c": lambda: ctypes.PyDLL(None).sleep(3600),  # it keeps the GIL
 }
 
 
-def patch(rank_process):
+def reach(*moments):
+    kind, rank = current["kind"], current["rank"]
+    for word in os.environ["DSGD_TEST_FAULTS"].split():
+        kinds, how, when, ranks = word.split(":")
+        if re.fullmatch(kinds, kind) and when in moments and ranks in ("all", rank):
+            resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+            with Path(f"faults-{rank}.txt").open("a") as file:
+                file.write(f"{kind}:{word}\n")
+            FAULTS[how]()
+
+
+def list_shards():
+    return list(current["folder"].glob("rank-*.h5"))
+
+
+def has_rows(shard):
+    """Return whether a shard would contain steps if its rank were killed now.
+
+    The file size is not enough, because a flush extends the file before it writes the
+    header.
+    """
+    import h5py
+
+    try:
+        with h5py.File(io.BytesIO(shard.read_bytes())) as copy:
+            return bool(copy["rows"][...].any())
+    except (OSError, KeyError, RuntimeError, ValueError):  # in the middle of a flush
+        return False
+
+
+def patch_trial(rank_process):
     from dsgd_bench.algorithms.base import Algorithm
 
-    run_trial, start, current = rank_process.run_trial, Algorithm.start, {}
+    run_trial, start = rank_process.run_trial, Algorithm.start
+    step_numbers = itertools.count(1)
 
-    def reach(*moments):
-        kind, rank = current["trial"].algorithm.kind, current["rank"]
-        for word in os.environ["DSGD_TEST_FAULTS"].split():
-            kinds, how, when, ranks = word.split(":")
-            if re.fullmatch(kinds, kind) and when in moments and ranks in ("all", rank):
-                resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-                with Path(f"faults-{rank}.txt").open("a") as file:
-                    file.write(f"{kind}:{word}\n")
-                FAULTS[how]()
-
-    def run_faulty_trial(fabric, job, *arguments):
+    def run_faulty_trial(fabric, job, folder, *arguments):
         current.update(trial=job.trial, rank=str(fabric.rank))
-        run_trial(fabric, job, *arguments)
+        current.update(kind=job.trial.algorithm.kind, folder=folder.path, flushed=False)
+        run_trial(fabric, job, folder, *arguments)
         reach("after")
 
     def start_faulty(*arguments):
@@ -75,20 +121,57 @@ def patch(rank_process):
                 except GeneratorExit:
                     reach("cleanup")
                     raise
-                reach("step", "slowed" * is_slowed)
+                reach("step", f"step-{next(step_numbers)}")
+                if is_slowed:
+                    reach("slowed")
 
     rank_process.run_trial, Algorithm.start = run_faulty_trial, start_faulty
 
 
+def patch_classifier(module):
+    """Add a point that the members of a group reach too, unlike the generator's."""
+    gradient = module.Classifier.gradient
+
+    def faulty_gradient(*arguments, **options):
+        shards = [] if current.get("flushed", True) else list_shards()
+        if shards and all(map(has_rows, shards)):
+            current["flushed"] = True
+            reach("flushed")
+        return gradient(*arguments, **options)
+
+    if ":flushed:" in os.environ["DSGD_TEST_FAULTS"]:  # reading the shards takes time
+        module.Classifier.gradient = faulty_gradient
+
+
+def patch_fabric(module):
+    def make_faulty(method):
+        def faulty_method(fabric, *arguments, **options):
+            current.setdefault("rank", str(fabric.rank))
+            reach(method.__name__)
+            return method(fabric, *arguments, **options)
+
+        return faulty_method
+
+    module.MpiFabric.split = make_faulty(module.MpiFabric.split)
+    module.MpiFabric.finalize = make_faulty(module.MpiFabric.finalize)
+
+
+PATCHES = {
+    "dsgd_bench.study.ranks.rank_process": patch_trial,
+    "dsgd_bench.problems.classifier": patch_classifier,
+    "dsgd_bench.fabric.mpi.fabric": patch_fabric,
+}
+
+
 class PatchingFinder:
-    """Calls `patch` once the module of a rank's life cycle has been imported."""
+    """Applies each of the `PATCHES` once its module has been imported."""
 
     @staticmethod
     def find_spec(name, path, target=None):
-        if name != "dsgd_bench.study.ranks.rank_process":
+        if name not in PATCHES:
             return None
         spec = importlib.machinery.PathFinder.find_spec(name, path, target)
-        execute = spec.loader.exec_module
+        execute, patch = spec.loader.exec_module, PATCHES[name]
         spec.loader.exec_module = lambda module: (execute(module), patch(module))
         return spec
 

@@ -5,6 +5,8 @@ import pytest
 from dsgd_bench.cli import dispatch
 from tests.support.untrusted_text import run_report_in_shell
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 
 def test_control_characters_in_unknown_arguments_are_escaped(capsys):
     with pytest.raises(SystemExit):

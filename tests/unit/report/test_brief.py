@@ -35,10 +35,7 @@ target = { loss = 1.5 }
 
 
 @pytest.fixture(autouse=True)
-def _no_figures(monkeypatch):
-    monkeypatch.setattr(
-        "dsgd_bench.report.report._draw_figures", lambda *_, **__: ([], [])
-    )
+def _wide_terminal(monkeypatch, no_figures):
     monkeypatch.setenv("COLUMNS", "200")
 
 

@@ -19,6 +19,8 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.report.standard import rows
 from dsgd_bench.trial.standard.scaled_limits import scale_limits
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 ONE_TRIAL = (
     "study.nodes=2",
     "study.repeats=1",

@@ -18,7 +18,7 @@ from dsgd_bench.tools.sample_factors.factor import Factor, Source, Unknown
 from tests.support.marked_runs import marked_runs, report_of
 from tests.support.standard_runs import simulate_standard
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_shuffling")]
 
 RANK_THROUGHPUT = 32 / 0.0872
 

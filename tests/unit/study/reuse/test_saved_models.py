@@ -5,6 +5,8 @@ import pytest
 import dsgd_bench as db
 from dsgd_bench.cli import main
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 STUDY = """\
 [study]
 ranks = 2

@@ -10,7 +10,7 @@ from dsgd_bench.analysis.standard.hours.prediction import predict_hours
 from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.trace import trials
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_shuffling")]
 
 TWO_SLOW_NODES = {
     "study.nodes": 2,

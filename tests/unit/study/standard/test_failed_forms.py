@@ -14,6 +14,8 @@ from dsgd_bench.study.standard import failed_forms, trial_order
 from dsgd_bench.study.standard.pilot import Pilot
 from tests.support.tiny_trial import STUDY, TRIAL, QuietDisplay
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 
 @pytest.fixture
 def run_sgp(tmp_path, monkeypatch):

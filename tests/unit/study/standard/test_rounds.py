@@ -21,6 +21,8 @@ from dsgd_bench.trace.trials import TrialLocator
 from tests.support.fake_slurm import MACHINE, install_fake_slurm
 from tests.support.standard_runs import as_options
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 CHANGES = "algorithm.kind=sgp", "study.ranks=2", "slowdown.kind=none"
 
 WHOLE = {"osgp 1": 3, "sgp 1": 1, "osgp 4": 1, "osgp 8": 1}

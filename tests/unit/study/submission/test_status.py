@@ -23,6 +23,8 @@ from tests.support.slurm_jobs import (
     write_marker,
 )
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 
 @pytest.mark.slow
 def test_counts_each_trial_once_and_shows_failure_reasons(

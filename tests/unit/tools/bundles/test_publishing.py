@@ -10,7 +10,6 @@ import msgspec
 import numpy as np
 import pytest
 
-from dsgd_bench import report
 from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.cli import dispatch
 from dsgd_bench.host import provenance
@@ -26,10 +25,7 @@ from tests.support.bundle_files import STUDY, read_members
 from tests.support.paths import DATA
 from tests.support.private_results import MACHINE, private_markers, save
 
-
-@pytest.fixture(autouse=True)
-def _no_figures(monkeypatch):
-    monkeypatch.setattr(report.report, "find_spec", lambda _: None)
+pytestmark = pytest.mark.usefixtures("no_figures")
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from dsgd_bench.tools.history.regression_report import RunComparison
 from dsgd_bench.tools.history.run_set import read_runs
 from tests.support.standard_runs import simulate_standard
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_shuffling")]
 
 
 def runs_of(folder, *changes, profile="infiniband-100"):

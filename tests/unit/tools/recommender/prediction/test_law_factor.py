@@ -12,9 +12,12 @@ from dsgd_bench.tools.recommender.prediction.candidates import CORE_ALGORITHMS
 from dsgd_bench.tools.sample_factors.factor import Source
 from tests.support.plans import only, predict
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 LARGE = {"parameters": 1_312_804_864, "gradient_time": 0.1567, "precision": "fp32"}
 
 
+@pytest.mark.usefixtures("no_shuffling")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("nodes", "profile"), [(4, "infiniband-100"), (4, "ethernet-10")]
