@@ -139,6 +139,7 @@ def test_resampled_times_are_those_of_one_micro_batch(tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_a_resumed_trial_continues_with_the_same_micro_batches(tmp_path):
     compute = ComputeSpec("emulated", SECONDS, accumulation=3)
     trial = structs.replace(resuming.make_trial("sgp", 2), compute=compute)

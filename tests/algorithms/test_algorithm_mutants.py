@@ -89,6 +89,7 @@ def test_detects_one_gradient_estimate_for_all_workers(
 # --- D-PSGD
 
 
+@pytest.mark.slow
 def test_detects_row_stochastic_weights(monkeypatch: pytest.MonkeyPatch) -> None:
     """Weights of 1 / (deg + 1) are correct only on regular graphs."""
 

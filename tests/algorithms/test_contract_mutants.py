@@ -193,6 +193,7 @@ def test_detects_shared_send_and_receive_buffer(
     assert_fails(MEAN_PRESERVING, register_mutant(steps, "synchronous"), 2)
 
 
+@pytest.mark.slow
 def test_detects_unequal_step_counts(
     register_mutant: Callable[..., str],
 ) -> None:

@@ -96,6 +96,7 @@ def test_single_worker_counts_own_gradients_as_delivered(world: Ranks) -> None:
     assert record.column("bytes_out").sum() == record.column("bytes_in").sum() == 0
 
 
+@pytest.mark.slow
 @adversarial_seeds
 @pytest.mark.parametrize("every", [1, 2])
 def test_conserves_sums_on_adversarial_schedules(every: int, seeds: range) -> None:
@@ -213,6 +214,7 @@ def test_lockstep_staleness_is_between_zero_and_n_minus_one(
     assert later == expected * (rounds - 1)
 
 
+@pytest.mark.slow
 def test_only_straggler_gradients_are_very_stale() -> None:
     """S_max is about s (n - 1) and is due to the straggler; S_avg stays at n - 1.
 

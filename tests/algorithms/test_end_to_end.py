@@ -163,6 +163,7 @@ def test_asynchronous_server_model_is_evaluated(
     assert np.isfinite(trace["local_loss"][:3]).all()
 
 
+@pytest.mark.slow
 def test_trace_records_push_sum_weights(run_cached: Callable[[str], Trace]) -> None:
     weights = run_cached("osgp")["weight"]
     known = weights[np.isfinite(weights)]

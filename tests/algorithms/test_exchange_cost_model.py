@@ -25,6 +25,9 @@ SECONDS = 0.01
 GRADIENTS = 3200
 """Total over all workers."""
 
+DASGD_GRADIENTS = 640
+"""Fewer, because its protocol sends each gradient to every rank."""
+
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=10.0)
 
 NETWORKS = {
@@ -59,7 +62,7 @@ def simulate_staleness(
             kind,
             problem=problem,
             spec=MODEL,
-            steps=GRADIENTS // size,
+            steps=(DASGD_GRADIENTS if kind == "dasgd" else GRADIENTS) // size,
             compute=SECONDS,
             variation=0.1,
             slowdown=slowdown,

@@ -99,6 +99,7 @@ def test_asynchronous_straggler_is_weighted_by_its_speed(kind: str) -> None:
     assert np.abs(final - weighted).max() < 0.25 * apart
 
 
+@pytest.mark.slow
 def test_synchronous_straggler_has_equal_weight() -> None:
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)
     final, _ = run_to_fixed_point(

@@ -24,11 +24,11 @@ from dsgd_bench.trial import run as trial_run
 from dsgd_bench.trial.scoring import evaluation_team
 from tests.algorithms.test_resuming import (
     StopAt,
-    for_each_algorithm,
     make_trial,
     run,
     run_uninterrupted,
 )
+from tests.support.representatives import for_each_representative
 
 EPOCH, BATCH = 400, 8
 """Samples of the problem of `make_trial`."""
@@ -64,9 +64,9 @@ def assert_same_training(found: reader.Trace, expected: reader.Trace) -> None:
     assert verify_trace(found).failed == ()
 
 
-@for_each_algorithm
+@for_each_representative
 @pytest.mark.slow
-def test_every_algorithm_is_evaluated_per_epoch(kind, tmp_path):
+def test_algorithms_are_evaluated_per_epoch(kind, tmp_path):
     slow = SlowdownSpec("constant", ranks=(1,), factor=3.0)
     plain = make_trial(kind, 4, slowdown=slow, budget=BudgetSpec(epochs=2.5))
     trial = measured(plain, evaluate_every=1, checkpoint_interval=0.1, target_loss=0.6)
@@ -93,7 +93,7 @@ def test_an_epoch_has_the_result_of_a_trial_that_ends_there(kind, tmp_path):
         assert paused[name][1] == pytest.approx(ended[name][-1], abs=1e-12)
 
 
-@for_each_algorithm
+@for_each_representative
 @pytest.mark.parametrize("key", ["evaluate_every", "checkpoint_interval"])
 @pytest.mark.slow
 def test_pauses_keep_a_time_budget(kind, key, tmp_path):

@@ -189,6 +189,7 @@ def test_adam_survives_pauses_and_a_stop(kind, optimizer, tmp_path):
     assert parts["loss_of_mean"][-1] == pytest.approx(whole["loss_of_mean"][-1], 0.03)
 
 
+@pytest.mark.slow
 def test_random_slowdowns_continue_after_resume(tmp_path: Path) -> None:
     slow = SlowdownSpec("transient", factor=6.0, probability=0.3)
     trial = make_trial("dpsgd", 3, slowdown=slow)
@@ -349,6 +350,7 @@ def test_resume_starts_from_last_model(world: Ranks, size: int, kind: str) -> No
 # --- failures
 
 
+@pytest.mark.slow
 def test_kill_after_resume_reuses_same_checkpoint(
     tmp_path: Path,
 ) -> None:

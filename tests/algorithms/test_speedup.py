@@ -164,6 +164,7 @@ def test_average_model_on_quadratic_is_independent_of_graph(
     np.testing.assert_allclose(trace["loss_of_mean"][in_step], expected, rtol=1e-10)
 
 
+@pytest.mark.slow
 def test_dpsgd_local_model_error_depends_on_graph(
     tmp_path: Path,
 ) -> None:

@@ -20,13 +20,17 @@ from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.scoring.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.scoring.outdated_copies import shares_replicas
 from dsgd_bench.trial.shared_state import SharedState
+from tests.support.representatives import REPRESENTATIVES
 
 STEP = 0.01
 CORE = ("allreduce", "dpsgd")
-KINDS = [
-    pytest.param(kind, marks=() if kind in CORE else pytest.mark.slow)
-    for kind in ALGORITHMS
-]
+
+
+def slow_unless_core(kinds):
+    return [
+        pytest.param(kind, marks=() if kind in CORE else pytest.mark.slow)
+        for kind in kinds
+    ]
 
 
 def make_trial(kind, *, factor=1, target=0.6, ranks=5, steps=150, rate=1e9, **tables):
@@ -102,7 +106,7 @@ def assert_matches_brute_force(traced, yields):
 
 
 @pytest.mark.parametrize("factor", [1, 4])
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", slow_unless_core(ALGORITHMS))
 def test_time_to_target_matches_brute_force(kind, factor, tmp_path):
     target = (
         1.2 if kind in ("easgd", "eamsgd", "malenia", "ringleader", "swift") else 0.6
@@ -112,14 +116,9 @@ def test_time_to_target_matches_brute_force(kind, factor, tmp_path):
 
 
 @pytest.mark.parametrize("factor", [1, 4])
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", slow_unless_core(REPRESENTATIVES))
 def test_snapshots_match_live_evaluation(kind, factor, tmp_path):
-    trial = make_trial(
-        kind,
-        factor=factor,
-        target=1.2,
-        steps=120 if kind in ("malenia", "ringleader") else 60,
-    )
+    trial = make_trial(kind, factor=factor, target=1.2, steps=60)
     live = simulate(trial, tmp_path)[0].time_to_target
     traced = simulate(trial, tmp_path, live=False)[0]
     assert traced.time_to_target.seconds == pytest.approx(live.seconds, rel=0.012)

@@ -9,7 +9,7 @@ from tests.support.manual import import_script
 SCRIPT = vars(import_script("accuracy"))
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_table_is_up_to_date():
     sections = SCRIPT["compare"]()
     stored = (SCRIPT["DATA"] / SCRIPT["REAL_CLUSTERS"]).read_text(encoding="utf-8")

@@ -173,7 +173,7 @@ def test_a_winner_that_never_communicates_gets_a_warning(every, warned, tmp_path
     assert any("localsgd" in t and "never communicate" in t for t in texts) == warned
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("ranks", [4, 8])
 def test_smoke_ranks_every_algorithm_and_balancing_keeps_up(ranks, tmp_path):
     changes = {"slowdown.factor": 4, "study.ranks": ranks}

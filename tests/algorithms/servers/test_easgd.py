@@ -123,6 +123,7 @@ def test_fixed_point_on_quadratics(every: int) -> None:
         assert slack < 0.1 * np.abs(models - center).max()
 
 
+@pytest.mark.slow
 def test_fixed_point_of_two_alternating_workers_is_exact() -> None:
     """Worker 1 sees the center that worker 0 just moved, giving four equations.
 

@@ -94,6 +94,7 @@ def test_applied_gradients_are_never_stale(kind: str) -> None:
     assert not dropped[model_changed(server)].any()
 
 
+@pytest.mark.slow
 def test_only_malenia_converges_with_non_iid_data_and_unequal_speeds() -> None:
     """Solve sum_i g_i(x) = 0 with different curvatures and centers, and a straggler."""
     curvatures = np.array([0.9, 0.3, 0.5, 0.7])

@@ -66,6 +66,7 @@ def test_each_worker_triggers_one_update_per_round(n: int) -> None:
     assert (renewed.sum(axis=1) <= 1).all()  # each worker at most once per round
 
 
+@pytest.mark.slow
 def test_converges_with_non_iid_data_and_unequal_speeds() -> None:
     """Solve sum_i g_i(x) = 0 with different curvatures and centers, and a straggler."""
     curvatures = np.array([0.9, 0.3, 0.5, 0.7])

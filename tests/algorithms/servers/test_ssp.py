@@ -62,6 +62,7 @@ def test_unlimited_slack_matches_asgd() -> None:
         np.testing.assert_array_equal(one.models, other.models)
 
 
+@pytest.mark.slow
 def test_absorbs_transient_but_not_permanent_delays() -> None:
     def steps(slack: int, slowdown: SlowdownSpec) -> int:
         settings, budget = {"slack": slack}, BudgetSpec(seconds=2.0)

@@ -6,7 +6,7 @@ from dsgd_bench.tools.bench.startup import PHASES
 from tests.integration.cli.command_line import CommandRunner
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_startup_benchmark_reports_every_phase(
     dsgd_bench: CommandRunner,
 ) -> None:

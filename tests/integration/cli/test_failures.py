@@ -17,6 +17,7 @@ from tests.support.failing_algorithms import inject, list_faults
 LONG_BUDGET = "study.budget={seconds=600}"  # runs until it is interrupted
 
 
+@pytest.mark.slow
 @pytest.mark.library
 def test_exception_on_a_rank_aborts_the_job_with_its_traceback(dsgd_bench):
     study = dsgd_bench.study()
@@ -151,7 +152,7 @@ def test_ctrl_c_keeps_finished_trials_and_leaves_no_process(dsgd_bench):
     assert list(launched_by(running.pid)) == []
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_two_runs_on_one_folder_share_the_work(dsgd_bench):
     study = dsgd_bench.study()
     change = "study.repeats=3"

@@ -117,7 +117,7 @@ def test_results_are_printed_if_the_report_cannot_be_written(dsgd_bench, on_disk
     assert not temporary_files(process.stdout)
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_trials_finished_earlier_are_still_reported(dsgd_bench, on_disk):
     long = small_study("allreduce", budget="seconds = 3", seconds=0.01)
     kinds = long + '\n[[algorithm]]\nkind = "localsgd"\n'

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 IN_PAIRS = ("--set", "study.ranks_per_worker=2")
 
 
+@pytest.mark.exhaustive
 def test_a_stopped_trial_resumes_and_idle_ranks_outlast_the_watchdog(dsgd_bench):
     """The second rank of the server's group is idle for longer than the timeout."""
     text = small_study("ssgd", ranks=4, budget="steps = 300", seconds=0.05)

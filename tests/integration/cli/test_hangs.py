@@ -33,7 +33,7 @@ def start_and_hold(dsgd_bench):
     return running
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.library
 def test_hang_at_shutdown_does_not_fail_the_trial(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
@@ -63,7 +63,7 @@ def test_suspended_launcher_does_not_block_the_study(dsgd_bench):
     assert list(launched_by(running.pid)) == []
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.library
 def test_suspended_ranks_are_killed_with_their_launcher(dsgd_bench):
     folder = dsgd_bench.folder_of(dsgd_bench.study())
@@ -96,7 +96,7 @@ def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
     assert list(launched_by(running.pid)) == []
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.library
 def test_rank_suspended_between_trials_aborts_the_job(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
@@ -119,7 +119,7 @@ def test_rank_suspended_between_trials_aborts_the_job(dsgd_bench):
     assert "Traceback" not in message
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_job_continues_after_being_suspended_as_a_whole(dsgd_bench):
     """As with ``scontrol suspend``, all processes are silent for the same time."""
     running = start_and_hold(dsgd_bench)

@@ -52,6 +52,7 @@ def parsers() -> list[argparse.ArgumentParser]:
 
 
 def test_every_command_has_a_description_and_an_example_that_parses(parsers):
+    root = dispatch.parser()
     for parser in parsers:
         assert parser.description, parser.prog
         text = parser.description if parser is parsers[0] else parser.epilog
@@ -61,7 +62,7 @@ def test_every_command_has_a_description_and_an_example_that_parses(parsers):
             assert f"{example} ".startswith(f"{parser.prog} ")
             assert example in parser.format_help()
             words = shlex.split(example, comments=True)
-            arguments = dispatch.parser().parse_args(words[1:])
+            arguments = root.parse_args(words[1:])
             if arguments.handler is bench.execute:
                 BENCHMARKS[arguments.name].options.from_argv(arguments.argv)
 

@@ -71,7 +71,7 @@ def shell(tmp_path):
     return run
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.timeout(600)
 def test_every_command_on_the_page_works(tmp_path, shell):
     printed = {}

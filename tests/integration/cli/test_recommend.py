@@ -13,7 +13,7 @@ QUICK = ("--model-bytes", "100M", "--repeats", "1", "--gradient-time", "0.1", "-
 """With a smaller model, asynchronous algorithms would average ten times as often."""
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_ranks_algorithms_by_time_to_target(dsgd_bench):
     """One of four workers is a straggler that delays any algorithm waiting for it."""
     asked = ("recommend", "--ranks", "4", "--slow", "1:20", "--no-tune", *QUICK)

@@ -117,6 +117,8 @@ def test_unusable_folder_fails_only_its_trial_inside_an_mpi_job(dsgd_bench):
     assert (results / trial_id(whole) / "READY").exists()
 
 
+@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("change", "message"),
     [

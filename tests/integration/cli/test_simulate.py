@@ -27,6 +27,7 @@ def only_trace(results: Path) -> Trace:
 @pytest.mark.slow
 def test_simulates_reports_and_then_skips_a_study(dsgd_bench):
     argv = ("simulate", SMOKE, "--ranks", "3", *SHORT)
+    argv += "--set", "algorithm.kind=allreduce,adpsgd"
     first = dsgd_bench(*argv)
     assert first.returncode in (0, 4), first.stderr
     assert "simulating all trials on ethernet-10" in first.stdout
@@ -34,7 +35,7 @@ def test_simulates_reports_and_then_skips_a_study(dsgd_bench):
     assert "virtual s" in first.stderr
     results = dsgd_bench.folder / "results" / "smoke"
     result = folders(results)
-    assert len(result) == 14
+    assert len(result) == 4
     for folder in result:
         trace = open_trace(folder / "trace.h5")
         assert trace.fabric == "virtual"

@@ -56,7 +56,7 @@ def test_stopped_trial_resumes_from_its_checkpoint(dsgd_bench, kind):
         np.testing.assert_array_equal(whole["loss"], reader.open_trace(other)["loss"])
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_ranks_stop_before_the_batch_job_ends(dsgd_bench):
     text = small_study(budget="seconds = 60.0", seconds=0.02)
     study = dsgd_bench.study(text=text)

@@ -44,6 +44,7 @@ def test_tune_option_runs_the_tuned_study(
     assert_ran_tuned(dsgd_bench.folder)
 
 
+@pytest.mark.exhaustive
 def test_submitted_job_keeps_the_record(dsgd_bench: CommandRunner, study: Path) -> None:
     process = dsgd_bench("submit", study, "--machine", MACHINE, "--tune", *ONE)
     assert process.returncode == 0, process.stderr
@@ -100,6 +101,7 @@ def test_failing_plugin_does_not_cost_the_other_results(
     assert [trial.algorithm.kind for trial in trials if trial.tuning] == ["allreduce"]
 
 
+@pytest.mark.exhaustive
 def test_search_on_mpi(dsgd_bench: CommandRunner, study: Path) -> None:
     process = dsgd_bench("tune", study, *ONE, "--set", "tune.backend=mpi")
     assert process.returncode == 0, process.stdout + process.stderr

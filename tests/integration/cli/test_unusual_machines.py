@@ -57,7 +57,7 @@ def run(dsgd_bench: CommandRunner, machine: Path) -> tuple[str, reader.Trace]:
     return process.stdout, reader.open_trace(path)
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.library
 def test_hosts_with_the_same_name_count_as_two_nodes(dsgd_bench):
     shifted = ("--time", "--monotonic", "5000")
@@ -128,7 +128,7 @@ def half_a_core():
     pytest.skip("no control group with a CPU quota can be made here")
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_doctor_plan_and_report_show_a_cpu_quota(dsgd_bench, half_a_core):
     def message(*argv: object) -> str:
         process = subprocess.run(

@@ -71,7 +71,7 @@ def test_docstring_examples_run(module):
     assert not found.failed
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_notebook_reproduces_its_stored_output(tmp_path, monkeypatch):
     monkeypatch.delenv("MPLBACKEND")  # a Jupyter kernel uses its own backend
     stored = (ROOT / "docs/how-to/notebook.ipynb").read_text()

@@ -89,7 +89,7 @@ GRIDS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("scenario", GRIDS)
 def test_equal_algorithms_rarely_have_a_winner(

@@ -113,8 +113,8 @@ def test_missed_targets_are_named_by_algorithm_and_nodes(sweep):
 @pytest.mark.parametrize(
     "name", ["adpsgd", "adpsgd, " + "a long setting, " * 2 + "end"]
 )
-def test_short_report_fits_its_width(columns, name):
-    runs = make_sweep().rows
+def test_short_report_fits_its_width(sweep, columns, name):
+    runs = sweep.rows
     renamed = [
         replace(run, trial=replace(run.trial, label=name))
         if run.trial.algorithm == "adpsgd"

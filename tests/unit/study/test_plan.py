@@ -181,7 +181,7 @@ def test_a_thousand_ranks_are_planned_within_a_second(graph):
     assert time.process_time() - began < 20  # 0.1 to 0.9 s on a quiet machine
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_ten_thousand_repeats_are_planned_within_seconds(tmp_path):
     path = tmp_path / "study.toml"
     path.write_text(

@@ -57,6 +57,7 @@ def test_the_main_settings_are_plain_attributes(finished_trial, hosts, nodes):
     assert values == ["allreduce", 2, nodes, "3x on rank 1", 0]
 
 
+@pytest.mark.slow
 def test_only_the_first_shard_grows_with_the_provenance_of_the_ranks(finished_trial):
     trial = reader.open_trace(finished_trial / "trace.h5").trial
     sizes = []
@@ -143,6 +144,7 @@ def test_missing_shard_error_names_rank(finished_trial):
         trace.merge(finished_trial)
 
 
+@pytest.mark.slow
 def test_crashed_run_keeps_flushed_rows(finished_trial):
     trial_folder.shard_path(finished_trial, 1).write_bytes(b"cut off")
     trace.merge(finished_trial, crashed="rank 1 was killed")

@@ -22,6 +22,7 @@ def test_stop_does_not_change_result(run_plugin, capfd, name, ranks, resumed):
     assert ("worker.state.keep" in capfd.readouterr().err) != resumed
 
 
+@pytest.mark.slow
 def test_trial_is_not_restarted_forever(run_plugin):
     with pytest.raises(AlgorithmError, match="stopped again without getting further"):
         run_plugin("lost_momentum", 9, 9)

@@ -61,7 +61,7 @@ def test_interval_keeps_its_coverage_with_censored_times():
     assert stopped > 0
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_holm_correction_limits_the_family_wise_error_rate():
     rng, wrong = np.random.default_rng(5), 0
     for _ in range(STUDIES):

@@ -107,7 +107,7 @@ def test_ignores_the_users_matplotlibrc(toy_study, tmp_path, setting):
         assert len(drawn) == 3
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("backend", ["module://no_notebook.here", "nonsense", "TkAgg"])
 def test_ignores_the_users_matplotlib_backend(toy_study, tmp_path, backend):
     process = run_report_in_shell("{}", toy_study, tmp_path / "o", MPLBACKEND=backend)
@@ -115,7 +115,7 @@ def test_ignores_the_users_matplotlib_backend(toy_study, tmp_path, backend):
     assert len(list((tmp_path / "o" / "figures").glob("*.png"))) == 3
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_works_with_an_unwritable_matplotlib_cache(toy_study, tmp_path):
     (tmp_path / "file").write_text("")
     where = str(tmp_path / "file" / "cache")

@@ -165,7 +165,7 @@ def test_many_exchanges_terminate_on_every_graph(
     np.testing.assert_allclose(ends, starts, rtol=0, atol=rounding)
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("graph", ["ring", "bipartite-exponential"])
 def test_100000_randomly_timed_exchanges_terminate(graph: str) -> None:
     size = 8

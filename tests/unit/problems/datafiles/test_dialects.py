@@ -349,7 +349,7 @@ print(status("VmHWM") - before, samples.nbytes, samples.reading.peak_bytes)
 """
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.skipif(sys.platform != "linux", reason="the peak is read from /proc")
 @pytest.mark.parametrize(
     ("suffix", "width", "copies"),

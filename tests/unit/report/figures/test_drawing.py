@@ -9,7 +9,7 @@ from dsgd_bench.report.figures import drawing, registry
 from tests.support import synthetic
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_long_legend_leaves_room_for_the_panel(tmp_path):
     """One name is so long that the legend has a single column."""
     slowmo = {"every": 8, "outer_lr": 1.0, "outer_momentum": 0.5, "nesterov": False}

@@ -136,6 +136,7 @@ def challenge(folder, cluster, rng):
     return advice, min(rivals)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", [1, 2, 3, 4, 6, 7])
 def test_no_other_choice_beats_the_advice(tmp_path, seed):
     rng = random.Random(seed)

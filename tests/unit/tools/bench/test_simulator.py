@@ -6,7 +6,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.tools.bench.simulator import SimulatorOptions, benchmark_simulator
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_times_full_and_timing_only_simulations(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -9,7 +9,7 @@ from dsgd_bench.tools.recommender.conditions import Conditions
 from tests.support.recommend_studies import SOFTMAX_STUDY
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_sensitivity_agrees_with_a_direct_recommendation(tmp_path):
     """The slowdown starts at a time that only runs with slow gradients reach."""
     study, speeds = tmp_path / "mine.toml", tmp_path / "speeds.csv"

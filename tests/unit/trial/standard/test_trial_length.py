@@ -62,6 +62,7 @@ def test_a_trial_ends_once_it_has_its_seconds_and_its_rounds(kind, tmp_path):
     assert marker_metrics(slow).rounds >= trial_length.MIN_ROUNDS - 1
 
 
+@pytest.mark.slow
 def test_all_reduce_gets_the_same_heavy_tail_on_any_network(tmp_path):
     """With a time limit, the slower network could miss the longest step, and win."""
     fast, slow = (
