@@ -37,10 +37,7 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
-from dsgd_bench.algorithms.odsgd_updates import (
-    LocalSettings,
-    LocalUpdate,
-)
+from dsgd_bench.algorithms.odsgd_updates import LocalSettings, LocalUpdate
 from dsgd_bench.algorithms.own_update import optimizer_use
 from dsgd_bench.algorithms.synchronous_server import create_server, server_vectors
 from dsgd_bench.arrays import Array

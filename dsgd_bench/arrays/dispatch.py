@@ -8,14 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays.compiled import host_kernels
-from dsgd_bench.arrays.vectors import (
-    HOST,
-    Array,
-    Device,
-    Scratch,
-    blocks,
-    on_gpu,
-)
+from dsgd_bench.arrays.vectors import HOST, Array, Device, Scratch, blocks, on_gpu
 
 if TYPE_CHECKING:
     from dsgd_bench.arrays.kernels import Kernels

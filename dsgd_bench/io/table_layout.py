@@ -17,11 +17,7 @@ from typing import NamedTuple
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import table_header
-from dsgd_bench.io.user_numbers import (
-    ERROR_VALUES,
-    is_error_value,
-    is_number,
-)
+from dsgd_bench.io.user_numbers import ERROR_VALUES, is_error_value, is_number
 
 SEPARATORS = "\t;,| "
 """Cell separators; the last one stands for any run of spaces."""

@@ -20,10 +20,7 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.problems.base import ReadyCallback, check_at_least, parse_dtype
 from dsgd_bench.problems.catalog import DEFAULT_FOLDER
-from dsgd_bench.problems.classifier import (
-    Classifier,
-    ClassifierSettings,
-)
+from dsgd_bench.problems.classifier import Classifier, ClassifierSettings
 from dsgd_bench.problems.data import GeneratedSize, load
 from dsgd_bench.problems.datafiles.settings import (
     ColumnNames,

@@ -11,12 +11,7 @@ from dsgd_bench.report import answer_text
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes
 from dsgd_bench.report.overview import Overview
 from dsgd_bench.report.study import StudyReport
-from dsgd_bench.report.tables import (
-    renderers,
-    results,
-    supplementary,
-    verification,
-)
+from dsgd_bench.report.tables import renderers, results, supplementary, verification
 from dsgd_bench.report.tables.numbers import format_percent
 from dsgd_bench.report.tables.renderers import wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection

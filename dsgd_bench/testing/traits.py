@@ -15,12 +15,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import BITS_PER_BYTE, Fabric
 from dsgd_bench.problems.softmax import Softmax
 from dsgd_bench.spec.network import CPU_UPDATE, LinkSpec, NetworkSpec, UpdateSpec
-from dsgd_bench.spec.trial import (
-    BudgetSpec,
-    OptimizerSpec,
-    ProblemSpec,
-    SlowdownSpec,
-)
+from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ProblemSpec, SlowdownSpec
 from dsgd_bench.testing.budgets import LockstepBudget
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.harness import (

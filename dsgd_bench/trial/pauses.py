@@ -26,18 +26,11 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
 from dsgd_bench.trace.progress import RowLog
-from dsgd_bench.trial.budget import (
-    gradient_limit,
-)
+from dsgd_bench.trial.budget import gradient_limit
 from dsgd_bench.trial.plan import SegmentEnd, SegmentPlan
-from dsgd_bench.trial.resuming import (
-    OPTIMIZER_REMEDY,
-    PAUSE_REMEDY,
-)
+from dsgd_bench.trial.resuming import OPTIMIZER_REMEDY, PAUSE_REMEDY
 from dsgd_bench.trial.scoring.epoch_evaluation import EpochEvaluation
-from dsgd_bench.trial.scoring.evaluation import (
-    TimedModel,
-)
+from dsgd_bench.trial.scoring.evaluation import TimedModel
 from dsgd_bench.trial.segments import SegmentResult
 
 EVALUATED_MODEL = "evaluated model"

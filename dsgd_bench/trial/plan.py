@@ -22,10 +22,7 @@ from dsgd_bench.trace.checkpoint import Arrays
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.progress import RowLog
 from dsgd_bench.trial.resuming import StartingPoint
-from dsgd_bench.trial.runtime import (
-    AnyShardWriter,
-    Runtime,
-)
+from dsgd_bench.trial.runtime import AnyShardWriter, Runtime
 from dsgd_bench.trial.scoring.snapshots import Snapshots
 from dsgd_bench.trial.segments import Segment, SegmentResult
 from dsgd_bench.trial.worker import Recorder

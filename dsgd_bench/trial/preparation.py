@@ -21,9 +21,7 @@ from dsgd_bench.spec.machine import GpuSpec
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import reader
 from dsgd_bench.trial import devices
-from dsgd_bench.trial.runtime import (
-    Runtime,
-)
+from dsgd_bench.trial.runtime import Runtime
 from dsgd_bench.trial.scoring.evaluation_limits import evaluated_held_out
 
 if TYPE_CHECKING:

@@ -26,17 +26,11 @@ from dsgd_bench.trace.checkpoint import Checkpoint
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.progress import EvaluationLog
 from dsgd_bench.trial import devices, preparation
-from dsgd_bench.trial.budget import (
-    total_samples,
-)
+from dsgd_bench.trial.budget import total_samples
 from dsgd_bench.trial.loading import loader_processes
 from dsgd_bench.trial.plan import SegmentPlan
 from dsgd_bench.trial.resuming import find_starting_point
-from dsgd_bench.trial.runtime import (
-    MpiRuntime,
-    Runtime,
-    SimulatedRuntime,
-)
+from dsgd_bench.trial.runtime import MpiRuntime, Runtime, SimulatedRuntime
 from dsgd_bench.trial.scoring import final_all_reduce
 from dsgd_bench.trial.scoring.evaluation import (
     EvaluationSettings,

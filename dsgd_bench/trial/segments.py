@@ -16,19 +16,10 @@ from dsgd_bench.io import input_files
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, SlowdownSpec, Trial
-from dsgd_bench.trial.budget import (
-    Budget,
-    LengthenedBudget,
-    ServerBudget,
-    StepBudget,
-)
+from dsgd_bench.trial.budget import Budget, LengthenedBudget, ServerBudget, StepBudget
 from dsgd_bench.trial.final_model import FinalModel
-from dsgd_bench.trial.runtime import (
-    Runtime,
-)
-from dsgd_bench.trial.scoring.evaluation import (
-    TimedModel,
-)
+from dsgd_bench.trial.runtime import Runtime
+from dsgd_bench.trial.scoring.evaluation import TimedModel
 from dsgd_bench.trial.worker import (
     Membership,
     Recorder,

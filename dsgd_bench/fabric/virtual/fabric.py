@@ -43,10 +43,7 @@ from dsgd_bench.fabric.virtual.network import AdversarialNetwork, Interconnect
 from dsgd_bench.fabric.virtual.notifications import VirtualNotifications
 from dsgd_bench.fabric.virtual.rank import VirtualRank
 from dsgd_bench.fabric.virtual.scheduler import HelperGreenlet, Scheduler, VirtualMutex
-from dsgd_bench.fabric.virtual.strict_window import (
-    StrictVectorWindow,
-    StrictWordWindow,
-)
+from dsgd_bench.fabric.virtual.strict_window import StrictVectorWindow, StrictWordWindow
 from dsgd_bench.fabric.virtual.subworld import SubWorld
 from dsgd_bench.fabric.virtual.timed_window import TimedVectorWindow, TimedWordWindow
 

@@ -17,12 +17,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.table_layout import quote
 from dsgd_bench.problems.datafiles import table
 from dsgd_bench.problems.datafiles.settings import FileSettings
-from dsgd_bench.problems.datafiles.table import (
-    Column,
-    NumberColumn,
-    Table,
-    TextColumn,
-)
+from dsgd_bench.problems.datafiles.table import Column, NumberColumn, Table, TextColumn
 
 INPUT_NAMES = ("x", "inputs", "features", "data", "images", "arr_0")
 """Names of the array of inputs in an archive, in lower case."""

@@ -49,11 +49,7 @@ from dsgd_bench.problems.pytorch.classification import (
 )
 from dsgd_bench.problems.pytorch.hooks import BackwardPass
 from dsgd_bench.problems.pytorch.loader import build_module, seed_python_and_numpy
-from dsgd_bench.problems.pytorch.memory import (
-    ParameterViews,
-    TorchContext,
-    allow_tf32,
-)
+from dsgd_bench.problems.pytorch.memory import ParameterViews, TorchContext, allow_tf32
 from dsgd_bench.problems.pytorch.parameters import ParameterGuard
 from dsgd_bench.problems.pytorch.precision import Autotuning, autocast_dtype
 from dsgd_bench.problems.pytorch.scoring import Score

@@ -71,7 +71,7 @@ class SyntheticProblem(ProblemExtras):
         self._autotuning.batch_sizes = batch_sizes
 
     @cached_property
-    def mixed_precision(self) -> str:
+    def mixed_precision(self) -> str:  # type: ignore[override]  # it stays writable
         """The settings of ``compute.precision = "mixed"``; empty with another one."""
         if not self._is_mixed:
             return ""

@@ -7,11 +7,7 @@ from dsgd_bench.analysis.winners import median_seconds, speedup_bound
 from dsgd_bench.io.phrases import join_first
 from dsgd_bench.report.conditions import count_config_nodes
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number
-from dsgd_bench.report.tables.table import (
-    ReportColumn,
-    TableSection,
-    tabulate,
-)
+from dsgd_bench.report.tables.table import ReportColumn, TableSection, tabulate
 from dsgd_bench.report.verdict import (
     NO_WINNER,
     TO_TARGET,

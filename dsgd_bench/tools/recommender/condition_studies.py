@@ -12,18 +12,13 @@ from msgspec import structs
 
 from dsgd_bench import problems, slowdowns
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
-from dsgd_bench.compat.renamed_settings import (
-    CONDITIONS,
-    former_name,
-)
+from dsgd_bench.compat.renamed_settings import CONDITIONS, former_name
 from dsgd_bench.config import failures, networks, pinning, sweep
 from dsgd_bench.config.machine import load_toml
 from dsgd_bench.config.shipped import study_file
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.network import (
-    NetworkSpec,
-)
+from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Study, Trial
 from dsgd_bench.tools.recommender.conditions import Conditions
 

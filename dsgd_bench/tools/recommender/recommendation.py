@@ -11,10 +11,7 @@ from dsgd_bench.report import verdict, warnings
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.tools.recommender.conditions import Conditions
 from dsgd_bench.tools.recommender.description import describe_conditions
-from dsgd_bench.tools.recommender.short_runs import (
-    confirmation,
-    ranking,
-)
+from dsgd_bench.tools.recommender.short_runs import confirmation, ranking
 from dsgd_bench.tools.recommender.simulations import summaries_of
 
 

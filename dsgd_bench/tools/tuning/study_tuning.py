@@ -19,13 +19,7 @@ from dsgd_bench.io import files
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.search_space import DIGITS
-from dsgd_bench.spec.trial import (
-    AlgorithmSpec,
-    BudgetSpec,
-    SlowdownSpec,
-    Study,
-    Trial,
-)
+from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, SlowdownSpec, Study, Trial
 from dsgd_bench.spec.tuning import TuneSpec
 from dsgd_bench.study import plan, process_pool
 from dsgd_bench.study.progress import show_task_progress

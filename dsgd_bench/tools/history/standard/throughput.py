@@ -12,11 +12,7 @@ from dsgd_bench.analysis.stats.paired import CensoredTime, Significance, compare
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.standard.rows import CONDITIONS, find_form, find_situation
 from dsgd_bench.report.tables.numbers import MISSING, format_number, format_si
-from dsgd_bench.report.tables.table import (
-    ReportColumn,
-    TableSection,
-    tabulate,
-)
+from dsgd_bench.report.tables.table import ReportColumn, TableSection, tabulate
 from dsgd_bench.tools.history.provenance_diff import ValueSets
 from dsgd_bench.tools.history.regression_table import ChangeRow, format_verdict
 from dsgd_bench.tools.history.run_set import RunSet

@@ -3,11 +3,7 @@
 from collections.abc import Iterator
 
 from dsgd_bench.io.phrases import inflect, pluralize
-from dsgd_bench.report.tables.numbers import (
-    TIMES,
-    format_number,
-    format_percent,
-)
+from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
 from dsgd_bench.spec.model_size import format_count
 from dsgd_bench.tools.recommender.prediction.formats import (
     format_duration,

@@ -4,21 +4,15 @@ import math
 from collections.abc import Iterator
 from pathlib import Path
 
-from dsgd_bench.report.tables.numbers import (
-    format_si,
-)
+from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.spec import machine_profile
 from dsgd_bench.spec.model_size import TOKENS_PER_GPU, format_count
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.tools.recommender.description import describe_estimate
-from dsgd_bench.tools.recommender.prediction.formats import (
-    format_ratio,
-)
+from dsgd_bench.tools.recommender.prediction.formats import format_ratio
 from dsgd_bench.tools.recommender.prediction.prediction import MARGIN
 from dsgd_bench.tools.recommender.prediction.predictor import Forecast
-from dsgd_bench.tools.recommender.prediction.run_length import (
-    TOKENS_PER_PARAMETER,
-)
+from dsgd_bench.tools.recommender.prediction.run_length import TOKENS_PER_PARAMETER
 
 MAX_NODE_RATIO, MAX_SIZE_RATIO = 4, 100
 """Factors by which nodes and messages may exceed a profile's without a note."""

@@ -3,10 +3,7 @@
 import math
 
 from dsgd_bench.analysis.stats.medians import Interval
-from dsgd_bench.report.tables.numbers import (
-    MISSING,
-    format_number,
-)
+from dsgd_bench.report.tables.numbers import MISSING, format_number
 from dsgd_bench.tools.sample_factors.factor import Factor
 from dsgd_bench.tools.sample_factors.interpolation import format_amount
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.comparison import REFERENCE
+from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.tools.recommender.conditions import Conditions
 from dsgd_bench.tools.recommender.prediction import candidates, layout
@@ -14,7 +15,6 @@ from dsgd_bench.tools.recommender.prediction.candidates import AlgorithmChoice
 from dsgd_bench.tools.recommender.prediction.cluster import Cluster
 from dsgd_bench.tools.recommender.prediction.options import Option, Options
 from dsgd_bench.tools.recommender.prediction.prediction import (
-    Interval,
     Prediction,
     is_benchmark_row,
 )

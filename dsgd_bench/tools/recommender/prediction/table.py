@@ -3,10 +3,7 @@
 from collections.abc import Container, Iterator, Sequence
 
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.report.tables.numbers import (
-    MISSING,
-    format_number,
-)
+from dsgd_bench.report.tables.numbers import MISSING, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, drop_columns
 from dsgd_bench.spec.model_size import format_count
 from dsgd_bench.tools.recommender.prediction.candidates import (

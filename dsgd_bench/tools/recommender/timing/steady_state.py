@@ -29,11 +29,7 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import Problem
 from dsgd_bench.spec.benchmark import rounds_to_settle
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec
-from dsgd_bench.spec.trial import (
-    AlgorithmSpec,
-    SlowdownSpec,
-    Trial,
-)
+from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Trial
 from dsgd_bench.study.simulation import build_world
 from dsgd_bench.tools.recommender.timing import merged_steps, timing_run
 from dsgd_bench.tools.recommender.timing.compression import Payload, uncompressed
