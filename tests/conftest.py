@@ -79,12 +79,15 @@ def any_trace_is_valid() -> Iterator[None]:
         yield
 
 
-@pytest.fixture(scope="module")
-def few_figures() -> Iterator[None]:
-    """Omit the per-case figures from reports, since they take half a second to draw.
+@pytest.fixture
+def few_figures(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Omit the per-case figures from reports, since they take half a second to draw."""
+    monkeypatch.setattr("dsgd_bench.report.figures.registry.CASE_FIGURES", ())
 
-    This is for modules that check numbers or study-level figures.
-    """
+
+@pytest.fixture(scope="module")
+def few_figures_in_module() -> Iterator[None]:
+    """Omit them in a whole module and its fixtures; use this only in ``pytestmark``."""
     from dsgd_bench.report.figures import registry
 
     with pytest.MonkeyPatch.context() as patch:

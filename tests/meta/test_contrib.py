@@ -23,7 +23,7 @@ from dsgd_bench.config import read_study
 from tests.support import synthetic
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
+pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures_in_module")
 
 CONTRIB = ROOT / "contrib"
 FILES = sorted(path for path in CONTRIB.glob("*/*") if path.is_file())

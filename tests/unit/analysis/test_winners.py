@@ -7,7 +7,7 @@ from dsgd_bench.report.tables import winners as winners_table
 from tests.support import synthetic
 from tests.support.winner_grid import grid_summaries
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 @pytest.mark.parametrize("target", [0.5, None])

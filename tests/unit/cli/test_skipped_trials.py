@@ -5,7 +5,7 @@ import pytest
 from dsgd_bench.cli import skipped_trials
 from dsgd_bench.spec.machine import Machine
 
-pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
+pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures_in_module")
 
 
 @pytest.mark.parametrize(

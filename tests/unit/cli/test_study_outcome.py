@@ -18,7 +18,7 @@ from tests.support.report_counts import (
     save_earlier_run,
 )
 
-pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
+pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures_in_module")
 
 
 def test_reports_when_and_where_skipped_trials_ran(tmp_path, capsys):

@@ -24,7 +24,7 @@ from dsgd_bench.study.reuse import adoption, unhashed_results
 from dsgd_bench.study.submission import job_snapshot, status
 from dsgd_bench.trace.reader import open_trace
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 STUDY = """
 [study]

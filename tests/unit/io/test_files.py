@@ -232,12 +232,6 @@ def test_report_does_not_replace_a_folder_or_fifo(tmp_path, name):
     assert (out / name).is_fifo()
 
 
-@pytest.fixture
-def few_figures(monkeypatch):
-    """Omit per-case figures, as the shared fixture does, for selected tests only."""
-    monkeypatch.setattr("dsgd_bench.report.figures.registry.CASE_FIGURES", ())
-
-
 @pytest.mark.slow
 def test_report_does_not_overwrite_unrelated_files(tmp_path, few_figures):
     """For example, `--out` may name the folder of a paper."""

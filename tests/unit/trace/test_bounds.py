@@ -16,7 +16,7 @@ from dsgd_bench.spec.trial import (
 from dsgd_bench.trace.bounds import run_bounds, step_time_bound
 from tests.support.trials import quadratic_trial
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 MODEL_BYTES = 1000
 """Model size in bytes. A link of 8 M bit/s carries one model per second: B = M."""

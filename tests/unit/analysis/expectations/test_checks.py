@@ -20,7 +20,7 @@ from tests.support.expectation_studies import (
     verdict_of,
 )
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 CONFORMING_KINDS = [kind for kind, a in ALGORITHMS.items() if a.other_traffic is None]
 

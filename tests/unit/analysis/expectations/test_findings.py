@@ -13,7 +13,7 @@ from tests.support.expectation_studies import (
     study_traces,
 )
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 @pytest.mark.parametrize("name", [ASYNC_SLOWDOWN, "first-to-target"])

@@ -13,7 +13,7 @@ from tests.support.expectation_studies import (
     verdict_of,
 )
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, NOT_CHECKED
 from tests.support import synthetic
 from tests.support.expectation_studies import results_by_name, study_traces, verdict_of
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def test_extra_traffic_of_acid_fails_with_an_explanation():

@@ -13,7 +13,7 @@ from tests.support.server_runs import (
 )
 from tests.support.synthetic import COMPUTE_SECONDS, MODEL_BYTES
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def test_no_load_without_servers():

@@ -7,7 +7,7 @@ from dsgd_bench.analysis.metrics import step_time
 from tests.support import synthetic
 from tests.support.link_bounds import FAST_BANDWIDTH, linked_trace
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def test_time_per_step_skips_the_first_step():

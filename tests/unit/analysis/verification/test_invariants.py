@@ -10,7 +10,7 @@ from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.trace import reader
 from tests.support.verified_trials import BUDGETS, STEPS, simulate_trial
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 ALL_KINDS = tuple(ALGORITHMS)
 

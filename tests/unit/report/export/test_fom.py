@@ -11,7 +11,7 @@ from dsgd_bench.report.export import fom
 from tests.support import synthetic, tuned_runs
 from tests.support.saved_study import SENTINEL, save_study
 
-pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
+pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures_in_module")
 
 FOM = re.compile(r"^FOM (\S+) (-?(?:\d[\d.e+-]*|inf)) (\S+)$")
 

@@ -14,7 +14,7 @@ from tests.support import synthetic
 from tests.support.saved_study import SENTINEL, save_study
 from tests.support.simulated import simulated
 
-pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
+pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures_in_module")
 
 
 def mllog_events(tmp_path, **more):

@@ -9,7 +9,7 @@ from dsgd_bench import report
 from dsgd_bench.report.figures import lower_bounds
 from dsgd_bench.report.tables import lower_bounds as link_table
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def test_figure_has_a_panel_per_condition_and_a_mark_per_bound(link_studies):

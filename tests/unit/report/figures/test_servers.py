@@ -11,7 +11,7 @@ from tests.support import synthetic
 from tests.support.server_runs import SERVICE_SECONDS, WORKERS, loads_by_workers
 from tests.support.synthetic import COMPUTE_SECONDS, MODEL_BYTES
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def test_figure_has_a_line_per_server_count_and_marks_saturation():

@@ -13,7 +13,7 @@ from tests.support.validation_runs import (
     simulation_of,
 )
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 @pytest.fixture(scope="module")

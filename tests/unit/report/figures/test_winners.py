@@ -8,7 +8,7 @@ from dsgd_bench.analysis import winners
 from dsgd_bench.report.figures import winners as winners_figure
 from tests.support.winner_grid import grid_summaries
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def test_figure_labels_every_cell_and_draws_borders():

@@ -9,7 +9,7 @@ from dsgd_bench.report.tables import lower_bounds as link_table
 from dsgd_bench.report.tables.numbers import MISSING, TIMES
 from tests.support import synthetic
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def table_rows(result):

@@ -9,7 +9,7 @@ from dsgd_bench.report.figures import servers as server_figure
 from tests.support import synthetic
 from tests.support.server_runs import SERVICE_SECONDS, WORKERS, server_trace
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 @pytest.fixture(scope="module")

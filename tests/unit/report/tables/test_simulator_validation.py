@@ -13,7 +13,7 @@ from dsgd_bench.spec.trial import ComputeSpec
 from tests.support import synthetic
 from tests.support.validation_runs import FACTORS, KINDS, measured_trace, simulation_of
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 @pytest.fixture(scope="module")

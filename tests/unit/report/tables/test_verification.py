@@ -6,7 +6,7 @@ import pytest
 from dsgd_bench import report
 from tests.support.verified_trials import finished_trial
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def test_report_summarizes_valid_trials_in_one_line(tmp_path):

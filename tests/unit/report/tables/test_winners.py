@@ -9,7 +9,7 @@ from dsgd_bench.report.tables.numbers import TIMES
 from tests.support import synthetic
 from tests.support.winner_grid import FACTORS, RANKS
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.tools.bundles import bundle
 from tests.support import synthetic
 
-pytestmark = pytest.mark.usefixtures("few_figures", "any_trace_is_valid")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module", "any_trace_is_valid")
 
 
 @pytest.fixture(scope="module")

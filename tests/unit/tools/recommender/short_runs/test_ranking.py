@@ -6,7 +6,7 @@ from dsgd_bench.report import verdict
 from dsgd_bench.tools.recommender.short_runs import ranking
 from tests.support.winner_grid import grid_summaries
 
-pytestmark = pytest.mark.usefixtures("few_figures")
+pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def test_sensitivity_names_the_reports_winner():
