@@ -25,6 +25,7 @@ tune = { trials = 4, seeds = 1 }
 """
 
 
+@pytest.mark.exhaustive
 def test_killed_measurement_resumes_to_the_same_file(dsgd_bench: CommandRunner):
     study, folder = dsgd_bench.study(text=STUDY), dsgd_bench.folder
     process = dsgd_bench.start("efficiency", study, "-j", 2)

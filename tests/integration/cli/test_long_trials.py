@@ -93,7 +93,7 @@ def test_all_ranks_together_find_the_simulators_accuracies(dsgd_bench, kind, gro
         np.testing.assert_allclose(measured[name], simulated[name], rtol=1e-9)
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_report_has_the_curve_and_the_cost_of_the_pauses(dsgd_bench):
     straggler = '[slowdown]\nkind = "constant"\nranks = [1]\nfactor = 10\n'
     study = dsgd_bench.study(text=STUDY.replace("sgp", "adpsgd") + straggler)

@@ -25,7 +25,7 @@ def trace_of(dsgd_bench, subcommand: str) -> Path:
     return result
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_replays_a_measured_run_and_names_its_straggler(dsgd_bench):
     trace = trace_of(dsgd_bench, "run")
     assert read_fabric(trace) == "mpi"

@@ -70,7 +70,7 @@ def test_uses_the_ranks_of_the_enclosing_mpi_job(dsgd_bench):
     assert all((steps > 0).all() for steps in ranks)
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_jobs_of_different_sizes_fill_one_folder(dsgd_bench):
     study, options = dsgd_bench.study(), ("--set", "study.ranks=all")
     for ranks, transport in ((3, "mpi"), (2, "shared")):
@@ -99,7 +99,7 @@ def test_rejects_a_study_larger_than_the_enclosing_job(dsgd_bench):
 
 
 @pytest.mark.library
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_unusable_folder_fails_only_its_trial_inside_an_mpi_job(dsgd_bench):
     """The behavior matches that of trials that are launched separately."""
     study, repeats = dsgd_bench.study(), "study.repeats=3"

@@ -52,7 +52,7 @@ def test_simulates_reports_and_then_skips_a_study(dsgd_bench):
     assert "all pass" in report.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_measured_and_simulated_trials_get_separate_tables(
     dsgd_bench,
 ):

@@ -36,6 +36,7 @@ def test_a_lone_confirming_trial_is_named_and_keeps_the_result_id(dsgd_bench):
     assert first.splitlines()[-1] == second.splitlines()[-1]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("in_job", [False, True])
 def test_omitted_trials_are_no_failures_and_one_is_checked_again(dsgd_bench, in_job):
     changes = "benchmark.round_seconds=1e-9", "algorithm.kind=osgp", "study.ranks=1,2"

@@ -53,7 +53,7 @@ def test_the_smoke_study_goes_from_submission_to_ready(
     assert re.search(r"\d+ +completed +2 +1 +2 +2 ", message)
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_stopped_job_resumes_when_requeued(dsgd_bench: CommandRunner) -> None:
     study = dsgd_bench.study(text=small_study(budget="steps = 150", seconds=0.04))
     job = submit(dsgd_bench, study)

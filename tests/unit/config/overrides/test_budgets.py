@@ -38,7 +38,7 @@ def test_several_limits_apply_together():
     assert budgets("smoke", changes) == {BudgetSpec(seconds=2, steps=7)}
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("limit", ["seconds", "steps"])
 def test_no_shipped_study_keeps_a_limit_in_silence(limit, capsys, monkeypatch):
     monkeypatch.setattr("dsgd_bench.config.study.with_inputs", list)
