@@ -2,7 +2,7 @@
 
 Six workloads are tuned under the simulated schedules of the standard benchmark. The
 program resumes from build/calibration; delete that folder to measure again. It ends by
-printing the constants, which belong in ``dsgd_bench/analysis/standard/hours/law.py``.
+printing its fit, for comparison with ``dsgd_bench/analysis/standard/hours/law.py``.
 """
 
 import csv
@@ -47,19 +47,28 @@ def fit_constants() -> law.Calibration:
 
 
 def law_constants() -> str:
-    """Tabulate the weights of the law, and the range that each may have."""
+    """Tabulate the weights of the law beside their latest fit and their ranges."""
     fitted = np.exp(list(map(fit.fit_workload, read_outcomes().values()))).T
     names, weights = ("`a`, delay", "`b`, spread"), law.CALIBRATION[:2]
     return markdown(
-        ("weight", "value", "range over the workloads", "interval for another"),
+        (
+            "weight",
+            "in use",
+            "latest fit",
+            "range over the workloads",
+            "interval for another",
+        ),
         (
             (
                 name,
                 f"{weight.value:.2f}",
+                f"{latest.value:.2f}",
                 f"{own.min():.2f} to {own.max():.2f}",
                 f"{weight.low:.2g} to {weight.high:.2g}",
             )
-            for name, weight, own in zip(names, weights, fitted, strict=True)
+            for name, weight, latest, own in zip(
+                names, weights, fit_constants()[:2], fitted, strict=True
+            )
         ),
     )
 

@@ -11,7 +11,8 @@ Momentum raises the critical batch of all-reduce, but does not help against dela
 weight a therefore contains the ratio of two critical batches, which differs much
 between workloads, and it has the wider interval.
 
-``make results PARTS=calibration`` measures the runs behind `CALIBRATION`.
+``make results PARTS=calibration`` measures the runs behind `CALIBRATION`. The constants
+stay fixed while a new fit is close to them, so that hours remain comparable.
 """
 
 import math
@@ -37,8 +38,8 @@ CALIBRATION = Calibration(
 )
 
 CAUTIOUS_CALIBRATION = CALIBRATION._replace(delay=CALIBRATION.delay._replace(value=4.4))
-"""The weight of delay of the workload that depends most on momentum. Published runs
-imply at least as much, so advice must also hold with it."""
+"""About the weight of delay of the workload that depends most on momentum. Published
+runs imply at least as much, so advice must also hold with it."""
 
 MAX_WORKERS, MAX_SPREAD = 32, 1.8
 """The most workers and the largest spread in the calibration."""
