@@ -19,9 +19,9 @@ from msgspec import inspect
 
 from dsgd_bench import trace
 from dsgd_bench.compat import formats
-from dsgd_bench.history import archive
 from dsgd_bench.report.export import summary_files
 from dsgd_bench.spec import machine_profile
+from dsgd_bench.tools.history import archive
 from tests.integration.compat.released_data import DATA
 from tests.support.paths import ROOT
 
