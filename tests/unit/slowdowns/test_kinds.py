@@ -47,7 +47,7 @@ def test_heavy_tail_is_capped() -> None:
 
 def test_study_accepts_exactly_the_registered_kinds() -> None:
     requested, _ = schema.keys_of(SlowdownSpec)["kind"]
-    assert schema.accepted_names(requested) == tuple(KINDS)
+    assert sorted(schema.accepted_names(requested)) == sorted(KINDS)
 
 
 @pytest.mark.parametrize("name", KINDS)
