@@ -184,6 +184,14 @@ class MpiSession:
     def pytest_timeout_cancel_timer(self) -> None:
         faulthandler.cancel_dump_traceback_later()
 
+    @pytest.hookimpl(trylast=True)
+    def pytest_terminal_summary(self, terminalreporter: Any, exitstatus: int) -> None:
+        if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+            terminalreporter.write_line(
+                "--with-mpi selects only tests with the fixture `world` or the marker "
+                "`mpi`: run the others with plain pytest"
+            )
+
     def pytest_unconfigure(self) -> None:
         """Let rank 0 finish its summary; a rank that exits with an error kills it."""
         sys.stdout.flush()

@@ -181,6 +181,12 @@ def test_keywords_do_not_start_a_cluster():
     assert "tests/integration" not in output(*command, *options)
 
 
+@pytest.mark.slow
+def test_a_file_without_tests_for_ranks_gets_a_hint(run_pytest):
+    done = run_pytest("def test_serial(): ...", "--with-mpi", ranks=1)
+    assert "run the others with plain pytest" in done.stdout, done
+
+
 ON_RANKS = """
 from mpi4py.MPI import COMM_WORLD as world
 from tests import ranks
