@@ -181,9 +181,10 @@ def test_algorithm_names_occur_only_in_their_package() -> None:
     package = Path(dsgd_bench.__file__).parent
     result = []
     for path in sorted(package.rglob("*.py")):
-        if path.relative_to(package).as_posix() in NAME_TABLES:
+        name = path.relative_to(package).as_posix()
+        if name in NAME_TABLES:
             continue
-        subpackage = path.relative_to(package).parts[0]
+        subpackage = name.removeprefix("tools/").partition("/")[0]
         for node in nodes_of(path):
             if not isinstance(node, ast.Constant):
                 continue

@@ -37,25 +37,29 @@ if os.environ.get("OMPI_MCA_osc") in ("rdma", "ucx"):  # noqa: SIM112
     del PLACES["one node"]  # only osc/sm has shared windows
 
 EXCHANGES = [
-    ("adpsgd", {}, "staged_replicas"),
-    ("adpsgd-overlapped", {}, "replicas sixteen_bit/replicas"),
-    ("adpsgd-shared", {}, "replicas staged_replicas sixteen_bit/replicas"),
-    ("adpsgd-bipartite", {}, "wait_free_replicas"),
-    ("adpsgd-waitfree", {}, "wait_free_replicas"),
-    ("adpsgd-waitfree", {"accumulate": False}, "wait_free_replicas"),
+    ("adpsgd", {}, "pairwise/staged_replicas"),
+    ("adpsgd-overlapped", {}, "pairwise/replicas sixteen_bit/replicas"),
+    (
+        "adpsgd-shared",
+        {},
+        "pairwise/replicas pairwise/staged_replicas sixteen_bit/replicas",
+    ),
+    ("adpsgd-bipartite", {}, "pairwise/wait_free_replicas"),
+    ("adpsgd-waitfree", {}, "pairwise/wait_free_replicas"),
+    ("adpsgd-waitfree", {"accumulate": False}, "pairwise/wait_free_replicas"),
     ("allreduce-bucketed", {"buckets": 3}, "sixteen_bit/all_reduce"),
-    ("allreduce-compressed", {"buckets": 3}, "compressed_buckets"),
-    ("dasgd", {}, "sum_replicas sum_receiver"),
-    ("dpsgd", {}, "neighbor_exchange"),
-    ("odsgd", {}, "parameter_server"),
+    ("allreduce-compressed", {"buckets": 3}, "collective/compressed_buckets"),
+    ("dasgd", {}, "sums/sum_replicas sums/sum_receiver"),
+    ("dpsgd", {}, "gossip/neighbor_exchange"),
+    ("odsgd", {}, "servers/parameter_server"),
     ("odsgd", {"chunks": 3}, ""),
     ("odsgd-colocated", {}, ""),
-    ("osgp", {}, "scheduled_inbox"),
-    ("osgp", {"tau": 2, "graph": "ring"}, "scheduled_inbox"),
-    ("osgp", {"split_first": True}, "overlapped_push_sum"),
-    ("powersgd", {"buckets": 3}, "low_rank_buckets"),
-    ("ssp", {"slack": 1}, "gated_server"),
-    ("swift", {}, "latest_mailbox"),
+    ("osgp", {}, "gossip/scheduled_inbox"),
+    ("osgp", {"tau": 2, "graph": "ring"}, "gossip/scheduled_inbox"),
+    ("osgp", {"split_first": True}, "gossip/overlapped_push_sum"),
+    ("powersgd", {"buckets": 3}, "collective/low_rank_buckets"),
+    ("ssp", {"slack": 1}, "servers/gated_server"),
+    ("swift", {}, "gossip/latest_mailbox"),
 ]
 """Algorithms and settings, with the exchanges that they run on helper threads."""
 
@@ -162,7 +166,7 @@ def test_every_exchange_with_a_helper_thread_is_listed():
     }
     listed = {name for *_, names in EXCHANGES for name in names.split()}
     # these start a thread that runs only code of other files
-    assert starting - listed == {"communication_thread", "scheduled_push_sum"}
+    assert starting - listed == {"communication_thread", "gossip/scheduled_push_sum"}
 
 
 @pytest.mark.ci
