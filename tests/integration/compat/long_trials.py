@@ -8,11 +8,12 @@ import sys
 from pathlib import Path
 from unittest import mock
 
+from dsgd_bench.trial.evaluation_team import StopCheck
+
 import dsgd_bench as db
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems.softmax import Softmax
-from dsgd_bench.trial.evaluation_team import StopCheck
 from dsgd_bench.trial.run import TrialRun
 from tests.integration.compat import record_data
 
