@@ -5,7 +5,10 @@ import math
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.pairwise import replicas
+from dsgd_bench.exchanges.pairwise.matching_schedule import Match, MatchingSchedule
+from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.testing import CONTRACTS, Case, ContractError
 
 ASYNCHRONOUS = [name for name, entry in ALGORITHMS.items() if not entry.synchronous]
@@ -48,3 +51,18 @@ def test_reserved_locks_lose_no_update(world, size, kind, monkeypatch):
     reserve_after(monkeypatch, 0)
     for seed in world.select_cases([1, 2, 3]):
         CONTRACTS["mean-preserving"].holds(Case(kind, size, seed, ranks=world))
+
+
+@pytest.mark.parametrize("step", [0.001, 0.01, 1.0])
+def test_a_worker_that_never_initiates_gives_way_for_part_of_a_step(step):
+    def longest_pause(fabric):
+        pauses = []
+        with MatchingSchedule(fabric, [1], CheckpointState()) as schedule:
+            for _ in range(100):
+                started = fabric.now()
+                schedule.draw().give_way(Match(0, 1, initiates=False))
+                pauses.append(fabric.now() - started)
+                fabric.pause(step)
+        return max(pauses)
+
+    assert 0 < World(1).run(longest_pause)[0] < step / 5

@@ -282,6 +282,7 @@ def late_error(kind: str, folder: Path, *events: str) -> float:
 
     The final model may be biased with or without failures: the workers that are last to
     see the end of the budget supply the last gradients, for Rennala SGD a whole batch.
+    The median ignores the fluctuation that random partners cause.
     """
     options = {"optimizer": OptimizerSpec(lr=0.2), "budget": BudgetSpec(steps=70)}
     problem = OwnOptima(center=np.delete(OPTIMA, 3, axis=0).mean(axis=0))
@@ -289,7 +290,7 @@ def late_error(kind: str, folder: Path, *events: str) -> float:
         make_trial(kind, *events, unit="steps", **options), folder, problem
     )
     is_early = result["moment_time"] < 0.95 * result["moment_time"][-1]
-    return float(result["loss_of_mean"][is_early][-1])
+    return float(np.median(result["loss_of_mean"][is_early][-3:]))
 
 
 TWO_FAIL_ONE_RETURNS = "5,0,down", "5,3,down", "10,0,up"

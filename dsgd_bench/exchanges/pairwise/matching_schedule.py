@@ -37,8 +37,8 @@ GIVE_WAY_FRACTION = 0.1
 """Delay of a worker whose turn it is not, as a fraction of its shortest averaging."""
 
 MAX_FIRST_GIVE_WAY_SECONDS = 0.02
-"""Limit of that delay before the first averaging, when it is a fraction of the time
-since the start. That time may include a compilation."""
+"""Limit of that delay until the worker first initiates, when it is a fraction of its
+mean step time. That time may include a compilation."""
 
 
 class Match(NamedTuple):
@@ -68,6 +68,7 @@ class MatchingSchedule(CollectiveResource):
         self._fabric, self._rank, self._partners = fabric, fabric.rank, partners
         self._has_partner = any(partner is not None for partner in partners)
         self._opened_at, self._shortest_averaging = fabric.now(), math.inf
+        self._draws = 0
         # replaces the count of random draws, as the position in a sequence of neighbors
         self._saved_round = state.keep_numbered("neighbors", np.zeros(1, np.int64))
         self._words = fabric.words(1)
@@ -80,6 +81,7 @@ class MatchingSchedule(CollectiveResource):
         The partner is known only once the replica is locked, because until then other
         workers can advance its round.
         """
+        self._draws += 1
         return self if self._has_partner else None
 
     def next_match(self) -> Match:
@@ -96,8 +98,8 @@ class MatchingSchedule(CollectiveResource):
             return False
         seconds = GIVE_WAY_FRACTION * self._shortest_averaging
         if math.isinf(seconds):
-            elapsed = self._fabric.now() - self._opened_at
-            seconds = min(GIVE_WAY_FRACTION * elapsed, MAX_FIRST_GIVE_WAY_SECONDS)
+            step = (self._fabric.now() - self._opened_at) / max(1, self._draws - 1)
+            seconds = min(GIVE_WAY_FRACTION * step, MAX_FIRST_GIVE_WAY_SECONDS)
         if seconds < BACK_OFF_SECONDS[-1]:  # too short to sleep, or to matter
             return False
         self._fabric.pause(seconds)
