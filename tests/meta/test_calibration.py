@@ -28,7 +28,7 @@ def test_the_constants_are_close_to_the_fit_of_the_data():
     for weight, expected in zip(fitted[:2], used[:2], strict=True):
         tolerance = np.log(expected.high / expected.low) / 10
         assert np.log(weight) == pytest.approx(np.log(expected), abs=tolerance)
-        assert weight.value == pytest.approx(expected.value, rel=0.1)
+        assert weight.value == pytest.approx(expected.value, rel=0.05)
     assert fitted.scatter == pytest.approx(used.scatter, rel=0.05)
 
 
