@@ -15,6 +15,7 @@ from dsgd_bench.analysis.claims.verdicts import (
     estimate_mean,
     time_ratio,
 )
+from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.report.figures import style
 
@@ -113,7 +114,7 @@ def _height(
     if panel.y == "slowdown":
         return time_ratio(run, first)
     if panel.y == "gain":
-        baseline = panel.of | {"algorithm": "allreduce", panel.x: run.labels[panel.x]}
+        baseline = panel.of | {"algorithm": REFERENCE, panel.x: run.labels[panel.x]}
         return RULES["accuracy"].measure(run, select(observations, baseline)[0])
     if panel.y == "epoch":
         return estimate_mean(list(run.epoch.values()))
