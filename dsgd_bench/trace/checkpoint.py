@@ -41,6 +41,8 @@ READABLE_SCHEMAS = range(1, SCHEMA + 1)
 ARRAY_GROUPS = ("arrays", "copies", "evaluations")
 """The fields of a `Checkpoint` that hold named arrays."""
 
+RESTART_ADVICE = "remove {} to restart the trial from step 0"
+
 Arrays = dict[str, NDArray[Any]]
 
 
@@ -199,6 +201,13 @@ def _complete_locations(folder: Path) -> tuple[Path, Path]:
     return trial_folder.checkpoint, trial_folder.checkpoint_old
 
 
+def read_format(location: Path) -> int:
+    """Return the version of the format of a checkpoint folder returned by `find`."""
+    advice = RESTART_ADVICE.format(location)
+    with safe_read.open_hdf5(shard_path(location, 0), advice) as file:
+        return int(json.loads(file.attrs["facts"])["schema"])
+
+
 def read(location: Path, rank: int, *, trial: str) -> Checkpoint:
     """Read one rank's file from the checkpoint folder returned by `find`.
 
@@ -209,8 +218,7 @@ def read(location: Path, rank: int, *, trial: str) -> Checkpoint:
         rank or trial.
     """
     path = shard_path(location, rank)
-    advice = f"remove {location} to restart the trial from step 0"
-    with safe_read.open_hdf5(path, advice) as file:
+    with safe_read.open_hdf5(path, RESTART_ADVICE.format(location)) as file:
         metadata = json.loads(file.attrs["facts"])
         schema = metadata.pop("schema")
         if type(schema) is int and schema > SCHEMA:

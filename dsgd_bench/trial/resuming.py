@@ -11,11 +11,14 @@ from dsgd_bench.exchanges.checkpoint_state import INCOMPLETE
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.io import printing
 from dsgd_bench.plugins import loader
-from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.trial import OptimizerSpec, Trial
 from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
 from dsgd_bench.trial.optimizer import STATE_PREFIX
 
 ADAM_ARRAYS = "mean gradient", "mean square", "updates"
+
+FIRST_PREFIXED_FORMAT = 5
+"""In earlier checkpoints, an algorithm's array could replace one of the optimizer."""
 
 OPTIMIZER_REMEDY = "keep only tensors, numbers, strings, lists and dicts in its state"
 PAUSE_REMEDY = "remove measure.evaluate_every and measure.checkpoint_interval"
@@ -53,12 +56,15 @@ def find_starting_point(
     trial: Trial, folder: Path, fabric: Fabric, *, resumes: bool
 ) -> StartingPoint:
     """Read this rank's part of the latest checkpoint that rank 0 finds; collective."""
-    looks = resumes and fabric.rank == 0
-    path = fabric.gather(trace.checkpoint.find(folder) if looks else None)[0]
+    path = trace.checkpoint.find(folder) if resumes and fabric.rank == 0 else None
+    lost = _find_lost_arrays(trial, path) if path else None
+    # A further collective would reorder the simultaneous events of a simulation.
+    path, lost = fabric.gather((path, lost))[0]
     if path is None:
         return StartingPoint(resumes)
     saved = trace.checkpoint.read(path, fabric.rank, trial=trial_id(trial))
-    upgrade_optimizer_arrays(saved.arrays, trial, fabric)
+    if lost is not None:
+        _upgrade_optimizer_arrays(saved.arrays, trial.optimizer, lost)
     if saved.trained:
         return StartingPoint(resumes, saved)
     culprit = remedy = ""
@@ -92,30 +98,35 @@ def check_pausable(trial: Trial) -> None:
         )
 
 
-def upgrade_optimizer_arrays(arrays: Arrays, trial: Trial, fabric: Fabric) -> None:
-    """Rename the optimizer's `arrays`, or drop them if one is lost; collective.
-
-    Before format 5 they had no prefix, so an algorithm's array could replace one.
-    """
-    spec = trial.optimizer
+def _optimizer_array_names(spec: OptimizerSpec) -> set[str]:
     if spec.uses_torch:
-        return
-    needed = {"velocity"} if spec.momentum else set()
-    needed.update(ADAM_ARRAYS if spec.kind != "sgd" else ())
-    former = {x for x in needed if x in arrays and STATE_PREFIX + x not in arrays}
-    if not fabric.agree(bool(former), any):
-        return
+        return set()
+    names = {"velocity"} if spec.momentum else set()
+    return names.union(ADAM_ARRAYS if spec.kind != "sgd" else ())
+
+
+def _find_lost_arrays(trial: Trial, path: Path) -> set[str] | None:
+    """Return the optimizer's arrays that a checkpoint lacks; None if it is current."""
+    names = _optimizer_array_names(trial.optimizer)
+    if not names or trace.checkpoint.read_format(path) >= FIRST_PREFIXED_FORMAT:
+        return None
     from dsgd_bench.trial import resume_probe  # lazy: it imports the simulator
 
-    kept = resume_probe.find_kept_names(trial) if fabric.rank == 0 else set()
-    lost = needed & fabric.gather(kept)[0]
-    renamed = {STATE_PREFIX + name: arrays.pop(name) for name in former - lost}
-    if not lost:
-        arrays.update(renamed)
-    elif fabric.rank == 0:
+    if lost := names & resume_probe.find_kept_names(trial):
         printing.print_stderr(
             f"warning: the checkpoint of {trial.algorithm.kind} lacks the "
-            f"'{min(lost)}' of {spec.kind}, which release 0.5.0 and earlier did not "
-            "save, so the optimizer starts anew. Every earlier pause lost it too: for "
-            "a valid result, remove the trial's folder and run it again"
+            f"'{min(lost)}' of {trial.optimizer.kind}, which release 0.5.0 and earlier "
+            "did not save, so the optimizer starts anew. Every earlier pause lost it "
+            "too: for a valid result, remove the trial's folder and run it again"
         )
+    return lost
+
+
+def _upgrade_optimizer_arrays(
+    arrays: Arrays, spec: OptimizerSpec, lost: set[str]
+) -> None:
+    """Give the optimizer's `arrays` their prefix, or drop them if any is `lost`."""
+    names = (_optimizer_array_names(spec) - lost) & arrays.keys()
+    renamed = {STATE_PREFIX + name: arrays.pop(name) for name in names}
+    if not lost:
+        arrays.update(renamed)

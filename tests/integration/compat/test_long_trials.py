@@ -14,7 +14,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import environment
 from dsgd_bench.trace.progress import EvaluationLog, LatestEpoch
 from dsgd_bench.trace.segments import Segments
-from tests.integration.compat import adam_checkpoints, long_trials
+from tests.integration.compat import adam_checkpoints, event_order, long_trials
 from tests.integration.compat.released_data import LONG_TRIAL_FORMATS, unpack
 from tests.integration.compat.released_names import csv_rows, figures_of_merit
 
@@ -72,6 +72,12 @@ def test_a_checkpoint_of_a_long_trial_is_resumed(fixture, study, monkeypatch):
     assert not verify_trace(resumed).failed
     for name in ("loss", "moment_samples", "loss_of_mean", "accuracy_of_mean"):
         np.testing.assert_allclose(resumed[name], expected[name], 1e-5, err_msg=name)
+
+
+@pytest.mark.parametrize("kind", event_order.KINDS)
+def test_simultaneous_events_keep_their_order_after_a_resume(kind, monkeypatch):
+    monkeypatch.chdir(unpack("event-order-0.5.0", Path("order")))
+    np.testing.assert_allclose(event_order.resume(kind), np.load(f"{kind}.npy"), 1e-5)
 
 
 @pytest.mark.parametrize("study", adam_checkpoints.WHOLE | adam_checkpoints.INCOMPLETE)
