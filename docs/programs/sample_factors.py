@@ -85,9 +85,9 @@ def workers_table(study: str = "reference") -> str:
             cells.setdefault(name(row), {})[int(row["workers"])] = factor(row)
     counts = sorted({count for by_count in cells.values() for count in by_count})
     rows = [
-        [label, *(by_count[count] for count in counts)]
+        [label, *(by_count.get(count, "") for count in counts)]
         for label, by_count in sorted(cells.items())
-        if len(by_count) == len(counts)
+        if len(by_count) > 1
     ]
     return markdown(["algorithm", *(f"{count} workers" for count in counts)], rows)
 

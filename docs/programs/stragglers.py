@@ -114,7 +114,9 @@ def plot_times() -> Figure:
     for k, kind in enumerate(KINDS):
         steps, values, lows, highs = np.array([times[c, kind] for c in CONDITIONS]).T
         at = np.arange(len(CONDITIONS)) + (k - (len(KINDS) - 1) / 2) * width
-        axes.bar(at, values, 0.9 * width, color=styles[kind][0], label=kind)
+        opacity = 0.45 if kind == EXACT[0] else 1.0  # both forms have the same color
+        color = styles[kind].color, opacity
+        axes.bar(at, values, 0.9 * width, color=color, label=kind)
         if kind not in EXACT:
             errors = values - lows, highs - values
             axes.errorbar(at, values, errors, fmt="none", color="black", capsize=3)
