@@ -349,10 +349,7 @@ def _median_time_to_target(group: RunGroup) -> float:
 
 
 def _find_matching(
-    group: RunGroup,
-    groups: Sequence[RunGroup],
-    *,
-    ignore: tuple[str, ...],
+    group: RunGroup, groups: Sequence[RunGroup], *, ignore: tuple[str, ...]
 ) -> RunGroup | None:
     """Return a group that differs only in settings with a prefix in `ignore`."""
     settings = _settings_except(group, ignore)

@@ -496,11 +496,7 @@ def blas() -> Blas:
         return Blas(kernels(), hip.Hipblas(library, current_stream))
     cupy.cuda.device.get_cublas_handle()  # loads the library
     return Blas(
-        kernels(),
-        Cublas(
-            current_stream,
-            lambda nbytes: cupy.empty(nbytes, "uint8"),
-        ),
+        kernels(), Cublas(current_stream, lambda nbytes: cupy.empty(nbytes, "uint8"))
     )
 
 

@@ -14,11 +14,7 @@ if TYPE_CHECKING:
     from dsgd_bench.arrays.kernels import Kernels
 
 
-def get_device(
-    kind: str,
-    local_rank: int = 0,
-    precision: str = "float32",
-) -> Device:
+def get_device(kind: str, local_rank: int = 0, precision: str = "float32") -> Device:
     """Return the compute device: the host or one of its GPUs.
 
     Parameters

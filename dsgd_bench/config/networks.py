@@ -99,9 +99,7 @@ def has_network(study: Study) -> bool:
 
 
 def with_simulated_network(
-    study: Study,
-    profile: str | None = None,
-    seed: int | None = None,
+    study: Study, profile: str | None = None, seed: int | None = None
 ) -> Study:
     """Return the study with every trial simulated over a network.
 

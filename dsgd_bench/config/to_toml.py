@@ -64,10 +64,7 @@ def _defaults(*, simulated: bool) -> dict[str, Any]:
         network=NetworkSpec() if simulated else None,
     )
     # Without a [network] table, a simulated study would be measured.
-    always_written = (
-        "ranks",
-        "network.name",
-    )
+    always_written = ("ranks", "network.name")
     return {k: v for k, v in default_trial.flat().items() if k not in always_written}
 
 

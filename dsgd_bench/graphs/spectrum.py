@@ -51,10 +51,7 @@ def second_modulus_fft(
 
 
 def second_modulus_arnoldi(
-    cycle: Sequence[CooMatrix],
-    size: int,
-    *,
-    symmetric: bool,
+    cycle: Sequence[CooMatrix], size: int, *, symmetric: bool
 ) -> float | None:
     """Return the second largest eigenvalue modulus by Arnoldi iteration, or None.
 

@@ -27,7 +27,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.io import user_text
 from dsgd_bench.spec.source import HASH_DIGITS, PINNED_NAME_PATTERN, PluginSource
 
@@ -329,6 +329,11 @@ def _remedy(location: str, error: BaseException) -> str:
             "PYTHONPATH"
         )
     return "fix the error"
+
+
+def describe_failure(error: Exception) -> str:
+    """Return the message of a `DsgdError`, or else `describe_exception`."""
+    return str(error) if isinstance(error, DsgdError) else describe_exception(error)
 
 
 def describe_exception(error: BaseException) -> str:

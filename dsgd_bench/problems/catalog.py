@@ -237,10 +237,7 @@ def _cifar_parts(contents: Mapping[str, bytes]) -> tuple[LabeledImages, LabeledI
 
 
 def _idx_set(
-    name: str,
-    url: str,
-    packed: tuple[tuple[str, int], ...],
-    files: tuple[str, ...],
+    name: str, url: str, packed: tuple[tuple[str, int], ...], files: tuple[str, ...]
 ) -> DataSet:
     """Describe four IDX files by compressed (MD5, size) pairs and extracted MD5s."""
     named = zip(IDX_NAMES, packed, strict=True)

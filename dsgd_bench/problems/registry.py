@@ -153,10 +153,7 @@ def make(spec: ProblemSpec, seed: int, *, device: Device = HOST) -> Problem:
     if arguments:
         own["arguments"] = arguments
     return PROBLEMS[spec.kind](
-        **input_files.apply_redirects(own),
-        dtype=spec.dtype,
-        seed=seed,
-        device=device,
+        **input_files.apply_redirects(own), dtype=spec.dtype, seed=seed, device=device
     )
 
 

@@ -186,12 +186,7 @@ class _StageBuilder:
         convolution: Layer
         if stride > 1:
             convolution = StridedConvolution(
-                source,
-                values,
-                part,
-                builder.scratch,
-                stride=stride,
-                grad_in=grad_in,
+                source, values, part, builder.scratch, stride=stride, grad_in=grad_in
             )
         else:
             convolution = Convolution(

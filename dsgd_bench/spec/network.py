@@ -356,11 +356,7 @@ def _make_preset(
 
 
 def _make_gpu_preset(
-    name: str,
-    gpus: int,
-    nvlink: LinkSpec,
-    nic: LinkSpec,
-    allreduce: AllReduceSpec,
+    name: str, gpus: int, nvlink: LinkSpec, nic: LinkSpec, allreduce: AllReduceSpec
 ) -> NetworkSpec:
     """Return a network of nodes with one rank and one NIC per GPU."""
     return NetworkSpec(

@@ -102,11 +102,7 @@ VARIABLES: dict[str, Variable] = {
     ),
     "validation_loss_of_mean": (PER_POINT, "1", "validation loss of the average model"),
     "metric_of_mean": (PER_POINT, "1", "validation metric of the average model"),
-    "metric_sign": (
-        PER_POINT,
-        "1",
-        "1 if a higher metric is better, otherwise -1",
-    ),
+    "metric_sign": (PER_POINT, "1", "1 if a higher metric is better, otherwise -1"),
     "local_validation_loss": (
         PER_RANK_AND_POINT,
         "1",

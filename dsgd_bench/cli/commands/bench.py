@@ -42,11 +42,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "dsgd-bench bench steps",
         "dsgd-bench bench exchange -n 4 -m 4M",
     )
-    command.add_argument(
-        "name",
-        choices=tuple(SUMMARIES),
-        help="benchmark to run",
-    )
+    command.add_argument("name", choices=tuple(SUMMARIES), help="benchmark to run")
     command.add_argument(
         "argv",
         nargs=argparse.REMAINDER,

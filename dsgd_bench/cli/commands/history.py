@@ -51,8 +51,7 @@ def execute(arguments: argparse.Namespace) -> int:
     if arguments.figure is not None:
         output_file.check_extension(arguments.figure)
     histories = trends.select_histories(
-        archive.read_archive(*archive.split_selectors(arguments.of)),
-        arguments.point,
+        archive.read_archive(*archive.split_selectors(arguments.of)), arguments.point
     )
     for trend in histories:
         table = renderers.render_text(

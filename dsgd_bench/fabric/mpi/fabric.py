@@ -16,7 +16,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from types import TracebackType
 from typing import Any, Literal
 
 import msgspec
@@ -510,12 +509,7 @@ class _MpiAllReduce:
         self._posted = fabric.now()
         fabric.ledger.training.transfer += self._posted - self._entered
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         fabric = self._fabric
         waited_from = fabric.now()
         fabric.wait(self._request)

@@ -48,10 +48,7 @@ class TimedWindow:
     """
 
     def __init__(
-        self,
-        fabric: VirtualRank,
-        parts: list[NDArray[Any]],
-        network: Interconnect,
+        self, fabric: VirtualRank, parts: list[NDArray[Any]], network: Interconnect
     ) -> None:
         self._fabric, self._world = fabric, fabric.world
         self._rank, self._network, self._parts = fabric.rank, network, parts

@@ -71,8 +71,7 @@ class DeadlockDetector:
     def __init__(self, rank: int, size: int) -> None:
         self._rank, self._next = rank, (rank + 1) % size
         self._store = dist.PrefixStore(
-            f"dsgd_bench/progress/{next(_BLOCK_NUMBERS)}",
-            internals.default_store(),
+            f"dsgd_bench/progress/{next(_BLOCK_NUMBERS)}", internals.default_store()
         )
         self._pauses, self._steps, self._due = 0.0, 0, math.inf
         self._last_entry: bytes | None = None

@@ -491,8 +491,7 @@ _OPTIONAL_COLUMNS = (
         "loose staleness",
         "mean/max",
         _mean_max_formatter(
-            lambda run: run.staleness.loose_mean,
-            lambda run: run.staleness.loose_max,
+            lambda run: run.staleness.loose_mean, lambda run: run.staleness.loose_max
         ),
     ),
     ReportColumn(

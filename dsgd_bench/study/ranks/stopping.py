@@ -11,7 +11,6 @@ import threading
 import time
 from datetime import datetime
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 from dsgd_bench.batch import job_env
@@ -119,12 +118,7 @@ class StopMonitor:
             self._thread.start()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._exited.set()
         if self._thread.is_alive():
             self._thread.join()

@@ -307,10 +307,7 @@ def _measure(
     x = device.put(start)
     out = np.empty_like(x)
     batches = [random.integers(SAMPLES, size=batch) for _ in range(BATCH_COUNT)]
-    work = {
-        "operations": case.operations(batch),
-        "nbytes": case.nbytes(batch, problem),
-    }
+    work = {"operations": case.operations(batch), "nbytes": case.nbytes(batch, problem)}
     timing = GradientTimings(
         name, batch, problem.dimension, roofline.lower_bound(**work)
     )

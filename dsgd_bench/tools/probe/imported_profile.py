@@ -278,10 +278,7 @@ class ProfileImport:
         return fits
 
     def _link(
-        self,
-        pair: str,
-        runs: Sequence[BenchmarkRun],
-        ring: _LinkEstimate | None,
+        self, pair: str, runs: Sequence[BenchmarkRun], ring: _LinkEstimate | None
     ) -> OperationTimings | None:
         """Return the cost of a message; `ring` is the estimate from all-reduces."""
         name = PAIR_NAMES[pair]

@@ -30,10 +30,7 @@ def _draw_bars(results: ReplayResults) -> "Figure":
     names, seconds = zip(*epoch_times(results), strict=True)
     figure = Figure(figsize=(7.0, 0.36 * len(names) + 1.0), layout="constrained")
     axes = figure.subplots()
-    colors = [
-        style.LIGHT_BLUE,
-        *[style.BLUE] * (len(names) - 1),
-    ]
+    colors = [style.LIGHT_BLUE, *[style.BLUE] * (len(names) - 1)]
     bars = axes.barh(names, seconds, color=colors, height=0.7)
     axes.bar_label(bars, [format_number(value) for value in seconds], padding=4)
     axes.invert_yaxis()

@@ -98,10 +98,7 @@ def beyond(point: Point, measured: Sequence[Point]) -> Unknown:
 
 
 def interpolate(
-    entries: Sequence[Entry],
-    settings: Mapping[str, Any],
-    point: Point,
-    source: Source,
+    entries: Sequence[Entry], settings: Mapping[str, Any], point: Point, source: Source
 ) -> Factor | Unknown:
     """Return the factor at a point, from at least one entry of the same method.
 

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.validation.checks import check_trial
-from dsgd_bench.errors import DsgdError, LaunchError, StoppedError, TraceError
+from dsgd_bench.errors import LaunchError, StoppedError, TraceError
 from dsgd_bench.io import printing
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Trial
@@ -118,7 +118,7 @@ def measure(task: SearchTask, tuner: Tuner, *, silent: bool = True) -> TunedResu
     except (TraceError, StoppedError):
         raise
     except Exception as error:  # noqa: BLE001 (other searches do not depend on it)
-        return TunedResult(task.trial, error=_describe(error))
+        return TunedResult(task.trial, error=loader.describe_failure(error))
 
 
 def _unbracketed(search: Search) -> tuple[str, ...]:
@@ -162,7 +162,7 @@ class _Trainer:
             except (TraceError, LaunchError, MemoryError):
                 raise
             except Exception as error:  # noqa: BLE001 (it may be due to the settings)
-                self.error = self.error or _describe(error)
+                self.error = self.error or loader.describe_failure(error)
                 return RunResult(None, None)
             finished.append(run)
             is_behind = _mean_loss(finished) >= _mean_loss(self.best[: index + 1])
@@ -218,8 +218,3 @@ def _has_blown_up(history: Sequence[float]) -> bool:
 def _mean_loss(finished: Sequence[FinalRun]) -> float:
     losses = [math.inf if run.loss is None else run.loss for run in finished]
     return sum(losses) / len(losses) if losses else math.inf
-
-
-def _describe(error: Exception) -> str:
-    known = isinstance(error, DsgdError)
-    return str(error) if known else loader.describe_exception(error)

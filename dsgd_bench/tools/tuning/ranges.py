@@ -7,7 +7,7 @@ from typing import Any, Literal, get_origin
 from msgspec import inspect
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.errors import ConfigError, DsgdError
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.search_space import Linear, Log, Momentum, Range, SearchSpace
@@ -40,8 +40,7 @@ def declared_space(trial: Trial) -> tuple[dict[str, Range], list[Settings]]:
         starts = [_read_start(dict(start), trial) for start in space.starts]
         return _declared_ranges(trial, space), starts
     except Exception as error:  # noqa: BLE001 (a plug-in may raise anything)
-        known = isinstance(error, DsgdError)
-        reason = str(error) if known else loader.describe_exception(error)
+        reason = loader.describe_failure(error)
         raise ConfigError(
             f"the search space of {trial.algorithm.kind} is invalid ({reason}): "
             "correct search_space in its Facts"

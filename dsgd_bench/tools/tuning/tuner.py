@@ -163,7 +163,7 @@ class Tuner:
         except (TraceError, StoppedError):
             raise
         except Exception as error:  # noqa: BLE001 (other searches do not depend on it)
-            return SearchOutcome(task, task.trial, error=_reason(error))
+            return SearchOutcome(task, task.trial, error=loader.describe_failure(error))
         trial = with_settings(task.trial, best.settings)
         record = SearchRecord(
             fingerprint=tuned.fingerprint(trial),
@@ -186,7 +186,7 @@ class Tuner:
         )
         gap = best.miss.gap if best.miss else None
         seconds = None if best.miss else statistics.mean(best.times)
-        raised = _reason(runs.error) if runs.error else ""
+        raised = loader.describe_failure(runs.error) if runs.error else ""
         reached = bool(best.times)
         return SearchOutcome(task, trial, record, "", gap, seconds, reached, raised)
 
@@ -269,11 +269,6 @@ class _Runs:
         except Exception as error:  # noqa: BLE001 (`check_any_ran` raises it)
             self.error = self.error or error
             return FAILED_RUN
-
-
-def _reason(error: Exception) -> str:
-    is_ours = isinstance(error, DsgdError)
-    return str(error) if is_ours else loader.describe_exception(error)
 
 
 def _curve(tried: Sequence[Candidate], best: Candidate) -> Iterator[LrPoint]:
