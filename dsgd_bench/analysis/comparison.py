@@ -141,8 +141,9 @@ class ConfigSummary:
 
 def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
     """Summarize a study's configurations, sorted by case, slowdown and algorithm."""
-    settings = [group.first.trial.factors for group in groups]
-    varying = labels.varying_fixed_keys([group.first.trial for group in groups])
+    trials = [group.first.trial for group in groups]
+    settings = [trial.factors for trial in trials]
+    varying = labels.varying_fixed_keys(trials)
     if "algorithm.inputs" in labels.varying_keys(settings, exclude=()):
         varying.append("algorithm.inputs")  # two versions of one edge list
     references = _references(groups)
@@ -153,7 +154,13 @@ def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
     for summary in summaries:
         trial = summary.group.first.trial
         slowed |= Counter({(summary.case, trial.slowdown): trial.slow_ranks})
-    kind_order = {kind: index for index, kind in enumerate(_ordered_kinds(groups))}
+
+    # The reference comes first, then the other algorithms in registry order.
+    present = {trial.algorithm for trial in trials}
+    reference_kinds = {trial.algorithm for trial in trials if trial.is_reference}
+    registered = [kind for kind in ALGORITHMS if kind in present]
+    kinds = registered + sorted(present.difference(registered))
+    kinds.sort(key=lambda kind: kind not in reference_kinds)
 
     def sort_key(summary: ConfigSummary) -> tuple[object, ...]:
         row = summary.group.first
@@ -168,7 +175,7 @@ def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
             row.trial.ranks,
             summary.case,
             severity,
-            kind_order[row.trial.algorithm],
+            kinds.index(row.trial.algorithm),
             summary.algorithm,
         )
 
@@ -424,16 +431,3 @@ def _predicted_slowdown(group: RunGroup) -> float | None:
         row.trial.slow_factor,
         synchronous=lockstep,
     )
-
-
-def _ordered_kinds(groups: Sequence[RunGroup]) -> list[str]:
-    """Return the algorithm kinds: the reference first, then in registry order."""
-    present = {group.first.trial.algorithm for group in groups}
-    registered = [kind for kind in ALGORITHMS if kind in present]
-    unregistered = sorted(present.difference(registered))
-    references = {
-        group.first.trial.algorithm
-        for group in groups
-        if group.first.trial.is_reference
-    }
-    return sorted(registered + unregistered, key=lambda kind: kind not in references)

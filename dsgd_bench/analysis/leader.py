@@ -14,7 +14,7 @@ from dsgd_bench.analysis.aggregation import censored_time_to_target, seconds_per
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.stats.alpha_spending import ALPHA
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.stats.paired import PairedComparison, Significance
+from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.analysis.winners import median_seconds, sort_by_time
 
 
@@ -102,15 +102,10 @@ def _test_lead(best: ConfigSummary, other: ConfigSummary, candidates: int) -> Le
     comparison = best.group.compare_times(other.group, time)
     if comparison is None:
         return Lead(other, None, significant=False)
-    significant = _is_faster(comparison, candidates) and not _inconclusive_in_table(
-        best, other
-    )
+    one_sided_p = comparison.sequential_p / 2.0
+    is_faster = comparison.ratio.value < 1.0 and one_sided_p * candidates <= ALPHA
+    significant = is_faster and not _inconclusive_in_table(best, other)
     return Lead(other, comparison.ratio, significant, comparison.below_resolution)
-
-
-def _is_faster(comparison: PairedComparison, candidates: int) -> bool:
-    one_sided = comparison.sequential_p / 2.0
-    return comparison.ratio.value < 1.0 and one_sided * candidates <= ALPHA
 
 
 def _inconclusive_in_table(first: ConfigSummary, second: ConfigSummary) -> bool:

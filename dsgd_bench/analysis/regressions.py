@@ -110,7 +110,11 @@ def compare_groups(
     pairs: Sequence[tuple[RunGroup, RunGroup]], tolerance: float = 0.0
 ) -> list[TimeChange]:
     """Compare (before, after) pairs of groups as one family of significance tests."""
-    times = [_paired_times(*groups) for groups in pairs]
+    times = []  # the (after, before) times of every repeat that both groups have
+    for before, after in pairs:
+        to_target = _has_time_to_target(before, after)
+        time = censored_time_to_target if to_target else seconds_per_epoch
+        times.append(pair_by_repeat(after.rows, before.rows, time))
     comparisons = [compare_pairs(time_pairs) for time_pairs in times]
     scale = 1.0 / (1.0 + tolerance)
     discounted = [
@@ -123,45 +127,28 @@ def compare_groups(
         TimeChange(old, new, _has_time_to_target(old, new), comparison)
         for (old, new), comparison in zip(pairs, comparisons, strict=True)
     ]
-    return _add_significance(changes, discounted)
+
+    # Only the changes that have a paired comparison are tested.
+    family = {index: paired for index, paired in enumerate(comparisons) if paired}
+    results = holm_significance(list(family.values()))
+    beyond_tolerance = holm_significance([paired for paired in discounted if paired])
+    for (index, comparison), result, excess in zip(
+        family.items(), results, beyond_tolerance, strict=True
+    ):
+        change = changes[index]
+        is_inconclusive = result is Significance.INCONCLUSIVE
+        needed = pairs_needed(comparison, len(family)) if is_inconclusive else None
+        changes[index] = replace(
+            change,
+            significance=result,
+            more_repeats=needed - comparison.ratio.count if needed else None,
+            is_regression=excess is Significance.SLOWER and not _control_missed(change),
+        )
+    return changes
 
 
 def _scale_time(time: CensoredTime, factor: float) -> CensoredTime:
     return CensoredTime(time.seconds * factor, time.done, time.resolution * factor)
-
-
-def _add_significance(
-    changes: Sequence[TimeChange], discounted: Sequence[PairedComparison | None]
-) -> list[TimeChange]:
-    """Add the test results to the changes that have a paired comparison."""
-    indices = [index for index, change in enumerate(changes) if change.comparison]
-    comparisons = [
-        comparison for change in changes if (comparison := change.comparison)
-    ]
-    results = holm_significance(comparisons)
-    beyond_tolerance = holm_significance(
-        [comparison for comparison in discounted if comparison]
-    )
-    tested = list(changes)
-    for index, comparison, result, excess in zip(
-        indices, comparisons, results, beyond_tolerance, strict=True
-    ):
-        pairs = (
-            pairs_needed(comparison, len(comparisons))
-            if result is Significance.INCONCLUSIVE
-            else None
-        )
-        more_repeats = pairs - comparison.ratio.count if pairs else None
-        regressed = excess is Significance.SLOWER and not _control_missed(
-            changes[index]
-        )
-        tested[index] = replace(
-            changes[index],
-            significance=result,
-            more_repeats=more_repeats,
-            is_regression=regressed,
-        )
-    return tested
 
 
 def _control_missed(change: TimeChange) -> bool:
@@ -176,15 +163,3 @@ def _control_missed(change: TimeChange) -> bool:
 def _has_time_to_target(before: RunGroup, after: RunGroup) -> bool:
     """Return whether any of the runs has a time to target."""
     return any(map(seconds_to_target, (*before.rows, *after.rows)))
-
-
-def _paired_times(
-    before: RunGroup, after: RunGroup
-) -> list[tuple[CensoredTime, CensoredTime]]:
-    """Return the (after, before) times of every repeat that both groups have."""
-    time = (
-        censored_time_to_target
-        if _has_time_to_target(before, after)
-        else seconds_per_epoch
-    )
-    return pair_by_repeat(after.rows, before.rows, time)

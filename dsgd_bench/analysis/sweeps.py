@@ -47,22 +47,22 @@ def compare_best(configs: Sequence[ConfigSummary]) -> list[SweepBest]:
     """
     families: dict[object, list[ConfigSummary]] = {}
     for config in sort_by_time(configs):
-        if config.group.first.trial.target and not config.is_control:
-            families.setdefault(_family(config), []).append(config)
+        trial = config.group.first.trial
+        if not trial.target or config.is_control:
+            continue
+        names = sorted(
+            item for item in trial.settings.items() if isinstance(item[1], str)
+        )
+        rule = trial.factors.get("algorithm.rule")
+        recovery = trial.factors.get(RECOVERY_KEY)
+        family = (trial.algorithm, rule, trial.ranks_per_worker, recovery, *names)
+        families.setdefault(family, []).append(config)
     sweeps = list(families.values())
     if len(sweeps) < 2 or not any(map(_is_swept_by_hand, sweeps)):
         return []
     reference = next((sweep for sweep in sweeps if sweep[0].is_reference), [])
     pairs = len(reference) * (sum(map(len, sweeps)) - len(reference))
     return [_compare(sweep, reference, pairs) for sweep in sweeps]
-
-
-def _family(config: ConfigSummary) -> tuple[object, ...]:
-    trial = config.group.first.trial
-    names = sorted(item for item in trial.settings.items() if isinstance(item[1], str))
-    rule = trial.factors.get("algorithm.rule")
-    recovery = trial.factors.get(RECOVERY_KEY)
-    return trial.algorithm, rule, trial.ranks_per_worker, recovery, *names
 
 
 def _is_swept_by_hand(sweep: Sequence[ConfigSummary]) -> bool:

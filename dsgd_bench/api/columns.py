@@ -115,14 +115,11 @@ class ResultTable(Mapping[str, NDArray[Any]]):
         ConfigError
             If xarray is not installed.
         """
-        variables = {
-            name: ((self._row,), values, self._attributes(name))
-            for name, values in self.items()
-        }
+        variables = {}
+        for name, values in self.items():
+            attributes = {"units": self.units[name]} if name in self.units else {}
+            variables[name] = ((self._row,), values, attributes)
         return frames.to_dataset(variables, {})
-
-    def _attributes(self, name: str) -> dict[str, str]:
-        return {"units": self.units[name]} if name in self.units else {}
 
 
 def _to_array(values: Sequence[Any], has_unit: bool) -> NDArray[Any]:

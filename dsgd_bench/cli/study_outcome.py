@@ -71,7 +71,15 @@ def report_outcome(
         fully_written = written.complete
     printing.print_lines(saved_models.describe(study, outcome.folder))
     # These are last, so that nobody takes earlier results for a new measurement.
-    _print_unfinished(outcome)
+    if outcome.locked:
+        printing.print_line(
+            f"{outcome.locked} trials are being run by another dsgd-bench process"
+        )
+    if outcome.stopped:
+        printing.print_line(
+            f"{len(outcome.stopped)} trials were stopped, or not started, because the "
+            "enclosing batch job is ending: run the same command again to resume"
+        )
     printing.print_lines(
         skipped_trials.describe_skipped(outcome, study_status.rows, len(ids))
     )
@@ -116,19 +124,6 @@ def _print_study_figures(
     print_machine_readable(
         study_status, spelling, mllog=mllog, fom=output.fom, both_names=bundled
     )
-
-
-def _print_unfinished(outcome: "StudyOutcome") -> None:
-    """Print the trials that were stopped, or are being run elsewhere."""
-    if outcome.locked:
-        printing.print_line(
-            f"{outcome.locked} trials are being run by another dsgd-bench process"
-        )
-    if outcome.stopped:
-        printing.print_line(
-            f"{len(outcome.stopped)} trials were stopped, or not started, because the "
-            "enclosing batch job is ending: run the same command again to resume"
-        )
 
 
 def _print_failures(outcome: "StudyOutcome") -> None:

@@ -218,7 +218,20 @@ def dimensions(
     """
     zipped = [[path for path in group if path in swept] for group in groups]
     single = [[path] for path in swept if not any(path in group for group in zipped)]
-    return [_zip_dimension(group, swept) for group in zipped + single if group]
+    result: list[Dimension] = []
+    for group in zipped + single:
+        if not group:
+            continue
+        lengths = {".".join(path): len(swept[path]) for path in group}
+        if len(set(lengths.values())) > 1:
+            counts = ", ".join(f"{name} has {count}" for name, count in lengths.items())
+            raise ConfigError(
+                f"study.zip needs keys with the same number of values, but {counts}: "
+                "make the lists the same length"
+            )
+        positions = zip(*(swept[path] for path in group), strict=True)
+        result.append([list(zip(group, values, strict=True)) for values in positions])
+    return result
 
 
 def expand(table: Table, sweep_dimensions: Sequence[Dimension]) -> Iterator[Table]:
@@ -231,18 +244,3 @@ def expand(table: Table, sweep_dimensions: Sequence[Dimension]) -> Iterator[Tabl
                 inner = inner[key]
             inner[path[-1]] = value
         yield result
-
-
-def _zip_dimension(group: list[KeyPath], swept: dict[KeyPath, list[Any]]) -> Dimension:
-    """Return the (path, value) pairs of a group of zipped keys at each position."""
-    lengths = {".".join(path): len(swept[path]) for path in group}
-    if len(set(lengths.values())) > 1:
-        counts = ", ".join(f"{name} has {count}" for name, count in lengths.items())
-        raise ConfigError(
-            f"study.zip needs keys with the same number of values, but {counts}: make "
-            "the lists the same length"
-        )
-    return [
-        list(zip(group, values, strict=True))
-        for values in zip(*(swept[path] for path in group), strict=True)
-    ]

@@ -31,10 +31,22 @@ def format_study(settings: Mapping[str, Any]) -> str:
     settings : mapping
         The trial's values, keyed by dotted names as in `Trial.flat`.
     """
-    tables: dict[str, list[str]] = {"study": []}
-    defaults = _defaults(simulated="network.name" in settings)
+    default_trial = Trial(
+        ranks=1,
+        algorithm=AlgorithmSpec(""),
+        problem=ProblemSpec(""),
+        budget=BudgetSpec(),
+        network=NetworkSpec() if "network.name" in settings else None,
+    )
+    # Without a [network] table, a simulated study would be measured.
+    always_written = ("ranks", "network.name")
+    defaults = {
+        k: v for k, v in default_trial.flat().items() if k not in always_written
+    }
     if settings["slowdown.kind"] != defaults["slowdown.kind"]:
         defaults.pop("slowdown.factor")  # a slowdown must state its factor explicitly
+
+    tables: dict[str, list[str]] = {"study": []}
     for name, value in settings.items():
         if (
             value is None
@@ -52,20 +64,6 @@ def format_study(settings: Mapping[str, Any]) -> str:
     return "\n\n".join(
         "\n".join([f"[{table}]", *lines]) for table, lines in tables.items()
     )
-
-
-def _defaults(*, simulated: bool) -> dict[str, Any]:
-    """Return the default settings of a trial, by dotted name."""
-    default_trial = Trial(
-        ranks=1,
-        algorithm=AlgorithmSpec(""),
-        problem=ProblemSpec(""),
-        budget=BudgetSpec(),
-        network=NetworkSpec() if simulated else None,
-    )
-    # Without a [network] table, a simulated study would be measured.
-    always_written = ("ranks", "network.name")
-    return {k: v for k, v in default_trial.flat().items() if k not in always_written}
 
 
 def _format_value(value: Any) -> str:

@@ -89,8 +89,10 @@ def _mounts(controller: str, root: Path) -> dict[int, tuple[Path, str]]:
     mounts: dict[int, tuple[Path, str]] = {}
     for line in (root / "proc/self/mountinfo").read_text(encoding="utf-8").splitlines():
         before, _, after = line.partition(" - ")
+        # The kernel escapes spaces, tabs and backslashes in paths.
         mounted_cgroup, mount_point = (
-            _unescape_mount_path(field) for field in before.split()[3:5]
+            field.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
+            for field in before.split()[3:5]
         )
         kind, _, options = after.split(" ", 2)
         if kind == "cgroup2":
@@ -101,10 +103,6 @@ def _mounts(controller: str, root: Path) -> dict[int, tuple[Path, str]]:
             continue
         mounts.setdefault(version, (root / mount_point.lstrip("/"), mounted_cgroup))
     return mounts
-
-
-def _unescape_mount_path(path: str) -> str:
-    return path.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
 
 
 def _ancestors(mount_point: Path, mounted_cgroup: str, path: str) -> Iterator[Path]:
@@ -136,22 +134,15 @@ def cpu_quotas(root: Path = ROOT) -> dict[str, float]:
     by_cgroup = {}
     for group in find_cgroups("cpu", root):
         with suppress(OSError, ValueError):
-            by_cgroup[group.identity] = _cpu_quota(group)
+            if group.version == 2:
+                text = (group.folder / "cpu.max").read_text(encoding="utf-8")
+                quota, period = map(int, text.split())  # ValueError without a quota
+            else:
+                quota = group.read_integer("cpu.cfs_quota_us")
+                period = group.read_integer("cpu.cfs_period_us")
+            if quota > 0 and period > 0:
+                by_cgroup[group.identity] = quota / period
     return by_cgroup
-
-
-def _cpu_quota(group: Cgroup) -> float:
-    """Return a cgroup's CPU quota in cores; raise ValueError if it has none."""
-    if group.version == 2:
-        quota, period = map(
-            int, (group.folder / "cpu.max").read_text(encoding="utf-8").split()
-        )
-    else:
-        quota = group.read_integer("cpu.cfs_quota_us")
-        period = group.read_integer("cpu.cfs_period_us")
-    if quota <= 0 or period <= 0:
-        raise ValueError(quota)
-    return quota / period
 
 
 def smallest_quota(quotas: Mapping[str, float]) -> float | None:

@@ -5,7 +5,6 @@ between ranks on different hosts must appear in some device's counter.
 """
 
 import math
-from collections.abc import Iterator
 from pathlib import Path
 
 from dsgd_bench.host.counters import read_counter, read_text
@@ -36,7 +35,14 @@ def read(devices: Path = DEVICES, adapters: Path = ADAPTERS) -> tuple[float, flo
         Bytes sent and received; NaN if the counters are unavailable.
     """
     ports = sorted(adapters.glob("*/ports/*/counters"))
-    interfaces = [*_counted_devices(devices, skip_infiniband=bool(ports))]
+    candidates = [path for path in sorted(devices.glob("*")) if path.name != LOOPBACK]
+    physical = [path for path in candidates if (path / "device").exists()]
+    interfaces = [
+        path
+        for path in physical or candidates
+        if (path / "statistics").exists()  # bonding_masters and the like are files
+        and not (ports and read_text(path / "type") == INFINIBAND)
+    ]
     if not interfaces and not ports:
         return math.nan, math.nan
     sent = sum(read_counter(path / "statistics/tx_bytes") for path in interfaces)
@@ -44,14 +50,3 @@ def read(devices: Path = DEVICES, adapters: Path = ADAPTERS) -> tuple[float, flo
     sent += LANES * sum(read_counter(port / "port_xmit_data") for port in ports)
     received += LANES * sum(read_counter(port / "port_rcv_data") for port in ports)
     return sent, received
-
-
-def _counted_devices(devices: Path, *, skip_infiniband: bool) -> Iterator[Path]:
-    """Yield the devices to be counted."""
-    interfaces = [path for path in sorted(devices.glob("*")) if path.name != LOOPBACK]
-    physical = [path for path in interfaces if (path / "device").exists()]
-    for path in physical or interfaces:
-        if not (path / "statistics").exists():
-            continue  # bonding_masters and the like are files
-        if not (skip_infiniband and read_text(path / "type") == INFINIBAND):
-            yield path

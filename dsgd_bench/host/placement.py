@@ -164,21 +164,7 @@ def combine_placements(places: Sequence[LocalPlacement]) -> list[RankPlacement]:
     for rank, place in enumerate(places):
         nodes[place.host].append(rank)
     node_indices = {host: index for index, host in enumerate(nodes)}
-    sharing = _all_oversubscribed_ranks(places)
-    return [
-        RankPlacement(
-            **msgspec.structs.asdict(place),
-            node=node_indices[place.host],
-            node_rank=nodes[place.host].index(rank),
-            node_ranks=len(nodes[place.host]),
-            shares=rank in sharing,
-        )
-        for rank, place in enumerate(places)
-    ]
 
-
-def _all_oversubscribed_ranks(places: Sequence[LocalPlacement]) -> set[int]:
-    """Return the ranks whose cores are oversubscribed, over all machines."""
     machines: dict[str, list[int]] = defaultdict(list)
     emulated = any(place.emulated for place in places)
     for rank, place in enumerate(places):
@@ -191,7 +177,17 @@ def _all_oversubscribed_ranks(places: Sequence[LocalPlacement]) -> set[int]:
         quotas = [places[rank].quotas for rank in ranks]
         oversubscribed = oversubscribed_ranks(cores, threads, quotas)
         sharing.update(ranks[index] for index in oversubscribed)
-    return sharing
+
+    return [
+        RankPlacement(
+            **msgspec.structs.asdict(place),
+            node=node_indices[place.host],
+            node_rank=nodes[place.host].index(rank),
+            node_ranks=len(nodes[place.host]),
+            shares=rank in sharing,
+        )
+        for rank, place in enumerate(places)
+    ]
 
 
 def oversubscribed_ranks(

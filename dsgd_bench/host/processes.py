@@ -250,7 +250,8 @@ def _kill_marked(marker: str, empty_scans: int = EMPTY_SCANS) -> None:
     # in an uninterruptible system call cannot be killed until that call returns.
     scans = 0
     for _ in range(100):
-        pids = _marked_pids(marker)
+        # Without /proc, the scan finds nothing.
+        pids = [pid for pid, found in _scan_markers() if found == marker]
         scans = 0 if pids else scans + 1
         if scans == empty_scans:
             return
@@ -258,11 +259,6 @@ def _kill_marked(marker: str, empty_scans: int = EMPTY_SCANS) -> None:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         time.sleep(0.02)
-
-
-def _marked_pids(marker: str) -> list[int]:
-    """Return the PIDs on this host that have the marker; empty without /proc."""
-    return [pid for pid, process_marker in _scan_markers() if process_marker == marker]
 
 
 def _scan_markers() -> Iterator[tuple[int, str]]:

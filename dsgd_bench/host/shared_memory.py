@@ -22,7 +22,7 @@ import re
 import shutil
 import tempfile
 import time
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -231,7 +231,12 @@ def remove_leftovers(folder: Path = SHM) -> list[str]:
         if session := _dead_session(owner):
             shutil.rmtree(session, ignore_errors=True)
             removed.append(str(session))
-        if not _has_used_init_file(owner, used):
+        has_used_init_file = any(
+            (device, inode) in used and _file_id(path) == (device, inode)
+            for path, device, inode in owner.files or ()
+            if any(map(Path(path).match, INIT_FILES))
+        )
+        if not has_used_init_file:
             with suppress(OSError):
                 record_path.unlink()
     return removed
@@ -244,14 +249,6 @@ def remove_leftovers_of(pid: int, folder: Path = SHM) -> None:
     while _record_path(pid, folder).exists() and time.monotonic() < deadline:
         time.sleep(0.5)
         remove_leftovers(folder)
-
-
-def _has_used_init_file(owner: SegmentOwner, used: Container[tuple[int, int]]) -> bool:
-    return any(
-        (device, inode) in used and _file_id(path) == (device, inode)
-        for path, device, inode in owner.files or ()
-        if any(map(Path(path).match, INIT_FILES))
-    )
 
 
 def remove_session_directory(launcher: int, temporary: str) -> None:

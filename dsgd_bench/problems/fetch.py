@@ -87,7 +87,14 @@ def _download(
     urls: Sequence[str], path: Path, checksum: str, progress_bar: Any, manual: str
 ) -> None:
     """Download `path` from the first of the base `urls` that has it intact."""
-    pooch = _import_pooch(manual)
+    try:
+        import pooch
+    except ImportError as error:
+        raise ConfigError(
+            "data fetch needs pooch, which is not installed: pip install pooch, "
+            f"or {manual}"
+        ) from error
+    pooch.get_logger().setLevel(logging.WARNING)  # the progress bar replaces its log
     downloader = pooch.HTTPDownloader(progressbar=progress_bar, chunk_size=CHUNK_BYTES)
     failures = []
     for url in urls:
@@ -108,18 +115,6 @@ def _download(
         f"{'; '.join(failures)}; fix the cause and retry, or, on a machine with "
         f"network access, {manual}"
     )
-
-
-def _import_pooch(manual: str) -> Any:
-    try:
-        import pooch
-    except ImportError as error:
-        raise ConfigError(
-            "data fetch needs pooch, which is not installed: pip install pooch, "
-            f"or {manual}"
-        ) from error
-    pooch.get_logger().setLevel(logging.WARNING)  # the progress bar replaces its log
-    return pooch
 
 
 def _root_cause(error: BaseException) -> str:

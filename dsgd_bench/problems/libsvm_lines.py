@@ -50,7 +50,13 @@ class LibsvmLines(io.RawIOBase):
         ValueError
             If a line has a spreadsheet error value, which would parse as a comment.
         """
-        _check_text(self._file.read(file_types.HEAD_BYTES))
+        head = self._file.read(file_types.HEAD_BYTES)
+        if kind := file_types.describe(head):
+            raise NotTextError(kind)
+        for mark, encoding in user_text.BYTE_ORDER_MARKS:
+            if head.startswith(mark):
+                raise NotTextError(f"is {encoding}: save it as UTF-8")
+
         self._file.seek(0)
         size = 0
         while piece := self._file.readline(MAX_LINE_BYTES + 1):
@@ -80,13 +86,3 @@ class LibsvmLines(io.RawIOBase):
         elif "," in data:
             cause = "use decimal points, and separate the values with spaces"
         return f'line {self.number} is "{text[:MAX_QUOTED_CHARS]}": {cause}'
-
-
-def _check_text(head: bytes) -> None:
-    if kind := file_types.describe(head):
-        raise NotTextError(kind)
-    encoding = next(
-        (name for mark, name in user_text.BYTE_ORDER_MARKS if head.startswith(mark)), ""
-    )
-    if encoding:
-        raise NotTextError(f"is {encoding}: save it as UTF-8")

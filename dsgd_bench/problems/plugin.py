@@ -112,7 +112,12 @@ class PluginProblem:
             for value in self.attributes().values()
             if isinstance(getattr(value, "nbytes", None), int)
         )
-        self.optimum = self._read_optimum()
+        declared = getattr(instance, "optimum", None)
+        optimum = _as_number(declared)
+        if declared is not None and (optimum is None or not np.isfinite(optimum)):
+            remedy = "set it to the lowest loss, a finite number, or to None"
+            raise self._error("optimum is", declared, remedy)
+        self.optimum = optimum
         self.has_evaluate = hasattr(instance, "evaluate")
         # computed once: a random start would otherwise differ from call to call
         self._initial = self._read_initial_model()
@@ -135,14 +140,6 @@ class PluginProblem:
             remedy = f"set it to the number of {noun}, a positive integer"
             raise self._error(f"{attribute} is", value, remedy)
         return int(number)
-
-    def _read_optimum(self) -> float | None:
-        value = getattr(self._instance, "optimum", None)
-        number = _as_number(value)
-        if value is not None and (number is None or not np.isfinite(number)):
-            remedy = "set it to the lowest loss, a finite number, or to None"
-            raise self._error("optimum is", value, remedy)
-        return number
 
     def _read_initial_model(self) -> Array:
         if not hasattr(self._instance, "initial"):

@@ -61,9 +61,18 @@ def _format_study(study: StudyReport, overview: Overview, width: int) -> list[st
         parts += [*_format_notes(section.notes, width), ""]
     elif study.verdicts and overview.lists_configs:
         parts += [*_format_table(study, width), ""]
-    caveats = [*_format_warnings(study, width), *_format_checks(study, width)]
+
+    caveats = [*_format_warnings(study, width)]
+    any_failed = any(trial.failed for trial in study.verified)
+    if any_failed:
+        totals, *failures, _ = verification.render_text(study.verified, width)
+        caveats += [wrap_paragraph(totals, width, "! "), *failures]
+    if unmet := sum(len(answer.with_verdict(FAILS)) for answer in study.answers):
+        checks = "1 check fails" if unmet == 1 else f"{unmet} checks fail"
+        text = f"Expected behavior from the papers: {checks}; see --verbose."
+        caveats.append(wrap_paragraph(text, width, "! "))
     caveats += [wrap_paragraph(text, width, "! ") for text in overview.caveats]
-    if not any(trial.failed for trial in study.verified):
+    if not any_failed:
         summary = verification.render_text(study.verified, width)[:1]
         caveats += [wrap_paragraph(text, width) for text in summary]
     return [*parts, *caveats, ""] if caveats else parts
@@ -207,15 +216,3 @@ def _format_warnings(study: StudyReport, width: int) -> Iterator[str]:
         yield wrap_paragraph(
             f"Similar warnings: {hidden} more with --verbose.", width, "! "
         )
-
-
-def _format_checks(study: StudyReport, width: int) -> Iterator[str]:
-    """Yield every failed verification, and the count of unmet expectations."""
-    if any(trial.failed for trial in study.verified):
-        summary, *failures, _ = verification.render_text(study.verified, width)
-        yield wrap_paragraph(summary, width, "! ")
-        yield from failures
-    if unmet := sum(len(answer.with_verdict(FAILS)) for answer in study.answers):
-        checks = "1 check fails" if unmet == 1 else f"{unmet} checks fail"
-        text = f"Expected behavior from the papers: {checks}; see --verbose."
-        yield wrap_paragraph(text, width, "! ")

@@ -241,7 +241,8 @@ def _add_finished(
     try:
         if isinstance(trace, DsgdError):
             raise trace
-        _check_trial_id(trace, folder, collected.ids[folder])
+        if trial_id(trace.trial) != collected.ids[folder]:
+            raise TraceError(f"it does not belong to the trial defined in {folder.job}")
         # A damaged trace can break summarizing, whether or not it passes verification.
         with translate_errors(path), np.errstate(all="ignore"):
             verified = verify_trace(trace)
@@ -350,12 +351,6 @@ def _try_open_trace(folder: TrialFolder) -> Trace | DsgdError:
         return user_loop.open_any_trace(folder.trace)
     except DsgdError as error:
         return error
-
-
-def _check_trial_id(trace: Trace, folder: TrialFolder, expected_id: str) -> None:
-    """Reject a trace that belongs to a different trial than the folder's job file."""
-    if trial_id(trace.trial) != expected_id:
-        raise TraceError(f"it does not belong to the trial defined in {folder.job}")
 
 
 def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:

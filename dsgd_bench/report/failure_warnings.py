@@ -23,7 +23,11 @@ def check_no_failure(configs: Sequence[ConfigSummary]) -> Iterator[str]:
 
 def check_constant_recovery(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     """Warn about runs whose recovery outlasts the time between failures."""
-    affected = [config for config in configs if _is_overwhelmed(config)]
+    affected = []
+    for config in configs:
+        runs = [run.failures for run in config.group.rows if run.failures]
+        if any(run.failures > 1 and (run.stall_ratio or 0) >= 1 for run in runs):
+            affected.append(config)
     if affected:
         yield (
             "A stall or restart outlasts the mean time between failures in"
@@ -56,11 +60,6 @@ def _spared(config: ConfigSummary) -> int:
     """Count the runs that could have seen a failure, but did not."""
     rows = config.group.rows
     return sum(not run.failures.failures for run in rows if run.failures)
-
-
-def _is_overwhelmed(config: ConfigSummary) -> bool:
-    metrics = [run.failures for run in config.group.rows if run.failures]
-    return any(each.failures > 1 and (each.stall_ratio or 0) >= 1 for each in metrics)
 
 
 def _baseline_lacks(policy: str, configs: Sequence[ConfigSummary]) -> bool:

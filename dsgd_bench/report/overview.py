@@ -75,12 +75,21 @@ def build_overview(
     if len(verdicts) > 1:
         tables = sweep_results.build_section(verdicts), losers.build_section(verdicts)
         sections = winners.build_section(configs), throughput.build_section(configs)
+        # Each reason to distrust a winner appears once, with the conditions it affects.
+        doubts = []
+        reasons = (doubt for result in verdicts for doubt in result.doubts)
+        for doubt in dict.fromkeys(reasons):
+            affected = [
+                result.configs[0] for result in verdicts if doubt in result.doubts
+            ]
+            where = describe_conditions(affected, configs)
+            doubts.append(f"{verdict.DO_NOT_RELY} ({where}): {doubt}.")
         overview = Overview(
             tables=tuple(filter(None, tables)),
             sentences=tuple(findings),
             sections=tuple(filter(None, sections)),
             lists_configs=not any(sections) or len(configs) <= MAX_RANKING_ROWS,
-            caveats=(*_describe_doubts(configs, verdicts), *caveats),
+            caveats=(*doubts, *caveats),
         )
     else:
         sentences = (*(each.text for each in verdicts), *findings)
@@ -92,16 +101,3 @@ def build_overview(
             caveats=(*overview.caveats, goodput.caveat(configs)),
         )
     return overview
-
-
-def _describe_doubts(
-    configs: Sequence[ConfigSummary], verdicts: Sequence[Verdict]
-) -> list[str]:
-    """Return each reason to distrust a winner once, with the conditions it affects."""
-    doubts = dict.fromkeys(doubt for each in verdicts for doubt in each.doubts)
-    sentences = []
-    for doubt in doubts:
-        affected = [each.configs[0] for each in verdicts if doubt in each.doubts]
-        where = describe_conditions(affected, configs)
-        sentences.append(f"{verdict.DO_NOT_RELY} ({where}): {doubt}.")
-    return sentences

@@ -297,7 +297,25 @@ class StudyStatus:
     ) -> Iterator[str]:
         """Yield the verdicts' figures of merit, and then those of `fom.fom_lines`."""
         studies = {id(run): each for each in self.report.studies for run in each.rows}
-        yield from self._format_verdicts()
+
+        # Only the verdicts that rest on a selected trial are included.
+        selected = set(map(id, self.rows))
+        verdicts = [
+            (study.name, study_verdict)
+            for study in self.report.studies
+            for study_verdict in study.verdicts
+            if any(
+                id(run) in selected
+                for config in study_verdict.configs
+                for run in config.group.rows
+            )
+        ]
+        has_several = len({name for name, _ in verdicts}) > 1
+        for name, study_verdict in verdicts:
+            prefix = f"study={token(name)}," if has_several else ""
+            for figure in study_verdict.list_figures(prefix):
+                yield format_fom(*figure)
+
         yield from fom.fom_lines(
             self.rows,
             self.verified,
@@ -306,20 +324,6 @@ class StudyStatus:
             both_names=both_names,
             own_figures=lambda run: studies[id(run)].list_run_figures(run),
         )
-
-    def _format_verdicts(self) -> Iterator[str]:
-        """Yield the FOM lines of the verdicts that rest on a selected trial."""
-        selected = set(map(id, self.rows))
-        verdicts = [
-            (study.name, each)
-            for study in self.report.studies
-            for each in study.verdicts
-            if any(id(run) in selected for x in each.configs for run in x.group.rows)
-        ]
-        has_several = len({name for name, _ in verdicts}) > 1
-        for name, each in verdicts:
-            for figure in each.list_figures(f"study={token(name)}," * has_several):
-                yield format_fom(*figure)
 
     def mllog(self) -> Iterator[str]:
         """Yield the MLPerf log lines of every trial that passes verification."""

@@ -48,17 +48,8 @@ def check_snapshot_budget(runs: Sequence[RunMetrics]) -> Iterator[str]:
         f" as {kept} per rank instead of {requested}. {effect} Raise"
         " measure.snapshot_gib, or use fewer ranks per node."
     )
-    if counts := _unequal_counts(runs):
-        yield (
-            "Runs that are compared kept different numbers of snapshots"
-            f" ({', '.join(map(str, counts))}), because the available memory differed,"
-            " so their resolutions differ. Set measure.snapshot_gib to give all runs"
-            " the same budget."
-        )
 
-
-def _unequal_counts(runs: Sequence[RunMetrics]) -> list[int]:
-    """Return the snapshot counts of the first comparable runs that differ in them."""
+    # Runs are comparable if they differ only in the algorithm and the optimizer.
     counts: dict[str, set[int]] = defaultdict(set)
     for run in runs:
         if budget := run.origin.snapshot_budget:
@@ -69,7 +60,14 @@ def _unequal_counts(runs: Sequence[RunMetrics]) -> list[int]:
             )
             count = budget.kept if budget.limited else budget.requested
             counts[str(conditions)].add(count)
-    return next((sorted(group) for group in counts.values() if len(group) > 1), [])
+    unequal = next((sorted(group) for group in counts.values() if len(group) > 1), [])
+    if unequal:
+        yield (
+            "Runs that are compared kept different numbers of snapshots"
+            f" ({', '.join(map(str, unequal))}), because the available memory differed,"
+            " so their resolutions differ. Set measure.snapshot_gib to give all runs"
+            " the same budget."
+        )
 
 
 def check_loading(rows: Sequence[RunMetrics]) -> Iterator[str]:

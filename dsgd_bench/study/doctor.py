@@ -151,7 +151,7 @@ def _check_rank_kernels(paths: list[str]) -> list[Diagnostic]:
 def _check_energy() -> Diagnostic:
     reason = energy.unavailable_reason()
     return Diagnostic(
-        "energy", reason or ("energy counters are available"), NOTE if reason else OK
+        "energy", reason or "energy counters are available", NOTE if reason else OK
     )
 
 

@@ -213,23 +213,14 @@ def build_jobs(study: Study, machine: Machine) -> list[Job]:
     """
     max_ranks = max((trial.mpi_ranks for trial in study.trials), default=0)
     demands = memory.shared_demands(study.trials)
-    jobs = [
-        Job(
-            study.name,
-            trial,
-            _without_swept_variables(machine, trial),
-            largest=trial.mpi_ranks == max_ranks,
-            demand=demand,
-        )
-        for trial, demand in zip(study.trials, demands, strict=True)
-    ]
+    jobs = []
+    for trial, demand in zip(study.trials, demands, strict=True):
+        # The trial holds the values of the swept variables.
+        env = {k: v for k, v in machine.default_env.items() if k not in trial.env}
+        unswept = structs.replace(machine, env=env)
+        largest = trial.mpi_ranks == max_ranks
+        jobs.append(Job(study.name, trial, unswept, largest=largest, demand=demand))
     return sorted(jobs, key=lambda job: not is_pilot(job.trial))
-
-
-def _without_swept_variables(machine: Machine, trial: Trial) -> Machine:
-    """Return the machine without the variables whose values the trial holds."""
-    env = machine.default_env.items()
-    return structs.replace(machine, env={k: v for k, v in env if k not in trial.env})
 
 
 def _process_trial(

@@ -242,8 +242,11 @@ def build_world(trial: Trial, problem: Problem) -> World:
         raise FabricError(
             "a trial without a network cannot be simulated: add a [network] table"
         )
-    if spec.allreduce.ungrouped and trial.ranks_per_worker > 1 and _is_baseline(trial):
-        spec = _without_group_transfers(spec)
+    if spec.allreduce.ungrouped and trial.ranks_per_worker > 1:
+        kind = trial.algorithm.kind
+        # Groups change no update of AllReduce-SGD.
+        if ALGORITHMS[kind].reference or kind == OVERLAPPED_BASELINE:
+            spec = _without_group_transfers(spec)
     network = create_interconnect(
         spec,
         trial.ranks,
@@ -253,12 +256,6 @@ def build_world(trial: Trial, problem: Problem) -> World:
         ranks_per_worker=trial.ranks_per_worker,
     )
     return World(trial.ranks, network, spec.seed)
-
-
-def _is_baseline(trial: Trial) -> bool:
-    """Return whether a trial is AllReduce-SGD, for which groups change no update."""
-    kind = trial.algorithm.kind
-    return ALGORITHMS[kind].reference or kind == OVERLAPPED_BASELINE
 
 
 def _without_group_transfers(spec: NetworkSpec) -> NetworkSpec:

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.facts import Bound, BoundInputs, Floats
+from dsgd_bench.algorithms.facts import Bound, BoundInputs
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.host.provenance_lookup import find_value
@@ -66,15 +66,10 @@ def step_time_bound(trial: Trial, model_bytes: int, links: HostLinks) -> Bound |
     if algorithm is None or algorithm.bound is None or not (emulated and links_match):
         return None
     setup = algorithm.setup(trial.algorithm.settings, trial.ranks)
-    compute = _gradient_seconds(trial, setup.workers)
+    # Each worker's minimum gradient time; random slowdowns are ignored.
+    compute = np.full(setup.workers, trial.compute.seconds * trial.compute.accumulation)
+    slow = list(slowed_workers(trial, setup.workers))
+    compute[slow] *= slowdown_facts(trial).constant or 1.0
     dtype = trial.problem.dtype
     sent = model_bytes * communication.sent_fraction(setup.settings, dtype)
     return algorithm.bound(BoundInputs(setup, compute, sent, dtype, links))
-
-
-def _gradient_seconds(trial: Trial, workers: int) -> Floats:
-    """Return each worker's minimum gradient time; random slowdowns are ignored."""
-    seconds = np.full(workers, trial.compute.seconds * trial.compute.accumulation)
-    slow = list(slowed_workers(trial, workers))
-    seconds[slow] *= slowdown_facts(trial).constant or 1.0
-    return seconds

@@ -80,7 +80,9 @@ def inspect_file(path: Path) -> str:
         If the subprocess cannot run, which says nothing about the file.
     """
     with _lock:
-        return _get_inspector().inspect(path)
+        if not _inspectors or not _inspectors[0].alive:
+            _inspectors[:] = [_Inspector()]
+        return _inspectors[0].inspect(path)
 
 
 class _Inspector:
@@ -128,12 +130,6 @@ _lock = threading.Lock()
 _inspectors: list[_Inspector] = []
 
 
-def _get_inspector() -> _Inspector:
-    if not _inspectors or not _inspectors[0].alive:
-        _inspectors[:] = [_Inspector()]
-    return _inspectors[0]
-
-
 def serve() -> None:
     """Inspect each JSON-encoded path on standard input, one per line, until EOF."""
     import h5py  # noqa: F401 - imported once here instead of in every child
@@ -160,11 +156,8 @@ def _read_in_child(path: Path) -> str:
             status = 0
         except BaseException as error:  # noqa: BLE001 - any error means a bad file
             message = " ".join(str(error).split())[:500] or type(error).__name__
-            message = (
-                "reading it needs too much memory"
-                if _is_memory_error(error)
-                else message
-            )
+            if isinstance(error, MemoryError) or "memory alloc" in str(error).lower():
+                message = "reading it needs too much memory"
             os.write(write_fd, message.encode("utf-8", "replace"))
         finally:
             os._exit(status)
@@ -180,10 +173,6 @@ def _read_in_child(path: Path) -> str:
             else CRASH_MESSAGE
         )
     return message or ("" if status == 0 else CRASH_MESSAGE)
-
-
-def _is_memory_error(error: BaseException) -> bool:
-    return isinstance(error, MemoryError) or "memory alloc" in str(error).lower()
 
 
 def _read_all(path: Path) -> None:

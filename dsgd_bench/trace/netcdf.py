@@ -70,13 +70,10 @@ class NetcdfWriter:
                 name, data=values, fillvalue=np.nan, **COMPRESSION
             ).id
         self._describe(variable, units, description)
-        self._attach(variable, dims)
+        for axis, dim in enumerate(dims):
+            h5ds.attach_scale(variable, self._scales[dim], axis)
 
     def _describe(self, variable: Any, units: str, description: str) -> None:
         for name, text in ((b"units", units), (b"long_name", description)):
             attribute = h5a.create(variable, name, self._text, self._scalar)
             attribute.write(np.array(text, STRING_DTYPE), self._in_memory)
-
-    def _attach(self, variable: Any, dims: Sequence[str]) -> None:
-        for axis, dim in enumerate(dims):
-            h5ds.attach_scale(variable, self._scales[dim], axis)

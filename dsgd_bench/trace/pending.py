@@ -99,15 +99,12 @@ def summarize(descriptions: Iterable[str]) -> list[str]:
     for description in descriptions:
         if match := _DESCRIPTION.match(description):
             by_ranks.setdefault(int(match["ranks"]), Counter())[match["algorithm"]] += 1
-    return [
-        f"on {pluralize(ranks, 'rank')}: {_list_algorithms(counts)}"
-        for ranks, counts in sorted(by_ranks.items())
-    ]
-
-
-def _list_algorithms(counts: Mapping[str, int]) -> str:
-    named = [f"{name} ({count})" for name, count in sorted(counts.items())]
-    return join_first(named, MAX_NAMED_ALGORITHMS, last=" ")
+    phrases = []
+    for ranks, counts in sorted(by_ranks.items()):
+        named = [f"{name} ({count})" for name, count in sorted(counts.items())]
+        algorithms = join_first(named, MAX_NAMED_ALGORITHMS, last=" ")
+        phrases.append(f"on {pluralize(ranks, 'rank')}: {algorithms}")
+    return phrases
 
 
 def _read_list(path: Path) -> dict[str, str]:

@@ -226,16 +226,16 @@ def check_expectations(summaries: Sequence[ConfigSummary]) -> list[ExpectationRe
     Expectations that yield no finding are omitted, which is the case for most of them
     if the study has no slowdown. None of them applies to runs with failures.
     """
-    summaries = [each for each in summaries if not _has_failures(each)]
+    summaries = [
+        summary
+        for summary in summaries
+        if not failure_settings(summary.group.first.trial.factors).is_active
+    ]
     results = [
         ExpectationResult(expectation, tuple(_findings(expectation, summaries)))
         for expectation in EXPECTATIONS
     ]
     return [result for result in results if result.findings]
-
-
-def _has_failures(summary: ConfigSummary) -> bool:
-    return failure_settings(summary.group.first.trial.factors).is_active
 
 
 def _findings(

@@ -58,12 +58,6 @@ def check_staleness_bound(
         yield check_range(summary, measured, low=low, high=maximum)
 
 
-def _is_in_lockstep(row: RunMetrics) -> bool:
-    """Return whether the workers are simulated without compute-time variation."""
-    exact = row.trial.factors.get("compute.variation", 0.0) == 0.0
-    return row.fabric == "virtual" and exact
-
-
 def check_mean_staleness(
     summaries: Sequence[ConfigSummary],
 ) -> Iterator[ExpectationFinding]:
@@ -79,9 +73,12 @@ def check_mean_staleness(
                 summary, average, low=low, high=high * (1 + TOLERANCE)
             )
             too_fresh = average is not None and average < low
+            # Simulated workers without compute-time variation run in lockstep.
+            variation = row.trial.factors.get("compute.variation", 0.0)
+            in_lockstep = row.fabric == "virtual" and variation == 0.0
             yield (
                 not_checked(summary, LOCKSTEP_REASON)
-                if too_fresh and _is_in_lockstep(row)
+                if too_fresh and in_lockstep
                 else finding
             )
 

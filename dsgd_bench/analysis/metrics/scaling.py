@@ -134,7 +134,11 @@ def scaling_curves(rows: Sequence[RunMetrics]) -> list[ScalingCurve]:
             key=lambda item: (names.index(item[0][0]), item[0][1]),
         )
     ]
-    result = [curve for curve in result if _is_long_enough(curve)]
+    result = [
+        curve
+        for curve in result
+        if curve.gradients[-1] >= MIN_GRADIENT_RATIO * curve.gradients[0]
+    ]
     return result if len({curve.workers for curve in result}) > 1 else []
 
 
@@ -171,7 +175,3 @@ def speedup(
 def median_slope(curves: Sequence[ScalingCurve], metric: Metric) -> Estimate | None:
     """Return the median slope of the curves, with its confidence interval."""
     return estimate([curve.slope(metric) for curve in curves])
-
-
-def _is_long_enough(curve: ScalingCurve) -> bool:
-    return curve.gradients[-1] >= MIN_GRADIENT_RATIO * curve.gradients[0]

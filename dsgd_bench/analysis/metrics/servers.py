@@ -110,8 +110,10 @@ def server_load(trace: "Trace") -> ServerLoad | None:
     compute_throughputs = steps[is_worker] / np.maximum(
         busy[is_worker], np.finfo(float).tiny
     )
+    omitted = (f"servers {trace.trial.algorithm.settings.get('servers')}", "")
+    label_parts = labels.algorithm_label(trace.trial).split(", ")
     return ServerLoad(
-        algorithm=_label_without_servers(trace),
+        algorithm=", ".join(part for part in label_parts if part not in omitted),
         workers=int((~is_server).sum()),
         servers=int(is_server.sum()),
         rate=float(np.sum(steps[is_worker] / elapsed[is_worker])),
@@ -159,13 +161,3 @@ def saturation_point(loads: Sequence[ServerLoad]) -> float | None:
         return None
     best = max(loads, key=lambda config: config.rate)
     return best.rate * best.workers / best.unhindered
-
-
-def _label_without_servers(trace: "Trace") -> str:
-    trial = trace.trial
-    omitted = (f"servers {trial.algorithm.settings.get('servers')}", "")
-    return ", ".join(
-        part
-        for part in labels.algorithm_label(trial).split(", ")
-        if part not in omitted
-    )

@@ -267,12 +267,13 @@ def staleness_metrics(trace: "Trace") -> StalenessMetrics:
     mean, largest = _mean_and_max(stale)
     loose_mean, loose_largest = _mean_and_max(loose_values)
     age_mean, age_largest = _mean_and_max(trace["age"][is_worker])
+    distinct, counts = np.unique(stale[recorded].astype(np.int64), return_counts=True)
     return StalenessMetrics(
         kind=trace.staleness,
         mean=mean,
         maximum=largest,
         per_rank=tuple(means.tolist()) if recorded.any() else (),
-        counts=_histogram(stale[recorded]),
+        counts=tuple(zip(distinct.tolist(), counts.tolist(), strict=True)),
         loose_mean=loose_mean,
         loose_max=loose_largest,
         age_mean=age_mean,
@@ -363,12 +364,6 @@ def _metric_curve(trace: "Trace") -> Curve:
             valid = np.isfinite(trace["loss_of_mean"])
             return _curve(trace, np.where(valid, trace[f"{key}_of_mean"], np.nan))
     return ()
-
-
-def _histogram(values: np.ndarray) -> tuple[tuple[int, int], ...]:
-    """Return (value, count) for each distinct value, in ascending order."""
-    distinct, counts = np.unique(values.astype(np.int64), return_counts=True)
-    return tuple(zip(distinct.tolist(), counts.tolist(), strict=True))
 
 
 def _excess_losses(trace: "Trace") -> tuple[float | None, float | None]:

@@ -12,7 +12,6 @@ from functools import cached_property
 from typing import NamedTuple
 
 from dsgd_bench.batch.base import JobRequest
-from dsgd_bench.batch.groups import TrialGroup
 from dsgd_bench.batch.slurm import commands, memory, options
 from dsgd_bench.batch.slurm.sbatch_output import CORE_KEYS
 from dsgd_bench.errors import ConfigError, LaunchError
@@ -126,11 +125,30 @@ def check_node_counts(jobs: Sequence[JobRequest]) -> None:
     for group, script in jobs:
         is_overcommitted = _option(script, "--overcommit", "-O")
         sizes = [] if is_overcommitted else cluster.node_sizes(script)
+        needed = group.ranks_per_node * group.cores_per_rank
+
         if group.trials[0].nodes:
             _check_nodes(group.nodes, script, cluster)
-            _check_cpus(group, sizes)
+            largest = max(sizes, key=lambda node: node.cpus, default=None)
+            if largest and needed > largest.cpus:
+                message = (
+                    f"{group.ranks_per_node} ranks per node need {needed} CPUs, but "
+                    f"the nodes of the partition {largest.partition} have at most "
+                    f"{largest.cpus}: lower slurm.ranks_per_node or "
+                    "slurm.cores_per_rank; nothing was submitted"
+                )
+                raise ConfigError(printable(message))
+
         if _option(script, "--threads-per-core") == "1":
-            _check_cores(group, sizes)
+            # Slurm fails a job that fits only the hardware threads, with no log.
+            largest = max(sizes, key=lambda node: node.cores, default=None)
+            if largest and largest.cores < needed <= max(node.cpus for node in sizes):
+                message = (
+                    f"{group.ranks_per_node} ranks per node need {needed} cores, but "
+                    f"the nodes of the partition {largest.partition} have at most "
+                    f"{largest.cores}: lower {CORE_KEYS}; nothing was submitted"
+                )
+                raise ConfigError(printable(message))
 
 
 def memory_per_node(jobs: Sequence[JobRequest]) -> int | None:
@@ -160,34 +178,6 @@ def _check_nodes(nodes: int, script: str, cluster: SlurmCluster) -> None:
             f"change --nodes{remedy}; nothing was submitted"
         )
     )
-
-
-def _check_cpus(group: TrialGroup, sizes: Sequence[NodeSize]) -> None:
-    largest = max(sizes, key=lambda node: node.cpus, default=None)
-    needed = group.ranks_per_node * group.cores_per_rank
-    if largest and needed > largest.cpus:
-        raise ConfigError(
-            printable(
-                f"{group.ranks_per_node} ranks per node need {needed} CPUs, but the "
-                f"nodes of the partition {largest.partition} have at most "
-                f"{largest.cpus}: lower slurm.ranks_per_node or slurm.cores_per_rank; "
-                "nothing was submitted"
-            )
-        )
-
-
-def _check_cores(group: TrialGroup, sizes: Sequence[NodeSize]) -> None:
-    """Reject a job that fits only the hardware threads; Slurm fails it with no log."""
-    largest = max(sizes, key=lambda node: node.cores, default=None)
-    needed = group.ranks_per_node * group.cores_per_rank
-    if largest and largest.cores < needed <= max(node.cpus for node in sizes):
-        raise ConfigError(
-            printable(
-                f"{group.ranks_per_node} ranks per node need {needed} cores, but the "
-                f"nodes of the partition {largest.partition} have at most "
-                f"{largest.cores}: lower {CORE_KEYS}; nothing was submitted"
-            )
-        )
 
 
 def _parse_partition(line: str) -> Partition | None:

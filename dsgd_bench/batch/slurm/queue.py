@@ -92,10 +92,15 @@ def query_job_states(jobs: Iterable[str], cluster: str = "") -> dict[str, str]:
     missing = [job for job in job_ids if job not in result]
     sacct_states = _sacct(missing, cluster) if missing else {}
     for job in missing:
-        ended = sacct_states.get(job)
-        result[job] = (
-            combine_states(ended, listed=False) if ended else _scontrol(job, cluster)
-        )
+        if ended := sacct_states.get(job):
+            result[job] = combine_states(ended, listed=False)
+        else:
+            process = run_command(
+                ["scontrol", "--oneliner", "show", "job", job], cluster
+            )
+            output = "" if process.returncode else process.stdout
+            reported = re.findall(r"\bJobState=(\S+)", output)
+            result[job] = combine_states(reported, listed=True)
     return result
 
 
@@ -201,14 +206,3 @@ def _sacct_job_ids(names: set[str], since: str, cluster: str) -> dict[str, str]:
     )
     lines = _parse_job_lines(process.stdout) if not process.returncode else []
     return {line.name: line.job for line in lines if line.name in names}
-
-
-def _scontrol(job: str, cluster: str) -> str:
-    """Return a job's state according to scontrol."""
-    process = run_command(["scontrol", "--oneliner", "show", "job", job], cluster)
-    reported = (
-        re.findall(r"\bJobState=(\S+)", process.stdout)
-        if not process.returncode
-        else []
-    )
-    return combine_states(reported, listed=True)

@@ -108,15 +108,11 @@ def classify(process: subprocess.CompletedProcess[str]) -> SubmitResponse:
         and REJECTION_PHRASES.search(output)
         and not INCONCLUSIVE_PHRASES.search(output)
     ):
-        return SubmitResponse(rejected=f"{message}; {_remedy(message)}")
+        for pattern, remedy in REMEDIES.items():
+            if re.search(pattern, message, re.I):
+                return SubmitResponse(rejected=f"{message}; {remedy}")
+        return SubmitResponse(rejected=f"{message}; check the machine file")
     printed = message or "nothing"
     summary = f"sbatch exited with status {process.returncode} and printed {printed}"
     id_note = f", with the job id {' or '.join(job_ids)}" if job_ids else ""
     return SubmitResponse(inconclusive=summary + id_note)
-
-
-def _remedy(message: str) -> str:
-    return next(
-        (remedy for key, remedy in REMEDIES.items() if re.search(key, message, re.I)),
-        "check the machine file",
-    )

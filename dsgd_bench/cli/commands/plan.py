@@ -221,16 +221,17 @@ def _group_rows(
     costs: Sequence[plan.TrialCost],
 ) -> list[tuple[RowKey, list[plan.TrialCost]]]:
     """Return the repeats of each configuration, in the order of the table."""
+    factors = [labels.config_settings(cost.trial) for cost in costs]
+    varying = [name for name in labels.varying_keys(factors) if name != "ranks"]
     groups: dict[RowKey, list[plan.TrialCost]] = {}
-    sweep_labels = _sweep_labels([cost.trial for cost in costs])
-    for cost, sweep_label in zip(costs, sweep_labels, strict=True):
+    for cost, trial_factors in zip(costs, factors, strict=True):
         trial = cost.trial
         key = (
             naming.label(trial.algorithm) + naming.recovery_suffix(trial.failures),
             naming.slowdown_label(trial),
             trial.mpi_ranks,
             cost.model_bytes,
-            sweep_label,
+            labels.format_settings(trial_factors, varying),  # the other swept settings
         )
         groups.setdefault(key, []).append(cost)
     return sorted(groups.items())
@@ -317,10 +318,3 @@ def _recording_warnings(cost: plan.TrialCost) -> list[str]:
         f"takes about {seconds:.4g} s; {recording.afterwards}"
         for recording in recorded_series.ending_before(seconds, factors)
     ]
-
-
-def _sweep_labels(trials: Sequence[Trial]) -> list[str]:
-    """Return a label for each trial that lists the other swept settings."""
-    factors = [labels.config_settings(trial) for trial in trials]
-    varying = [name for name in labels.varying_keys(factors) if name != "ranks"]
-    return [labels.format_settings(trial_factors, varying) for trial_factors in factors]

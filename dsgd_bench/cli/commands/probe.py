@@ -37,11 +37,6 @@ def add_parser(subparsers: Subparsers) -> None:
         default=Path("profile.json"),
         help="output file for the machine profile (default: profile.json)",
     )
-    _add_import_options(command)
-    command.set_defaults(handler=execute)
-
-
-def _add_import_options(command: argparse.ArgumentParser) -> None:
     for flag, name, text in (
         (
             "--from",
@@ -63,6 +58,7 @@ def _add_import_options(command: argparse.ArgumentParser) -> None:
             help=f"with --from, number of {name} of runs that do not list their ranks "
             "(default: as listed)",
         )
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -186,8 +186,6 @@ def add_parser(subparsers: Subparsers) -> None:
     _add_workload_options(command)
     _add_subset_options(command)
     _add_long_run_options(command)
-    _add_output_options(command)
-    _add_tuning_options(command)
     _add_simulation_options(command)
     add_results_option(command)
     add_rerun_legacy_option(command)
@@ -195,7 +193,20 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def _add_simulation_options(command: argparse.ArgumentParser) -> None:
-    """Add the options that select the simulations and their parallelism."""
+    """Add the options for the tuning effort, the simulations and their parallelism."""
+    tuning = command.add_mutually_exclusive_group()
+    tuning.add_argument(
+        "--trials",
+        type=argument_types.parse_count,
+        metavar="N",
+        help="number of settings to try per algorithm in short runs, at least 4 "
+        "(default: 16, or 12 above 16 workers, or 8 above 32 workers)",
+    )
+    tuning.add_argument(
+        "--no-tune",
+        action="store_true",
+        help="rank 16 algorithms by short runs at one learning rate",
+    )
     add = command.add_argument
     add(
         "--repeats",
@@ -377,17 +388,6 @@ def _add_subset_options(command: argparse.ArgumentParser) -> None:
         )
 
 
-def _add_output_options(command: argparse.ArgumentParser) -> None:
-    """Add the options that write a prediction to files."""
-    for flag, content in OUTPUTS.items():
-        command.add_argument(
-            flag,
-            type=Path,
-            metavar="FILE",
-            help=f"write {content} to FILE (default: no file)",
-        )
-
-
 def _add_problem_options(command: argparse.ArgumentParser) -> None:
     """Add the options that name the user's own problem."""
     add = command.add_argument
@@ -423,7 +423,7 @@ def _add_problem_options(command: argparse.ArgumentParser) -> None:
 
 
 def _add_long_run_options(command: argparse.ArgumentParser) -> None:
-    """Add the options of the prediction for a long run."""
+    """Add the options of the prediction for a long run, and its output files."""
     add = command.add_argument
     add(
         "--tokens",
@@ -454,23 +454,13 @@ def _add_long_run_options(command: argparse.ArgumentParser) -> None:
         help="also list the best plan of every algorithm, with its step time, memory "
         "and the evidence for its sample factor",
     )
-
-
-def _add_tuning_options(command: argparse.ArgumentParser) -> None:
-    """Add the options that set the tuning effort."""
-    add = command.add_mutually_exclusive_group().add_argument
-    add(
-        "--trials",
-        type=argument_types.parse_count,
-        metavar="N",
-        help="number of settings to try per algorithm in short runs, at least 4 "
-        "(default: 16, or 12 above 16 workers, or 8 above 32 workers)",
-    )
-    add(
-        "--no-tune",
-        action="store_true",
-        help="rank 16 algorithms by short runs at one learning rate",
-    )
+    for flag, content in OUTPUTS.items():
+        add(
+            flag,
+            type=Path,
+            metavar="FILE",
+            help=f"write {content} to FILE (default: no file)",
+        )
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -28,26 +28,6 @@ def add_parser(subparsers: Subparsers) -> None:
         f"dsgd-bench replay results/smoke/ID/{TRACE} --without-slow 0",
     )
     command.add_argument("trace", type=Path, help=f"the {TRACE} file of a run")
-    _add_scenario_options(command)
-    command.add_argument(
-        "--json",
-        type=Path,
-        metavar="FILE",
-        help="also write the results to FILE as JSON (default: no file)",
-    )
-    command.add_argument(
-        "--figure",
-        type=Path,
-        metavar="FILE",
-        help="also write a figure to FILE: .png, .svg, .pdf or .pgf (default: no "
-        "figure)",
-    )
-    _add_run_plugins_option(command)
-    command.set_defaults(handler=execute)
-
-
-def _add_scenario_options(command: argparse.ArgumentParser) -> None:
-    """Add the options that describe the what-if scenario."""
     command.add_argument(
         "--without-slow",
         type=_parse_worker_ranks,
@@ -69,15 +49,26 @@ def _add_scenario_options(command: argparse.ArgumentParser) -> None:
         help="network for the replay: a preset name or a machine profile "
         "(default: a network fitted to the trace)",
     )
-
-
-def _add_run_plugins_option(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
+        "--json",
+        type=Path,
+        metavar="FILE",
+        help="also write the results to FILE as JSON (default: no file)",
+    )
+    command.add_argument(
+        "--figure",
+        type=Path,
+        metavar="FILE",
+        help="also write a figure to FILE: .png, .svg, .pdf or .pgf (default: no "
+        "figure)",
+    )
     command.add_argument(
         "--run-plugins",
         action="store_true",
         help="execute the plug-in algorithm or graph that is stored in the trace; use "
         "it only if you trust the trace's author",
     )
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

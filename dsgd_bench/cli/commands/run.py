@@ -67,19 +67,6 @@ def add_parser(subparsers: Subparsers) -> None:
         "calls instead of shared memory (default: from the machine file, or auto)",
     )
     add_results_option(command)
-    _add_selection_options(command)
-    add_until_significant(command)
-    add_tune_option(command)
-    add_rerun_legacy_option(command)
-    add_save_models_option(command)
-    add_output_options(command)
-    add_mllog_option(command)
-    add_benchmark_options(command)
-    command.set_defaults(handler=execute)
-
-
-def _add_selection_options(command: argparse.ArgumentParser) -> None:
-    """Add the options that say which trials run."""
     command.add_argument(
         "--ranks",
         type=argument_types.parse_rank_count,
@@ -100,6 +87,14 @@ def _add_selection_options(command: argparse.ArgumentParser) -> None:
         help="inside an MPI job, repeat a benchmark's failed trials instead of "
         "continuing past them; all other runs repeat failed trials anyway",
     )
+    add_until_significant(command)
+    add_tune_option(command)
+    add_rerun_legacy_option(command)
+    add_save_models_option(command)
+    add_output_options(command)
+    add_mllog_option(command)
+    add_benchmark_options(command)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:

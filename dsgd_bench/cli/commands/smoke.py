@@ -55,15 +55,12 @@ def execute(_: argparse.Namespace) -> int:
     is_piped = not printing.is_terminal()
     print_machine_readable(found.status(), "current", mllog=False, fom=is_piped)
     screen = format_first_result(found.studies[0], is_new=bool(progress))
-    printing.print_lines(["", *screen.split("\n"), f"Next    {_next_command()}"])
-    if is_piped:
-        printing.print_line(found.status().sentinel())
-    return 0
-
-
-def _next_command() -> str:
-    """Return a command that suits any machine, and an inactive environment too."""
+    # The next command must suit any machine, and an inactive environment too.
     program = str(Path(sys.executable).with_name("dsgd-bench"))
     is_active = shutil.which("dsgd-bench") == program
     name = "dsgd-bench" if is_active else shlex.quote(os.path.relpath(program))
-    return f"{name} simulate standard --nodes 4"
+    next_command = f"{name} simulate standard --nodes 4"
+    printing.print_lines(["", *screen.split("\n"), f"Next    {next_command}"])
+    if is_piped:
+        printing.print_line(found.status().sentinel())
+    return 0

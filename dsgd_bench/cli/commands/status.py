@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import os
 from difflib import get_close_matches
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd_bench.cli.arguments import (
@@ -45,12 +44,22 @@ def execute(arguments: argparse.Namespace) -> int:
     """Print how many trials are finished, failed, running, queued or missing."""
     from dsgd_bench.cli.study_input import read_machine, read_named_study
     from dsgd_bench.config import env_sweep, nodes
+    from dsgd_bench.errors import TraceError
     from dsgd_bench.study.submission.status import read_status
 
-    if arguments.study.is_dir():
-        print_status(read_status(arguments.study))
+    path = arguments.study
+    if path.is_dir():
+        print_status(read_status(path))
         return 0
-    _reject_missing_folder(arguments.study)
+    if len(path.parts) > 1 and not (path.suffix or os.path.lexists(path)):
+        # The path is evidently a misspelled results folder.
+        siblings = [sibling.name for sibling in path.parent.glob("*/")]
+        names = get_close_matches(path.name, siblings, 1)
+        hint = (
+            f"did you mean {path.with_name(names[0])}?" if names else "check the path"
+        )
+        raise TraceError(f"the results folder {path} does not exist: {hint}")
+
     machine = read_machine(arguments)
     study = env_sweep.expand(read_named_study(arguments), machine)
     folder = arguments.results / study.name
@@ -60,19 +69,6 @@ def execute(arguments: argparse.Namespace) -> int:
     )
     print_status(read_status(folder, None if is_open and folder.is_dir() else study))
     return 0
-
-
-def _reject_missing_folder(path: Path) -> None:
-    """Raise `TraceError` if a path is evidently a misspelled results folder."""
-    from dsgd_bench.errors import TraceError
-
-    if len(path.parts) > 1 and not (path.suffix or os.path.lexists(path)):
-        siblings = [each.name for each in path.parent.glob("*/")]
-        names = get_close_matches(path.name, siblings, 1)
-        hint = (
-            f"did you mean {path.with_name(names[0])}?" if names else "check the path"
-        )
-        raise TraceError(f"the results folder {path} does not exist: {hint}")
 
 
 def print_status(status: StatusSummary) -> None:

@@ -34,9 +34,11 @@ def with_selected_algorithms(tables: Table, overrides: Table) -> Table | None:
     there is only one, or the kinds are zipped with another key.
     """
     entries, kinds = tables.get("algorithm"), _kinds(_section(overrides, "algorithm"))
-    if not (kinds and isinstance(entries, list)) or _are_kinds_zipped(
-        tables, overrides
-    ):
+    if not (kinds and isinstance(entries, list)):
+        return None
+    zips = (_section(tables, "study") | _section(overrides, "study")).get("zip")
+    groups = zips if isinstance(zips, list) else []
+    if any(isinstance(keys, list) and "algorithm.kind" in keys for keys in groups):
         return None
     if not all(isinstance(entry, dict) for entry in entries):
         return None  # reported as an error later
@@ -73,12 +75,6 @@ def without_algorithm_kind(override: Table) -> Table:
 def _kinds(table: Table) -> list[Any]:
     kind = table.get("kind", [])
     return kind if isinstance(kind, list) else [kind]
-
-
-def _are_kinds_zipped(tables: Table, overrides: Table) -> bool:
-    zips = (_section(tables, "study") | _section(overrides, "study")).get("zip")
-    groups = zips if isinstance(zips, list) else []
-    return any(isinstance(keys, list) and "algorithm.kind" in keys for keys in groups)
 
 
 def _templates(entries: list[Any], kinds: list[Any]) -> list[Any]:

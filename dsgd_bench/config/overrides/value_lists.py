@@ -38,7 +38,15 @@ def with_brackets(change: str) -> str:
     items = [item.strip() for item in text.split(",")]
     values = (json.dumps(item) if _WORD.fullmatch(item) else item for item in items)
     as_list = f"{key}=[{','.join(values)}]"
-    if numbers := _single_numbers(key, text):
+
+    numbers = []  # the single values that the text may also mean
+    if _DECIMAL_COMMA.fullmatch(text) and not _takes_integers(key):
+        numbers.append(text.replace(",", "."))
+    if _THOUSANDS.fullmatch(text) and (
+        key not in SIZE_KEYS or _LEADING_ZERO.search(text)
+    ):
+        numbers.append(text.replace(",", ""))
+    if numbers:
         readings = [f"{key}={number} for one number" for number in numbers]
         readings += [f"{as_list} for a list"] * (not _LEADING_ZERO.search(text))
         raise ConfigError(
@@ -46,18 +54,6 @@ def with_brackets(change: str) -> str:
             f"write {', or '.join(readings)}"
         )
     return as_list
-
-
-def _single_numbers(key: str, text: str) -> list[str]:
-    """Return the single values of `key` that a text with commas may mean."""
-    numbers = []
-    if _DECIMAL_COMMA.fullmatch(text) and not _takes_integers(key):
-        numbers.append(text.replace(",", "."))
-    if _THOUSANDS.fullmatch(text) and (
-        key not in SIZE_KEYS or _LEADING_ZERO.search(text)
-    ):
-        numbers.append(text.replace(",", ""))
-    return numbers
 
 
 def _takes_integers(key: str) -> bool:

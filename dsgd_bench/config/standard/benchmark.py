@@ -53,13 +53,24 @@ def apply_size(tables: Table) -> tuple[Table, BenchmarkSpec | None]:
     """
     if SIZE not in tables and BENCHMARK not in tables:
         return tables, None
-    requested, size = _read_size(tables)
+    sizes = tables.get(SIZE)
+    if not (sizes and isinstance(sizes, dict)):
+        raise ConfigError(
+            "the study has no [size.NAME] tables, so --size and [benchmark] do not "
+            "apply: remove them, or use the study standard"
+        )
+    requested = _read_spec(tables.get(BENCHMARK, {}))
+    schema.check_choice(requested.size, sizes, f"the size {requested.size!r:.60}")
+    size_key, size = f"{SIZE}.{requested.size}", sizes[requested.size]
+    for key, table in schema.read_value(size, dict[str, Any], size_key).items():
+        schema.read_value(table, dict[str, Any], f"{size_key}.{key}")
+
     device = given_device(tables) or _detect_device()
     gradients = _choose_gradients(requested, size, device, tables)
     name = DEFINITIONS.get(requested.version, DEFINITIONS[max(DEFINITIONS)])
     merged, defined = (
-        _merge_size(each, requested.size, gradients, device)
-        for each in (tables, tuned.load_study_file(shipped.STUDIES / f"{name}.toml"))
+        _merge_size(study, requested.size, gradients, device)
+        for study in (tables, tuned.load_study_file(shipped.STUDIES / f"{name}.toml"))
     )
     if requested.marks_gradients and budgets.given_limits(tables):
         # Even the size's own value is a change, because such trials are not lengthened.
@@ -156,21 +167,6 @@ def _read_spec(table: Any) -> BenchmarkSpec:
     if not spec.marks_gradients:
         report_settings.reject_without_hours(report_settings.of_benchmark(spec))
     return spec
-
-
-def _read_size(tables: Table) -> tuple[BenchmarkSpec, Table]:
-    sizes = tables.get(SIZE)
-    if not (sizes and isinstance(sizes, dict)):
-        raise ConfigError(
-            "the study has no [size.NAME] tables, so --size and [benchmark] do not "
-            "apply: remove them, or use the study standard"
-        )
-    requested = _read_spec(tables.get(BENCHMARK, {}))
-    schema.check_choice(requested.size, sizes, f"the size {requested.size!r:.60}")
-    name, size = f"{SIZE}.{requested.size}", sizes[requested.size]
-    for key, table in schema.read_value(size, dict[str, Any], name).items():
-        schema.read_value(table, dict[str, Any], f"{name}.{key}")
-    return requested, size
 
 
 def _choose_gradients(

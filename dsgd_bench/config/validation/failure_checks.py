@@ -30,15 +30,25 @@ def check(trial: Trial) -> None:
     """
     if not trial.failures.is_active:
         return
-    for violated, message in (*_setting_rules(trial), *_support_rules(trial)):
+    for violated, message in list(_setting_rules(trial)):
         if violated:
             raise ConfigError(message)
     schedule = schedule_of(trial)
     _check_events(trial, schedule.workers)
     if not trial.failures.reforms:
         return
-    living = set(_count_living(trial, schedule, _horizon(trial)))
-    _check_graphs(trial, living, schedule.workers)
+
+    # It must be possible to rebuild the graph over the living workers.
+    counts = set(_count_living(trial, schedule, _horizon(trial)))
+    spec, workers = trial.algorithm, schedule.workers
+    for living in sorted(counts - {workers}, reverse=True):
+        try:
+            ALGORITHMS[spec.kind].graphs(spec.settings, trial.ranks - workers + living)
+        except ConfigError as error:
+            raise ConfigError(
+                f"the failures of seed {trial.seed} leave {living} of {workers} "
+                f"workers, on which {spec.kind} cannot re-form: {error}"
+            ) from None
 
 
 def check_limit(trial: Trial) -> None:
@@ -107,9 +117,6 @@ def _setting_rules(trial: Trial) -> Iterator[tuple[object, str]]:
         "failures.mean_seconds needs study.budget.seconds, up to which the schedule is "
         "checked: add it to the budget",
     )
-
-
-def _support_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     unsupported = {
         "workers of several ranks: set study.ranks_per_worker to 1": (
             trial.ranks_per_worker > 1
@@ -118,7 +125,7 @@ def _support_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     }
     for feature, is_used in unsupported.items():
         yield (
-            trial.failures.reforms and is_used,
+            spec.reforms and is_used,
             f"re-forming does not support {feature}, or failures.recovery to rollback",
         )
 
@@ -173,16 +180,3 @@ def _count_living(
             f"{source} leaves no worker after {at:g} {spec.unit}, and re-forming has "
             f'no checkpoint: {fix}, or set failures.recovery = "rollback"'
         )
-
-
-def _check_graphs(trial: Trial, counts: set[int], workers: int) -> None:
-    """Reject a graph that cannot be rebuilt over the living workers."""
-    spec = trial.algorithm
-    for living in sorted(counts - {workers}, reverse=True):
-        try:
-            ALGORITHMS[spec.kind].graphs(spec.settings, trial.ranks - workers + living)
-        except ConfigError as error:
-            raise ConfigError(
-                f"the failures of seed {trial.seed} leave {living} of {workers} "
-                f"workers, on which {spec.kind} cannot re-form: {error}"
-            ) from None

@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import table_layout
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.io.table_layout import PADDING, SAMPLE_ROWS, TableLayout, quote
+from dsgd_bench.io.table_layout import PADDING, SAMPLE_ROWS, quote
 from dsgd_bench.io.user_numbers import AMBIGUOUS
 from dsgd_bench.problems.datafiles import csv_names, former_layout, notation, table
 from dsgd_bench.problems.datafiles.commented_rows import CommentedRows
@@ -167,7 +167,11 @@ class _CsvRows:
                 first = self.layout.sample[0].number + position
                 while (parsed := self._split_block(text, first)) is None:
                     if not (more := stream.read_lines(len(text))):
-                        raise _open_quote_error(text, self.layout, first)
+                        rows = table_layout.count_rows(text, self.layout.separator)
+                        raise ConfigError(
+                            f"has a quote at row {first + rows - 1} that is never "
+                            "closed: close or remove it"
+                        )
                     text += more
                 text, (columns, kept) = "", self._select_samples(*parsed, first)
                 self._skipped.append(position + np.flatnonzero(~kept))
@@ -281,13 +285,6 @@ def _ragged_error(row: Any, first: int, separator: str) -> ConfigError:
         f"{first + row.number - 1} ({quote(row.text)}), but {row.expected_columns} "
         f"columns: write one value per column and quote text with {quote(separator)}, "
         "or set problem.separator, or problem.header to the row of the header"
-    )
-
-
-def _open_quote_error(text: str, layout: TableLayout, first: int) -> ConfigError:
-    row = first + table_layout.count_rows(text, layout.separator) - 1
-    return ConfigError(
-        f"has a quote at row {row} that is never closed: close or remove it"
     )
 
 

@@ -213,22 +213,19 @@ class MarkSurvey:
         """Return the notation, or raise `ConfigError` if it is ambiguous."""
         is_plain = self._separator in (",", " ")
         if self._ambiguous and not self.format.decimal:
-            return self._assume_mark(is_plain=is_plain)
+            first, _ = next(iter(self._ambiguous.values()))
+            mark = "," if "," in first and self._separator == ";" else "."
+            for name, (text, position) in self._ambiguous.items():
+                if mark not in text or (name in self._with_integers and not is_plain):
+                    raise ambiguous_number_error(name, text, position)
+            assumed = NumberFormat(",") if mark == "," else self.format
+            return Notation(assumed, assumption=first)
         if self.format == NumberFormat(".") and self._may_be_dates and not is_plain:
             # A program that writes 980 would write 1.25, and not 1.250.
             for name, cell in self._padded.items():
                 if name in self._with_integers - self._with_fractions:
                     raise ambiguous_number_error(name, *cell)
         return Notation(self.format)
-
-    def _assume_mark(self, *, is_plain: bool) -> Notation:
-        first, _ = next(iter(self._ambiguous.values()))
-        mark = "," if "," in first and self._separator == ";" else "."
-        for name, (text, position) in self._ambiguous.items():
-            if mark not in text or (name in self._with_integers and not is_plain):
-                raise ambiguous_number_error(name, text, position)
-        assumed = NumberFormat(",") if mark == "," else self.format
-        return Notation(assumed, assumption=first)
 
 
 def declared_notation(decimal: str) -> Notation:

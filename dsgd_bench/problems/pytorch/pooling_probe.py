@@ -108,18 +108,13 @@ def choose_method(
             f"is {worst.whole.value:.5g} for one batch, but "
             f"{pooling.pool(worst.parts):.5g} for the same samples in two"
         )
-    return PoolingMethod(
-        pooling, caveat=_caveat(quantity, finding, samples), fits=False
-    )
-
-
-def _caveat(quantity: Quantity, finding: str, samples: DatasetSamples) -> str:
-    return (
+    caveat = (
         f"The workload's {quantity} {finding}, so the reported {quantity} depends on "
         "evaluation_batch. Return one mean, such as total / count of two tensors, and "
         "mask any padding in the model; or, if memory allows, set evaluation_batch = "
         f"{len(samples)}."
     )
+    return PoolingMethod(pooling, caveat=caveat, fits=False)
 
 
 def _probes(

@@ -101,9 +101,18 @@ def read(
             f"{train.name} or the content of ILSVRC2012_img_val.tar"
         )
     entries = _entries(train)
-    _check_classes(train, entries, classes)
-    kept = entries.folders[: classes or None]
-    held_out = _list_validation(validation, entries.folders, kept, labels)
+    names = entries.folders
+    if not names:
+        is_packed = any(name.endswith(".tar") for name in entries.unknown)
+        remedy = EXTRACTION if is_packed else "give each class a folder of images"
+        raise ConfigError(f"{train} has no class folders: {remedy}")
+    if len(names) < max(classes, 2):
+        raise ConfigError(
+            f"{train} has only {len(names)} of the {max(classes, 2)} classes that are "
+            f"needed: add class folders{', or lower problem.classes' * (classes > 2)}"
+        )
+    kept = names[: classes or None]
+    held_out = _list_validation(validation, names, kept, labels)
     training = _list_classes(train, entries, kept)
     training.warnings.extend(_ignored(train, entries.images, "not in a class folder"))
     return ImageData(
@@ -142,26 +151,25 @@ def _entries(folder: str | Path) -> _Entries:
     return _Entries(sorted(folders), sorted(images), sorted(unknown))
 
 
-def _check_classes(part: Path, entries: _Entries, classes: int) -> None:
-    names = entries.folders
-    if not names:
-        is_packed = any(name.endswith(".tar") for name in entries.unknown)
-        remedy = EXTRACTION if is_packed else "give each class a folder of images"
-        raise ConfigError(f"{part} has no class folders: {remedy}")
-    if len(names) < max(classes, 2):
-        raise ConfigError(
-            f"{part} has only {len(names)} of the {max(classes, 2)} classes that are "
-            f"needed: add class folders{', or lower problem.classes' * (classes > 2)}"
-        )
-
-
 def _list_validation(
     part: Path, names: list[str], kept: list[str], labels: Path | None
 ) -> _Listing:
     """List the validation images, with a label file unless the folders suffice."""
     entries = _entries(part)
     if not entries.images:
-        _check_same_classes(part, names, entries.folders)
+        if not entries.folders:
+            raise ConfigError(
+                f"{part} has no class folders and no images: add them, and extract any "
+                "archives"
+            )
+        if differing := sorted(set(names) ^ set(entries.folders)):
+            where = TRAIN_NAMES[0] if differing[0] in names else part.name
+            more = f", and {len(differing) - 1} more differ" if differing[1:] else ""
+            raise ConfigError(
+                f"{TRAIN_NAMES[0]} and {part.name} in {part.parent} have different "
+                f"classes ({differing[0]} is only in {where}{more}): give both the "
+                "same class folders"
+            )
         return _list_classes(part, entries, kept)
     listing = _list_classes(part, entries, kept)
     if labels is None and entries.folders == names and all(listing.by_class):
@@ -179,22 +187,6 @@ def _list_validation(
                 "problem.labels to the labels of these images"
             )
     return listing
-
-
-def _check_same_classes(part: Path, in_train: list[str], folders: list[str]) -> None:
-    if not folders:
-        raise ConfigError(
-            f"{part} has no class folders and no images: add them, and extract any "
-            "archives"
-        )
-    if differing := sorted(set(in_train) ^ set(folders)):
-        where = TRAIN_NAMES[0] if differing[0] in in_train else part.name
-        others = f", and {len(differing) - 1} more differ" * (len(differing) > 1)
-        raise ConfigError(
-            f"{TRAIN_NAMES[0]} and {part.name} in {part.parent} have different classes "
-            f"({differing[0]} is only in {where}{others}): give both the same class "
-            "folders"
-        )
 
 
 def _read_labels(

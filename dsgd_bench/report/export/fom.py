@@ -190,26 +190,21 @@ def _metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
     if "waiting" in row.times.shares:
         yield "waiting", row.times.shares["waiting"], "1"
     if row.trial.target:
-        yield from _target_metrics(row)
+        free_average = row.target.free_average
+        yield (
+            FREE_AVERAGE.name,
+            never if free_average is None else free_average,
+            FREE_AVERAGE.unit,
+        )
+        for metric in (TARGET_RESOLUTION, ALL_REDUCE):
+            if (value := metric.of(row)) is not None:
+                yield metric.name, value, metric.unit
+        if row.target.rule:  # the rule is encoded in a metric's name
+            yield f"target_rule_{token(row.target.rule).replace('-', '_')}", 1, "1"
+        yield "target_legacy", int(row.target.legacy), "1"
     if row.trial.target and sustained.is_sustained:
         seconds = sustained.seconds
         yield SUSTAINED_TIME.name, never if seconds is None else seconds, "s"
-
-
-def _target_metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
-    """Yield the details of a time to target; the rule is encoded in a metric's name."""
-    free_average = row.target.free_average
-    yield (
-        FREE_AVERAGE.name,
-        float("inf") if free_average is None else free_average,
-        FREE_AVERAGE.unit,
-    )
-    for metric in (TARGET_RESOLUTION, ALL_REDUCE):
-        if (value := metric.of(row)) is not None:
-            yield metric.name, value, metric.unit
-    if row.target.rule:
-        yield f"target_rule_{token(row.target.rule).replace('-', '_')}", 1, "1"
-    yield "target_legacy", int(row.target.legacy), "1"
 
 
 def _varying_settings(rows: Sequence[RunMetrics]) -> list[str]:

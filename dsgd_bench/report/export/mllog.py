@@ -20,7 +20,6 @@ import numpy as np
 
 from dsgd_bench.analysis import labels, rollback
 from dsgd_bench.analysis.aggregation import summarize
-from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.trace_metrics import (
     target_met_mask,
     trace_target_label,
@@ -45,7 +44,8 @@ def mllog_lines(trace: "Trace") -> Iterator[str]:
     yield log.event(START, "run_start", 0.0)
     # MLPerf scores run_stop - run_start, and takes the last evaluation as the one that
     # met the target, so the log ends there although the trial used its whole budget.
-    end, points = _end_time(trace), len(trace["moment_time"])
+    end = float(np.nanmax([*trace["elapsed"], *trace["moment_time"]], initial=0.0))
+    points = len(trace["moment_time"])
     if row.target.seconds is not None:
         end, met = row.target.seconds, target_met_mask(trace)
         first = (
@@ -56,8 +56,18 @@ def mllog_lines(trace: "Trace") -> Iterator[str]:
     success = row.reached or (row.trial.target is None and trace.status != "diverged")
     status = "success" if success else "aborted"
     yield log.event(END, "run_stop", end, status=status)
-    for key, value in _result_metrics(row).items():
-        yield log.event(POINT, key, end, value)
+
+    metrics = {
+        "dsgd_time_to_target": row.target.seconds,
+        "dsgd_time_per_epoch": row.times.per_epoch,
+        "dsgd_staleness_mean": row.staleness.mean,
+        "dsgd_staleness_max": row.staleness.maximum,
+        "dsgd_bytes_per_gradient": row.traffic.bytes_out,
+        "dsgd_waiting": row.times.shares.get("waiting"),
+    }
+    for key, value in metrics.items():
+        if value is not None:
+            yield log.event(POINT, key, end, value)
 
 
 @dataclass(frozen=True)
@@ -92,13 +102,14 @@ def _init_events(log: _LogFormatter, trace: "Trace") -> Iterator[str]:
         "submission_status": "research",
     }
     global_batch = trial.step_batch * workers
+    held_out = trace.provenance.get("held_out_samples")
     settings = {
         "seed": trial.seed,
         "global_batch_size": global_batch,
         "opt_name": trial.optimizer.kind,
         "opt_base_learning_rate": trial.optimizer.scaled_lr(global_batch),
         "train_samples": trace.epoch_samples,
-        "eval_samples": _eval_samples(trace),
+        "eval_samples": held_out if isinstance(held_out, int) else None,
         "dsgd_trial": trial_id(trial),
         "dsgd_algorithm": naming.algorithm_label(trial),
         "dsgd_slowdown": labels.slowdown_label(trial),
@@ -110,12 +121,6 @@ def _init_events(log: _LogFormatter, trace: "Trace") -> Iterator[str]:
     for key, value in (submission | settings).items():
         yield log.event(POINT, key, 0.0, value)
     yield log.event(END, "init_stop", 0.0)
-
-
-def _eval_samples(trace: "Trace") -> int | None:
-    """Return the number of held-out samples, or None if the trace lacks it."""
-    held = trace.provenance.get("held_out_samples")
-    return held if isinstance(held, int) else None
 
 
 def _evaluation_events(
@@ -143,24 +148,6 @@ def _evaluation_events(
         if np.isfinite(losses[k]):
             yield log.event(POINT, "dsgd_loss", times[k], float(losses[k]), **metadata)
         yield log.event(END, "eval_stop", times[k], **metadata)
-
-
-def _end_time(trace: "Trace") -> float:
-    """Return the time of the last step's end or the last evaluation point, if later."""
-    ends = [*trace["elapsed"], *trace["moment_time"]]
-    return float(np.nanmax(ends, initial=0.0))
-
-
-def _result_metrics(row: RunMetrics) -> dict[str, float]:
-    metrics = {
-        "dsgd_time_to_target": row.target.seconds,
-        "dsgd_time_per_epoch": row.times.per_epoch,
-        "dsgd_staleness_mean": row.staleness.mean,
-        "dsgd_staleness_max": row.staleness.maximum,
-        "dsgd_bytes_per_gradient": row.traffic.bytes_out,
-        "dsgd_waiting": row.times.shares.get("waiting"),
-    }
-    return {key: value for key, value in metrics.items() if value is not None}
 
 
 def _wall_clock(trace: "Trace") -> float:

@@ -212,6 +212,7 @@ def _run_record(
     study: StudyReport, row: RunMetrics, names: Mapping[str, Sequence[str]]
 ) -> Record:
     group, answer = RunGroup((row,)), study.describe_run(row)
+    valid_ids = {trial.trial_id for trial in study.verified if not trial.failed}
     return (
         {
             FieldHeading("study"): study.name,
@@ -222,7 +223,7 @@ def _run_record(
             FieldHeading(metric.name, metric.unit): metric.of(row.at_first_crossing())
             for metric in RUN_METRICS
         }
-        | {FieldHeading("valid"): row.trial.id in _valid_trial_ids(study)}
+        | {FieldHeading("valid"): row.trial.id in valid_ids}
         | setting_fields(row, names["0.3.0"])
         | {TUNED: row.trial.tuning is not None}
         | _group_fields(group)
@@ -236,10 +237,6 @@ def _run_record(
         | _median_fields(group, *LATEST_METRICS)
         | setting_fields(row, names[LATEST])
     )
-
-
-def _valid_trial_ids(study: StudyReport) -> set[str]:
-    return {trial.trial_id for trial in study.verified if not trial.failed}
 
 
 def _config_record(study: StudyReport, summary: ConfigSummary) -> Record:

@@ -32,16 +32,11 @@ def timeline_json(trace: "Trace", steps: int) -> str:
         *_slices(trace, steps),
         *_flow_events(trace, steps),
     ]
-    events += _counter_events(trace, _end_time(trace, steps))
+    end = np.nanmax((trace["start"] + trace["duration"])[:, :steps], initial=0.0)
+    events += _counter_events(trace, float(end))
     metadata = {"trial": naming.describe_trial(trace.trial), "status": trace.status}
     content = {"traceEvents": events, "displayTimeUnit": "ms", "otherData": metadata}
     return json.dumps(content, allow_nan=False, separators=(",", ":"))
-
-
-def _end_time(trace: "Trace", steps: int) -> float:
-    """Return the latest end time of the exported steps, in seconds."""
-    ends = (trace["start"] + trace["duration"])[:, :steps]
-    return float(np.nanmax(ends, initial=0.0))
 
 
 def _metadata_events(trace: "Trace") -> Iterator[TimelineEvent]:

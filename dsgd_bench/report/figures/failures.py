@@ -12,7 +12,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.metrics.goodput import GOODPUT, PARTS, FailureMetrics
+from dsgd_bench.analysis.metrics.goodput import GOODPUT, PARTS
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
@@ -109,17 +109,13 @@ def _undisturbed_seconds(config: ConfigSummary) -> float | None:
     return time.value if time and time.value < inf else None
 
 
-def _example(configs: Sequence[ConfigSummary]) -> tuple[ConfigSummary, FailureMetrics]:
-    """Return the first run of the configuration in which the workers changed most."""
+def _plot_timeline(axes: Axes, configs: Sequence[ConfigSummary]) -> None:
+    """Draw the first run of the configuration in which the workers changed most."""
     runs = [
         (config, next(run.failures for run in config.group.rows if run.failures))
         for config in configs
     ]
-    return max(runs, key=lambda run: (run[1].living[0][1], len(run[1].living)))
-
-
-def _plot_timeline(axes: Axes, configs: Sequence[ConfigSummary]) -> None:
-    config, run = _example(configs)
+    config, run = max(runs, key=lambda run: (run[1].living[0][1], len(run[1].living)))
     times, counts = zip(*run.living, (run.seconds, run.living[-1][1]), strict=True)
     top = 1.08 * max(counts)
     spans = [(start, end - start) for start, end in run.stalls]

@@ -44,14 +44,11 @@ def _encode_png(levels: np.ndarray) -> bytes:
         b"IDAT": zlib.compress(unfiltered.tobytes(), 9),
         b"IEND": b"",
     }
-    return b"\x89PNG\r\n\x1a\n" + b"".join(
-        struct.pack(">I", len(data)) + kind + data + _checksum(kind + data)
-        for kind, data in chunks.items()
-    )
-
-
-def _checksum(content: bytes) -> bytes:
-    return struct.pack(">I", zlib.crc32(content))
+    content = b"\x89PNG\r\n\x1a\n"
+    for kind, data in chunks.items():
+        checksum = struct.pack(">I", zlib.crc32(kind + data))
+        content += struct.pack(">I", len(data)) + kind + data + checksum
+    return content
 
 
 def _palette() -> np.ndarray:

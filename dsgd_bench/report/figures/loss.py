@@ -129,8 +129,9 @@ def plot_loss(configs: Configs, *, phone: bool = False) -> Figure:
         _plot_target(axes, panel_configs, quantity)
     for axes in list(grid.flat)[len(slowdowns) :]:
         axes.set_visible(False)
+    label = textwrap.fill(f"{quantity.name} of the average model", LABEL_CHARACTERS)
     for axes in grid[:, 0]:
-        axes.set_ylabel(_axis_label(quantity, scale))
+        axes.set_ylabel(f"{label}\n(log scale)" if scale.log else label)
     _add_legend(figure, styles, controls)
     return figure
 
@@ -141,11 +142,6 @@ def _runs(configs: Configs) -> list[RunMetrics]:
 
 def _caption(configs: Configs) -> str:
     return plotted_quantity(_runs(configs)).name + CAPTION.removeprefix(LOSS.name)
-
-
-def _axis_label(quantity: Quantity, scale: loss_axis.LossAxis) -> str:
-    label = textwrap.fill(f"{quantity.name} of the average model", LABEL_CHARACTERS)
-    return label + "\n(log scale)" * scale.log
 
 
 def _panel_title(config: ConfigSummary, inches: float) -> str:

@@ -7,7 +7,6 @@ from pathlib import Path
 
 from matplotlib.figure import Figure
 
-from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.report.figures import (
     blocked_time,
     drawing,
@@ -175,7 +174,8 @@ def _plans(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]
                 leads = kind in (*SWEEP_FIGURES, *BENCHMARK_FIGURES)
                 has_lead |= leads
                 yield plan._replace(leads_study=study.name) if leads else plan
-        for case, configs in _split_by_case(study):
+        for case in dict.fromkeys(config.case for config in study.configs):
+            configs = [config for config in study.configs if config.case == case]
             parts = [part for part in (study.name, *case.split(", ")) if part]
             caption_prefix = f"{study.name}, {case}" if case else study.name
             for case_kind in case_kinds:
@@ -195,11 +195,6 @@ def _choose_kinds(study: StudyReport) -> StudyAndCaseKinds:
         HoursReport: (BENCHMARK_FIGURES, [x for x in CASE_FIGURES if x in of_time]),
     }
     return kinds.get(type(study), (STUDY_FIGURES, CASE_FIGURES))
-
-
-def _split_by_case(study: StudyReport) -> Iterator[tuple[str, list[ConfigSummary]]]:
-    for case in dict.fromkeys(config.case for config in study.configs):
-        yield case, [config for config in study.configs if config.case == case]
 
 
 def _file_stem(*parts: str) -> str:

@@ -12,7 +12,6 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
-from dsgd_bench.analysis.metrics.run_record import Metric
 from dsgd_bench.analysis.metrics.scaling import (
     ScalingCurve,
     average_model_excess,
@@ -55,7 +54,11 @@ def plot_scaling(curves: Sequence[ScalingCurve]) -> Figure:
         for axes, algorithm_curves in zip(panels, columns, strict=False):
             axes.sharex(grid[0, 0])
             axes.sharey(panels[0])
-            _plot_panel(axes, algorithm_curves, metric, styles)
+            for curve in algorithm_curves:
+                axes.plot(
+                    curve.gradients, curve.excess(metric), **styles[curve.workers]
+                )
+            _set_log_scales(axes)
             _plot_theory(axes, curves)
             axes.label_outer()
         panels[0].set_ylabel(f"excess loss, {kind}")
@@ -64,7 +67,15 @@ def plot_scaling(curves: Sequence[ScalingCurve]) -> Figure:
     for axes in grid[1, :-1]:
         axes.set_xlabel("total gradients n K")
     _plot_speedups(grid[:, -1], columns)
-    add_legend(figure, _legend_handles(styles))
+
+    handles = [
+        Line2D([], [], label=f"n = {workers}", **series_style)
+        for workers, series_style in styles.items()
+    ]
+    text_color = mpl.rcParams["text.color"]
+    guide = "theory: 1/\N{SQUARE ROOT}(nK), and speedup n"
+    handles.append(Line2D([], [], color=text_color, linestyle="--", label=guide))
+    add_legend(figure, handles)
     return figure
 
 
@@ -80,17 +91,6 @@ def _worker_count_styles(curves: Sequence[ScalingCurve]) -> WorkerCountStyles:
         workers: {"color": to_hex(shade), "marker": "o", "markersize": size}
         for workers, shade, size in zip(worker_counts, shades, sizes, strict=True)
     }
-
-
-def _plot_panel(
-    axes: Axes,
-    algorithm_curves: Sequence[ScalingCurve],
-    metric: Metric,
-    styles: WorkerCountStyles,
-) -> None:
-    for curve in algorithm_curves:
-        axes.plot(curve.gradients, curve.excess(metric), **styles[curve.workers])
-    _set_log_scales(axes)
 
 
 def _set_log_scales(axes: Axes) -> None:
@@ -145,16 +145,6 @@ def _plot_speedups(
     panels[0].set_title("At equal excess loss")
     panels[1].set_xlabel("workers n")
     panels[0].legend(fontsize="small")
-
-
-def _legend_handles(styles: WorkerCountStyles) -> list[Line2D]:
-    handles = [
-        Line2D([], [], label=f"n = {workers}", **series_style)
-        for workers, series_style in styles.items()
-    ]
-    text_color = mpl.rcParams["text.color"]
-    guide = "theory: 1/\N{SQUARE ROOT}(nK), and speedup n"
-    return [*handles, Line2D([], [], color=text_color, linestyle="--", label=guide)]
 
 
 def _stable_curves(study: StudyReport) -> list[ScalingCurve]:

@@ -36,7 +36,13 @@ def has_data(loads: Sequence[ServerLoad]) -> bool:
 
 def plot_server_load(loads: Sequence[ServerLoad]) -> Figure:
     """Draw throughput, server idle time and traffic per algorithm and server count."""
-    curves = _group_curves(loads)
+    # One curve per legend label, fewest servers first.
+    curves: LoadCurves = {
+        f"{algorithm}, {pluralize(servers, 'server')}": list(curve)
+        for (algorithm, servers), curve in groupby(
+            median_loads(loads), lambda point: (point.algorithm, point.servers)
+        )
+    }
     styles = style.assign_styles(list(curves))
     figure = Figure(figsize=(11.6, 4.2), layout="constrained")
     throughput, idle, traffic = figure.subplots(1, 3)
@@ -60,18 +66,21 @@ def plot_server_load(loads: Sequence[ServerLoad]) -> Figure:
         axes.set(xlabel="workers", xlim=(0, 1.06 * max_workers))
     for axes in (throughput, traffic):
         axes.set_ylim(bottom=0)
-    add_legend(figure, _legend_handles(styles))
+
+    text_color = mpl.rcParams["text.color"]
+    handles = [
+        Line2D([], [], color=color, marker=marker, label=name)
+        for name, (color, marker, _) in styles.items()
+    ]
+    ring: dict[str, Any] = {"marker": "o", "markersize": 11, "fillstyle": "none"}
+    handles += [
+        Line2D([], [], color=text_color, linestyle="--", label="ideal: no waiting"),
+        Line2D(
+            [], [], color=text_color, linestyle="", label="knee (saturation)", **ring
+        ),
+    ]
+    add_legend(figure, handles)
     return figure
-
-
-def _group_curves(loads: Sequence[ServerLoad]) -> LoadCurves:
-    """Group the loads into curves by legend label, fewest servers first."""
-    return {
-        f"{algorithm}, {pluralize(servers, 'server')}": list(curve)
-        for (algorithm, servers), curve in groupby(
-            median_loads(loads), lambda point: (point.algorithm, point.servers)
-        )
-    }
 
 
 def _plot_ideal(axes: Axes, curves: LoadCurves) -> None:
@@ -108,22 +117,6 @@ def _mark_knee(axes: Axes, curve: Sequence[ServerLoad], color: str) -> None:
         ha="right",
         color=color,
     )
-
-
-def _legend_handles(styles: style.SeriesStyles) -> list[Line2D]:
-    text_color = mpl.rcParams["text.color"]
-    handles = [
-        Line2D([], [], color=color, marker=marker, label=name)
-        for name, (color, marker, _) in styles.items()
-    ]
-    ring: dict[str, Any] = {"marker": "o", "markersize": 11, "fillstyle": "none"}
-    return [
-        *handles,
-        Line2D([], [], color=text_color, linestyle="--", label="ideal: no waiting"),
-        Line2D(
-            [], [], color=text_color, linestyle="", label="knee (saturation)", **ring
-        ),
-    ]
 
 
 def _loads(study: StudyReport) -> Sequence[ServerLoad]:

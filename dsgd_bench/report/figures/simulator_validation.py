@@ -49,10 +49,20 @@ def plot_validation(pairs: Sequence[ValidationPair]) -> Figure:
         axes.set_title(f"Staleness: {algorithm}, {ranks} ranks")
     if stale:
         panels[1].set_ylabel("cumulative fraction of gradients")
-        panels[-1].legend(
-            handles=_staleness_handles(colors), loc="lower right", fontsize=8.5
-        )
-    add_legend(figure, _algorithm_handles(styles))
+        text_color = mpl.rcParams["text.color"]
+        lines = [
+            Line2D([], [], color=text_color, label="measured", **MEASURED_LINE_STYLE),
+            Line2D([], [], color=text_color, label="simulated"),
+        ]
+        for slowdown, color in colors.items():
+            label = "no slowdown" if slowdown == "none" else slowdown
+            lines.append(Line2D([], [], color=color, label=label))
+        panels[-1].legend(handles=lines, loc="lower right", fontsize=8.5)
+    markers = [
+        Line2D([], [], linestyle="", color=color, marker=marker, label=name)
+        for name, (color, marker, _) in styles.items()
+    ]
+    add_legend(figure, markers)
     return figure
 
 
@@ -104,7 +114,10 @@ def _pairs_with_staleness(
     """
     by_algorithm: dict[str, list[ValidationPair]] = {}
     for pair in pairs:
-        if pair.distance is not None and _staleness_varies(pair):
+        if pair.distance is None:
+            continue
+        values = staleness_cdfs(pair.measured.group, pair.simulated.group)[0]
+        if values.size > 1:
             by_algorithm.setdefault(pair.measured.algorithm, []).append(pair)
     for name, selected in by_algorithm.items():
         sizes = sorted({pair.measured.group.first.trial.ranks for pair in selected})
@@ -113,10 +126,6 @@ def _pairs_with_staleness(
             p for p in selected if p.measured.group.first.trial.ranks == middle
         ]
     return by_algorithm
-
-
-def _staleness_varies(pair: ValidationPair) -> bool:
-    return staleness_cdfs(pair.measured.group, pair.simulated.group)[0].size > 1
 
 
 def _plot_staleness(
@@ -139,25 +148,6 @@ def _plot_staleness(
 
 def _slowdown(pair: ValidationPair) -> str:
     return pair.measured.group.first.trial.slowdown
-
-
-def _staleness_handles(colors: dict[str, str]) -> list[Line2D]:
-    text_color = mpl.rcParams["text.color"]
-    return [
-        Line2D([], [], color=text_color, label="measured", **MEASURED_LINE_STYLE),
-        Line2D([], [], color=text_color, label="simulated"),
-        *(
-            Line2D([], [], color=color, label="no slowdown" if name == "none" else name)
-            for name, color in colors.items()
-        ),
-    ]
-
-
-def _algorithm_handles(styles: style.SeriesStyles) -> list[Line2D]:
-    return [
-        Line2D([], [], linestyle="", color=color, marker=marker, label=name)
-        for name, (color, marker, _) in styles.items()
-    ]
 
 
 def records(pairs: Sequence[ValidationPair]) -> list[Record]:

@@ -1,8 +1,5 @@
 """Figure of a straggler's effect on time per epoch: measured, predicted, published."""
 
-from collections.abc import Sequence
-from typing import Any
-
 import matplotlib as mpl
 import numpy as np
 from matplotlib.axes import Axes
@@ -64,7 +61,14 @@ def plot_slowdown(configs: Configs) -> Figure:
     for axes in panels:
         axes.set_xlabel(f"slowdown of the straggler [{TIMES}] (log scale)")
         label_log_axis(axes.xaxis)
-    add_legend(figure, _legend_handles(panels, styles))
+
+    # One handle per label: algorithms, then predictions, then paper results.
+    pairs = [zip(*axes.get_legend_handles_labels(), strict=True) for axes in panels]
+    named = {label: handle for pair in pairs for handle, label in pair}
+    order = sorted(
+        named, key=lambda name: (name not in styles, not name.startswith("predicted"))
+    )
+    add_legend(figure, [named[label] for label in order])
     return figure
 
 
@@ -75,16 +79,6 @@ def _plottable_configs(configs: Configs) -> Configs:
         for config in configs
         if config.group.first.trial.slow_factor and config.relative_to_baseline
     ]
-
-
-def _legend_handles(panels: Sequence[Axes], styles: style.SeriesStyles) -> list[Any]:
-    """Return one handle per label: algorithms, then predictions, then paper results."""
-    pairs = [zip(*axes.get_legend_handles_labels(), strict=True) for axes in panels]
-    named = {label: handle for pair in pairs for handle, label in pair}
-    order = sorted(
-        named, key=lambda name: (name not in styles, not name.startswith("predicted"))
-    )
-    return [named[label] for label in order]
 
 
 def _plot_predictions(

@@ -7,7 +7,6 @@ from math import log
 
 import matplotlib as mpl
 import numpy as np
-from matplotlib.axes import Axes
 from matplotlib.colors import to_hex, to_rgb
 from matplotlib.figure import Figure
 from matplotlib.patches import Rectangle
@@ -47,7 +46,15 @@ def plot_winner_map(grid: WinnerMap) -> Figure:
     styles = style.assign_styles([name for name, _ in cells.most_common() if name])
     for (x, y), cell in grid.cells.items():
         color = _tint(styles[cell.winner].color, cell) if cell.winner else EMPTY_COLOR
-        _draw_cell(axes, x_values.index(x), y_values.index(y), color, _cell_label(cell))
+        column, row = x_values.index(x), y_values.index(y)
+        lines = textwrap.wrap(cell.winner or "not reached", MAX_LABEL_CHARACTERS)
+        label = "\n".join(filter(None, (*lines, winners_table.format_gain(cell))))
+        corner = column - 0.5, row - 0.5
+        axes.add_patch(Rectangle(corner, 1, 1, facecolor=color, edgecolor="none"))
+        text_color = style.contrasting_color(color)
+        axes.text(
+            column, row, label, color=text_color, ha="center", va="center", fontsize=9
+        )
     for horizontal, vertical in _edges(grid):
         axes.plot(horizontal, vertical, color=mpl.rcParams["text.color"], linewidth=2.5)
     for index, axis in enumerate((axes.xaxis, axes.yaxis)):
@@ -69,21 +76,6 @@ def _tint(color: str, cell: WinnerCell) -> str:
     )
     full, background = np.array(to_rgb(color)), np.array(to_rgb(EMPTY_COLOR))
     return to_hex(strength * full + (1 - strength) * background)
-
-
-def _cell_label(cell: WinnerCell) -> str:
-    """Return a cell's label: the winner's name, wrapped to fit, and its speedup."""
-    lines = textwrap.wrap(cell.winner or "not reached", MAX_LABEL_CHARACTERS)
-    return "\n".join(filter(None, (*lines, winners_table.format_gain(cell))))
-
-
-def _draw_cell(axes: Axes, column: int, row: int, color: str, label: str) -> None:
-    corner = column - 0.5, row - 0.5
-    axes.add_patch(Rectangle(corner, 1, 1, facecolor=color, edgecolor="none"))
-    text_color = style.contrasting_color(color)
-    axes.text(
-        column, row, label, color=text_color, ha="center", va="center", fontsize=9
-    )
 
 
 def _edges(grid: WinnerMap) -> Iterator[Edge]:

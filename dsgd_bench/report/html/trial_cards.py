@@ -8,7 +8,6 @@ from pathlib import Path
 import numpy as np
 
 from dsgd_bench.analysis import legacy_runs
-from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, StalenessMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import to_toml
@@ -90,11 +89,18 @@ def build_cards(study: StudyReport) -> Iterator[TrialCard]:
             trial_id, blocked = run.trial.id, run.times.blocked_map
             trace, checked = study.traces.get(trial_id), verified.get(trial_id)
             has_steps = blocked.shares.size > 0
+            slowdown = "" if run.trial.slowdown == "none" else run.trial.slowdown
+            repeat = f"repeat {run.trial.repeat}"
+            name_parts = (config.algorithm, config.case, slowdown, repeat)
+            outcome = ": ".join(filter(None, (run.status, run.reason)))
+            if run.reached:
+                seconds = format_number(run.target.seconds)
+                outcome = f"reached the target after {seconds} s"
             yield TrialCard(
                 config_index=index,
                 id=trial_id,
-                name=_trial_label(config, run),
-                outcome=_describe_outcome(run),
+                name=", ".join(filter(None, name_parts)),
+                outcome=legacy_runs.mark_if_legacy(outcome, [run]),
                 settings=_format_settings(study, run),
                 commands=_reproduction_commands(run, trace) if trace else "",
                 until=format_number(blocked.until) if has_steps else "",
@@ -114,19 +120,6 @@ def _format_settings(study: StudyReport, run: RunMetrics) -> str:
     if study.is_user_loop:  # no study file describes such a run
         return "\n".join(f"{key} = {value}" for key, value in factors.items())
     return to_toml.format_study({**factors, "seed": run.trial.seed})
-
-
-def _trial_label(config: ConfigSummary, run: RunMetrics) -> str:
-    slowdown = "" if run.trial.slowdown == "none" else run.trial.slowdown
-    parts = (config.algorithm, config.case, slowdown, f"repeat {run.trial.repeat}")
-    return ", ".join(filter(None, parts))
-
-
-def _describe_outcome(run: RunMetrics) -> str:
-    outcome = ": ".join(filter(None, (run.status, run.reason)))
-    if run.reached:
-        outcome = f"reached the target after {format_number(run.target.seconds)} s"
-    return legacy_runs.mark_if_legacy(outcome, [run])
 
 
 def _timing_entries(run: RunMetrics) -> tuple[tuple[str, str], ...]:

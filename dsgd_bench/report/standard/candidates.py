@@ -2,7 +2,6 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Sequence
 from dataclasses import replace
 from statistics import median
 from typing import NamedTuple
@@ -20,7 +19,7 @@ from dsgd_bench.analysis.standard.hours.targets import Target
 from dsgd_bench.config.standard.benchmark_forms import FORMS, AlgorithmForm
 from dsgd_bench.config.standard.training_call import accepts_adam
 from dsgd_bench.report.standard.grid import GridEntry, ResultGrid
-from dsgd_bench.report.standard.rows import UNDISTURBED, JobSize, Situation
+from dsgd_bench.report.standard.rows import UNDISTURBED, Situation
 
 ROUND_SECONDS = re.compile(r"traffic: needs (\d+(?:\.\d+)?(?:e[+-]\d\d)?) s per round")
 """The beginning of the reason for which a form was omitted on slow links."""
@@ -128,20 +127,14 @@ def _estimate_omitted_forms(grid: ResultGrid, situation: Situation) -> Curves:
     for where, form, reason, trial in grid.omitted:
         is_relevant = where in (situation, (UNDISTURBED, size)) and not trial.repeat
         if is_relevant and form.row in ROWS and (found := ROUND_SECONDS.match(reason)):
-            gradient, update = _time_local_work(grid, size, trial)
+            # The usual seconds of a gradient and an update; 0 if unknown.
+            fitted = _fit_forms(grid, Situation(UNDISTURBED, size)).values()
+            times = [(fit.model.gradient, fit.model.update) for _, fit in fitted]
+            times = times or [(trial.factors["compute.seconds"], 0.0)]
+            gradient, update = (median(values) for values in zip(*times, strict=True))
             if gradient:
                 curve = derivation.estimate_curve(
                     trial, gradient, update, float(found[1])
                 )
                 curves[form.title] = form, curve
     return curves
-
-
-def _time_local_work(
-    grid: ResultGrid, size: JobSize, trial: TrialInfo
-) -> Sequence[float]:
-    """Return the usual seconds of a gradient and an update; 0 if unknown."""
-    fitted = _fit_forms(grid, Situation(UNDISTURBED, size)).values()
-    times = [(curve.model.gradient, curve.model.update) for _, curve in fitted]
-    times = times or [(trial.factors["compute.seconds"], 0.0)]
-    return [median(values) for values in zip(*times, strict=True)]

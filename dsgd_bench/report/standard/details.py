@@ -75,21 +75,17 @@ def list_notes(table: ReportTable) -> list[str]:
 
 def _adapt(table: ReportTable) -> ReportTable:
     table = drop_columns(table, TRAINING_COLUMNS)
-    if _repeats_nodes(table):
+    names = [column.name for column in table.columns]
+    # The size in each row may already name its nodes.
+    if "case" in names and all(
+        "node" in row[names.index("case")] for row in table.cells
+    ):
         table = drop_columns(table, ("nodes",))
     columns = (
         replace(x, name=LABELS.get(x.name, x.name)) if x.left else x
         for x in table.columns
     )
     return replace(table, columns=tuple(columns))
-
-
-def _repeats_nodes(table: ReportTable) -> bool:
-    """Return whether the size in each row already names its nodes."""
-    names = [column.name for column in table.columns]
-    return "case" in names and all(
-        "node" in row[names.index("case")] for row in table.cells
-    )
 
 
 def _list_columns(figures: Sequence[Figures]) -> list[ReportColumn]:

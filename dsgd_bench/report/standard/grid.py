@@ -1,6 +1,6 @@
 """A benchmark's results, arranged by condition, size of the job and row."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
@@ -156,7 +156,8 @@ class ResultGrid:
         """The rows of a condition, beginning with those of the definition."""
         found = {entry.row for each in self.entries.values() for entry in each}
         found |= {each.form.row for each in self.omitted}
-        return _in_order(found, (form.row for form in FORMS))
+        order = dict.fromkeys([*(form.row for form in FORMS), *sorted(found)])
+        return [row for row in order if row in found]
 
     def cells(self, situation: Situation) -> dict[str, GridEntry]:
         """Return each row in its best form and accumulation, or else unranked."""
@@ -293,7 +294,3 @@ def _gradient_throughput(run: RunMetrics) -> float | None:
     if not seconds and times.gradients:
         seconds = times.seconds["compute"] / (times.gradients * run.trial.accumulation)
     return int(settings["problem.batch"]) / seconds if seconds else None
-
-
-def _in_order(found: set[str], known: Iterable[str]) -> list[str]:
-    return [name for name in dict.fromkeys([*known, *sorted(found)]) if name in found]

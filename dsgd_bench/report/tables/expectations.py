@@ -58,14 +58,11 @@ def render_markdown(results: Sequence[ExpectationResult]) -> str:
             f" *{expectation.source}.*"
             f" {_format_range(result)}".rstrip()
         )
-        lines += [
-            f"  - **{finding.verdict}**: "
-            + escape_markdown(
-                f"{_subject_prefix(finding)}{format_finding(finding, result)}"
-            )
-            for verdict in (FAILS, INCONCLUSIVE, NOT_CHECKED)
-            for finding in result.with_verdict(verdict)
-        ]
+        for verdict in (FAILS, INCONCLUSIVE, NOT_CHECKED):
+            for finding in result.with_verdict(verdict):
+                prefix = f"{finding.subject}: " if finding.subject else ""
+                text = escape_markdown(f"{prefix}{format_finding(finding, result)}")
+                lines.append(f"  - **{finding.verdict}**: {text}")
     return "\n".join(lines)
 
 
@@ -169,10 +166,6 @@ def _format_range(result: ExpectationResult) -> str:
     low, high = format_number(min(values)), format_number(max(values))
     shown = low if low == high else f"{low}{DASH}{high}"
     return f"Measured: {shown} {result.expectation.unit}."
-
-
-def _subject_prefix(finding: ExpectationFinding) -> str:
-    return f"{finding.subject}: " if finding.subject else ""
 
 
 def _wrap(text: str, columns: int, mark: str, *, indent: int = 0) -> str:

@@ -90,8 +90,12 @@ class GroupedTable:
             summaries = (x for each in block.summaries for x in (each[0], *padding))
             cells.append((block.heading, "", *summaries))
             for label, row in block.rows:
-                parts = (x for cell in row for x in self._mark_parts(cell))
-                cells.append(("", label, *parts))
+                line = ["", label]
+                for cell in row:
+                    parts = list(map(printable, cell.parts))
+                    parts[self.marked_column] += MARK if cell.is_marked else ""
+                    line += parts
+                cells.append(tuple(line))
         return ReportTable(tuple(columns), tuple(cells))
 
     def _select(self, groups: slice) -> "GroupedTable":
@@ -104,8 +108,3 @@ class GroupedTable:
             for block in self.blocks
         )
         return replace(self, groups=self.groups[groups], blocks=tuple(blocks))
-
-    def _mark_parts(self, cell: GroupedCell) -> list[str]:
-        parts = list(map(printable, cell.parts))
-        parts[self.marked_column] += MARK if cell.is_marked else ""
-        return parts

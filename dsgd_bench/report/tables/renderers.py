@@ -80,9 +80,20 @@ def render_text(table: ReportTable, columns: int) -> str:
     A wider table is split into blocks of columns, each repeating the label columns.
     """
     table = _sanitize(table)
-    return "\n\n".join(
-        _render_block(table, chosen) for chosen in _split_columns(table, columns)
-    )
+    labels = [i for i, column in enumerate(table.columns) if column.left]
+    labels = [i for i in labels if not table.columns[i].wide]
+    available = columns - sum(_column_width(table, i) + len(GAP) for i in labels)
+    blocks: list[list[int]] = []
+    remaining = 0
+    for i in (i for i in range(len(table.columns)) if i not in labels):
+        needed = _column_width(table, i) + len(GAP)
+        # The last column needs no trailing gap.
+        if not blocks or remaining + len(GAP) < needed:
+            blocks.append([*labels])
+            remaining = available
+        blocks[-1].append(i)
+        remaining -= needed
+    return "\n\n".join(_render_block(table, chosen) for chosen in blocks or [labels])
 
 
 def render_wrapped(table: ReportTable, columns: int) -> str:
@@ -234,24 +245,6 @@ def _sanitize(table: ReportTable) -> ReportTable:
     )
     cells = tuple(tuple(map(printable, row)) for row in table.cells)
     return ReportTable(columns, cells, table.block_starts)
-
-
-def _split_columns(table: ReportTable, max_width: int) -> list[list[int]]:
-    """Return the column indices of each block; all begin with the label columns."""
-    labels = [i for i, column in enumerate(table.columns) if column.left]
-    labels = [i for i in labels if not table.columns[i].wide]
-    available = max_width - sum(_column_width(table, i) + len(GAP) for i in labels)
-    blocks: list[list[int]] = []
-    remaining = 0
-    for i in (i for i in range(len(table.columns)) if i not in labels):
-        needed = _column_width(table, i) + len(GAP)
-        # The last column needs no trailing gap.
-        if not blocks or remaining + len(GAP) < needed:
-            blocks.append([*labels])
-            remaining = available
-        blocks[-1].append(i)
-        remaining -= needed
-    return blocks or [labels]
 
 
 def _render_block(table: ReportTable, chosen: Sequence[int]) -> str:

@@ -56,13 +56,13 @@ def results_table(configs: Sequence[ConfigSummary]) -> ReportTable:
                 "epochs", "to target", _cost_formatter(lambda run: run.target.epochs)
             )
         )
+    speedup_unit = "time to target" if _any_target(configs) else "time per epoch"
+    tokens = _median_formatter(lambda run: run.times.tokens_per_second)
     columns += [
-        ReportColumn(
-            SPEEDUP_HEADER, _speedup_unit(configs), speedup_cell, sort_key=_time_ratio
-        ),
+        ReportColumn(SPEEDUP_HEADER, speedup_unit, speedup_cell, sort_key=_time_ratio),
         ReportColumn("epoch", "s", time_per_epoch_cell),
         ReportColumn("throughput", "samples/s", throughput_cell),
-        *_token_columns(configs),
+        *_nonempty_columns(configs, [ReportColumn("throughput", "tokens/s", tokens)]),
         *_slowdown_columns(configs),
         ReportColumn("staleness", "mean/max", staleness_cell),
         ReportColumn(
@@ -80,15 +80,9 @@ def results_table(configs: Sequence[ConfigSummary]) -> ReportTable:
     return _build_table(columns, configs)
 
 
-def _token_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
-    """Return the throughput column, if a problem has tokens."""
-    cell = _median_formatter(lambda run: run.times.tokens_per_second)
-    return _nonempty_columns(configs, [ReportColumn("throughput", "tokens/s", cell)])
-
-
 def details_table(configs: Sequence[ConfigSummary]) -> ReportTable:
     """Return the second table: quality, work per rank and traffic."""
-    grouped = _any_groups(configs)
+    grouped = any(config.group.first.trial.ranks_per_worker > 1 for config in configs)
     unit = "worker" if grouped else "rank"
     columns = [
         *_label_columns(configs),
@@ -123,7 +117,16 @@ def notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[str]:
     """Return notes explaining a table's intervals, question marks and columns."""
     sentences = _interval_notes(table)
     if any(column.name == SPEEDUP_HEADER for column in table.columns):
-        sentences += _inconclusive_notes(configs)
+        if repeats := _more_repeats(configs):
+            sentences.append(
+                f"faster?, slower?: not statistically significant; about {repeats} more"
+                " repeats would decide (study.repeats, or run --until-significant)."
+            )
+        if any(config.below_resolution for config in configs):
+            sentences.append(
+                "Some differences are below the resolution of the times; more repeats"
+                " would not decide them."
+            )
         sentences += [PAIRED_NOTE] * pairing_matters(configs)
     if any(column.name == FREE_AVERAGE_HEADER for column in table.columns):
         sentences.append(
@@ -185,22 +188,6 @@ def _more_repeats(configs: Sequence[ConfigSummary]) -> str:
         if min(needed) == max(needed)
         else f"{min(needed)} to {max(needed)}"
     )
-
-
-def _inconclusive_notes(configs: Sequence[ConfigSummary]) -> list[str]:
-    """Return the notes on comparisons that are not statistically significant."""
-    sentences = []
-    if repeats := _more_repeats(configs):
-        sentences.append(
-            f"faster?, slower?: not statistically significant; about {repeats} more"
-            " repeats would decide (study.repeats, or run --until-significant)."
-        )
-    if any(config.below_resolution for config in configs):
-        sentences.append(
-            "Some differences are below the resolution of the times; more repeats would"
-            " not decide them."
-        )
-    return sentences
 
 
 def reached_cell(config: ConfigSummary) -> str:
@@ -321,10 +308,6 @@ def _time_categories(groups: Sequence[RunGroup]) -> tuple[str, ...]:
     return tuple(name for name in TIME_CATEGORIES if applies.get(name, True))
 
 
-def _any_groups(configs: Sequence[ConfigSummary]) -> bool:
-    return any(config.group.first.trial.ranks_per_worker > 1 for config in configs)
-
-
 def _label_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
     columns = [
         ReportColumn("algorithm", "", lambda config: config.algorithm, left=True),
@@ -336,18 +319,13 @@ def _label_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
         columns.insert(
             0, ReportColumn("case", "", lambda config: config.case, left=True)
         )
-    if _nodes_matter(configs):
+    node_counts = {config.group.nodes for config in configs} - {0}
+    is_measured = any(config.group.first.fabric == "mpi" for config in configs)
+    if len(node_counts) > 1 or (is_measured and max(node_counts, default=1) > 1):
         columns.append(
             ReportColumn("nodes", "", lambda config: str(config.group.nodes or MISSING))
         )
     return columns
-
-
-def _nodes_matter(configs: Sequence[ConfigSummary]) -> bool:
-    """Return whether the nodes vary, or the runs were measured on several."""
-    counts = {config.group.nodes for config in configs} - {0}
-    is_measured = any(config.group.first.fabric == "mpi" for config in configs)
-    return len(counts) > 1 or (is_measured and max(counts, default=1) > 1)
 
 
 def _slowdown_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
@@ -378,10 +356,6 @@ def _slowdown_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
 
 def _any_target(configs: Sequence[ConfigSummary]) -> bool:
     return any(config.group.first.trial.target for config in configs)
-
-
-def _speedup_unit(configs: Sequence[ConfigSummary]) -> str:
-    return "time to target" if _any_target(configs) else "time per epoch"
 
 
 def _percent_formatter(category: str) -> Callable[[ConfigSummary], str]:

@@ -38,21 +38,18 @@ def build_section(verdicts: Sequence[Verdict]) -> TableSection:
         ReportColumn("runner-up", "", _runner_up_cell, left=True),
         ReportColumn("cause", "", _cause_cell, left=True, wide=True),
     ]
-    return TableSection("", tabulate(columns, verdicts), _notes(verdicts))
+    table = tabulate(columns, verdicts)
 
-
-def _notes(verdicts: Sequence[Verdict]) -> list[str]:
-    """Return the explanations of the table's columns and marks."""
     measures = " or ".join(dict.fromkeys(verdict.measure for verdict in verdicts))
-    sentences = [
+    notes = [
         f"margin: the runner-up's {measures} divided by the winner's.",
         "cause: the main reason why the runner-up took longer.",
     ]
     if any("?" in _margin_cell(verdict) for verdict in verdicts):
-        sentences.append("?: the lead is not statistically significant.")
+        notes.append("?: the lead is not statistically significant.")
     if any(verdict.doubts for verdict in verdicts):
-        sentences.append(f"{DOUBT_MARK.strip()}: a caveat below puts it in doubt.")
-    return sentences
+        notes.append(f"{DOUBT_MARK.strip()}: a caveat below puts it in doubt.")
+    return TableSection("", table, notes)
 
 
 def _nodes_cell(verdict: Verdict) -> str:

@@ -1,9 +1,9 @@
 """Table of a sweep over the size of a job: throughput and scaling efficiency."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.size_sweeps import SizeSweep, find_size_sweeps
+from dsgd_bench.analysis.size_sweeps import find_size_sweeps
 from dsgd_bench.report.conditions import format_nodes, format_ranks
 from dsgd_bench.report.tables.numbers import MISSING, format_number, format_percent
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
@@ -25,7 +25,9 @@ def build_section(configs: Sequence[ConfigSummary]) -> TableSection | None:
     sweeps = find_size_sweeps(configs)
     if not sweeps:
         return None
-    sizes = sorted({(size, sweep.unit) for sweep in sweeps for size in sweep.sizes})
+    sizes: list[Size] = sorted(
+        {(size, sweep.unit) for sweep in sweeps for size in sweep.sizes}
+    )
     labeled = any(sweep.condition for sweep in sweeps)
     columns = [
         *[ReportColumn("condition", "", str, left=True)] * labeled,
@@ -37,27 +39,23 @@ def build_section(configs: Sequence[ConfigSummary]) -> TableSection | None:
             for n, unit in sizes
         ),
     ]
-    cells = [
-        (*[sweep.condition] * labeled, *row)
-        for sweep in sweeps
-        for row in _rows(sweep, sizes)
-    ]
+    cells = []
+    for sweep in sweeps:
+        series: dict[str, dict[int, ConfigSummary]] = {}
+        for size, config in sweep.points:
+            if _samples_per_second(config):
+                name = config.algorithm + " (control)" * config.is_control
+                series.setdefault(name, {})[size] = config
+        for name, by_size in series.items():
+            rates = (
+                _cell(by_size, n) if u == sweep.unit else MISSING for n, u in sizes
+            )
+            cells.append((*[sweep.condition] * labeled, name, *rates))
     starts = [i for i in range(1, len(cells)) if cells[i][0] != cells[i - 1][0]]
     table = ReportTable(tuple(columns), tuple(cells), tuple(starts * labeled))
     marked = any(config.unfinished_phase for s in sweeps for _, config in s.points)
     mark = f"*: the algorithm was still in {INITIAL_PHASE}."
     return TableSection(TITLE, table, [NOTE, *[mark] * marked])
-
-
-def _rows(sweep: SizeSweep, sizes: Sequence[Size]) -> Iterator[tuple[str, ...]]:
-    series: dict[str, dict[int, ConfigSummary]] = {}
-    for size, config in sweep.points:
-        if _samples_per_second(config):
-            name = config.algorithm + " (control)" * config.is_control
-            series.setdefault(name, {})[size] = config
-    for name, by_size in series.items():
-        cells = (_cell(by_size, n) if u == sweep.unit else MISSING for n, u in sizes)
-        yield name, *cells
 
 
 def _cell(by_size: Mapping[int, ConfigSummary], size: int) -> str:

@@ -48,11 +48,11 @@ def render_markdown(verified: Sequence[TrialVerification]) -> str:
 
 def failures_table(verified: Sequence[TrialVerification]) -> ReportTable | None:
     """Return a table with one row per failed check; None if all checks pass."""
-    cells = tuple(
-        (f"{trial.label} ({trial.trial_id})", *_cells(check))
-        for trial, check in _failures(verified)
-    )
-    return ReportTable(COLUMNS, cells) if cells else None
+    cells = []
+    for trial, check in _failures(verified):
+        label = f"{trial.label} ({trial.trial_id})"
+        cells.append((label, check.name, check.found, check.expected, check.why))
+    return ReportTable(COLUMNS, tuple(cells)) if cells else None
 
 
 def format_summary(verified: Sequence[TrialVerification]) -> str:
@@ -79,7 +79,3 @@ def _failures(
     for trial in verified:
         for check in trial.failed:
             yield trial, check
-
-
-def _cells(check: CheckResult) -> tuple[str, str, str, str]:
-    return check.name, check.found, check.expected, check.why

@@ -103,15 +103,10 @@ def build_table(grid: WinnerMap) -> ReportTable:
     """Return the table of winners, with the rows in descending order of value."""
     (x_name, x_labels), (y_name, y_labels) = (axis_labels(grid, i) for i in (0, 1))
     columns = [ReportColumn(y_name, "", y_labels.__getitem__, left=True)]
-    columns += [
-        ReportColumn(_column_name(x_name, label), "", partial(_cell, grid, x))
-        for x, label in x_labels.items()
-    ]
+    for x, label in x_labels.items():
+        name = format_nodes(int(label)) if x_name == "nodes" else f"{x_name} {label}"
+        columns.append(ReportColumn(name, "", partial(_cell, grid, x)))
     return tabulate(columns, sorted(grid.values(1), reverse=True))
-
-
-def _column_name(axis: str, label: str) -> str:
-    return format_nodes(int(label)) if axis == "nodes" else f"{axis} {label}"
 
 
 def _cell(grid: WinnerMap, x: float, y: float) -> str:

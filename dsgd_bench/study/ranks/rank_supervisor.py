@@ -215,7 +215,18 @@ class _Supervisor:
             ) > 0 and not self._interruption():
                 self._poll(left)
         if number := self._interruption():
-            self._record_interruption(number, trial)
+            name = signal.Signals(number).name
+            if trial and not trial.folder.is_settled:
+                trial.folder.fail(f"{INTERRUPTED}: {name} ended the job")
+            # Launchers also send SIGTERM after a failure, which has its own message.
+            is_external = (
+                not trial.folder.has_failed if trial else number == signal.SIGINT
+            )
+            if is_external and not environment.launcher_rank():
+                printing.print_stderr(
+                    f"dsgd-bench: interrupted by {name}; finished trials are kept, "
+                    "and the same command resumes the study"
+                )
             if status is None:
                 os.kill(self._child, signal.SIGKILL)
             _release_lease(trial)
@@ -235,18 +246,6 @@ class _Supervisor:
         causes = [x for x in ENDING_SIGNALS if x in self._received]
         causes += [x for x in WARNING_SIGNALS if self._received.get(x, recent) > recent]
         return causes[0] if causes else 0
-
-    def _record_interruption(self, number: int, trial: _CurrentTrial | None) -> None:
-        name = signal.Signals(number).name
-        if trial and not trial.folder.is_settled:
-            trial.folder.fail(f"{INTERRUPTED}: {name} ended the job")
-        # Launchers also send SIGTERM after a failure, which has its own message.
-        is_external = not trial.folder.has_failed if trial else number == signal.SIGINT
-        if is_external and not environment.launcher_rank():
-            printing.print_stderr(
-                f"dsgd-bench: interrupted by {name}; finished trials are kept, and the "
-                "same command resumes the study"
-            )
 
     def _describe_death(self, status: int) -> str:
         if status == -signal.SIGKILL and _count_oom_kills() > self._oom_kills:

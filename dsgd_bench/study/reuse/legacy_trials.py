@@ -95,7 +95,10 @@ def move_aside(folder: TrialFolder, is_due: Callable[[TrialFolder], object]) -> 
     with lock.lock_folder(folder.path) as acquired:
         if not acquired or not is_due(folder):
             return False
-        target = _unused_path(folder.path.parent / SUPERSEDED, folder.name)
+        parent = folder.path.parent / SUPERSEDED
+        numbered = (parent / str(number) / folder.name for number in itertools.count(2))
+        paths = itertools.chain([parent / folder.name], numbered)
+        target = next(path for path in paths if not os.path.lexists(path))
         try:
             target.parent.mkdir(parents=True, exist_ok=True)
             if folder.path.is_symlink():  # a relative link would break one level down
@@ -110,9 +113,3 @@ def move_aside(folder: TrialFolder, is_due: Callable[[TrialFolder], object]) -> 
                 "a writable folder, or run the study with another --results"
             ) from None
     return True
-
-
-def _unused_path(parent: Path, name: str) -> Path:
-    numbered = (parent / str(number) / name for number in itertools.count(2))
-    paths = itertools.chain([parent / name], numbered)
-    return next(path for path in paths if not os.path.lexists(path))

@@ -33,7 +33,10 @@ def find_likely_failures(trials: Sequence[Trial], outcome: StudyOutcome) -> list
     the other forms of a row, unless one of these has already finished a trial.
     """
     folders = [outcome.places.of(trial) for trial in trials]
-    rows = [_identify_row(trial) for trial in trials]
+    rows = []
+    for trial in trials:
+        form = form_of(trial)
+        rows.append((form.row if form else trial.algorithm.kind, trial.mpi_ranks))
     failed = {row for row, x in zip(rows, folders, strict=True) if x.has_failed}
     open_trials = [
         index
@@ -46,8 +49,3 @@ def find_likely_failures(trials: Sequence[Trial], outcome: StudyOutcome) -> list
         if trials[index].benchmark and folders[index].ready.exists()
     }
     return [x for x in open_trials if not (rows[x] in proven or folders[x].is_settled)]
-
-
-def _identify_row(trial: Trial) -> tuple[str, int]:
-    form = form_of(trial)
-    return form.row if form else trial.algorithm.kind, trial.mpi_ranks

@@ -91,25 +91,22 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
     for trial in trials:
         loader.trust(trial.sources)
         copies |= inputs.verify(trial, input_store(job_folder.parents[1]))
-        _check_rule(trial, path)
+        if trial.problem_rule != problem_rule.current(trial):
+            raise ConfigError(
+                f"{path}: the gradients of the problem {trial.problem.kind} are "
+                "computed differently since the job was submitted: submit the study "
+                "again"
+            )
+        spec = trial.algorithm
+        algorithm = ALGORITHMS.get(spec.kind)
+        if algorithm is not None and algorithm.rule_for(spec.settings) != spec.rule:
+            raise ConfigError(
+                f"{path}: the algorithm {spec.kind} has changed since the job was "
+                "submitted: submit the study again"
+            )
     input_files.redirect(copies)
     former_names = (job_folder / FORMER_NAMES).exists()
     return Study(study_file.stem, study_file, tuple(trials), former_names=former_names)
-
-
-def _check_rule(trial: Trial, path: Path) -> None:
-    if trial.problem_rule != problem_rule.current(trial):
-        raise ConfigError(
-            f"{path}: the gradients of the problem {trial.problem.kind} are computed "
-            "differently since the job was submitted: submit the study again"
-        )
-    spec = trial.algorithm
-    algorithm = ALGORITHMS.get(spec.kind)
-    if algorithm is not None and algorithm.rule_for(spec.settings) != spec.rule:
-        raise ConfigError(
-            f"{path}: the algorithm {spec.kind} has changed since the job was "
-            "submitted: submit the study again"
-        )
 
 
 def _copy_input(original: Path, copy: Path, file: InputFile) -> None:

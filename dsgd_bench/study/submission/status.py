@@ -262,12 +262,14 @@ def _add_trial(
     jobs: set[str],
 ) -> None:
     state = _trial_state(folder, jobs)
-    if state in (TrialOutcome.STOPPED, INTERRUPTED) and _is_abandoned(folder):
-        status.notes += (
-            f"{folder.path} was stopped under a rule that has changed since, and is "
-            "not counted: the study starts that trial anew",
-        )
-        return
+    if state in (TrialOutcome.STOPPED, INTERRUPTED):
+        trial = trials.read_trial(folder)
+        if trial is not None and has_earlier_rule(trial):
+            status.notes += (
+                f"{folder.path} was stopped under a rule that has changed since, and "
+                "is not counted: the study starts that trial anew",
+            )
+            return
     if state != TrialOutcome.FINISHED and user_loop.is_user_loop(folder):
         status.loops.add(name)
         if state in (TrialOutcome.MISSING, INTERRUPTED):  # no process outlives a loop
@@ -283,11 +285,6 @@ def _add_trial(
         status.reasons[name] = (folder.reason or user_loop.NOT_ENDED).splitlines()[0]
         if checkpoint.find(folder.path):
             status.reasons[name] += "; its next run resumes from its checkpoint"
-
-
-def _is_abandoned(folder: TrialFolder) -> bool:
-    trial = trials.read_trial(folder)
-    return trial is not None and has_earlier_rule(trial)
 
 
 def _access_error(folder: TrialFolder) -> str:

@@ -24,7 +24,7 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import AVERAGING_CORES
-from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import lock, plan
 from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.standard.failed_forms import identify_form
@@ -319,7 +319,11 @@ def submit_groups(
         system.render(submission, group, jobs)
     rejected: dict[str, list[str]] = {}
     for group in groups:
-        number = max(_job_folder_numbers(jobs), default=0) + 1
+        # Job folders start with a sequence number; other names are ignored.
+        matches = (
+            re.match(r"([0-9]{1,9})-", path.name, re.ASCII) for path in jobs.iterdir()
+        )
+        number = max((int(match[1]) for match in matches if match), default=0) + 1
         folder = jobs / f"{number:04}-{group.ranks}-ranks"
         record = _build_record(submission, group, system.cluster)
         response = _submit_group(submission, group, folder, record)
@@ -428,13 +432,6 @@ def _create_job_folder(
         ) from None
 
 
-def _job_folder_numbers(jobs: Path) -> Iterator[int]:
-    """Yield the sequence numbers of existing job folders, ignoring other names."""
-    for path in jobs.iterdir():
-        if match := re.match(r"([0-9]{1,9})-", path.name, re.ASCII):
-            yield int(match[1])
-
-
 def _write_job_files(
     folder: Path, submission: Submission, group: TrialGroup, text: str
 ) -> None:
@@ -447,31 +444,27 @@ def _write_job_files(
     copies = {machine / path.name: path for path in copied}
     for destination, path in (copies | {study: submission.study.path}).items():
         files.write_bytes(destination, files.read_bytes(path))
-    for name, code in _plugin_files(submission.study):
-        (study.parent / name).parent.mkdir(parents=True, exist_ok=True)
-        files.write_text(study.parent / name, code)
+
+    plugins = {
+        Path(source.place): source.text
+        for trial in submission.study.trials
+        for source in trial.sources.values()
+    }
+    # A study may name a plug-in relative to the study file or to the working directory,
+    # so it is copied to both paths. Files outside both are named by absolute path.
+    for path, code in plugins.items():
+        for base in (submission.study.path.resolve().parent, Path.cwd()):
+            if path.is_relative_to(base):
+                destination = study.parent / path.relative_to(base)
+                destination.parent.mkdir(parents=True, exist_ok=True)
+                files.write_text(destination, code)
+
     lines = (
         f"{trial_id(trial)} {naming.describe_trial(trial)}\n" for trial in group.trials
     )
     files.write_text(folder / script.TRIALS_FILE, "".join(lines))
     files.write_text(folder / script.SCRIPT_FILE, text)
     (folder / script.SCRIPT_FILE).chmod(0o755)
-
-
-def _plugin_files(study: Study) -> Iterator[tuple[Path, str]]:
-    """Yield the relative path and source code of each plug-in file.
-
-    A study may name a plug-in relative to the study file or to the working directory,
-    so both paths are yielded. Files outside both are named by absolute path.
-    """
-    for path, code in {
-        Path(source.place): source.text
-        for trial in study.trials
-        for source in trial.sources.values()
-    }.items():
-        for folder in (study.path.resolve().parent, Path.cwd()):
-            if path.is_relative_to(folder):
-                yield path.relative_to(folder), code
 
 
 def _submit_job(

@@ -15,9 +15,8 @@ from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.io import printing
 from dsgd_bench.spec.argument_types import KIB, MIB, format_exact_size
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
-    OutputRow,
     fom,
     format_command,
     format_header,
@@ -60,13 +59,7 @@ class AverageOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "average",
-            DESCRIPTION,
-            example="-m 1M:16M",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
-        )
+        parser = cls._make_parser("average", DESCRIPTION, example="-m 1M:16M")
         parser.add_sizes(cls.sizes)
         return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
@@ -97,17 +90,6 @@ def benchmark_averaging(fabric: "MpiFabric", options: AverageOptions) -> None:
             f"the benchmark 'average' runs on 2 ranks, not {fabric.size}: start it as "
             "`dsgd-bench bench average`"
         )
-    lines = _format_setup(fabric, options)
-    timings = [
-        timing
-        for nbytes in options.sizes
-        for timing in _measure(fabric, nbytes, options)
-    ]
-    if fabric.rank == 0:
-        printing.print_lines([*lines, *format_results(timings, options)])
-
-
-def _format_setup(fabric: "MpiFabric", options: AverageOptions) -> list[str]:
     verdict = preflight.preflight(fabric)
     verdicts = {
         timing.verdict
@@ -127,7 +109,14 @@ def _format_setup(fabric: "MpiFabric", options: AverageOptions) -> list[str]:
         "concurrently, and the slower one is reported",
         "Target": f"ratio <= {TARGET_RATIO}",
     }
-    return format_header(fabric, "average: pairwise averaging vs. raw MPI", setup)
+    lines = format_header(fabric, "average: pairwise averaging vs. raw MPI", setup)
+    timings = [
+        timing
+        for nbytes in options.sizes
+        for timing in _measure(fabric, nbytes, options)
+    ]
+    if fabric.rank == 0:
+        printing.print_lines([*lines, *format_results(timings, options)])
 
 
 def _measure(
@@ -214,37 +203,35 @@ def format_results(
     timings: Sequence[AverageTimings], options: AverageOptions
 ) -> list[str]:
     """Return the tables, the figures of merit and the command, as lines."""
-    lines = format_table([_format_row(timing, options) for timing in timings])
+    rows, figures = [], []
     for timing in timings:
-        name = f"{format_exact_size(timing.nbytes)}_{timing.scenario}"
         framework, raw = median(timing.framework), median(timing.raw)
-        lines += [
+        row = {
+            "Size": str(timing.nbytes),
+            "Scenario": timing.scenario,
+            "Framework(ms)": f"{1e3 * framework:.4g}",
+            "Raw(ms)": f"{1e3 * raw:.4g}",
+        }
+        ratio = ratio_of_medians(timing.framework, timing.raw)
+        if ratio is not None:
+            row |= {
+                "Ratio": f"{ratio.value:.3f}",
+                "Low": f"{ratio.low:.3f}",
+                "High": f"{ratio.high:.3f}",
+            }
+        row |= {
+            "Block": str(timing.block),
+            "Memcpy(ms)": f"{1e3 * timing.memcpy:.4g}",
+            "Barrier(us)": f"{1e6 * timing.barrier:.3g}",
+        }
+        for side, times in (("Framework", timing.framework), ("Raw", timing.raw)):
+            row |= spread_columns(side, times, options.percentiles, full=options.full)
+        rows.append(row)
+
+        name = f"{format_exact_size(timing.nbytes)}_{timing.scenario}"
+        figures += [
             fom(f"average_framework_{name}", 1e3 * framework, "ms"),
             fom(f"average_bare_{name}", 1e3 * raw, "ms"),
             fom(f"average_ratio_{name}", framework / raw, "1"),
         ]
-    return [*lines, format_command("average", options.argv)]
-
-
-def _format_row(timing: AverageTimings, options: AverageOptions) -> OutputRow:
-    row = {
-        "Size": str(timing.nbytes),
-        "Scenario": timing.scenario,
-        "Framework(ms)": f"{1e3 * median(timing.framework):.4g}",
-        "Raw(ms)": f"{1e3 * median(timing.raw):.4g}",
-    }
-    ratio = ratio_of_medians(timing.framework, timing.raw)
-    if ratio is not None:
-        row |= {
-            "Ratio": f"{ratio.value:.3f}",
-            "Low": f"{ratio.low:.3f}",
-            "High": f"{ratio.high:.3f}",
-        }
-    row |= {
-        "Block": str(timing.block),
-        "Memcpy(ms)": f"{1e3 * timing.memcpy:.4g}",
-        "Barrier(us)": f"{1e6 * timing.barrier:.3g}",
-    }
-    for name, times in (("Framework", timing.framework), ("Raw", timing.raw)):
-        row |= spread_columns(name, times, options.percentiles, full=options.full)
-    return row
+    return [*format_table(rows), *figures, format_command("average", options.argv)]

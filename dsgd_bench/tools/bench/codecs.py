@@ -24,7 +24,7 @@ from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
 from dsgd_bench.spec.argument_types import MIB, format_exact_size
 from dsgd_bench.tools.bench import compressed_allreduce
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -81,13 +81,7 @@ class CodecOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "codecs",
-            DESCRIPTION,
-            example="-m 4M",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
-        )
+        parser = cls._make_parser("codecs", DESCRIPTION, example="-m 4M")
         parser.add_sizes(cls.sizes)
         parser.add_ranks(cls.ranks, "number of ranks; 2 or more time the all-reduce")
         parser.add_argument(
@@ -96,12 +90,7 @@ class CodecOptions(BenchmarkOptions):
             help="machine file that defines how ranks are launched (default: this "
             "host)",
         )
-        parser.add_argument(
-            "--no-torch",
-            dest="torch",
-            action="store_false",
-            help="skip the comparison with PyTorch",
-        )
+        parser.add_no_torch()
         return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
@@ -145,7 +134,13 @@ def benchmark_codecs(fabric: Fabric, options: CodecOptions) -> None:
             "MPI_Allreduce, interleaved with the compressed all-reduce"
         )
         lines = format_header(fabric, "codecs: compressed all-reduce", setup)
-        lines += _benchmark_allreduce(cast("MpiFabric", fabric), options)
+        mpi = cast("MpiFabric", fabric)
+        allreduces = [
+            allreduce
+            for nbytes in options.sizes
+            for allreduce in compressed_allreduce.measure(mpi, nbytes, DENSITY, options)
+        ]
+        lines += compressed_allreduce.format_results(allreduces, options)
     else:
         setup["GB/s"] = "throughput in bytes of the uncompressed vector"
         setup["Copy"] = "memory copy of the vector, interleaved with the codecs"
@@ -176,15 +171,6 @@ def _load_torch(options: CodecOptions) -> tuple[TorchFactory | None, str]:
         f"{torch_reference.describe_torch()}; casts, topk and scatter on the same "
         "vectors; above 100 in '/PyTorch(%)', dsgd_bench is faster"
     )
-
-
-def _benchmark_allreduce(fabric: "MpiFabric", options: CodecOptions) -> list[str]:
-    timings = [
-        timing
-        for nbytes in options.sizes
-        for timing in compressed_allreduce.measure(fabric, nbytes, DENSITY, options)
-    ]
-    return compressed_allreduce.format_results(timings, options)
 
 
 def measure(

@@ -19,7 +19,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.io import printing
 from dsgd_bench.spec.argument_types import MIB, format_exact_size
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -60,13 +60,7 @@ class ExchangeOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "exchange",
-            DESCRIPTION,
-            example="-n 4 -m 4M",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
-        )
+        parser = cls._make_parser("exchange", DESCRIPTION, example="-n 4 -m 4M")
         parser.add_ranks(cls.ranks, "number of ranks, at least 2")
         parser.add_sizes(cls.sizes)
         return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))

@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
-from dsgd_bench.arrays import Array, Device, rng
+from dsgd_bench.arrays import Device, rng
 from dsgd_bench.arrays.blas import PRECISIONS
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.fabric.base import Fabric
@@ -33,7 +33,7 @@ from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
 from dsgd_bench.spec.argument_types import parse_count
 from dsgd_bench.tools.bench.gradient_cases import NETWORKS, SAMPLES, NetworkCase
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -97,40 +97,11 @@ class ProblemOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
+        parser = cls._make_parser(
             "problems",
             DESCRIPTION,
             example="--problem resnet20 --batch 32,128 --threads 4",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
         )
-        cls._add_workload(parser)
-        add = parser.add_argument
-        add(
-            "--threads",
-            type=parse_count,
-            metavar="N",
-            default=cls.threads,
-            help="number of BLAS and PyTorch threads (default: %(default)s)",
-        )
-        add(
-            "--no-torch",
-            dest="torch",
-            action="store_false",
-            help="skip the comparison with PyTorch",
-        )
-        add(
-            "--no-compile",
-            dest="compiled",
-            action="store_false",
-            help="skip the comparison with torch.compile",
-        )
-        parser.add_json()
-        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
-
-    @classmethod
-    def _add_workload(cls, parser: BenchmarkParser) -> None:
-        """Add the options that select the device, networks and number formats."""
         add = parser.add_argument
         add(
             "--device",
@@ -166,6 +137,22 @@ class ProblemOptions(BenchmarkOptions):
             default=cls.precision,
             help="precision of float32 matrix products on a GPU (default: %(default)s)",
         )
+        add(
+            "--threads",
+            type=parse_count,
+            metavar="N",
+            default=cls.threads,
+            help="number of BLAS and PyTorch threads (default: %(default)s)",
+        )
+        parser.add_no_torch()
+        add(
+            "--no-compile",
+            dest="compiled",
+            action="store_false",
+            help="skip the comparison with torch.compile",
+        )
+        parser.add_json()
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
 def _parse_networks(text: str) -> tuple[str, ...]:
@@ -270,7 +257,29 @@ def benchmark_gradients(fabric: Fabric, options: ProblemOptions) -> None:
         for name in options.names
         for batch in options.batches or (NETWORKS[name].batch,)
     ]
-    setup = _describe_setup(device, roofline, options, unavailable)
+
+    kind = options.dtype
+    if options.precision != "float32":
+        kind += f", multiplied in {options.precision}"
+    processor = provenance.describe_host().cpu
+    setup = {
+        "Device": f"{options.device}, {options.threads} threads, {kind}",
+        "Processor": f"{device.describe().get('name', processor)}",
+        "NumPy": np.__version__,
+        "Iterations": f"{options.iterations} runs of about {1e3 * RUN_SECONDS:g} ms "
+        f"(or one gradient, if that takes longer), warm-up {options.warm_up}",
+        "Floor": f"copy {roofline.bandwidth / 1e9:.4g} GB/s read and written, matmul "
+        f"{roofline.flop_rate / 1e9:.4g} Gflop/s; the lower bound is the larger of "
+        "memory time and compute time",
+        "Gradient": "gather the batch, forward, backward, read the loss",
+        "apart": "relative error of PyTorch's gradient from the built-in gradient",
+    }
+    if "PyTorch" not in unavailable:
+        from dsgd_bench.tools.bench import torch_reference as module
+
+        setup["PyTorch"] = module.describe_torch()
+    setup |= {f"No {name}": reason for name, reason in unavailable.items()}
+
     labeled = {HEADER_LABELS.get(key, key): text for key, text in setup.items()}
     lines = format_header(
         fabric, "problems: gradient time vs. roofline and PyTorch", labeled
@@ -324,8 +333,9 @@ def _measure(
             if reason:
                 unavailable[f"{variant} {name}"] = reason
                 continue
-            timing.errors[variant] = _relative_error(reference.gradient(g), g)
-            _check_error(name, variant, timing.errors[variant], options)
+            error = float(np.linalg.norm(reference.gradient(g) - g) / np.linalg.norm(g))
+            timing.errors[variant] = error
+            _check_error(name, variant, error, options)
             variants[variant] = getattr(reference, variant)
     timing.seconds = time_gradients(variants, batches, options)
     return timing
@@ -366,10 +376,6 @@ def _try_gradient(
         text = " ".join(str(error).split())
         return f"{type(error).__name__}: {text[:120]}"
     return ""
-
-
-def _relative_error(other: Array, built_in: Array) -> float:
-    return float(np.linalg.norm(other - built_in) / np.linalg.norm(built_in))
 
 
 def _check_error(
@@ -429,36 +435,6 @@ def _time_calls(
     for call in range(calls):
         variant(batches[call % len(batches)])
     return monotonic() - started
-
-
-def _describe_setup(
-    device: Device,
-    roofline: Roofline,
-    options: ProblemOptions,
-    unavailable: dict[str, str],
-) -> dict[str, str]:
-    """Return the header entries that are printed above the table."""
-    kind = options.dtype
-    if options.precision != "float32":
-        kind += f", multiplied in {options.precision}"
-    processor = provenance.describe_host().cpu
-    setup = {
-        "Device": f"{options.device}, {options.threads} threads, {kind}",
-        "Processor": f"{device.describe().get('name', processor)}",
-        "NumPy": np.__version__,
-        "Iterations": f"{options.iterations} runs of about {1e3 * RUN_SECONDS:g} ms "
-        f"(or one gradient, if that takes longer), warm-up {options.warm_up}",
-        "Floor": f"copy {roofline.bandwidth / 1e9:.4g} GB/s read and written, matmul "
-        f"{roofline.flop_rate / 1e9:.4g} Gflop/s; the lower bound is the larger of "
-        "memory time and compute time",
-        "Gradient": "gather the batch, forward, backward, read the loss",
-        "apart": "relative error of PyTorch's gradient from the built-in gradient",
-    }
-    if "PyTorch" not in unavailable:
-        from dsgd_bench.tools.bench import torch_reference as module
-
-        setup["PyTorch"] = module.describe_torch()
-    return setup | {f"No {name}": reason for name, reason in unavailable.items()}
 
 
 def format_results(

@@ -35,7 +35,7 @@ from dsgd_bench.tools.bench.kernel_cases import (
     product_cases,
     vector_cases,
 )
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -108,12 +108,8 @@ class KernelOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "kernels",
-            DESCRIPTION,
-            example="-m 4M --dtype float64",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
+        parser = cls._make_parser(
+            "kernels", DESCRIPTION, example="-m 4M --dtype float64"
         )
         add = parser.add_argument
         parser.add_sizes(cls.sizes)
@@ -135,12 +131,7 @@ class KernelOptions(BenchmarkOptions):
             default=cls.dtype,
             help="element type (default: %(default)s)",
         )
-        add(
-            "--no-torch",
-            dest="torch",
-            action="store_false",
-            help="skip the comparison with PyTorch",
-        )
+        parser.add_no_torch()
         parser.add_json()
         return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
@@ -201,12 +192,18 @@ def benchmark_kernels(fabric: Fabric, options: KernelOptions) -> None:
         "Target": f"update at {TARGET_FRACTION:.0%} of the copy bandwidth on a GPU",
     }
     device = arrays.get_device(options.device, precision=options.precision)
-    device_info = _describe_device(device)
     torch_step = None
     if device.kind == "cpu":
+        cpu = provenance.describe_host().cpu
+        device_info = {"CPU": cpu, "Host kernels": compiled.current_path()}
         del setup["Target"]
         torch_step, note = _load_torch(options)
         device_info |= note
+    else:
+        from dsgd_bench.arrays import cuda
+
+        cuda.compile_all()
+        device_info = {**cuda.describe(), "Products": device.precision}
     lines = format_header(
         fabric, "kernels: operations on one device", device_info | setup
     )
@@ -215,16 +212,6 @@ def benchmark_kernels(fabric: Fabric, options: KernelOptions) -> None:
         printing.print_lines([*lines, *format_results(timings, options)])
         if options.json:
             _write_samples(options.json, timings, device_info, options)
-
-
-def _describe_device(device: Device) -> dict[str, str]:
-    if device.kind == "cpu":
-        cpu = provenance.describe_host().cpu
-        return {"CPU": cpu, "Host kernels": compiled.current_path()}
-    from dsgd_bench.arrays import cuda
-
-    cuda.compile_all()
-    return {**cuda.describe(), "Products": device.precision}
 
 
 def _load_torch(
@@ -372,18 +359,14 @@ def format_results(
                     row.update(_torch_columns(timing))
             lines += format_table(rows)
     for timing in timings:
-        name = "_".join(
-            [_slug(timing.case.name), *([timing.size] if timing.size else [])]
-        )
+        name = "_".join(timing.case.name.replace(",", " ").replace("-", " ").split())
+        if timing.size:
+            name += f"_{timing.size}"
         lines.append(fom(f"kernel_share_{name}", 100 * timing.roofline_fraction, "%"))
         if timing.torch:
             speedup = median(timing.torch) / median(timing.fused)
             lines.append(fom(f"torch_over_kernel_{name}", speedup, "1"))
     return [*lines, format_command("kernels", options.argv)]
-
-
-def _slug(name: str) -> str:
-    return "_".join(name.replace(",", " ").replace("-", " ").split())
 
 
 def _format_ratio(ratio: Estimate) -> str:

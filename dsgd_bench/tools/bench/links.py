@@ -19,7 +19,7 @@ from dsgd_bench.host.links import BITS_PER_BYTE, HostLinks
 from dsgd_bench.io import printing
 from dsgd_bench.spec.argument_types import MIB, format_exact_size
 from dsgd_bench.spec.machine import LinksSpec, Machine
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -67,12 +67,8 @@ class LinkOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "links",
-            DESCRIPTION,
-            example="-n 4 --machine cluster.toml",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
+        parser = cls._make_parser(
+            "links", DESCRIPTION, example="-n 4 --machine cluster.toml"
         )
         parser.add_sizes(cls.sizes)
         parser.add_ranks(cls.ranks)

@@ -22,11 +22,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.ranks import rank_process
 from dsgd_bench.tools.bench import loop_gpus
 from dsgd_bench.tools.bench.loop_pairs import MODELS, PAIRS, format_pairs, format_search
-from dsgd_bench.tools.bench.options import (
-    BenchmarkOptions,
-    BenchmarkParser,
-    parse_allocatable_size,
-)
+from dsgd_bench.tools.bench.options import BenchmarkOptions, parse_allocatable_size
 from dsgd_bench.tools.bench.output import (
     fom,
     format_command,
@@ -160,12 +156,8 @@ class LoopOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "loop",
-            DESCRIPTION,
-            example="--case peers -n 4 --machine cluster.toml",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
+        parser = cls._make_parser(
+            "loop", DESCRIPTION, example="--case peers -n 4 --machine cluster.toml"
         )
         add = parser.add_argument
         add(

@@ -6,7 +6,7 @@ from typing import Any
 
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.tools.bench.options import BenchmarkOptions
-from dsgd_bench.tools.bench.output import OutputRow, fom, format_table, spread_columns
+from dsgd_bench.tools.bench.output import fom, format_table, spread_columns
 
 POWERSGD_RANK = 4
 """Rank of the approximation, on both sides."""
@@ -103,26 +103,24 @@ def format_pairs(
     model: str, results: Mapping[str, PairResult], options: BenchmarkOptions
 ) -> list[str]:
     """Return the table of one model, and its figures of merit."""
-    rows = [_format_row(name, result, options) for name, result in results.items()]
+    rows = []
+    for name, result in results.items():
+        ratio = ratio_of_medians(result.peer_seconds, result.seconds)
+        row = {
+            "Algorithm": name,
+            "Step(ms)": f"{1e3 * median(result.seconds):.4g}",
+            "Peer": PAIRS[name].peer,
+            "Best": min(result.search, key=result.search.__getitem__, default="-"),
+            "Peer(ms)": f"{1e3 * median(result.peer_seconds):.4g}",
+            "Throughput": f"{result.throughput:.3f}",
+            "CI": f"{ratio.low:.2f}-{ratio.high:.2f}" if ratio else "-",
+            "Difference": f"{result.difference:.1e}",
+        }
+        for side, seconds in (("Step", result.seconds), ("Peer", result.peer_seconds)):
+            row |= spread_columns(side, seconds, options.percentiles, full=options.full)
+        rows.append(row)
     foms = [
         fom(f"loop_peers_{model}_{name}_throughput", result.throughput, "1")
         for name, result in results.items()
     ]
     return [*format_table(rows), *foms]
-
-
-def _format_row(name: str, result: PairResult, options: BenchmarkOptions) -> OutputRow:
-    ratio = ratio_of_medians(result.peer_seconds, result.seconds)
-    row = {
-        "Algorithm": name,
-        "Step(ms)": f"{1e3 * median(result.seconds):.4g}",
-        "Peer": PAIRS[name].peer,
-        "Best": min(result.search, key=result.search.__getitem__, default="-"),
-        "Peer(ms)": f"{1e3 * median(result.peer_seconds):.4g}",
-        "Throughput": f"{result.throughput:.3f}",
-        "CI": f"{ratio.low:.2f}-{ratio.high:.2f}" if ratio else "-",
-        "Difference": f"{result.difference:.1e}",
-    }
-    for side, seconds in (("Step", result.seconds), ("Peer", result.peer_seconds)):
-        row |= spread_columns(side, seconds, options.percentiles, full=options.full)
-    return row

@@ -42,6 +42,19 @@ class BenchmarkOptions:
     full: bool = False
     argv: tuple[str, ...] = ()
 
+    @classmethod
+    def _make_parser(
+        cls, name: str, description: str, *, example: str
+    ) -> "BenchmarkParser":
+        """Return a parser whose default iteration counts are those of this class."""
+        return BenchmarkParser(
+            name,
+            description,
+            example=example,
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
+
 
 class BenchmarkParser(argparse.ArgumentParser):
     """Argument parser with the options that all benchmarks share."""
@@ -78,6 +91,15 @@ class BenchmarkParser(argparse.ArgumentParser):
     def add_sizes(self, default: tuple[int, ...]) -> None:
         """Add ``-m``, the message or model sizes in bytes."""
         add_size_option(self, default)
+
+    def add_no_torch(self) -> None:
+        """Add ``--no-torch``, which sets the option ``torch`` to False."""
+        self.add_argument(
+            "--no-torch",
+            dest="torch",
+            action="store_false",
+            help="skip the comparison with PyTorch",
+        )
 
     def add_json(self) -> None:
         """Add ``--json``, which writes all samples rather than only the medians."""

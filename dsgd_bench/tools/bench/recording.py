@@ -31,7 +31,7 @@ from dsgd_bench.spec.trial import (
     ProblemSpec,
     Trial,
 )
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -84,12 +84,8 @@ class RecordingOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "recording",
-            DESCRIPTION,
-            example="--steps 500 --seconds 2ms",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
+        parser = cls._make_parser(
+            "recording", DESCRIPTION, example="--steps 500 --seconds 2ms"
         )
         add = parser.add_argument
         parser.add_ranks(cls.ranks)

@@ -34,7 +34,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.tools.bench import simulator_baseline
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -107,19 +107,9 @@ class SimulatorOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "simulator",
-            DESCRIPTION,
-            example="-n 64,1024 --steps 50",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
+        parser = cls._make_parser(
+            "simulator", DESCRIPTION, example="-n 64,1024 --steps 50"
         )
-        cls._add_workload(parser)
-        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
-
-    @classmethod
-    def _add_workload(cls, parser: BenchmarkParser) -> None:
-        """Add the options that describe the simulated runs."""
         add = parser.add_argument
         add(
             "-n",
@@ -156,6 +146,7 @@ class SimulatorOptions(BenchmarkOptions):
             help="number of ranks in an additional run of softmax regression on the "
             "digits data set (default: %(default)s)",
         )
+        return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
 _SERVERLESS_ALGORITHMS = [

@@ -20,7 +20,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
 from dsgd_bench.study import runner
 from dsgd_bench.study.ranks import launch
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -71,13 +71,7 @@ class StartupOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "startup",
-            DESCRIPTION,
-            example="-n 2,4 -i 3",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
-        )
+        parser = cls._make_parser("startup", DESCRIPTION, example="-n 2,4 -i 3")
         parser.add_argument(
             "-n",
             dest="sizes",

@@ -33,9 +33,8 @@ from dsgd_bench.spec.trial import (
     ProblemSpec,
     Trial,
 )
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
-    OutputRow,
     fom,
     format_command,
     format_header,
@@ -69,13 +68,7 @@ class StepOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "steps",
-            DESCRIPTION,
-            example="-i 20 -z 90,99",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
-        )
+        parser = cls._make_parser("steps", DESCRIPTION, example="-i 20 -z 90,99")
         return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
@@ -223,27 +216,25 @@ def _run_raw_steps(
 
 def format_results(timings: Sequence[StepTimings], options: StepOptions) -> list[str]:
     """Return the table, the figures of merit and the command, as lines."""
-    lines = format_table([_format_row(timing, options) for timing in timings])
-    lines += [
+    rows = []
+    for timing in timings:
+        row = {
+            "Algorithm": timing.algorithm,
+            "Framework(us)": f"{1e6 * median(timing.framework):.4g}",
+            "Raw(us)": f"{1e6 * median(timing.raw):.4g}",
+            "Overhead(us)": f"{1e6 * median(timing.overhead):.3g}",
+        }
+        overhead = estimate(timing.overhead)
+        row["CI(us)"] = (
+            f"{1e6 * overhead.low:.3g}-{1e6 * overhead.high:.3g}" if overhead else "-"
+        )
+        for name, times in (("Framework", timing.framework), ("Raw", timing.raw)):
+            row |= spread_columns(
+                name, times, options.percentiles, full=options.full, scale=1e6
+            )
+        rows.append(row)
+    figures = [
         fom(f"step_beyond_bare_{timing.algorithm}", 1e6 * median(timing.overhead), "us")
         for timing in timings
     ]
-    return [*lines, format_command("steps", options.argv)]
-
-
-def _format_row(timing: StepTimings, options: StepOptions) -> OutputRow:
-    row = {
-        "Algorithm": timing.algorithm,
-        "Framework(us)": f"{1e6 * median(timing.framework):.4g}",
-        "Raw(us)": f"{1e6 * median(timing.raw):.4g}",
-        "Overhead(us)": f"{1e6 * median(timing.overhead):.3g}",
-    }
-    overhead = estimate(timing.overhead)
-    row["CI(us)"] = (
-        f"{1e6 * overhead.low:.3g}-{1e6 * overhead.high:.3g}" if overhead else "-"
-    )
-    for name, times in (("Framework", timing.framework), ("Raw", timing.raw)):
-        row |= spread_columns(
-            name, times, options.percentiles, full=options.full, scale=1e6
-        )
-    return row
+    return [*format_table(rows), *figures, format_command("steps", options.argv)]

@@ -17,7 +17,7 @@ from dsgd_bench.exchanges.gossip.neighbor_exchange import NeighborExchange
 from dsgd_bench.exchanges.pairwise.replicas import Replicas
 from dsgd_bench.io import printing
 from dsgd_bench.spec.argument_types import MIB, format_exact_size
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -51,12 +51,8 @@ class TransportOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "transports",
-            DESCRIPTION,
-            example="-m 1M:16M --json transports.json",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
+        parser = cls._make_parser(
+            "transports", DESCRIPTION, example="-m 1M:16M --json transports.json"
         )
         parser.add_sizes(cls.sizes)
         parser.add_argument(

@@ -17,7 +17,7 @@ from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import simulation
 from dsgd_bench.study.process_pool import SilentDisplay
-from dsgd_bench.tools.bench.options import BenchmarkOptions, BenchmarkParser
+from dsgd_bench.tools.bench.options import BenchmarkOptions
 from dsgd_bench.tools.bench.output import (
     OutputRow,
     fom,
@@ -56,13 +56,7 @@ class TuningOptions(BenchmarkOptions):
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = BenchmarkParser(
-            "tuning",
-            DESCRIPTION,
-            example="-i 5",
-            iterations=cls.iterations,
-            warm_up=cls.warm_up,
-        )
+        parser = cls._make_parser("tuning", DESCRIPTION, example="-i 5")
         return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 

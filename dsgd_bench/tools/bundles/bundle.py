@@ -203,8 +203,11 @@ def _pack(root: Path, out: Path) -> dict[str, int]:
     """Write a folder and its checksums to `out`; return the size of every file."""
     paths = sorted(path for path in root.rglob("*") if path.is_file())
     members = {path.relative_to(root).as_posix(): path for path in paths}
-    sums = "".join(f"{_file_digest(path)}  {name}\n" for name, path in members.items())
-    (root / CHECKSUM_FILE).write_text(sums, encoding="utf-8")
+    sums = []
+    for name, path in members.items():
+        with path.open("rb") as file:
+            sums.append(f"{hashlib.file_digest(file, 'sha256').hexdigest()}  {name}\n")
+    (root / CHECKSUM_FILE).write_text("".join(sums), encoding="utf-8")
     members = {CHECKSUM_FILE: root / CHECKSUM_FILE} | members
     top = out.name.partition(".")[0] or "bundle"
     with files.atomic_replace(out) as part, tarfile.open(part, "w:gz") as archive:
@@ -214,11 +217,6 @@ def _pack(root: Path, out: Path) -> dict[str, int]:
             with path.open("rb") as file:
                 archive.addfile(member, file)
     return {name: path.stat().st_size for name, path in members.items()}
-
-
-def _file_digest(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def _compare(report: Report, root: Path) -> ReportComparison:

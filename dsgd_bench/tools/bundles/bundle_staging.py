@@ -54,10 +54,23 @@ class StagingFolder:
         OSError
             If a copy cannot be written.
         """
-        paths = _study_paths(studies, self._policy)
+        # Each study folder gets a distinct relative path.
+        folders = {study.folder: study.folder.resolve() for study in studies}
+        names = Counter(path.name for path in folders.values())
+        paths: dict[Path, str] = {}
+        for folder, path in folders.items():
+            name = _public_name(path, self._policy)
+            parent = _public_name(path.parent, self._policy)
+            relative = f"{parent}/{name}" if names[path.name] > 1 else name
+            number = 1
+            while relative in paths.values():
+                number += 1
+                relative = f"{parent}-{number}/{name}"
+            paths[folder] = relative
+
         for study in studies:
-            for folder in study.states:
-                self._add_trial(folder, self._root / paths[study.folder])
+            for trial_folder in study.states:
+                self._add_trial(trial_folder, self._root / paths[study.folder])
 
     def _add_trial(self, source: TrialFolder, study_folder: Path) -> None:
         name = self._folder_name(source)
@@ -116,25 +129,6 @@ class StagingFolder:
             if index := values.index(value):
                 variables[name] = f"(withheld {index + 1})"
         return job
-
-
-def _study_paths(
-    studies: Sequence[StudyReport], policy: PublishingPolicy
-) -> dict[Path, str]:
-    """Return a distinct relative path for each study folder."""
-    folders = {study.folder: study.folder.resolve() for study in studies}
-    names = Counter(path.name for path in folders.values())
-    paths: dict[Path, str] = {}
-    for folder, path in folders.items():
-        name = _public_name(path, policy)
-        parent = _public_name(path.parent, policy)
-        relative = f"{parent}/{name}" if names[path.name] > 1 else name
-        number = 1
-        while relative in paths.values():
-            number += 1
-            relative = f"{parent}-{number}/{name}"
-        paths[folder] = relative
-    return paths
 
 
 def _public_name(folder: Path, policy: PublishingPolicy) -> str:

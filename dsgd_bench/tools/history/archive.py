@@ -133,7 +133,12 @@ def add_runs(
             connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
             connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
         if added := _added_since(_check_schema(connection, path)):
-            _upgrade(connection, added)
+            for name, value in added.items():
+                kind, _ = COLUMNS[name]
+                connection.execute(
+                    f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}"
+                )
+            connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
         before = connection.total_changes
         values = ", ".join(f":{name}" for name in COLUMNS)
         insert = f"INSERT OR IGNORE INTO run ({', '.join(COLUMNS)}) VALUES ({values})"
@@ -145,13 +150,6 @@ def _added_since(schema: int) -> dict[str, str]:
     """Return the columns that a schema lacks, and their SQL values for its runs."""
     added = {2: ADDED_IN_2, 3: ADDED_IN_3, 4: ADDED_IN_4}.items()
     return {name: x[name] for version, x in added if version > schema for name in x}
-
-
-def _upgrade(connection: sqlite3.Connection, added: dict[str, str]) -> None:
-    for name, value in added.items():
-        kind, _ = COLUMNS[name]
-        connection.execute(f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}")
-    connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
 
 
 def read_archive(path: Path, selectors: Sequence[str] = ()) -> RunSet:

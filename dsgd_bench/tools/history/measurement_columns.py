@@ -75,16 +75,14 @@ def with_columns(run: RunMetrics, record: Mapping[str, Any]) -> RunMetrics:
         samples_per_second=record["samples_per_second"],
         disturbance=decode("disturbance", Disturbance),
     )
+    nodes = record["nodes"]
+    if not nodes:  # an earlier schema lists only the hosts
+        hosts = run.fabric != "virtual" and run.provenance.get("hosts")
+        nodes = len(hosts.split(", ")) if hosts else run.trial.nodes
     return replace(
         run,
-        trial=replace(run.trial, nodes=record["nodes"] or _count_nodes(run)),
+        trial=replace(run.trial, nodes=nodes),
         provenance=provenance,
         times=times,
         marked=decode("markers", MarkerMetrics),
     )
-
-
-def _count_nodes(run: RunMetrics) -> int:
-    """Return the nodes of a run from an earlier schema, which lists only its hosts."""
-    hosts = run.fabric != "virtual" and run.provenance.get("hosts")
-    return len(hosts.split(", ")) if hosts else run.trial.nodes

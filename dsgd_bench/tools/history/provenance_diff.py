@@ -59,7 +59,14 @@ def differences_table(
         ("started", _time_range(before), _time_range(after)),
     ]
     differences = {**(settings or {}), **find_differences(before, after)}
-    cells += [(name, *_format_cells(sides)) for name, sides in differences.items()]
+    for name, sides in differences.items():
+        full = [" and ".join(sorted(values)) or MISSING for values in sides]
+        truncated = [
+            text if len(text) <= MAX_CELL_LENGTH else f"{text[:MAX_CELL_LENGTH]}..."
+            for text in full
+        ]
+        # Truncation must not make the two cells identical.
+        cells.append((name, *(full if truncated[0] == truncated[1] else truncated)))
     columns = (
         ReportColumn("environment", "", str, left=True),
         ReportColumn("before", "", str, left=True),
@@ -236,16 +243,6 @@ def _comparable_settings(key: str, values: list[str]) -> list[str]:
         value if value == UNSET else DEFAULT_POLICY.machine_setting(key, value)
         for value in values
     ]
-
-
-def _format_cells(sides: ValueSets) -> list[str]:
-    """Return both cells, truncated unless that would make them identical."""
-    full = [" and ".join(sorted(values)) or MISSING for values in sides]
-    truncated = [
-        text if len(text) <= MAX_CELL_LENGTH else f"{text[:MAX_CELL_LENGTH]}..."
-        for text in full
-    ]
-    return full if truncated[0] == truncated[1] else truncated
 
 
 def _time_range(rows: Sequence[RunMetrics]) -> str:

@@ -154,7 +154,18 @@ class RunComparison:
         return "\n".join([*parts, *map(printable, self._messages())])
 
     def _messages(self) -> Iterator[str]:
-        yield from self._legacy_warnings()
+        groups = [g for change in self.changes for g in (change.before, change.after)]
+        if any(legacy_runs.has_legacy(group.rows) for group in groups):
+            yield f"Warning: some runs use {warnings.LEGACY_CAUSE}."
+            mixed = _mixed_configs(self.before, self.after)
+            if affected := [
+                c.after for c in self.changes if config_key(c.after.first) in mixed
+            ]:
+                yield (
+                    "Other runs use the current definition, so only the time per epoch "
+                    f"is compared for: {self._list_configs(affected)}."
+                )
+            yield warnings.LEGACY_REMEDY
         yield from self._exclusion_messages(
             self.before, [x.before for x in self.changes], self.after
         )
@@ -168,22 +179,6 @@ class RunComparison:
             )
             percent = 100 * self.allowed
             yield f"Significantly slower by more than {percent:g} %: {names}."
-
-    def _legacy_warnings(self) -> Iterator[str]:
-        """Yield a warning if any compared run uses the legacy time to target."""
-        groups = [g for change in self.changes for g in (change.before, change.after)]
-        if not any(legacy_runs.has_legacy(group.rows) for group in groups):
-            return
-        yield f"Warning: some runs use {warnings.LEGACY_CAUSE}."
-        mixed = _mixed_configs(self.before, self.after)
-        if affected := [
-            c.after for c in self.changes if config_key(c.after.first) in mixed
-        ]:
-            yield (
-                "Other runs use the current definition, so only the time per epoch is "
-                f"compared for: {self._list_configs(affected)}."
-            )
-        yield warnings.LEGACY_REMEDY
 
     def _exclusion_messages(
         self, runs: RunSet, paired: Sequence[RunGroup], other: RunSet

@@ -31,18 +31,18 @@ def draw_history(histories: Sequence[ConfigHistory]) -> "Figure":
     for axes, history in zip(panels, histories, strict=True):
         axes.set_title(history.name)
         axes.set_ylabel(f"time [{history.unit}]")
-        _draw_panel(axes, [entry for entry in history.entries if _is_drawn(entry)])
+        drawable = [
+            entry
+            for entry in history.entries
+            if entry.started and entry.time and entry.time.value < inf
+        ]
+        _draw_panel(axes, drawable)
     locator = AutoDateLocator()  # type: ignore[no-untyped-call]
     panels[-1].xaxis.set_major_locator(locator)
     formatter = ConciseDateFormatter(locator)  # type: ignore[no-untyped-call]
     panels[-1].xaxis.set_major_formatter(formatter)
     panels[-1].set_xlabel("start time (UTC)")
     return figure
-
-
-def _is_drawn(entry: HistoryEntry) -> bool:
-    """Return whether an entry has a date and a finite median."""
-    return bool(entry.started and entry.time and entry.time.value < inf)
 
 
 def _draw_panel(axes: "Axes", entries: Sequence[HistoryEntry]) -> None:

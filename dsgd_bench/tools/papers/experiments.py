@@ -69,7 +69,11 @@ def observe(
     plans = plan_studies(papers, quick=quick)
     for plan in plans:
         if plan.trained or plan.tuned.trials:
-            _check_data((plan.simulated.trials or plan.tuned.trials)[0])
+            trial = (plan.simulated.trials or plan.tuned.trials)[0]
+            try:
+                inspect_workload(trial)
+            except ConfigError as error:
+                raise ConfigError(f"{error}; --quick needs no download") from None
     observations = list(read_reference_table())
     for number, plan in enumerate(plans, 1):
         setup.announce(f"study {number} of {len(plans)}: {plan.tuned.name}")
@@ -132,13 +136,6 @@ def _read_study(name: str, use: StudyUse, *, quick: bool) -> Study:
 def _is_wanted(study: str, trial: Trial, wanted: Sequence[Labels]) -> bool:
     labels = labels_of(study, trial).items()
     return any(each.items() <= labels for each in wanted)
-
-
-def _check_data(trial: Trial) -> None:
-    try:
-        inspect_workload(trial)
-    except ConfigError as error:
-        raise ConfigError(f"{error}; --quick needs no download") from None
 
 
 def _simulate(plan: PaperTrials, setup: TuningSetup) -> Iterator[Observation]:

@@ -53,18 +53,14 @@ def draw(paper: Paper, observations: Sequence[Observation]) -> Figure:
         if panel.y == "gain":
             axes.axhline(0, color=style.TEXT_COLOR, linewidth=0.8)
         elif panel.y != "accuracy":
-            _use_log_scale(axes)
+            axes.set_yscale("log")
+            low, high = axes.get_ylim()
+            ticks = (1, 2, 5) if high > 10 * low else (1, 1.5, 2, 3, 4, 5, 6, 8)
+            axes.yaxis.set_major_locator(LogLocator(subs=ticks))
+            axes.yaxis.set_major_formatter("{x:g}")
+            axes.yaxis.set_minor_locator(NullLocator())
         axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.17), ncols=2)
     return figure
-
-
-def _use_log_scale(axes: Axes) -> None:
-    axes.set_yscale("log")
-    low, high = axes.get_ylim()
-    ticks = (1, 2, 5) if high > 10 * low else (1, 1.5, 2, 3, 4, 5, 6, 8)
-    axes.yaxis.set_major_locator(LogLocator(subs=ticks))
-    axes.yaxis.set_major_formatter("{x:g}")
-    axes.yaxis.set_minor_locator(NullLocator())
 
 
 def _plot_losses(axes: Axes, panel: Panel, observations: Sequence[Observation]) -> None:

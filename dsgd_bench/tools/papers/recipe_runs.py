@@ -49,7 +49,10 @@ def observe(folders: list[Path], warn: Callable[[str], None]) -> list[Observatio
         If a folder has no results.
     """
     results, observations = Results(*folders), []
-    recipes = {name: _recipe_settings(name) for name in read_catalog().recipes}
+    recipes = {
+        name: config_settings(read_study(shipped.studies()[name], ANY_LAYOUT).trials[0])
+        for name in read_catalog().recipes
+    }
     for group in (g for study in results.report.studies for g in study.groups):
         recipe = _recipe_of(group.first.trial.factors, recipes)
         finished = [row for row in group.rows if row.trial.id in results.traces]
@@ -71,10 +74,6 @@ def observe(folders: list[Path], warn: Callable[[str], None]) -> list[Observatio
         )
     _check_unique(observations)
     return observations
-
-
-def _recipe_settings(name: str) -> Settings:
-    return config_settings(read_study(shipped.studies()[name], ANY_LAYOUT).trials[0])
 
 
 def _recipe_of(settings: Settings, recipes: Mapping[str, Settings]) -> str | None:

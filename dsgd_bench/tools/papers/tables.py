@@ -2,7 +2,7 @@
 
 import statistics
 import textwrap
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from dsgd_bench.analysis.claims.catalog import Paper
@@ -72,26 +72,24 @@ def render_text(
 
 def claims_csv(papers: Sequence[Paper], observations: Sequence[Observation]) -> str:
     """Return one row per claim."""
-    return _to_csv(row for paper in papers for row in _claim_rows(paper, observations))
-
-
-def _claim_rows(
-    paper: Paper, observations: Sequence[Observation]
-) -> Iterator[dict[str, Any]]:
-    for claim in paper.claims:
-        outcome = decide(claim, observations)
-        yield {
-            "paper": paper.name,
-            "claim": claim.title,
-            "published": claim.statement,
-            "place": claim.place,
-            **_interval_cells("here", outcome.value),
-            "strongest_baseline": claim.strongest_baseline,
-            **_interval_cells("over_strongest", outcome.against_strongest),
-            "fitted": claim.fitted,
-            "verdict": outcome.verdict,
-            "reason": outcome.reason,
-        }
+    rows: list[dict[str, Any]] = []
+    for paper in papers:
+        for claim in paper.claims:
+            outcome = decide(claim, observations)
+            row = {
+                "paper": paper.name,
+                "claim": claim.title,
+                "published": claim.statement,
+                "place": claim.place,
+                **_interval_cells("here", outcome.value),
+                "strongest_baseline": claim.strongest_baseline,
+                **_interval_cells("over_strongest", outcome.against_strongest),
+                "fitted": claim.fitted,
+                "verdict": outcome.verdict,
+                "reason": outcome.reason,
+            }
+            rows.append(row)
+    return _to_csv(rows)
 
 
 def training_csv(observations: Iterable[Observation]) -> str:

@@ -202,7 +202,14 @@ def _parse_nccl(place: str, lines: Sequence[str], notes: list[str]) -> Benchmark
     rows, damaged = _nccl_rows(lines)
     _check_collective(rows)
     _check_nccl_results(lines, rows)
-    rows = _select_gradient_rows(rows, place, notes)
+
+    # Keep the sums of floats, if a run has several types or operators (-d all).
+    for column, wanted in ("type", "float"), ("redop", "sum"):
+        kept = [row for row in rows if row[column] == wanted]
+        if 0 < len(kept) < len(rows):
+            notes.append(f"{place}: rows whose {column} is not {wanted} are not used")
+            rows = kept
+
     sized = [row for row in rows if int(row["size"])]
     valid = list(filter(_has_consistent_time, sized))
     damaged += len(sized) - len(valid)
@@ -229,16 +236,6 @@ def _parse_nccl(place: str, lines: Sequence[str], notes: list[str]) -> Benchmark
     if damaged:
         notes.append(f"{place}: rows broken by other output are not used: {damaged}")
     return run
-
-
-def _select_gradient_rows(rows: list[Row], place: str, notes: list[str]) -> list[Row]:
-    """Return the sums of floats, if a run has several types or operators (-d all)."""
-    for column, wanted in ("type", "float"), ("redop", "sum"):
-        kept = [row for row in rows if row[column] == wanted]
-        if 0 < len(kept) < len(rows):
-            notes.append(f"{place}: rows whose {column} is not {wanted} are not used")
-            rows = kept
-    return rows
 
 
 def _check_collective(rows: Sequence[Row]) -> None:

@@ -25,7 +25,14 @@ SIZE_STEP = 8
 def format_import(source: ProfileImport, profile: MachineProfile) -> list[str]:
     """Return the lines that describe an imported profile."""
     fits = [
-        {"Benchmark": name, **_line_cells(timings), **_error_cells(timings)}
+        {
+            "Benchmark": name,
+            **_line_cells(timings),
+            "Sizes": str(len(timings.sizes)),
+            "Median": f"{100 * timings.residual_median:.1f}",
+            "Max": f"{100 * timings.residual_max:.1f}",
+            "Largest size": f"{100 * relative_errors(timings)[-1]:+.1f}",
+        }
         for name, timings in source.fits.items()
     ]
     links = [
@@ -61,28 +68,14 @@ def _line_cells(timings: OperationTimings) -> OutputRow:
     }
 
 
-def _error_cells(timings: OperationTimings) -> OutputRow:
-    return {
-        "Sizes": str(len(timings.sizes)),
-        "Median": f"{100 * timings.residual_median:.1f}",
-        "Max": f"{100 * timings.residual_max:.1f}",
-        "Largest size": f"{100 * relative_errors(timings)[-1]:+.1f}",
-    }
-
-
-def _shown_sizes(timings: OperationTimings) -> list[int]:
-    """Return a few of the large measured sizes."""
-    sizes = [timings.sizes[-1]]
-    for size in reversed(timings.sizes):
-        if MIN_BANDWIDTH_BYTES <= size <= sizes[-1] / SIZE_STEP:
-            sizes.append(size)
-    return sizes[::-1]
-
-
 def _allreduce_rows(profile: MachineProfile, ranks: int) -> list[OutputRow]:
     """Compare a measured all-reduce with its simulation, which links may limit."""
     timings = profile.allreduce[ranks]
-    shown = _shown_sizes(timings)
+    # Only a few of the large measured sizes are shown.
+    shown = [timings.sizes[-1]]
+    for size in reversed(timings.sizes):
+        if MIN_BANDWIDTH_BYTES <= size <= shown[-1] / SIZE_STEP:
+            shown.append(size)
     return [
         {
             "Ranks": str(ranks),

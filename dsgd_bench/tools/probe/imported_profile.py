@@ -130,7 +130,15 @@ class ProfileImport:
         if collectives:
             largest = max(collectives, key=lambda run: (run.nodes > 1, run.ranks))
             layout = largest.ranks, largest.nodes
-        ranks, nodes = layout or self._assume_layout(runs)
+        if layout:
+            ranks, nodes = layout
+        else:  # the fewest ranks and nodes that the point-to-point runs imply
+            nodes = 2 if runs[INTER_NODE] else 1
+            per_node = 2 if runs[INTRA_NODE] else 1
+            ranks = nodes * per_node
+            self.assumptions.append(
+                f"ranks per node: {per_node} (see --ranks and --nodes)"
+            )
         per_node = ranks // nodes
         allreduce = self._fit_allreduces(collectives, per_node)
         links = self._links(runs, allreduce, per_node)
@@ -155,7 +163,8 @@ class ProfileImport:
                 )
             else:
                 collectives.append(_with_layout(run, layout))
-        if not (collectives or any(_has_link_runs(each) for each in runs.values())):
+        programs = {run.program for pair_runs in runs.values() for run in pair_runs}
+        if not collectives and programs.isdisjoint((OSU_LATENCY, OSU_BANDWIDTH)):
             raise ConfigError(
                 "the only all-reduce is given with --intra-node, but --nodes is above "
                 "1: give it with --from, or set --nodes 1"
@@ -218,18 +227,21 @@ class ProfileImport:
         self.skipped += [note for log in logs for note in log.notes]
         return [run for log in logs for run in log.runs]
 
-    def _assume_layout(self, runs: dict[str, list[BenchmarkRun]]) -> tuple[int, int]:
-        """Return the fewest ranks and nodes that point-to-point runs imply."""
-        nodes, per_node = (2 if runs[pair] else 1 for pair in (INTER_NODE, INTRA_NODE))
-        self.assumptions.append(f"ranks per node: {per_node} (see --ranks and --nodes)")
-        return nodes * per_node, nodes
-
     def _fit(
         self, description: str, runs: Sequence[BenchmarkRun], pair: str = ""
     ) -> OperationTimings:
         """Fit and record the timings of the runs of one program."""
-        _check_variants(runs)
-        name = f"{runs[0].program}, {description}"
+        # One fit must not mix libraries, or host and GPU buffers.
+        first = runs[0]
+        for run in runs:
+            if run.variant != first.variant:
+                raise ConfigError(
+                    f"{run.place}: this run of {run.program} uses {run.variant}, but "
+                    f"the one in {first.place} uses {first.variant}: give only the "
+                    "runs with the library and buffers that you train with"
+                )
+
+        name = f"{first.program}, {description}"
         timings = _fit_timings([point for run in runs for point in run.points])
         spread = timings.p90[-1] / timings.p10[-1]
         if spread > 1 + TOLERANCE:
@@ -238,7 +250,7 @@ class ProfileImport:
                 f"by a factor of {spread:.2g}: give only runs with the same ranks and "
                 "settings"
             )
-        if runs[0].program != OSU_BANDWIDTH and timings.sizes[0] > MAX_LATENCY_BYTES:
+        if first.program != OSU_BANDWIDTH and timings.sizes[0] > MAX_LATENCY_BYTES:
             self.warnings.append(
                 f"{name}: the sizes start at {format_exact_size(timings.sizes[0])}, so "
                 "the latency is not measured: start the benchmark at 8 bytes"
@@ -249,7 +261,7 @@ class ProfileImport:
                 "Gbit/s, so the bandwidth is extrapolated: run it up to larger sizes"
             )
         name += f", median of {len(runs)} runs" * (len(runs) > 1)
-        self.fits[name], self._subjects[name] = timings, (runs[0], pair)
+        self.fits[name], self._subjects[name] = timings, (first, pair)
         return timings
 
     def _fit_allreduces(
@@ -374,10 +386,6 @@ def _estimate_link(
     return replace(fastest, latency=min(estimate.latency for estimate in estimates))
 
 
-def _has_link_runs(runs: Sequence[BenchmarkRun]) -> bool:
-    return any(run.program in (OSU_LATENCY, OSU_BANDWIDTH) for run in runs)
-
-
 def _with_layout(run: BenchmarkRun, layout: tuple[int, int] | None) -> BenchmarkRun:
     """Return an all-reduce run with its numbers of ranks and nodes."""
     if run.nodes:
@@ -398,18 +406,6 @@ def _with_layout(run: BenchmarkRun, layout: tuple[int, int] | None) -> Benchmark
             f"all-reduce of {layout[0]} ranks: check the file and --ranks"
         )
     return replace(run, ranks=layout[0], nodes=layout[1])
-
-
-def _check_variants(runs: Sequence[BenchmarkRun]) -> None:
-    """Reject a mix of libraries, or of host and GPU buffers, in one fit."""
-    first = runs[0]
-    for run in runs:
-        if run.variant != first.variant:
-            raise ConfigError(
-                f"{run.place}: this run of {run.program} uses {run.variant}, but the "
-                f"one in {first.place} uses {first.variant}: give only the runs with "
-                "the library and buffers that you train with"
-            )
 
 
 def _check_largest_size(runs: Sequence[BenchmarkRun]) -> None:

@@ -138,22 +138,11 @@ def format_rma_progress(profile: MachineProfile) -> list[str]:
         for flavor, operations in flavors.items()
         for name, timing in operations.items()
     ]
-    return [
+    lines = [
         f"# {PROGRESS_TITLE}: operations on a target that computes for "
         f"{MS_PER_SECOND * profile.busy_target:g} ms",
         *format_table(rows),
-        *(f"# {pair}: {summary}" for pair, summary in _summarize_progress(profile)),
-        *(line for text in profile.remedies for line in _wrap_comment(text)),
     ]
-
-
-def _wrap_comment(text: str) -> list[str]:
-    return textwrap.wrap(text, WIDTH, initial_indent="# ", subsequent_indent="#   ")
-
-
-def _summarize_progress(profile: MachineProfile) -> list[tuple[str, str]]:
-    """Return the overall RMA progress verdict for each pair of ranks."""
-    summaries = []
     for pair, flavors in profile.busy.items():
         verdicts = {timing.verdict for timing in flavors[ALLOCATED].values()}
         if verdicts == {PASSIVE}:
@@ -162,8 +151,12 @@ def _summarize_progress(profile: MachineProfile) -> list[tuple[str, str]]:
             summary = "no: some operations wait until the target calls MPI"
         else:
             summary = "only with a progress thread"
-        summaries.append((pair, summary))
-    return summaries
+        lines.append(f"# {pair}: {summary}")
+    for text in profile.remedies:
+        lines += textwrap.wrap(
+            text, WIDTH, initial_indent="# ", subsequent_indent="#   "
+        )
+    return lines
 
 
 def format_codecs(profile: MachineProfile) -> list[str]:

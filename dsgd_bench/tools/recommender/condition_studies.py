@@ -209,10 +209,6 @@ def _without_saving(study: Study) -> Study:
     return structs.replace(study, trials=trials)
 
 
-def _is_control(trial: Trial) -> bool:
-    return ALGORITHMS[trial.algorithm.kind].control
-
-
 def _with_control(study: Study) -> Study:
     """Return the study with a control that uses the reference algorithm's optimizers.
 
@@ -257,7 +253,9 @@ def with_algorithm(trial: Trial, kind: str, settings: dict[str, Any]) -> Trial:
 
 def without_control(study: Study) -> Study:
     """Return the study without the trials of its control."""
-    trials = tuple(trial for trial in study.trials if not _is_control(trial))
+    trials = tuple(
+        trial for trial in study.trials if not ALGORITHMS[trial.algorithm.kind].control
+    )
     return structs.replace(study, trials=trials)
 
 

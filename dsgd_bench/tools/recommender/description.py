@@ -14,10 +14,12 @@ def describe_conditions(requested: Conditions, *, as_workers: bool = True) -> st
     overrides = (requested.latency, "s"), (requested.bandwidth, per_node)
     links = " and ".join(format_si(value, unit) for value, unit in overrides if value)
     network = f"{requested.profile} with {links}" if links else requested.profile
-    machine = [
-        f"{_describe_ranks(requested, as_workers=as_workers)} over {network}",
-        _describe_stragglers(requested),
-    ]
+    ranks = f"{requested.ranks} ranks"
+    if requested.gpus_per_node:
+        ranks = f"{requested.ranks} GPUs, {requested.gpus_per_node} per node,"
+    if requested.group_size > 1 and as_workers:
+        ranks += f" as {requested.workers} workers"
+    machine = [f"{ranks} over {network}", _describe_stragglers(requested)]
     if requested.link_bandwidth:
         bandwidth = format_si(requested.link_bandwidth, "bit/s")
         machine.append(f"{requested.slow_links} with a link of {bandwidth}")
@@ -33,15 +35,6 @@ def describe_conditions(requested: Conditions, *, as_workers: bool = True) -> st
         "" if requested.target is None else f"target loss {requested.target:g}",
     )
     return f"{', '.join(machine)}: {', '.join(filter(None, workload))}"
-
-
-def _describe_ranks(requested: Conditions, *, as_workers: bool) -> str:
-    text, gpus = f"{requested.ranks} ranks", requested.gpus_per_node
-    if gpus:
-        text = f"{requested.ranks} GPUs, {gpus} per node,"
-    if requested.group_size > 1 and as_workers:
-        text += f" as {requested.workers} workers"
-    return text
 
 
 def _describe_model(requested: Conditions) -> str:

@@ -155,7 +155,16 @@ def _measure(
     study = condition_studies.build_study(requested, 1)
     trial = study.trials[0]
     plan.estimate_costs(study)  # rejects a faulty problem before it is timed
-    path = _timing_path(trial, study_tuning.log_folder(setup.results, study.name))
+
+    problem_only = Trial(
+        ranks=1,
+        algorithm=AlgorithmSpec(""),
+        problem=trial.problem,
+        budget=BudgetSpec(),
+        inputs=tuple(file for file in trial.inputs if file.section == "problem"),
+    )
+    folder = study_tuning.log_folder(setup.results, study.name)
+    path = folder / f"gradient-time-{trial_id(problem_only)}.json"
     model_bytes, timing = plan.model_bytes(trial), _stored_timing(trial, path)
     seconds = requested.gradient_time or _emulated_seconds(requested)
     measured = replace(requested, gradient_time=seconds or timing.seconds)
@@ -197,17 +206,6 @@ def _emulated_seconds(requested: Conditions) -> float | None:
     trials = condition_studies.read_own_study(requested).trials
     times = {trial.compute.seconds for trial in trials}
     return (times.pop() or None) if len(times) == 1 else None
-
-
-def _timing_path(trial: Trial, folder: Path) -> Path:
-    problem_only = Trial(
-        ranks=1,
-        algorithm=AlgorithmSpec(""),
-        problem=trial.problem,
-        budget=BudgetSpec(),
-        inputs=tuple(file for file in trial.inputs if file.section == "problem"),
-    )
-    return folder / f"gradient-time-{trial_id(problem_only)}.json"
 
 
 def _stored_timing(trial: Trial, path: Path) -> GradientTiming:

@@ -1,7 +1,6 @@
 """Text tables and JSON output of a replay."""
 
 import json
-from collections.abc import Mapping
 from pathlib import Path
 
 from dsgd_bench.config import naming
@@ -37,6 +36,24 @@ def format_results(results: ReplayResults) -> list[str]:
         }
         for name, seconds in epoch_times(results)
     ]
+    cause_rows = [
+        {
+            "Cause": cause.name,
+            "s per epoch": format_number(cause.seconds),
+            "Share of replay": _format_percent(cause.seconds / results.replayed),
+        }
+        for cause in results.causes
+    ]
+    worker_rows = [
+        {
+            "Rank": results.recorded.name_workers([worker]).split()[1],
+            "Slowdown": f"{slowdown:.3g}x",
+            "Waiting caused, rank-s per epoch": format_number(waited),
+        }
+        for worker, (slowdown, waited) in enumerate(
+            zip(results.recorded.slowdowns, results.waited, strict=True)
+        )
+    ]
     return [
         f"# {naming.describe_trial(trace.trial)}, {trace.path}",
         f"# network: {results.network.name or 'from the trial'}",
@@ -44,12 +61,12 @@ def format_results(results: ReplayResults) -> list[str]:
         "",
         _describe_error(results),
         "",
-        *format_table(_cause_rows(results)),
+        *format_table(cause_rows),
         "",
         "The cost of a cause is the time saved by removing only that cause. Delays",
         "that mask each other are not counted, so the costs do not sum to the epoch.",
         "",
-        *format_table(_worker_rows(results)),
+        *format_table(worker_rows),
     ]
 
 
@@ -64,30 +81,6 @@ def _describe_error(results: ReplayResults) -> str:
     )
 
 
-def _cause_rows(results: ReplayResults) -> list[dict[str, str]]:
-    return [
-        {
-            "Cause": cause.name,
-            "s per epoch": format_number(cause.seconds),
-            "Share of replay": _format_percent(cause.seconds / results.replayed),
-        }
-        for cause in results.causes
-    ]
-
-
-def _worker_rows(results: ReplayResults) -> list[dict[str, str]]:
-    return [
-        {
-            "Rank": results.recorded.name_workers([worker]).split()[1],
-            "Slowdown": f"{slowdown:.3g}x",
-            "Waiting caused, rank-s per epoch": format_number(waited),
-        }
-        for worker, (slowdown, waited) in enumerate(
-            zip(results.recorded.slowdowns, results.waited, strict=True)
-        )
-    ]
-
-
 def _format_percent(fraction: float) -> str:
     return f"{100 * fraction:.1f} %".replace("-0.0", "0.0")
 
@@ -100,7 +93,9 @@ def write_json(path: Path, results: ReplayResults) -> None:
     ConfigError
         If the file cannot be written.
     """
-    recorded = results.recorded
+    recorded, what_if = results.recorded, dict(results.scenarios)
+    if "no slowdown" in what_if:  # also under the key that the first release used
+        what_if["nobody slow"] = what_if["no slowdown"]
     content = {
         "trace": str(recorded.trace.path),
         "trial": trial_id(recorded.trace.trial),
@@ -108,7 +103,7 @@ def write_json(path: Path, results: ReplayResults) -> None:
         "measured": recorded.epoch_seconds,
         "replayed": results.replayed,
         "error": results.error,
-        "what_if": _with_former_names(results.scenarios),
+        "what_if": what_if,
         "cost": {cause.name: cause.seconds for cause in results.causes},
         "slowness": recorded.slowdowns,
         "waited_for": results.waited,
@@ -117,11 +112,3 @@ def write_json(path: Path, results: ReplayResults) -> None:
         write_text(path, json.dumps(content, indent=1) + "\n")
     except OSError as error:
         raise ConfigError(f"--json {path} cannot be written: {error}") from None
-
-
-def _with_former_names(scenarios: Mapping[str, object]) -> dict[str, object]:
-    """Add the key that the first release used for the scenario without slowdown."""
-    former = (
-        {"nobody slow": scenarios["no slowdown"]} if "no slowdown" in scenarios else {}
-    )
-    return {**scenarios, **former}

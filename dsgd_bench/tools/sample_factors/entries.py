@@ -135,7 +135,14 @@ def make_entry(algorithm: Algorithm, row: RowScope) -> Entry:
                 f"{algorithm.rule}"
             )
         stated = {**algorithm.earlier_rules[row.rule], **stated}
-    _check_settings(algorithm, algorithm.convert_legacy_settings(stated))
+    for name, value in algorithm.convert_legacy_settings(stated).items():
+        if name not in algorithm.settings:
+            raise ConfigError(f"the algorithm has no setting {name!r:.40}")
+        try:
+            msgspec.convert(value, algorithm.settings[name][0])
+        except msgspec.ValidationError:
+            raise ConfigError(f"{name} cannot be {value!r:.40}") from None
+
     settings = complete_settings(algorithm, stated)
     setup = _setup(algorithm, settings, row.workers)
     period = row.period or max(
@@ -150,13 +157,3 @@ def make_entry(algorithm: Algorithm, row: RowScope) -> Entry:
     )
     method = method_of(algorithm, settings, row.workers)
     return Entry(row, settings, method, point_of(settings, row.workers, regime))
-
-
-def _check_settings(algorithm: Algorithm, settings: Mapping[str, Any]) -> None:
-    for name, value in settings.items():
-        if name not in algorithm.settings:
-            raise ConfigError(f"the algorithm has no setting {name!r:.40}")
-        try:
-            msgspec.convert(value, algorithm.settings[name][0])
-        except msgspec.ValidationError:
-            raise ConfigError(f"{name} cannot be {value!r:.40}") from None

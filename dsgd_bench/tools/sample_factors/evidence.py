@@ -179,7 +179,8 @@ class Evidence:
             for remark in self._remarks(row, workers):
                 lines[row.path, remark].append(row.line)
         return [
-            f"{path}, {_format_lines(numbers)}: {remark}."
+            f"{path}, {inflect('line', len(numbers))} "
+            f"{join_first(numbers, 4, last=' ')}: {remark}."
             for (path, remark), numbers in lines.items()
         ]
 
@@ -261,10 +262,6 @@ def _assumptions(algorithm: Algorithm, row: RowScope) -> list[str]:
             "long training"
         )
     return remarks
-
-
-def _format_lines(numbers: list[int]) -> str:
-    return f"{inflect('line', len(numbers))} {join_first(numbers, 4, last=' ')}"
 
 
 def _is_published(entry: Entry, workers: int) -> bool:

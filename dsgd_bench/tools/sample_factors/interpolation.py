@@ -150,7 +150,11 @@ def _from_neighbors(
         return replace(beyond(point, [each.point for each in bounded]), milder=highest)
     if milder:
         return _between(milder, harsher, point, source)
-    return _below(harsher, point, source)
+    # Take the nearest harsher entry. Being milder is no evidence for less than 1.
+    upper = min(harsher, key=lambda entry: sum(excess(entry.point, point)))
+    text = f"at most the factor measured with {describe(upper.point)}"
+    value, high = max(upper.row.value, 1.0), max(upper.row.high, 1.0)
+    return Factor(value, 1.0, high, source, text, is_bound=True)
 
 
 def _is_comparable(entry: Entry, settings: Mapping[str, Any]) -> bool:
@@ -227,17 +231,3 @@ def _between(
     text = f"interpolated between ({describe(a.point)}) and ({describe(b.point)})"
     is_harsher_value = share == 1 and not on_line and value > a.row.value
     return Factor(value, low, high, source, text, is_bound=is_harsher_value)
-
-
-def _below(harsher: Sequence[Entry], point: Point, source: Source) -> Factor:
-    """Take the nearest harsher entry. Being milder is no evidence for less than 1."""
-    upper = min(harsher, key=lambda each: sum(excess(each.point, point)))
-    text = f"at most the factor measured with {describe(upper.point)}"
-    return Factor(
-        max(upper.row.value, 1.0),
-        1.0,
-        max(upper.row.high, 1.0),
-        source,
-        text,
-        is_bound=True,
-    )

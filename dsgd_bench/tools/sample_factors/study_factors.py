@@ -76,7 +76,13 @@ class EfficiencyStudy:
         self._measured: dict[str, TunedResult] = {}
         self._warnings: list[str] = []
         for comparison in self._comparisons:
-            self._warn_of_repeated_data(comparison)
+            trial, epoch = comparison.baselines[0].trial, comparison.workload.samples
+            if (epochs := _repeated_epochs(trial, epoch)) is not None:
+                self._warn(
+                    f"the budget repeats the data ({epochs:.3g} epochs of "
+                    f"{epoch:,} samples), so the factors may not hold for training on "
+                    "fresh samples: use more data, or lower study.budget"
+                )
 
     def describe_cost(self) -> str:
         """Describe the cost of all searches, if no ladder has to be extended."""
@@ -197,37 +203,25 @@ class EfficiencyStudy:
                 curve.rows.append(row)
             curves.append(curve)
             rungs = [rung_task(ladder.baseline, rung) for rung in sorted(ladder.rungs)]
-            self._warn_of_long_rung(comparison, rungs[-1].trial)
+            trial, epoch = comparison.baselines[0].trial, comparison.workload.samples
+            epochs = _repeated_epochs(rungs[-1].trial, epoch)
+            if epochs and not _repeated_epochs(trial, epoch):
+                self._warn(
+                    f"the baseline's longest run repeats the data ({epochs:.3g} "
+                    "epochs), so bounds and factors below 1 may be too low: use more "
+                    "data"
+                )
             if kink := ladder.kink:
                 self._warn(
                     f"the baseline is worse after {kink[1]} steps than after "
                     f"{kink[0]}, so factors that are read there are unreliable: raise "
                     "tune.trials, or decay the learning rate with optimizer.schedule"
                 )
-            epoch = comparison.workload.samples
             for task in [*rungs, *_tasks(comparison)]:
                 for message in _search_warnings(task, self._result(task), epoch):
                     self._warn(message)
         ordered = tuple(rows[id(each)] for each in self._configurations)
         return Efficiency(ordered, tuple(curves), tuple(self._warnings))
-
-    def _warn_of_repeated_data(self, comparison: Comparison) -> None:
-        trial, epoch = comparison.baselines[0].trial, comparison.workload.samples
-        if (epochs := _repeated_epochs(trial, epoch)) is not None:
-            self._warn(
-                f"the budget repeats the data ({epochs:.3g} epochs of "
-                f"{epoch:,} samples), so the factors may not hold for training on "
-                "fresh samples: use more data, or lower study.budget"
-            )
-
-    def _warn_of_long_rung(self, comparison: Comparison, longest: Trial) -> None:
-        trial, epoch = comparison.baselines[0].trial, comparison.workload.samples
-        epochs = _repeated_epochs(longest, epoch)
-        if epochs and not _repeated_epochs(trial, epoch):
-            self._warn(
-                f"the baseline's longest run repeats the data ({epochs:.3g} epochs), "
-                "so bounds and factors below 1 may be too low: use more data"
-            )
 
     def _warn(self, message: str) -> None:
         if message not in self._warnings:

@@ -56,7 +56,13 @@ def _declared_ranges(trial: Trial, space: SearchSpace) -> dict[str, Range]:
     declared |= {f"algorithm.{name}": range_ for name, range_ in space.settings.items()}
     ranges = {key: _checked(key, range_, types) for key, range_ in declared.items()}
     if PERIOD in ranges:
-        ranges[PERIOD] = _at_most(ranges[PERIOD], _longest_period(trial))
+        period, longest = ranges[PERIOD], _longest_period(trial)
+        ranges[PERIOD] = replace(
+            period,
+            low=min(period.low, longest),
+            high=min(period.high, longest),
+            maximum=min(period.maximum, longest),
+        )
     return ranges
 
 
@@ -73,15 +79,6 @@ def _longest_period(trial: Trial) -> float:
         budget.seconds / step_seconds if budget.seconds and step_seconds else math.inf,
     )
     return math.inf if math.isinf(steps) else max(1, int(steps) // MIN_EXCHANGES)
-
-
-def _at_most(range_: Range, bound: float) -> Range:
-    return replace(
-        range_,
-        low=min(range_.low, bound),
-        high=min(range_.high, bound),
-        maximum=min(range_.maximum, bound),
-    )
 
 
 def _checked(key: str, range_: Range, types: dict[str, Any]) -> Range:

@@ -111,19 +111,17 @@ class RunLog(Generic[Result]):
             return self._first_crossings[key]  # there is nothing to cross
         if key not in self._results:
             self._results[key] = run(trial, limit)
-            self._append(LoggedRun(*key, trial.seed, settings, self._results[key]))
+            logged = LoggedRun(*key, trial.seed, settings, self._results[key])
+            try:
+                with self._path.open("ab") as file:
+                    file.write(self._separator + msgspec.json.encode(logged) + b"\n")
+            except OSError as error:
+                raise TraceError(
+                    f"cannot write {self._path} ({error.strerror}): free some space "
+                    "there, or choose another --results folder"
+                ) from None
+            self._separator = b""
         return self._results[key]
-
-    def _append(self, run: LoggedRun[Result]) -> None:
-        try:
-            with self._path.open("ab") as file:
-                file.write(self._separator + msgspec.json.encode(run) + b"\n")
-        except OSError as error:
-            raise TraceError(
-                f"cannot write {self._path} ({error.strerror}): free some space there, "
-                "or choose another --results folder"
-            ) from None
-        self._separator = b""
 
 
 def _key_of(trial: Trial, limit: float) -> RunKey:

@@ -2,7 +2,7 @@
 
 import zlib
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -43,9 +43,11 @@ def tuned_tables(
     # Conditions for which the study has no algorithm must not come back.
     keys += tuned.condition_keys(study.tables)
     algorithms, records = [], {}
-    for outcome, condition, name in zip(
-        outcomes, conditions, _record_names(outcomes), strict=True
-    ):
+    counts: Counter[str] = Counter()
+    for outcome, condition in zip(outcomes, conditions, strict=True):
+        kind = outcome.trial.algorithm.kind.partition("@")[0]
+        counts[kind] += 1
+        name = f"{kind}-{counts[kind]}"
         table = _algorithm_table(outcome)
         if when := {
             key: condition[key] for key in keys if condition.get(key) is not None
@@ -133,14 +135,6 @@ def _algorithm_table(outcome: SearchOutcome) -> Table:
         table, _, name = key.partition(".")
         tables[table][name] = value
     return {**tables["algorithm"], "optimizer": tables["optimizer"]}
-
-
-def _record_names(outcomes: Sequence[SearchOutcome]) -> Iterator[str]:
-    counts: Counter[str] = Counter()
-    for outcome in outcomes:
-        name = outcome.trial.algorithm.kind.partition("@")[0]
-        counts[name] += 1
-        yield f"{name}-{counts[name]}"
 
 
 def as_written(value: Any) -> Any:

@@ -233,14 +233,12 @@ class _Runs:
                 "the initial model already meets the target: choose a harder target"
             )
         self.results.append(result)
-        if self._prolongs(settings, result.unfinished_phase):
+        # The search may have made an unfinished phase longer than in one of the starts.
+        key = result.unfinished_phase
+        lengths = [start[key] for start in self._starts if start.get(key) is not None]
+        if lengths and (settings[key] or 0) > min(lengths):
             return RunResult(None, None)  # the algorithm never acted, so it cannot win
         return result
-
-    def _prolongs(self, settings: Settings, key: str) -> bool:
-        """Return whether a searched setting is above its value in one of the starts."""
-        lengths = [start[key] for start in self._starts if start.get(key) is not None]
-        return bool(lengths) and (settings[key] or 0) > min(lengths)
 
     def median_seconds(self, settings: Settings) -> float | None:
         """Return the median time to target on the study's seeds, if it is finite."""

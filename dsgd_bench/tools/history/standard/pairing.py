@@ -26,21 +26,6 @@ def align(
         If both have a benchmark's results, but none of the same definition or number
         of nodes.
     """
-    _check_common_version(before, after)
-    _check_common_definition(before, after)
-    _check_common_nodes(before, after)
-    by_nodes = all(
-        _has_one_shape([*filter(is_chosen, runs.rows)]) for runs in (before, after)
-    )
-
-    def rekey(runs: RunSet) -> RunSet:
-        rows = (rekeyed(x, by_nodes=by_nodes) if is_chosen(x) else x for x in runs.rows)
-        return replace(runs, rows=tuple(rows))
-
-    return rekey(before), rekey(after)
-
-
-def _check_common_version(before: RunSet, after: RunSet) -> None:
     earlier, later = ({*map(version_of, runs.rows)} - {0} for runs in (before, after))
     if earlier and later and earlier.isdisjoint(later):
         oldest = min(earlier | later)
@@ -51,31 +36,37 @@ def _check_common_version(before: RunSet, after: RunSet) -> None:
             f"standard-{oldest} to compare with version {oldest}"
         )
 
-
-def _check_common_definition(before: RunSet, after: RunSet) -> None:
-    earlier, later = (
+    old_definitions, new_definitions = (
         set(filter(None, map(describe_definition, runs.rows)))
         for runs in (before, after)
     )
-    if earlier and later and earlier.isdisjoint(later):
+    if old_definitions and new_definitions and not old_definitions & new_definitions:
         raise ConfigError(
-            f"{before.name} ({' and '.join(sorted(earlier))}) and {after.name} "
-            f"({' and '.join(sorted(later))}) are not comparable: run the benchmark "
-            "with the same size and settings on both machines"
+            f"{before.name} ({' and '.join(sorted(old_definitions))}) and {after.name} "
+            f"({' and '.join(sorted(new_definitions))}) are not comparable: run the "
+            "benchmark with the same size and settings on both machines"
         )
 
-
-def _check_common_nodes(before: RunSet, after: RunSet) -> None:
-    earlier, later = (
+    old_nodes, new_nodes = (
         sorted({run.trial.nodes for run in runs.rows if describe_definition(run)})
         for runs in (before, after)
     )
-    if earlier and later and set(earlier).isdisjoint(later):
+    if old_nodes and new_nodes and set(old_nodes).isdisjoint(new_nodes):
         raise ConfigError(
-            f"{before.name} (nodes: {', '.join(map(str, earlier))}) and {after.name} "
-            f"(nodes: {', '.join(map(str, later))}) have no node count in common: run "
-            "the benchmark on the same number of nodes"
+            f"{before.name} (nodes: {', '.join(map(str, old_nodes))}) and {after.name} "
+            f"(nodes: {', '.join(map(str, new_nodes))}) have no node count in common: "
+            "run the benchmark on the same number of nodes"
         )
+
+    by_nodes = all(
+        _has_one_shape([*filter(is_chosen, runs.rows)]) for runs in (before, after)
+    )
+
+    def rekey(runs: RunSet) -> RunSet:
+        rows = (rekeyed(x, by_nodes=by_nodes) if is_chosen(x) else x for x in runs.rows)
+        return replace(runs, rows=tuple(rows))
+
+    return rekey(before), rekey(after)
 
 
 def describe_definition(run: RunMetrics) -> str:

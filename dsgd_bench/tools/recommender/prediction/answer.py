@@ -1,7 +1,5 @@
 """The verdict of a prediction: the plan, its gain and its price."""
 
-from collections.abc import Iterator
-
 from dsgd_bench.io.phrases import inflect, pluralize
 from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
 from dsgd_bench.spec.model_size import format_count
@@ -25,28 +23,25 @@ MAX_NAMED_NODES = 4
 
 def describe_verdict(forecast: Forecast) -> str:
     """Return the recommendation, with its price beside the baseline's."""
-    return " ".join((_describe_choice(forecast), *_describe_risks(forecast)))
+    sentences = [_describe_choice(forecast)]
 
-
-def _describe_risks(forecast: Forecast) -> Iterator[str]:
-    """Yield the time that decided, and a riskier plan that may be faster.
-
-    Without them, a better machine that gets a safer plan would seem to be slower.
-    """
+    # Without the time that decided, and a riskier plan that may be faster, a better
+    # machine that gets a safer plan would seem to be slower.
     best, fastest = forecast.recommended, forecast.fastest
     is_cautious = not is_benchmark_row(best.plan.method, best.factor)
     if is_cautious and forecast.winner and (cautious := best.cautious_seconds):
-        yield (
+        sentences.append(
             f"With cautious assumptions it takes {format_duration(cautious)}, and plans"
             " are ranked by that time."
         )
     seconds = fastest.seconds
     if seconds and forecast.gain(fastest) > MIN_GAIN * forecast.gain(best):
-        yield (
+        sentences.append(
             f"A riskier plan, {fastest.name} on {describe_nodes(forecast, fastest)}, "
             f"is expected to take {format_duration(seconds.value)}, but may take "
             f"{format_duration(seconds.high)}."
         )
+    return " ".join(sentences)
 
 
 def _describe_choice(forecast: Forecast) -> str:

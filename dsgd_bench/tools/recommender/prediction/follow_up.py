@@ -11,9 +11,7 @@ from dsgd_bench.report.short_runs import MIN_PERIODS
 from dsgd_bench.spec.model_size import PRECISION_BYTES
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.tools.recommender import condition_studies
-from dsgd_bench.tools.recommender.conditions import Conditions
-from dsgd_bench.tools.recommender.prediction.cluster import SPEED_STEP, Cluster
-from dsgd_bench.tools.recommender.prediction.layout import WorkerLayout
+from dsgd_bench.tools.recommender.prediction.cluster import SPEED_STEP
 from dsgd_bench.tools.recommender.prediction.prediction import Prediction
 from dsgd_bench.tools.recommender.prediction.predictor import Forecast
 from dsgd_bench.tools.recommender.short_runs import confirmation
@@ -57,7 +55,9 @@ def write_efficiency_study(
     It trains the user's `workload`, or else the built-in transformer.
     """
     cluster, plan = forecast.cluster, undecided[0].plan
-    layout, given = plan.layout, _with_two_workers(forecast.conditions)
+    layout, given = plan.layout, forecast.conditions
+    if given.workers <= 1:  # a study needs two workers to compare algorithms
+        given = replace(given, ranks_per_worker=1)
     rarest = max(each.state.regime.gradients_per_exchange for each in undecided)
     steps = max(STEPS, MIN_PERIODS * round(rarest))
     batch = {"batch": math.ceil(GLOBAL_BATCH / layout.workers)}
@@ -71,6 +71,14 @@ def write_efficiency_study(
     inter_node = {"latency": link.latency, "bandwidth": link.bandwidth * share}
     seconds = plan.batch.tokens * cluster.length.seconds_per_token
     nbytes = cluster.model.trainable * PRECISION_BYTES[plan.method.precision]
+    # All slow workers get the mean slowdown of the slowest.
+    paces = cluster.paces(layout)
+    slow = [worker for worker, pace in enumerate(paces) if pace > SPEED_STEP]
+    stragglers: Table = {
+        "kind": "constant",
+        "ranks": slow or [0],
+        "factor": float(paces.max()),
+    }
     tables = {
         "study": {"ranks": layout.workers, "repeats": 4, "budget": {"steps": steps}},
         **own,
@@ -78,21 +86,9 @@ def write_efficiency_study(
             {"kind": each.kind, **each.plan.method.settings} for each in undecided
         ],
         "compute": machine["compute"] | {"seconds": seconds},
-        "slowdown": _stragglers(cluster, layout),
+        "slowdown": stragglers,
         "network": {"wire_bytes": nbytes, "inter_node": inter_node},
     }
     header = HEADER + OWN_MODEL_NOTE * (workload is None)
     text = f"{header}\n{to_toml.format_tables(tables)}"
     return confirmation.write_study(results, "efficiency", text)
-
-
-def _stragglers(cluster: Cluster, layout: WorkerLayout) -> Table:
-    """Return the slow workers of a layout, all at the mean slowdown of the slowest."""
-    paces = cluster.paces(layout)
-    slow = [worker for worker, pace in enumerate(paces) if pace > SPEED_STEP]
-    return {"kind": "constant", "ranks": slow or [0], "factor": float(paces.max())}
-
-
-def _with_two_workers(given: Conditions) -> Conditions:
-    """Return conditions that a study can compare algorithms under."""
-    return given if given.workers > 1 else replace(given, ranks_per_worker=1)

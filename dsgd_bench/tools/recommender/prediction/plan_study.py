@@ -15,7 +15,7 @@ from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
 from dsgd_bench.exchanges.collective.low_rank_allreduce import sent_fraction
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
-from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.spec.trial import Study
 from dsgd_bench.tools.recommender.prediction import step_time
 from dsgd_bench.tools.recommender.prediction.cluster import Cluster
 from dsgd_bench.tools.recommender.prediction.plan import Plan, PlanMethod
@@ -94,18 +94,16 @@ def write_timing_study(cluster: Cluster, prediction: Prediction, folder: Path) -
 
 def simulated_timing_study(cluster: Cluster, plans: Sequence[Plan]) -> Study:
     """Return the study that simulates the first steps of each plan."""
-    trials = tuple(_simulated_trial(cluster, plan) for plan in plans)
-    return Study("recommend-timing", Path("recommend-timing"), trials)
-
-
-def _simulated_trial(cluster: Cluster, plan: Plan) -> Trial:
-    """Return a trial whose gradient time includes the work within a worker."""
-    method = plan.method
-    added, _ = cluster.seconds_within(plan.layout, plan.batch)
-    added += step_time.payload_of(cluster, method).seconds / method.setup.every
-    tables = _tables(cluster, plan, SIMULATED_DIMENSION * FLOAT32_BYTES, added)
-    (trial,) = read_study(tables, {"study.repeats": 1}).trials
-    return structs.replace(trial, network=_network(cluster, plan))
+    trials = []
+    for plan in plans:
+        method = plan.method
+        # The gradient time includes the work within a worker.
+        added, _ = cluster.seconds_within(plan.layout, plan.batch)
+        added += step_time.payload_of(cluster, method).seconds / method.setup.every
+        tables = _tables(cluster, plan, SIMULATED_DIMENSION * FLOAT32_BYTES, added)
+        (trial,) = read_study(tables, {"study.repeats": 1}).trials
+        trials.append(structs.replace(trial, network=_network(cluster, plan)))
+    return Study("recommend-timing", Path("recommend-timing"), tuple(trials))
 
 
 def _network(cluster: Cluster, plan: Plan) -> NetworkSpec:

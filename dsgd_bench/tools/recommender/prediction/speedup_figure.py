@@ -3,7 +3,6 @@
 import math
 import textwrap
 
-from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter
 
@@ -26,9 +25,31 @@ def draw(sweep: Sweep, title: str) -> Figure:
     figure = Figure(figsize=(8.0, 5.0), layout="constrained")
     axes = figure.subplots()
     axes.axhline(1.0, color=style.TEXT_COLOR, label="best plain PyTorch")
-    kinds = _leading_algorithms(sweep)
+
+    # The winners lead, then the others that were searched at every bandwidth.
+    forecasts = sweep.forecasts[sweep.here], *sweep.forecasts.values()
+    kinds = [forecast.answer for forecast in forecasts if forecast.answer != REFERENCE]
+    kinds += [
+        prediction.kind for prediction in forecasts[0].ranked[:PLOTTED_ALGORITHMS]
+    ]
+    kinds = list(dict.fromkeys(kinds))[:MAX_ALGORITHMS]
     for kind, series in style.assign_styles(kinds).items():
-        _draw_series(axes, sweep, kind, series)
+        speedups = [
+            next((forecast.speedup(p) for p in forecast.ranked if p.kind == kind), None)
+            or UNRANKED
+            for forecast in sweep.forecasts.values()
+        ]
+        bandwidths, color = list(sweep.forecasts), series.color
+        values, low, high = zip(*speedups, strict=True)
+        axes.plot(
+            bandwidths, values, marker=series.marker, ms=4, color=color, label=kind
+        )
+        axes.fill_between(bandwidths, low, high, color=color, alpha=0.15, lw=0)
+        axes.vlines(bandwidths, low, high, color=color, alpha=0.4, lw=1)
+        for bandwidth, value in zip(bandwidths, values, strict=True):
+            if sweep.forecasts[bandwidth].answer == kind:
+                axes.plot(bandwidth, value, "o", color=color, ms=12, mfc="none")
+
     axes.axvline(sweep.here, color=style.TEXT_COLOR, ls=":", label="your network")
     axes.set(xscale="log", yscale="log", xlabel="bandwidth per node (Gbit/s)")
     axes.set_xlim(min(sweep.forecasts) / 1.3, max(sweep.forecasts) * 1.3)
@@ -47,29 +68,3 @@ def draw(sweep: Sweep, title: str) -> Figure:
 
 def _format_tick(bandwidth: float, _: int) -> str:
     return f"{bandwidth / 1e9:g}"
-
-
-def _leading_algorithms(sweep: Sweep) -> list[str]:
-    """Return the winners, then the others that were searched at every bandwidth."""
-    forecasts = sweep.forecasts[sweep.here], *sweep.forecasts.values()
-    kinds = [each.answer for each in forecasts if each.answer != REFERENCE]
-    kinds += [each.kind for each in forecasts[0].ranked[:PLOTTED_ALGORITHMS]]
-    return list(dict.fromkeys(kinds))[:MAX_ALGORITHMS]
-
-
-def _draw_series(
-    axes: Axes, sweep: Sweep, kind: str, series: style.SeriesStyle
-) -> None:
-    speedups = [
-        next((forecast.speedup(p) for p in forecast.ranked if p.kind == kind), None)
-        or UNRANKED
-        for forecast in sweep.forecasts.values()
-    ]
-    bandwidths, color = list(sweep.forecasts), series.color
-    values, low, high = zip(*speedups, strict=True)
-    axes.plot(bandwidths, values, marker=series.marker, ms=4, color=color, label=kind)
-    axes.fill_between(bandwidths, low, high, color=color, alpha=0.15, lw=0)
-    axes.vlines(bandwidths, low, high, color=color, alpha=0.4, lw=1)
-    for bandwidth, value in zip(bandwidths, values, strict=True):
-        if sweep.forecasts[bandwidth].answer == kind:
-            axes.plot(bandwidth, value, "o", color=color, ms=12, mfc="none")

@@ -57,22 +57,22 @@ class Timer:
         marks = isinstance(lowest_factor(method), Factor)
         payload = payload_of(cluster, method)
         work = Work(payload, samples, overheads, on_nics, marks=marks)
-        state = self._measure(_trial(cluster, plan), work)
-        last = state.step_seconds * method.setup.workers / layout.workers
-        computing = last * (1 - state.communication_share)
-        seconds = last + (passes - 1) * (computing + added)
-        share = 1 - passes * computing / seconds
-        return replace(state, step_seconds=seconds, communication_share=share)
 
-    def _measure(self, trial: Trial, work: Work) -> SteadyState:
-        samples = work.samples
+        # Plans with the same trial and work share one measurement.
+        trial = _trial(cluster, plan)
         scalars = trial, work.payload, work.nic_seconds, samples.persistence
         digest = hashlib.sha256(repr(scalars).encode())
         for array in samples.seconds, samples.factors, work.overheads:
             digest.update(array.tobytes())
         if (key := digest.digest()) not in self._states:
             self._states[key] = steady_state.measure(trial, work)
-        return self._states[key]
+        state = self._states[key]
+
+        last = state.step_seconds * method.setup.workers / layout.workers
+        computing = last * (1 - state.communication_share)
+        seconds = last + (passes - 1) * (computing + added)
+        share = 1 - passes * computing / seconds
+        return replace(state, step_seconds=seconds, communication_share=share)
 
 
 def payload_of(cluster: Cluster, method: PlanMethod) -> Payload:

@@ -92,14 +92,9 @@ def write_studies(
         texts = {UNTUNED: f"{UNTUNED_HEADER}\n{text}"}
     size = trial.network.wire_bytes if trial.network else 0
     if size and size != plan.model_bytes(trial):
-        texts[TIMING] = _timing_text(tables, size)
+        timing = _with_flat_baseline(timing_tables(tables, size))
+        texts[TIMING] = f"{TIMING_HEADER}\n{to_toml.format_tables(timing)}"
     return tuple(write_study(results, name, text) for name, text in texts.items())
-
-
-def _timing_text(tables: Table, model_bytes: int) -> str:
-    """Return the file of a study that times the algorithms of `tables` on MPI."""
-    timing = _with_flat_baseline(timing_tables(tables, model_bytes))
-    return f"{TIMING_HEADER}\n{to_toml.format_tables(timing)}"
 
 
 def _with_flat_baseline(tables: Table) -> Table:
@@ -109,15 +104,11 @@ def _with_flat_baseline(tables: Table) -> Table:
         return tables
     grouped = {tuned.WHEN: {"ranks_per_worker": size}}
     algorithms = [
-        table if _is_baseline(table["kind"]) else table | grouped
+        table if table["kind"] in (REFERENCE, OVERLAPPED_BASELINE) else table | grouped
         for table in tables["algorithm"]
     ]
     head = tables["study"] | {"ranks_per_worker": [1, size]}
     return tables | {"study": head, "algorithm": algorithms}
-
-
-def _is_baseline(kind: str) -> bool:
-    return kind in (REFERENCE, OVERLAPPED_BASELINE)
 
 
 def _workload_tables(workload: Study, algorithms: Sequence[Table]) -> Table:

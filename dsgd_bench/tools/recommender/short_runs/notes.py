@@ -54,25 +54,20 @@ def tuned(scenario: Scenario, selected: Selection) -> tuple[str, ...]:
             "Tuned, but no setting reached the target within "
             f"{format_number(selected.search_limit)} s: {', '.join(selected.outpaced)}."
         )
-    if selected.too_slow:
-        notes.append(_too_slow(selected))
+    if names := selected.too_slow:
+        excluded = (
+            f"all {len(names)} others" if len(names) > MAX_NAMES else ", ".join(names)
+        )
+        notes.append(
+            "Not tuned, because a clear win needs "
+            f"{format_number(selected.required_throughput)} gradients/s, which they "
+            f"miss even with their fastest settings: {excluded}."
+        )
     if not scenario.conditions.has_own_problem:
         notes.append(
             f"{OVERLAPPED_BASELINE} is AllReduce-SGD with overlap; they share a search."
         )
     return (*notes, *_workload(scenario))
-
-
-def _too_slow(selected: Selection) -> str:
-    names = selected.too_slow
-    excluded = (
-        f"all {len(names)} others" if len(names) > MAX_NAMES else ", ".join(names)
-    )
-    return (
-        "Not tuned, because a clear win needs "
-        f"{format_number(selected.required_throughput)} gradients/s, which they miss "
-        f"even with their fastest settings: {excluded}."
-    )
 
 
 def assumptions(requested: Conditions) -> Iterator[str]:

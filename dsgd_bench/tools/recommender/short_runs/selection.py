@@ -144,7 +144,17 @@ def select(
     tasks = search_tasks(study, options)
     setup.announce(run_time.describe_tuned(tasks, options, setup.jobs))
     folder = study_tuning.log_folder(setup.results, study.name)
-    screened, failed = _without_failures(screening.screen(tasks, folder, setup.jobs))
+
+    screened = screening.screen(tasks, folder, setup.jobs)
+    failed = []
+    for entrant in screened:
+        if error := entrant.timing.error:
+            label = naming.label(entrant.task.trial.algorithm)
+            failed.append(f"{label} failed: {error}")
+            if entrant.algorithm.reference:
+                raise ConfigError(failed[-1])
+    screened = [entrant for entrant in screened if not entrant.timing.error]
+
     timing = screening.describe(screened, rejected)
     show_timing(timing)
     selected = _tune_contenders(
@@ -220,18 +230,6 @@ def _inherited(
     return replace(
         outcome, task=entrant.task, trial=trial, record=record, seconds=seconds
     )
-
-
-def _without_failures(screened: Sequence[Entrant]) -> tuple[list[Entrant], list[str]]:
-    """Return the algorithms that were timed, and a message for each of the others."""
-    failed = []
-    for entrant in screened:
-        if error := entrant.timing.error:
-            label = naming.label(entrant.task.trial.algorithm)
-            failed.append(f"{label} failed: {error}")
-            if entrant.algorithm.reference:
-                raise ConfigError(failed[-1])
-    return [entrant for entrant in screened if not entrant.timing.error], failed
 
 
 def _tune(

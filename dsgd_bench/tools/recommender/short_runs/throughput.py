@@ -54,19 +54,17 @@ def time_trials(trials: Sequence[Trial], folder: Path, jobs: int) -> list[Timing
     calls = [(trials[index],) for index in missing]
     for position, timing in process_pool.map_unordered(time_trial, calls, jobs):
         timings[missing[position]] = timing
-        if not timing.error:
-            _store(timing, paths[missing[position]])
+        if timing.error:
+            continue
+        path = paths[missing[position]]
+        try:
+            files.write_text(path, msgspec.json.encode(timing).decode())
+        except OSError as error:
+            raise TraceError(
+                f"cannot write {path} ({error.strerror}): free some space there, or "
+                "choose another results folder"
+            ) from None
     return [timings[index] for index in range(len(trials))]
-
-
-def _store(timing: Timing, path: Path) -> None:
-    try:
-        files.write_text(path, msgspec.json.encode(timing).decode())
-    except OSError as error:
-        raise TraceError(
-            f"cannot write {path} ({error.strerror}): free some space there, or "
-            "choose another results folder"
-        ) from None
 
 
 def time_trial(trial: Trial) -> Timing:

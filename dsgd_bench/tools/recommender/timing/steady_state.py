@@ -150,25 +150,17 @@ def measure_trial(trial: Trial) -> SteadyState:
     problem = problems.make(trial.problem, trial.seed)
     nbytes = trial.network.wire_bytes or problem.dimension * problem.dtype.itemsize
     if ALGORITHMS[trial.algorithm.kind].balances:
-        trial, samples = _after_balancing(trial, samples)
+        # Time AllReduce-SGD with the gradient times that balancing arrives at.
+        batch, settings = trial.problem.batch, dict(trial.algorithm.settings)
+        limit = settings.pop("max_batch", None)
+        shares = np.array(divide_batch(batch * trial.ranks, 1 / samples.means, limit))
+        kind = REFERENCE
+        if buckets := settings.pop("buckets", 0):
+            kind, settings = OVERLAPPED_BASELINE, {"buckets": buckets}
+        trial = structs.replace(trial, algorithm=AlgorithmSpec(kind, settings))
+        samples = replace(samples, seconds=samples.seconds * shares[:, None] / batch)
     payload, overheads = Payload(nbytes, nbytes), np.zeros(trial.ranks)
     return measure(trial, Work(payload, samples, overheads, problem=problem))
-
-
-def _after_balancing(
-    trial: Trial, samples: GradientSamples
-) -> tuple[Trial, GradientSamples]:
-    """Return AllReduce-SGD with the gradient times that balancing arrives at."""
-    batch, settings = trial.problem.batch, dict(trial.algorithm.settings)
-    limit = settings.pop("max_batch", None)
-    shares = np.array(divide_batch(batch * trial.ranks, 1 / samples.means, limit))
-    kind = REFERENCE
-    if buckets := settings.pop("buckets", 0):
-        kind, settings = OVERLAPPED_BASELINE, {"buckets": buckets}
-    return (
-        structs.replace(trial, algorithm=AlgorithmSpec(kind, settings)),
-        replace(samples, seconds=samples.seconds * shares[:, None] / batch),
-    )
 
 
 def measure(trial: Trial, work: Work) -> SteadyState:
