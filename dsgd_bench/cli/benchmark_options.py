@@ -22,6 +22,9 @@ figures, then run: dsgd-bench report results/standard --figure-format pdf"""
 WIDER_TEMPLATE = "problem.width=256"
 """The setting that gives the workload template enough parameters to be ranked."""
 
+MAX_SECONDS_WITHOUT_UNIT = 10
+"""A longer gradient time without a unit is probably meant in milliseconds."""
+
 
 def _parse_parameters(text: str) -> int:
     count = model_size.parse_parameters(text)
@@ -33,6 +36,16 @@ def _parse_parameters(text: str) -> int:
             "dsgd-bench recommend, which shards large models"
         )
     return count
+
+
+def _parse_gradient_time(text: str) -> float:
+    seconds = argument_types.parse_duration(text)
+    if seconds > MAX_SECONDS_WITHOUT_UNIT and not text.strip()[-1].isalpha():
+        raise ConfigError(
+            f"{seconds:g} has no unit, and is unusually long in seconds: write "
+            f"{seconds:g}ms or {seconds:g}s"
+        )
+    return seconds
 
 
 def _parse_algorithm(text: str) -> str:
@@ -65,7 +78,7 @@ OPTIONS = {
     ),
     "--gradient-time": Shorthand(
         "compute.seconds",
-        argument_types.parse_duration,
+        _parse_gradient_time,
         "S",
         "time of one forward and backward pass over --batch, such as 0.25 or 250ms "
         "(default: measured for --workload, otherwise that of --size)",

@@ -29,6 +29,7 @@ from typing import Any
 
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.io import user_text
+from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.spec.source import HASH_DIGITS, PINNED_NAME_PATTERN, PluginSource
 
 REFERENCE = re.compile(
@@ -120,10 +121,13 @@ def load(name: str) -> Any:
             f"the source code of {name} is missing or has changed: run the trial from "
             "its trace, which contains the source"
         )
-    plugin = getattr(_import_source(digest), attribute, None)
+    module = _import_source(digest)
+    plugin = getattr(module, attribute, None)
     if plugin is None:
+        callables = [key for key, value in vars(module).items() if callable(value)]
         raise ConfigError(
             f"{_trusted_sources[digest].place} does not define {attribute}"
+            f"{did_you_mean(attribute, callables)}"
         )
     return plugin
 

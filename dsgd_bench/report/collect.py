@@ -354,7 +354,7 @@ def _try_open_trace(folder: TrialFolder) -> Trace | DsgdError:
 
 
 def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:
-    remedy = "specify a results folder written by dsgd-bench run"
+    remedy = "specify a results folder written by dsgd-bench run, simulate or submit"
     if not folder.exists():
         return f"{folder} does not exist: {remedy}"
     with suppress(TraceError, OSError):

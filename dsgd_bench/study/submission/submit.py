@@ -161,7 +161,7 @@ def plan_submission(
         **counts,
         notes=(
             *unknown_state_notes(job_records, job_states),
-            *_describe_benchmark(to_submit, submission.folder),
+            *_describe_benchmark(to_submit, submission),
             *([UNFIT_NOTE] if unfit and not reopened else []),
         ),
     )
@@ -176,10 +176,15 @@ def _requests_other_nodes(submission: Submission, folder: TrialFolder) -> bool:
     return False
 
 
-def _describe_benchmark(to_submit: Sequence[Trial], folder: Path) -> Iterator[str]:
-    """Yield notes on the trials that a pilot will omit, and on other sizes' results."""
+def _describe_benchmark(
+    to_submit: Sequence[Trial], submission: Submission
+) -> Iterator[str]:
+    """Yield notes on a benchmark's device, its omitted trials and its other sizes."""
     if not (sizes := {x.benchmark.size for x in to_submit if x.benchmark}):
         return
+    folder, slurm = submission.folder, submission.machine.slurm
+    if slurm and not slurm.gpus_per_node and to_submit[0].compute.device == "cpu":
+        yield "the jobs use no GPU: if the nodes have GPUs, set slurm.gpus_per_node"
     running = sum(map(len, split_alternatives(to_submit)))
     if running < len(to_submit):
         yield f"about {running} of these trials will run; the others have weaker forms"

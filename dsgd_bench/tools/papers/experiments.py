@@ -73,7 +73,10 @@ def observe(
             try:
                 inspect_workload(trial)
             except ConfigError as error:
-                raise ConfigError(f"{error}; --quick needs no download") from None
+                raise ConfigError(
+                    f"{error}; the whole test takes about one CPU-hour, and --quick "
+                    "needs no download"
+                ) from None
     observations = list(read_reference_table())
     for number, plan in enumerate(plans, 1):
         setup.announce(f"study {number} of {len(plans)}: {plan.tuned.name}")

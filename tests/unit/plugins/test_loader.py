@@ -101,6 +101,7 @@ def test_stored_source_is_trusted_only_if_unchanged_on_disk(tmp_path):
     [
         ("theirs.py:my_sgd", "", "there is no file theirs.py in"),
         ("mine.py:yours", SGD, "mine.py does not define yours"),
+        ("mine.py:mysgd", SGD, "does not define mysgd (did you mean 'my_sgd'?)"),
         ("code/mine.PY:my_sgd", "", "mine.PY must end in lowercase .py"),
         ("mine.py:my_sgd", "import nothing_like_it", "line 1, fails with ModuleNot"),
         ("mine.py:my_sgd", "\n1/0", "line 2, fails with ZeroDivisionError"),

@@ -215,6 +215,8 @@ def test_limits_follow_the_model_and_the_straggler(changes, limits):
         ("standard --parameters 70B", "memory"),
         ("standard --gradient-time -1", "not a number of seconds"),
         ("standard --gradient-time 3weeks", "not a number of seconds"),
+        ("standard --gradient-time 250", "write 250ms or 250s"),
+        ("standard --gradient-time 100,400ms", "write 100ms or 100s"),
         ("standard --batch 1.5", "whole number"),
         ("standard --batch 1,024", "commas separate"),
         ("standard --samples nan", "whole number"),

@@ -37,5 +37,8 @@ def test_submit_names_the_setting_that_wastes_gpus(
     changes = f"study.ranks={ranks}", f"algorithm.kind={kind}", "slowdown.kind=none"
     study = read_study("standard", ["benchmark.size=small", *changes])
     study = benchmark_targets.for_machine(study, machine)
-    warnings = submit.check_sizes(Submission(study, (), machine, path, tmp_path))
+    submission = Submission(study, (), machine, path, tmp_path)
+    warnings = submit.check_sizes(submission)
     assert [text.rpartition(": set ")[2] for text in warnings] == remedies
+    notes = submit.plan_submission(submission).notes
+    assert any("set slurm.gpus_per_node" in note for note in notes) == (gpus == 0)
