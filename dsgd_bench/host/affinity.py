@@ -66,12 +66,7 @@ def read_affinity(
     Among several NICs, UCX prefers those near the rank's cores, and ranks that are
     equally near to them take the same one (openucx/ucx#8401).
     """
-    cpu_numa = sorted(
-        int(node.name.removeprefix("node"))
-        for node in sysfs.glob("devices/system/node/node[0-9]*")
-        if placement.parse_cpu_list(read_text(node / "cpulist")).intersection(cpus)
-    )
-    nics = _find_fastest_nics(sysfs)
+    cpu_numa, nics = _find_numa_nodes(sysfs, cpus), _find_fastest_nics(sysfs)
     named = {
         item.strip().partition(":")[0]
         for name in NIC_VARIABLES
@@ -91,6 +86,14 @@ def read_affinity(
         nic=nic,
         nic_is_chosen=is_chosen,
         own_nic_numa=nics.get(nic),
+    )
+
+
+def _find_numa_nodes(sysfs: Path, cpus: Collection[int]) -> list[int]:
+    return sorted(
+        int(node.name.removeprefix("node"))
+        for node in sysfs.glob("devices/system/node/node[0-9]*")
+        if placement.parse_cpu_list(read_text(node / "cpulist")).intersection(cpus)
     )
 
 
