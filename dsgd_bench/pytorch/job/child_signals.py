@@ -4,6 +4,9 @@ Launchers and Slurm signal all processes, and a loader process that dies makes i
 raise. PyTorch replaces a loader's handler, so the signals are blocked instead, and a
 thread waits for SIGTERM. A spawned child runs this file before it has a search path, so
 the file imports no other module of the package.
+
+POSIX does not queue SIGTERM, so the rank's ``terminate()`` is lost if the child has not
+yet taken another sender's signal. At exit, the rank therefore repeats the call.
 """
 
 import multiprocessing
@@ -16,7 +19,7 @@ from functools import cache, partial
 from typing import Any
 
 POLL_SECONDS = 1.0
-"""Interval at which a child checks that its rank still runs."""
+"""Interval at which a child checks that its rank still runs, and vice versa."""
 
 HandledSignals = Callable[[], Collection[signal.Signals]]
 """Returns the signals that the rank survives at present."""
@@ -25,13 +28,17 @@ HandledSignals = Callable[[], Collection[signal.Signals]]
 def shield_forked_children(handled: HandledSignals) -> None:
     """Shield the children that are forked while SIGTERM is `handled`."""
 
+    def prepare() -> None:
+        if signal.SIGTERM in handled():
+            _end_daemons_at_exit()
+
     def shield() -> None:
         if signal.SIGTERM in handled():  # they inherit the handlers of other signals
             signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
             _start_waiting(os.getppid())
 
     if hasattr(signal, "sigtimedwait"):
-        os.register_at_fork(after_in_child=shield)
+        os.register_at_fork(before=prepare, after_in_child=shield)
 
 
 @cache
@@ -59,6 +66,7 @@ def _spawn(
     if not signals or not (is_server or "multiprocessing.spawn" in str(args[index])):
         return spawn(path, args, passfds)
     if signal.SIGTERM in signals:
+        _end_daemons_at_exit()
         call = f"['_enter_child']({os.getpid()}, is_server={is_server})"
         args[index] = f"__import__('runpy').run_path({__file__!r}){call}; {args[index]}"
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
@@ -66,6 +74,21 @@ def _spawn(
         return spawn(path, args, passfds)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+@cache
+def _end_daemons_at_exit() -> None:
+    # An atexit handler would run before a pool has shut down, and deadlock it.
+    multiprocessing.util.Finalize(None, _end_daemons, exitpriority=0)
+
+
+def _end_daemons() -> None:
+    """Terminate the daemons until they end; multiprocessing would try only once."""
+    while daemons := [p for p in multiprocessing.active_children() if p.daemon]:
+        for child in daemons:
+            child.terminate()
+        for child in daemons:
+            child.join(POLL_SECONDS)
 
 
 def _enter_child(rank: int, *, is_server: bool) -> None:
