@@ -197,3 +197,24 @@ def check_benchmark_options(arguments: argparse.Namespace) -> None:
         raise ConfigError(
             "--workload and --parameters both give the model: remove one of them"
         )
+
+
+def check_plugin_options(arguments: argparse.Namespace) -> None:
+    """Raise a `ConfigError` that names the option whose plug-in cannot be used."""
+    from dsgd_bench.algorithms import ALGORITHMS
+    from dsgd_bench.config import pinning, shipped
+    from dsgd_bench.spec.schema import did_you_mean
+
+    for flag, registry in (("--add", ALGORITHMS), ("--workload", None)):
+        for given in arguments.shorthands.get(flag, ()):
+            folder = shipped.study_file(arguments.study).parent
+            try:
+                name = pinning.resolve_name(registry, given, folder)
+                is_unknown = registry is not None and registry.get(name) is None
+            except ConfigError as error:
+                raise ConfigError(f"{flag} {given}: {error}") from None
+            if is_unknown:
+                raise ConfigError(
+                    f"{flag} {given}{did_you_mean(given, [*ALGORITHMS])} is not an "
+                    "algorithm: give FILE.py:NAME, or a name from dsgd-bench list"
+                )

@@ -5,8 +5,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from dsgd_bench.cli.benchmark_options import WIDER_TEMPLATE, check_benchmark_options
-from dsgd_bench.errors import LaunchError
+from dsgd_bench.cli import benchmark_options
+from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 
@@ -70,16 +70,21 @@ def read_named_study(
     from dsgd_bench.config.standard import benchmark_targets
     from dsgd_bench.study import allocation, loader
 
-    check_benchmark_options(arguments)
+    benchmark_options.check_benchmark_options(arguments)
     machine = read_machine(arguments)
     sizes, job = node_sizes or machine.node_sizes, node_sizes
     if arguments.nodes_of == "network":
         sizes = networks.node_sizes_of(arguments.profile)
     elif not job and (arguments.nodes_of == "job" or machine.local):
         job = allocation.find_allocation(machine)
-    study = loader.read_study(
-        arguments.study, [*arguments.set, *changes], node_sizes=sizes, allocation=job
-    )
+    overrides = [*arguments.set, *changes]
+    try:
+        study = loader.read_study(
+            arguments.study, overrides, node_sizes=sizes, allocation=job
+        )
+    except ConfigError:  # its message blames the study file
+        benchmark_options.check_plugin_options(arguments)
+        raise
     return benchmark_targets.for_machine(study, machine)
 
 
@@ -128,7 +133,8 @@ def _describe_uncovered(costs: "Sequence[TrialCost]") -> Iterator[str]:
         trial = cost.trial
         dimension = cost.model_bytes // (8 if trial.problem.dtype == "float64" else 4)
         if trial.marks_gradients and dimension < MIN_DIMENSION:
-            example = f" (for the unedited template, add --set {WIDER_TEMPLATE})"
+            setting = benchmark_options.WIDER_TEMPLATE
+            example = f" (for the unedited template, add --set {setting})"
             yield (
                 f"no algorithm will be ranked, because the model has only {dimension} "
                 f"parameters: use one with at least {MIN_DIMENSION:,}"

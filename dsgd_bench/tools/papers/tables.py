@@ -22,8 +22,9 @@ SIMULATED_NOTE = (
 )
 
 QUICK_NOTE = (
-    "Speedups are per epoch, and simulated on one seed. To test the claims about "
-    "accuracy as well, run the command without --quick."
+    "Speedups are per epoch, and simulated on one seed. Above and below name the "
+    "tolerance that a value misses; see docs/results/papers.md. To test the claims "
+    "about accuracy as well, run the command without --quick."
 )
 
 MEASURED_NOTE = (
