@@ -69,7 +69,7 @@ class Job:
         self._system, self._folder, self._stack = system, folder, stack
         self._log = folder / f"{system}.steps"
         self._log.write_text("")
-        with socket.create_server(("127.0.0.1", 0)) as probe:
+        with socket.create_server(("", 0)) as probe:  # free on all addresses
             self._address = f"127.0.0.1:{probe.getsockname()[1]}"
         if system == "torchft":
             self._run("lighthouse", ["-c", LIGHTHOUSE, self._address])

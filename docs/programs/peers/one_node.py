@@ -40,7 +40,7 @@ def connect() -> None:
     port = None
     if MPI.COMM_WORLD.rank == 0:
         with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
+            probe.bind(("", 0))  # free on all addresses
             port = probe.getsockname()[1]
     port = MPI.COMM_WORLD.bcast(port)
     os.environ["GLOO_SOCKET_IFNAME"] = "lo"

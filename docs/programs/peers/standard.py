@@ -64,7 +64,7 @@ def time_ddp() -> float:
 
     from dsgd_bench.problems.pytorch.large_models import resnet50
 
-    with socket.create_server(("127.0.0.1", 0)) as probe:
+    with socket.create_server(("", 0)) as probe:  # free on all addresses
         port = probe.getsockname()[1]
     address, world = f"tcp://127.0.0.1:{MPI.COMM_WORLD.bcast(port)}", MPI.COMM_WORLD
     torch.distributed.init_process_group(

@@ -24,6 +24,7 @@ from tests.integration.torch.scripted_jobs import (
     run_attempts,
 )
 from tests.support.paths import ROOT
+from tests.support.ports import reserved_port
 from tests.support.rank_jobs import PROGRAMS
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -291,9 +292,7 @@ def start_node(stack, folder, port, node):
 
 
 def test_a_node_joins_and_leaves_a_job_of_torchrun(tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    with ExitStack() as stack:
+    with reserved_port() as port, ExitStack() as stack:
         first = start_node(stack, tmp_path, port, 0)
         wait_until(lambda: read_log(tmp_path, "step"))
         second = start_node(stack, tmp_path, port, 1)
@@ -305,6 +304,16 @@ def test_a_node_joins_and_leaves_a_job_of_torchrun(tmp_path):
     steps = [each["step"] for each in read_log(tmp_path, "step", node=0)]
     assert steps == list(range(1, len(steps) + 1))
     assert len({each["start"] for each in read_log(tmp_path, "start")}) == 1
+
+
+@pytest.mark.ci
+def test_a_reserved_port_is_free_on_all_addresses():
+    with ExitStack() as stack:
+        for _ in range(500):
+            stack.enter_context(socket.create_server(("127.0.0.2", 0)))
+        for _ in range(500):
+            with reserved_port() as port, socket.create_server(("", port)) as store:
+                assert store.getsockname()[1] == port
 
 
 def create(algorithm="allreduce", **settings):

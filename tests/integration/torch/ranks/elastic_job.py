@@ -13,7 +13,6 @@ import json
 import os
 import re
 import signal
-import socket
 import sys
 import threading
 import time
@@ -34,6 +33,7 @@ from dsgd_bench.pytorch import (
 )
 from dsgd_bench.pytorch.elastic.restarts import Restarts
 from dsgd_bench.pytorch.job import world
+from tests.support.ports import reserved_port
 
 SAMPLES, GLOBAL_BATCH, EPOCHS = 120, 12, 3
 LR, DECAY = 0.5, 0.95
@@ -215,11 +215,6 @@ def batches(plan, sampler):
         sampler.set_epoch(epoch + 1)
 
 
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return probe.getsockname()[1]
-
-
 def set_rank_variables(rank, node, size, port, group):
     variables = {"RANK": rank, "GROUP_RANK": group, "WORLD_SIZE": size}
     variables |= {"LOCAL_RANK": node, "LOCAL_WORLD_SIZE": 1}
@@ -236,18 +231,19 @@ def fork_attempts(plan, run_rank, shares_memory=False):
     torch.optim.SGD([torch.zeros(1)]).step()  # it imports much of PyTorch
     gc.freeze()  # or each rank would take PyTorch apart at its end
     for attempt, (nodes, event) in enumerate(plan.attempts):
-        ranks, port = [], free_port()
-        for rank, node in enumerate(nodes):
-            if pid := os.fork():
-                ranks.append(pid)
-                continue
-            os.setsid()
-            log(plan, group=os.getpid())
-            group = 0 if shares_memory else rank
-            set_rank_variables(rank, node, len(nodes), port, group)
-            run_rank(plan, node, attempt, event)
-            sys.exit()
-        statuses = [os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid in ranks]
+        with reserved_port() as port:
+            ranks = []
+            for rank, node in enumerate(nodes):
+                if pid := os.fork():
+                    ranks.append(pid)
+                    continue
+                os.setsid()
+                log(plan, group=os.getpid())
+                group = 0 if shares_memory else rank
+                set_rank_variables(rank, node, len(nodes), port, group)
+                run_rank(plan, node, attempt, event)
+                sys.exit()
+            statuses = [os.waitstatus_to_exitcode(os.waitpid(x, 0)[1]) for x in ranks]
         log(plan, agent=os.getpid(), statuses=statuses)
 
 
