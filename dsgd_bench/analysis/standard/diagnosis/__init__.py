@@ -1,0 +1,1 @@
+"""Diagnosis of an uneven cluster: slow ranks, links and uplinks, by host."""

@@ -1,0 +1,69 @@
+"""The diagnosis of one job as data, which the advisor and the report read."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+
+class Fault(StrEnum):
+    """A kind of unevenness that no slowdown has injected."""
+
+    SLOW_RANK = "slow-rank"
+    SLOW_LINK = "slow-link"
+    HIGH_LATENCY = "high-latency"
+    SHARED_UPLINK = "shared-uplink"
+
+
+@dataclass(frozen=True)
+class Finding:
+    """One fault, and the hosts that have it.
+
+    Attributes
+    ----------
+    hosts : tuple of str
+        The hosts without which the fault would be gone; none for a shared uplink.
+    ranks : tuple of int
+        The affected ranks.
+    factor : float
+        Time of a gradient, a transfer or a round trip, relative to a healthy one.
+    groups : tuple of tuple of str
+        The hosts of each rack or site, if the fault separates groups of hosts.
+    trials : frozenset of str or None
+        Ids of the trials that ran during the fault; None if it lasted the whole job.
+    """
+
+    fault: Fault
+    hosts: tuple[str, ...]
+    ranks: tuple[int, ...]
+    factor: float
+    groups: tuple[tuple[str, ...], ...] = ()
+    trials: frozenset[str] | None = None
+
+
+@dataclass(frozen=True)
+class Diagnosis:
+    """The findings of one job size, and the speeds from which their costs follow.
+
+    Attributes
+    ----------
+    hosts : tuple of str
+        The host of each rank.
+    paces : tuple of float
+        Each rank's gradient time relative to a healthy rank's, which has exactly 1.
+        It is empty unless a rank is slow.
+    ring_rate : float
+        Bit/s per host on the slowest edge of the ring in rank order; 0 if unknown.
+    healthy_rate : float
+        The `ring_rate` to expect without the hosts that have a slow link.
+    host_order : tuple of str
+        An order of the hosts that crosses the uplinks less often, if there is one.
+    reordered_rate : float
+        The `ring_rate` to expect in that order.
+    """
+
+    hosts: tuple[str, ...] = ()
+    findings: tuple[Finding, ...] = ()
+    paces: tuple[float, ...] = ()
+    ring_rate: float = 0.0
+    healthy_rate: float = 0.0
+    host_order: tuple[str, ...] = ()
+    reordered_rate: float = 0.0
