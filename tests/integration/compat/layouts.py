@@ -70,12 +70,14 @@ def read_pinned():
     return json.loads(PINNED.read_text())
 
 
-def read_releases():
-    """Return for each section of the changelog whether it is released, newest first."""
-    headings = re.findall(
-        r"^## \[(.+)\] - (.+)", (ROOT / "CHANGES.md").read_text(), re.M
-    )
-    return {release: date != "unreleased" for release, date in headings}
+def read_releases(changelog=ROOT / "CHANGES.md"):
+    """Return for each version whether it is released, beginning with the coming one.
+
+    That has no number yet, and is called ``after`` the latest release. The next release
+    removes this name, and a name that is not listed counts as released.
+    """
+    released = re.findall(r"^## \[(.+)\] - \d", changelog.read_text(), re.M)
+    return {f"after {released[0]}": False} | dict.fromkeys(released, True)
 
 
 def find_refusal(name, layout, pinned, releases):

@@ -16,15 +16,13 @@ def with_layouts(pinned, found, releases):
     refusals = [layouts.find_refusal(*each, pinned, releases) for each in found.items()]
     if any(refusals):
         sys.exit("\n\n".join(filter(None, refusals)))
-    coming, is_released = next(iter(releases.items()))
+    coming = next(iter(releases))
     updated = dict(pinned)
     for name, layout in found.items():
         version, entry = layouts.version_of(name), pinned.get(name)
         if entry and version < entry["version"]:
             sys.exit(f"The version of the {name} has decreased: restore it")
         is_new = not entry or version > entry["version"]
-        if is_new and is_released:
-            sys.exit("Add a section '## [VERSION] - unreleased' to CHANGES.md first")
         since = coming if is_new else entry["since"]
         updated[name] = {"version": version, "since": since, "layout": layout}
     return updated

@@ -43,3 +43,17 @@ def test_an_unreleased_or_increased_version_is_pinned_anew(before):
     after = with_layouts(before, {"checkpoint": ["x"]}, RELEASES)
     assert after == {"checkpoint": pin("9.1.0")["checkpoint"] | {"layout": ["x"]}}
     assert not layouts.find_mismatch("checkpoint", ["x"], after, RELEASES)
+
+
+def test_the_next_release_freezes_an_unreleased_layout(tmp_path):
+    changelog = tmp_path / "CHANGES.md"
+    changelog.write_text("## [Unreleased]\n## [9.0.0] - 2030-01-01\n")
+    pinned = pin("9.0.0", checkpoint.SCHEMA - 1)
+    for layout in (["first"], ["second"]):
+        releases = layouts.read_releases(changelog)
+        pinned = with_layouts(pinned, {"checkpoint": layout}, releases)
+    changelog.write_text(
+        "## [Unreleased]\n## [9.0.1] - 2030-02-01\n## [9.0.0] - 2030-01-01\n"
+    )
+    with pytest.raises(SystemExit, match="is released"):
+        with_layouts(pinned, {"checkpoint": []}, layouts.read_releases(changelog))
