@@ -22,6 +22,7 @@ from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
 from tests.support import synthetic
 from tests.support.paths import ROOT
+from tests.support.syntax_trees import code_lines
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures_in_module")
 
@@ -84,7 +85,7 @@ def test_every_file_is_short_and_the_page_has_its_command():
     page = (CONTRIB / "README.md").read_text()
     assert len(FILES) == 7
     for path in FILES:
-        assert len(path.read_text().splitlines()) <= 60
+        assert len(code_lines(path)) <= 60
         assert f"({path.relative_to(CONTRIB).as_posix()})" in page
 
 

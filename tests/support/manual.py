@@ -65,4 +65,5 @@ def import_script(name):
         return importlib.import_module(name)
 
 
-DOCUMENTS = import_script("word_count").list_pages(ROOT)
+FOLDERS = ".", "configs", "contrib", "docs/*", "jobs", "jobs/emulate", "results"
+DOCUMENTS = sorted(path for name in FOLDERS for path in ROOT.glob(f"{name}/*.md"))
