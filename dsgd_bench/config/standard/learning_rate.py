@@ -1,0 +1,105 @@
+"""The learning rate and weight decay with which to start, given those of a DDP run.
+
+With n workers, the new global batch B and the DDP run's global batch B0:
+
+    optimizer                           learning rate       weight decay
+    SGD                                 x B / B0            unchanged
+    AdamW, on the mean gradient         x sqrt(B / B0)      unchanged
+    AdamW, on each worker's gradient    x sqrt(n B / B0)    / sqrt(n)
+
+The second moment of one worker's gradient is up to n times that of the mean. It
+shortens Adam's mean step by up to sqrt(n), but leaves the weight decay whole. OSGP also
+needs twice the weight decay, because its optimizer steps a numerator of half the model.
+
+The rule was chosen on tiny models, and is only a starting point.
+"""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.facts import Facts
+
+OptimizerName = Literal["adamw", "sgd"]
+
+
+@dataclass(frozen=True)
+class ScalingRule:
+    """The factors on a DDP run's learning rate and weight decay.
+
+    Attributes
+    ----------
+    optimizer : str
+        The user's optimizer.
+    local_adams : int
+        Number of Adam steps that are averaged; 1 if Adam sees the mean gradient.
+    applied_decay : float
+        Share of the optimizer's weight decay that acts on the model.
+    """
+
+    optimizer: OptimizerName
+    local_adams: int = 1
+    applied_decay: float = 1.0
+
+    def rate_factor(self, batch: float, present_batch: float) -> float:
+        """Return the factor on the learning rate; both global batches have one unit."""
+        ratio = self.local_adams * batch / present_batch
+        return ratio if self.optimizer == "sgd" else math.sqrt(ratio)
+
+    @property
+    def decay_factor(self) -> float:
+        """The factor on the weight decay, which does not depend on the batch."""
+        return 1 / (self.applied_decay * math.sqrt(self.local_adams))
+
+    def rate_formula(self, batch: int | str, present_batch: int | str = "B0") -> str:
+        """Return `rate_factor` as an expression, such as ``sqrt(4 * 512 / B0)``."""
+        ratio = f"{batch} / {present_batch}"
+        if self.local_adams > 1:
+            ratio = f"{self.local_adams} * {ratio}"
+        return ratio if self.optimizer == "sgd" else f"sqrt({ratio})"
+
+
+def scaling_rule(
+    kind: str,
+    optimizer: OptimizerName,
+    workers: int,
+    *,
+    settings: Mapping[str, Any] | None = None,
+    facts: Facts | None = None,
+) -> ScalingRule:
+    """Return the rule for an algorithm, of whose `workers` each may have many ranks.
+
+    `facts` are those of a plug-in, whose code is not loaded. Without them, a plug-in
+    gets the rule of all-reduce.
+    """
+    if kind in list(ALGORITHMS):
+        facts = ALGORITHMS[kind]
+    if facts is None or workers == 1:
+        return ScalingRule(optimizer)
+    has_local_adams = optimizer != "sgd" and _averages_local_updates(facts)
+    return ScalingRule(
+        optimizer,
+        local_adams=workers if has_local_adams else 1,
+        applied_decay=0.5 if _steps_half_the_model(kind, settings or {}) else 1.0,
+    )
+
+
+def _averages_local_updates(facts: Facts) -> bool:
+    """Return whether updates from single gradients are combined as training goes.
+
+    That excludes local steps, as in DiLoCo: a worker that trains alone for a period
+    cannot be assumed to tolerate a higher rate.
+    """
+    mixes_models = bool(facts.traits & {"consensus", "push-sum"})
+    gossips = mixes_models and facts.traffic != "all-reduce"
+    return gossips or "per-gradient-lr" in facts.traits
+
+
+def _steps_half_the_model(kind: str, settings: Mapping[str, Any]) -> bool:
+    """Return whether it is the default OSGP; with other settings the share varies."""
+    if kind != "osgp":
+        return False
+    declared = ALGORITHMS[kind].settings.items()
+    return all(settings.get(key, default) == default for key, (_, default) in declared)
