@@ -148,6 +148,7 @@ FORMER_NAMES = {
         "Report.status": "home=study_folder",
         "StudyStatus": "lines=fom_lines",
     },
+    "report.standard.hours": {"HoursReport": "advisor=advice"},
     "report.study": {"StudyReport": "cautions=warnings lines=configs"},
     "report.tables.table": {
         "ReportColumn": "key=sort_key",

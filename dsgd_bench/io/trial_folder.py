@@ -18,6 +18,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from dsgd_bench.io import files
+from dsgd_bench.io.omission_reason import OmissionReason
 
 READY, OMITTED, ERROR, STOPPED = "READY", "OMITTED", "ERROR", "STOPPED"
 """Marker files that record how a trial ended."""
@@ -241,16 +242,16 @@ class TrialFolder(Struct, frozen=True):
         return self.ready.exists() or self.omitted.exists()
 
     @property
-    def omission(self) -> str:
+    def omission(self) -> OmissionReason:
         """The reason why the trial was omitted; empty if it is not recorded."""
         try:
-            return files.read_text(self.omitted).strip()
+            return OmissionReason.read(files.read_text(self.omitted).strip())
         except OSError:
-            return ""
+            return OmissionReason.read("")
 
     def omit(self, reason: str) -> None:
         """Record that a benchmark leaves the trial out."""
-        files.write_text(self.omitted, reason + "\n")
+        files.write_text(self.omitted, OmissionReason.read(reason).serialize() + "\n")
 
     @property
     def reason(self) -> str:

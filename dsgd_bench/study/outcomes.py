@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec import structs
 
+from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.job import Job
@@ -158,7 +159,7 @@ class StudyOutcome:
 
     def record(self, trial: Trial, result: TrialResult, display: StudyDisplay) -> None:
         """Record and display the result of a trial."""
-        if result.reason.startswith(f"{PILOT_CAUSE}:"):
+        if OmissionReason.read(result.reason).cause == PILOT_CAUSE:
             self.finished += 1
             return
         self.countdown.complete(trial, has_finished=result == FINISHED)

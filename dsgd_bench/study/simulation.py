@@ -149,8 +149,8 @@ def _simulate_trial(
         folder.fail("interrupted: it will be simulated again")
         raise
     except omission.OmittedError as error:
-        folder.omit(str(error))
-        return omitted(str(error))
+        folder.omit(error.reason)
+        return omitted(error.reason)
     except DsgdError as error:
         reason = str(error)
     except MemoryError:

@@ -298,9 +298,9 @@ def run_trial(
 def _run_and_mark(run: TrialRun, fabric: "MpiFabric", folder: TrialFolder) -> None:
     try:
         finished = run(fabric)
-    except OmittedError as reason:
+    except OmittedError as error:
         if fabric.rank == 0:
-            folder.omit(str(reason))
+            folder.omit(error.reason)
         return
     if fabric.rank == 0 and finished:
         mark_finished(folder)

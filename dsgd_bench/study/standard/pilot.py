@@ -19,6 +19,7 @@ from dsgd_bench.config.standard.benchmark_forms import (
     is_pilot,
 )
 from dsgd_bench.errors import TraceError
+from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
@@ -75,7 +76,7 @@ class Pilot:
             return ""
         position, ranks = winner
         form = FORMS[position].per_node() if ranks > 1 else FORMS[position]
-        return f"{PILOT_CAUSE}: the stronger form is {form.name}"
+        return OmissionReason.create(PILOT_CAUSE, f"the stronger form is {form.name}")
 
     def _pilots_for(self, trial: Trial) -> list[Trial]:
         """Return the pilots that decide about a trial; none unless it has a rival."""

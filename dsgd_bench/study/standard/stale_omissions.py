@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 def is_dropped(folder: TrialFolder) -> bool:
     """Return whether a trial was omitted because its form has lost the pilot."""
-    return folder.omission.startswith(PILOT_CAUSE)
+    return folder.omission.cause == PILOT_CAUSE
 
 
 def did_not_fit(trial: Trial, folder: TrialFolder) -> bool:

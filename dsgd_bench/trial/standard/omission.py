@@ -15,6 +15,7 @@ from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.arrays import Device
 from dsgd_bench.errors import DsgdError, GpuMemoryError
 from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.problems import Problem
 from dsgd_bench.spec.benchmark import SLOW_LINK_FRACTION, BenchmarkSpec
 from dsgd_bench.spec.memory import format_gib
@@ -56,6 +57,10 @@ time."""
 
 class OmittedError(DsgdError):
     """Raised on all ranks of a trial that is not run; the message is the reason."""
+
+    def __init__(self, cause: str, detail: str, round_seconds: float = 0.0) -> None:
+        self.reason = OmissionReason.create(cause, detail, round_seconds)
+        super().__init__(str(self.reason))
 
 
 def admit(
@@ -132,7 +137,7 @@ def admit_simulated(trial: Trial, problem: Problem) -> None:
         _check_traffic(trial, _simulated_round_seconds(trial, problem))
     elif trial.ranks > MAX_SIMULATED_PEERS:
         raise OmittedError(
-            f"{SIZE}: takes too long to simulate above {MAX_SIMULATED_PEERS} workers"
+            SIZE, f"takes too long to simulate above {MAX_SIMULATED_PEERS} workers"
         )
 
 
@@ -146,7 +151,7 @@ def _never_waits(trial: Trial) -> bool:
 def _check_placement(nodes: Sequence[str], size: int) -> None:
     starts = range(0, len(nodes), size)
     if any(len(set(nodes[first : first + size])) > 1 for first in starts):
-        raise OmittedError(f"{PLACEMENT}: needs consecutive ranks on each node")
+        raise OmittedError(PLACEMENT, "needs consecutive ranks on each node")
 
 
 def _simulated_round_seconds(trial: Trial, problem: Problem) -> float:
@@ -183,9 +188,10 @@ def _training_bytes(trial: Trial, model_bytes: int, ranks: int) -> int:
 def _check_memory(needed: int, available: int, place: str, host: str) -> None:
     if needed > available:
         raise OmittedError(
-            f"{MEMORY}: needs {format_gib(needed)} {place} "
+            MEMORY,
+            f"needs {format_gib(needed)} {place} "
             f"({format_gib(available)} available on {host}); with more memory, "
-            "the same command runs what is missing"
+            "the same command runs what is missing",
         )
 
 
@@ -215,7 +221,9 @@ def _check_traffic(trial: Trial, seconds: float, remark: str = "") -> None:
     """Check the time of one round's traffic against the benchmark's limit."""
     if seconds > (limit := _round_limit(trial)):
         raise OmittedError(
-            f"{TRAFFIC}: needs {seconds:.3g} s per round (limit {limit:.3g} s){remark}"
+            TRAFFIC,
+            f"needs {seconds:.3g} s per round (limit {limit:.3g} s){remark}",
+            seconds,
         )
 
 

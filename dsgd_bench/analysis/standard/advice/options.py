@@ -1,0 +1,127 @@
+"""An option: one way to train, with its hours at every accumulation."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import NamedTuple, Self
+
+from dsgd_bench.analysis.standard.advice.assumptions import Assumptions
+from dsgd_bench.analysis.standard.advice.deployment import AS_MEASURED, Deployment
+from dsgd_bench.analysis.standard.advice.grid import GridEntry, Objection
+from dsgd_bench.analysis.standard.hours import law
+from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve, CurvePoint
+from dsgd_bench.analysis.standard.hours.targets import Target
+from dsgd_bench.config.standard.benchmark_forms import AlgorithmForm
+from dsgd_bench.config.standard.training_call import accepts_adam
+
+
+@dataclass(frozen=True)
+class Option:
+    """A form under one condition, in one deployment.
+
+    Attributes
+    ----------
+    measured : tuple of GridEntry
+        The measurements on which the curve rests.
+    handicap : float
+        Ratio of hours by which it must beat the other options of its row.
+    is_verified : bool
+        False for an added algorithm whose staleness no trial has measured.
+    """
+
+    form: AlgorithmForm
+    curve: BatchCurve
+    measured: tuple[GridEntry, ...] = ()
+    deployment: Deployment = AS_MEASURED
+    handicap: float = 1.0
+    is_verified: bool = True
+
+    def derive(
+        self, form: AlgorithmForm, curve: BatchCurve, deployment: Deployment
+    ) -> Self:
+        """Return a variant that has not run, and shares the scatter of these runs."""
+        runs = tuple(replace(entry, config=None) for entry in self.measured)
+        return replace(
+            self, form=form, curve=curve, measured=runs, deployment=deployment
+        )
+
+    def find_objection(self, target: Target) -> Objection | None:
+        """Return the reason why it cannot be advised, if there is one."""
+        if target.uses_adam and not accepts_adam(self.form):
+            return Objection.NEEDS_SGD
+        return None if self.is_verified else Objection.UNVERIFIED
+
+    def assess(self, point: CurvePoint, target: Target) -> GridEntry:
+        """Return the entry of a point, with the runs of the nearest measurement."""
+        nearest = min(
+            self.measured,
+            key=lambda entry: abs(entry.accumulation - point.accumulation),
+            default=GridEntry(self.form, 0.0),
+        )
+        model = self.curve.model
+        batch = point.accumulation * self.curve.batch
+        regime = model.workers, point.unseen, point.spread
+        delay_risk = 1.0
+        if self.curve.least_late is not None:
+            share = batch / target.critical_batch
+            cautious = law.evaluate_law(law.CAUTIOUS_CALIBRATION, *regime, share)
+            delay_risk = cautious.value / point.factor.value
+        return GridEntry(
+            self.form,
+            point.rate if point.is_derived else nearest.rate,
+            nearest.config,
+            factor=point.factor,
+            cost=point.hours,
+            runs=nearest.runs or nearest.all_runs,
+            remark=law.describe_extrapolation(
+                *regime, batch=batch, critical_batch=target.critical_batch
+            ),
+            accumulation=point.accumulation,
+            global_batch=point.global_batch,
+            ranks_per_worker=model.ranks_per_worker,
+            is_derived=point.is_derived,
+            unseen=point.unseen,
+            spread=point.spread,
+            delay_risk=delay_risk,
+            objection=self.find_objection(target),
+            deployment=self.deployment,
+        )
+
+
+class Choice(NamedTuple):
+    """An option at its best accumulation, and the hours by which it is chosen."""
+
+    option: Option
+    point: CurvePoint
+    hours: float
+
+
+def choose_options(
+    options: Iterable[Option], assumptions: Assumptions
+) -> dict[str, Choice]:
+    """Return the best option of each row; one that cannot be advised comes last."""
+    target = assumptions.target
+
+    def precedence(choice: Choice) -> tuple[bool, float]:
+        return choice.option.find_objection(target) is not None, choice.hours
+
+    best: dict[str, Choice] = {}
+    for option in options:
+        curve = option.curve
+        if assumptions.update_scale != 1.0:
+            update = assumptions.update_scale * curve.model.update
+            curve = curve.with_costs(update=update)
+        point = curve.find_best(target)
+        choice = Choice(option, point, option.handicap * point.weighted_hours)
+        row = option.form.row
+        best[row] = min(best.get(row, choice), choice, key=precedence)
+    return best
+
+
+def assess_rows(
+    options: Iterable[Option], assumptions: Assumptions
+) -> dict[str, GridEntry]:
+    """Return each row in its best option and accumulation."""
+    return {
+        row: choice.option.assess(choice.point, assumptions.target)
+        for row, choice in choose_options(options, assumptions).items()
+    }

@@ -1,0 +1,63 @@
+"""The reason why a benchmark has omitted a trial: a sentence, and its data.
+
+It is stored as the sentence and a line of JSON. Releases up to 0.6.0 stored only the
+sentence, from which the data are then recovered.
+"""
+
+import re
+from typing import Annotated, Self
+
+import msgspec
+
+_FORMER_ROUND = re.compile(r"traffic: needs (\d+(?:\.\d+)?(?:e[+-]\d\d)?) s per round")
+
+
+class _Data(msgspec.Struct):
+    cause: str
+    round_seconds: Annotated[float, msgspec.Meta(ge=0.0, le=1e100)] = 0.0
+
+
+class OmissionReason(str):
+    """The sentence "cause: detail".
+
+    Attributes
+    ----------
+    cause : str
+        ``memory``, ``traffic``, ``placement``, ``size`` or ``pilot``.
+    round_seconds : float
+        Time of one round of the trial's traffic if that is the cause, and otherwise 0.
+    """
+
+    __slots__ = ("cause", "round_seconds")
+
+    cause: str
+    round_seconds: float
+
+    @classmethod
+    def create(cls, cause: str, detail: str, round_seconds: float = 0.0) -> Self:
+        """Return a new reason."""
+        return cls._combine(f"{cause}: {detail}", _Data(cause, float(round_seconds)))
+
+    @classmethod
+    def read(cls, stored: str) -> Self:
+        """Return the reason that `serialize`, or an earlier release, has written."""
+        if isinstance(stored, cls):
+            return stored
+        sentence, _, last_line = stored.rpartition("\n")
+        try:
+            return cls._combine(sentence, msgspec.json.decode(last_line, type=_Data))
+        except (msgspec.DecodeError, UnicodeError):
+            found = _FORMER_ROUND.match(stored)
+            seconds = float(found[1]) if found else 0.0
+            return cls._combine(stored, _Data(stored.partition(":")[0], seconds))
+
+    def serialize(self) -> str:
+        """Return the text to store."""
+        data = msgspec.json.encode(_Data(self.cause, self.round_seconds))
+        return f"{self}\n{data.decode()}"
+
+    @classmethod
+    def _combine(cls, sentence: str, data: _Data) -> Self:
+        reason = cls(sentence)
+        reason.cause, reason.round_seconds = data.cause, data.round_seconds
+        return reason
