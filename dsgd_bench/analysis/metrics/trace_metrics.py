@@ -26,6 +26,7 @@ from dsgd_bench.analysis.metrics.run_record import (
     TrafficMetrics,
     WeightMetrics,
 )
+from dsgd_bench.analysis.metrics.sample_times import SampleTimes, measure_sample_times
 from dsgd_bench.analysis.metrics.staleness import loose_set_staleness
 from dsgd_bench.io.escape import printable
 from dsgd_bench.spec.target_margins import average_margins
@@ -172,6 +173,7 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
         (awaited_ranks >= 0) & (awaited_ranks < len(is_worker))
     ].astype(int)
     per_epoch = time_per_epoch(trace)
+    per_sample = measure_sample_times(trace) if trace.trial.benchmark else SampleTimes()
     return TimingMetrics(
         per_epoch=per_epoch,
         samples_per_second=trace.epoch_samples / per_epoch if per_epoch else None,
@@ -198,6 +200,10 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
         steady_seconds=step_time.steady_seconds(trace)
         if trace.trial.marks_gradients
         else {},
+        sample_seconds=per_sample.means,
+        sample_quartiles=per_sample.quartiles,
+        sample_errors=per_sample.errors,
+        injected_seconds=per_sample.injected,
     )
 
 

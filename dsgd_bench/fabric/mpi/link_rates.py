@@ -1,11 +1,9 @@
 """A quick measurement of the bandwidth that each rank gets while all ranks send."""
 
-from collections import Counter
-from collections.abc import Sequence
-
 import numpy as np
 
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
+from dsgd_bench.fabric.ring_orders import ring_order
 
 MIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES = 2**20, 16 * 2**20
 """Range of a message's size, which is the model's if that is within it."""
@@ -14,14 +12,9 @@ REPETITIONS, TIME_LIMIT_SECONDS = 4, 0.3
 """The fastest repetition counts. None starts after this time, except the second."""
 
 
-def ring_order(nodes: Sequence[str]) -> list[int]:
-    """Return the ranks in an order in which neighbors are on different nodes."""
-    seen: Counter[str] = Counter()
-    local_ranks = []
-    for node in nodes:
-        local_ranks.append(seen[node])
-        seen[node] += 1
-    return sorted(range(len(nodes)), key=local_ranks.__getitem__)
+def choose_message_bytes(model_bytes: int) -> int:
+    """Return the size of the messages that measure the links."""
+    return min(max(model_bytes, MIN_MESSAGE_BYTES), MAX_MESSAGE_BYTES)
 
 
 def measure_link_rates(fabric: MpiFabric, model_bytes: int) -> list[tuple[int, float]]:
@@ -29,7 +22,7 @@ def measure_link_rates(fabric: MpiFabric, model_bytes: int) -> list[tuple[int, f
     order, comm = ring_order(fabric.nodes()), fabric.comm
     position = order.index(fabric.rank)
     source, target = order[position - 1], order[(position + 1) % fabric.size]
-    nbytes = min(max(model_bytes, MIN_MESSAGE_BYTES), MAX_MESSAGE_BYTES)
+    nbytes = choose_message_bytes(model_bytes)
     sent, received = np.ones((2, nbytes), np.uint8)
     durations: list[float] = []
     while len(durations) < REPETITIONS:

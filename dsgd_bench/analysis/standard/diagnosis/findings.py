@@ -20,7 +20,8 @@ class Finding:
     Attributes
     ----------
     hosts : tuple of str
-        The hosts without which the fault would be gone; none for a shared uplink.
+        The hosts without which the fault would be gone; none for a shared uplink, or if
+        slow `links` involve all hosts.
     ranks : tuple of int
         The affected ranks.
     factor : float
@@ -29,6 +30,12 @@ class Finding:
         The hosts of each rack or site, if the fault separates groups of hosts.
     trials : frozenset of str or None
         Ids of the trials that ran during the fault; None if it lasted the whole job.
+    has_ended : bool
+        Whether the fault was gone in the last trials, or on the hosts of another job.
+    measured : float
+        The seconds of a sample or of a round trip, or the bit/s of a link or an uplink.
+    links : tuple of (str, str)
+        Senders and receivers of slow links, if it is unknown which end is at fault.
     """
 
     fault: Fault
@@ -37,6 +44,9 @@ class Finding:
     factor: float
     groups: tuple[tuple[str, ...], ...] = ()
     trials: frozenset[str] | None = None
+    has_ended: bool = False
+    measured: float = 0.0
+    links: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True)
@@ -46,7 +56,7 @@ class Diagnosis:
     Attributes
     ----------
     hosts : tuple of str
-        The host of each rank.
+        The host of each rank, in the job that ran the most trials.
     paces : tuple of float
         Each rank's gradient time relative to a healthy rank's, which has exactly 1.
         It is empty unless a rank is slow.
@@ -58,6 +68,14 @@ class Diagnosis:
         An order of the hosts that crosses the uplinks less often, if there is one.
     reordered_rate : float
         The `ring_rate` to expect in that order.
+    sample_seconds : tuple of float
+        Each rank's time per sample, during its fault if it has one; 0 if unknown.
+    link_rate : float
+        Bit/s of a healthy host's link; 0 if unknown.
+    host_rates : tuple of float
+        Bit/s of each distinct host's link, in the order of `hosts`; empty if unknown.
+    probe_failure : str
+        Why the random rings have no result, as a verb phrase.
     """
 
     hosts: tuple[str, ...] = ()
@@ -67,3 +85,7 @@ class Diagnosis:
     healthy_rate: float = 0.0
     host_order: tuple[str, ...] = ()
     reordered_rate: float = 0.0
+    sample_seconds: tuple[float, ...] = ()
+    link_rate: float = 0.0
+    host_rates: tuple[float, ...] = ()
+    probe_failure: str = ""

@@ -1,0 +1,64 @@
+"""The diagnosis of one job size, from the metrics and the provenance of its runs."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.standard.diagnosis.findings import Diagnosis, Finding
+from dsgd_bench.analysis.standard.diagnosis.rings import read_hosts
+from dsgd_bench.analysis.standard.diagnosis.simulated_links import (
+    diagnose_simulated_links,
+)
+from dsgd_bench.analysis.standard.diagnosis.slow_links import diagnose_links
+from dsgd_bench.analysis.standard.diagnosis.slow_ranks import diagnose_ranks
+
+
+def diagnose(runs: Sequence[RunMetrics]) -> Diagnosis:
+    """Return the diagnosis of the runs of one job size, which may be in any order.
+
+    Jobs on different hosts are diagnosed separately. The result has the findings of all
+    of them, and the speeds of the one with the most trials, or else of the latest.
+    """
+    finished = [run for run in runs if run.times.per_epoch]
+    jobs = defaultdict(list)
+    for run in sorted(finished, key=_start_order):
+        jobs[read_hosts(run)].append(run)
+    if not jobs:
+        return Diagnosis()
+    by_size = sorted(jobs, key=lambda hosts: len(jobs[hosts]))[::-1]
+    main, *others = (_diagnose_job(jobs[hosts], hosts) for hosts in by_size)
+    if not others:
+        return main
+
+    merged: dict[object, Finding] = {}
+    for diagnosis in main, *others:
+        whole_job = frozenset(run.trial.id for run in jobs[diagnosis.hosts])
+        for finding in diagnosis.findings:
+            key = finding.fault, finding.hosts, finding.groups, finding.links
+            has_ended = finding.has_ended or diagnosis is not main
+            first = merged.get(key) or replace(finding, has_ended=has_ended)
+            trials = (finding.trials or whole_job).union(first.trials or ())
+            is_lasting = len(trials) == len(finished)
+            merged[key] = replace(first, trials=None if is_lasting else trials)
+    return replace(main, findings=tuple(merged.values()))
+
+
+def _diagnose_job(runs: Sequence[RunMetrics], hosts: tuple[str, ...]) -> Diagnosis:
+    ranks = diagnose_ranks(runs, hosts)
+    if runs[0].fabric == "virtual":
+        links = diagnose_simulated_links(runs, hosts)
+    else:
+        links = diagnose_links(runs, hosts)
+    return replace(
+        links,
+        findings=ranks.findings + links.findings,
+        paces=ranks.paces,
+        sample_seconds=ranks.sample_seconds,
+    )
+
+
+def _start_order(run: RunMetrics) -> tuple[str, int, str]:
+    """Return a run's place in time; simulations do not depend on when they ran."""
+    started = "" if run.fabric == "virtual" else run.provenance.get("time_utc", "")
+    return str(started), run.trial.repeat, run.trial.id

@@ -1,0 +1,42 @@
+"""Host lists in Slurm's syntax, such as ``node[01-03,07]``."""
+
+import re
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+
+NUMBERED_NAME = re.compile(r"([\w.-]*[A-Za-z_.-])([0-9]{1,9})", re.ASCII)
+
+
+def format_hostlist(hosts: Iterable[str]) -> str:
+    """Return the distinct hosts as a host list that expands to the same order.
+
+    Only the final numbers of ordinary names are combined. The result is not quoted for
+    a shell.
+    """
+    entries = []
+    for prefix, members in groupby(dict.fromkeys(hosts), key=_find_prefix):
+        names = list(members)
+        if prefix and len(names) > 1:
+            numbers = [name.removeprefix(prefix) for name in names]
+            entries.append(f"{prefix}[{format_ranges(numbers)}]")
+        else:
+            entries += names
+    return ",".join(entries)
+
+
+def format_ranges(numbers: Sequence[str]) -> str:
+    """Return ``01-03,7`` for 01, 02, 03 and 7; a range is padded like its start."""
+    ranges: list[tuple[str, str]] = []
+    for number in numbers:
+        if ranges:
+            first, last = ranges[-1]
+            if number == str(int(last) + 1).zfill(len(first)):
+                ranges[-1] = first, number
+                continue
+        ranges.append((number, number))
+    return ",".join(low if low == high else f"{low}-{high}" for low, high in ranges)
+
+
+def _find_prefix(host: str) -> str:
+    match = NUMBERED_NAME.fullmatch(host)
+    return match[1] if match else ""

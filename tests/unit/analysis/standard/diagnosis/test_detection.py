@@ -1,0 +1,134 @@
+"""The diagnosis of modeled clusters with known faults."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from dsgd_bench.analysis.metrics.disturbance import Disturbance
+from dsgd_bench.analysis.metrics.run_record import TimingMetrics
+from dsgd_bench.analysis.standard.diagnosis.detection import diagnose
+from dsgd_bench.analysis.standard.diagnosis.findings import Diagnosis
+from tests.support.uneven_runs import LINK, Cluster
+
+HALFWAY = range(6, 12)
+
+FAULTS = {
+    "slow host": (Cluster(paces={2: 1.3}), "slow-rank n2"),
+    "one of two": (Cluster(2, paces={0: 2}), "slow-rank n0"),
+    "one node": (Cluster(1, 3, paces={1: 2}), "slow-rank n0"),
+    "slow majority": (Cluster(paces={0: 2, 1: 2, 3: 3}), "slow-rank n0 n1 n3"),
+    "one GPU": (Cluster(3, 4, paces={5: 2}), "slow-rank n1"),
+    "slow link": (Cluster(links={1: 0.1}), "slow-link n1"),
+    "link among three": (Cluster(3, links={1: 0.5}), "slow-link n1"),
+    "link among many": (Cluster(128, links={77: 0.56}), "slow-link n77"),
+    "alternate links": (Cluster(links={1: 0.3, 3: 0.5}), "slow-link n1 n3"),
+    "adjacent links": (Cluster(7, links={1: 0.3, 2: 0.5}), "slow-link n1 n2"),
+    "most links": (Cluster(5, links={0: 0.4, 2: 0.4, 3: 0.4}), "slow-link n0 n2 n3"),
+    "slow sender": (Cluster(senders={3: 0.3}), "slow-link n3"),
+    "one NIC": (Cluster(4, 4, nics={9: 0.25}), "slow-link n2"),
+    "distant host": (Cluster(far=(0,)), "high-latency n0"),
+    "distant site": (Cluster(7, far=(1, 4, 5)), "high-latency n1 n4 n5"),
+    "racks in order": (Cluster(racks=(0, 0, 1, 1)), "shared-uplink"),
+    "many racks": (Cluster(128, racks=(*range(8),) * 16, uplink=4), "shared-uplink"),
+    "link in a rack": (
+        Cluster(8, racks=(0, 0, 0, 0, 1, 1, 1, 1), links={2: 0.05}),
+        "slow-link n2; shared-uplink",
+    ),
+    "halfway": (
+        Cluster(paces={1: 2}, links={3: 0.25}, during=HALFWAY),
+        "slow-rank n1; slow-link n3",
+    ),
+}
+
+
+def summarize(runs):
+    return "; ".join(" ".join([x.fault, *x.hosts]) for x in diagnose(runs).findings)
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_a_fault_is_found_on_its_hosts(name):
+    cluster, expected = FAULTS[name]
+    assert summarize(cluster.run()[::-1]) == expected
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 3, 4, 7, 32])
+@pytest.mark.parametrize("noise", [0.02, 0.1, 0.3])
+def test_noise_is_not_a_finding(nodes, noise):
+    for seed, trials in enumerate([1, 2, 3, 6, 40]):
+        assert not summarize(Cluster(nodes, noise=noise).run(trials, seed=seed))
+
+
+def test_the_scatter_of_healthy_gpus_is_not_a_finding():
+    scatter = np.random.default_rng(0).normal(1, 0.05, 256).clip(0.86, 1.14)
+    assert not summarize(Cluster(64, 4, paces=dict(enumerate(scatter))).run())
+
+
+def test_runs_without_a_result_have_no_diagnosis():
+    crashed = [replace(run, times=TimingMetrics()) for run in Cluster().run(2)]
+    assert diagnose([]) == diagnose(crashed) == Diagnosis()
+
+
+def test_one_disturbed_trial_gives_the_paces():
+    [run] = Cluster(3, paces={1: 3}).run(1)
+    times = replace(run.times, disturbance=Disturbance(0.5, 0.5, "other processes"))
+    assert diagnose([replace(run, times=times)]).paces == (1, pytest.approx(3, 0.1), 1)
+
+
+@pytest.mark.parametrize("per_node", [1, 2])
+def test_the_rates_are_those_with_and_without_the_slow_link(per_node):
+    found = diagnose(Cluster(4, per_node, links={1: 0.1}).run())
+    rates = np.array([found.ring_rate, found.healthy_rate, *found.host_rates])
+    assert rates / LINK == pytest.approx([0.1, 1, 1, 0.1, 1, 1], rel=0.05)
+
+
+@pytest.mark.parametrize(
+    ("racks", "members", "uplink"),
+    [(2, 2, 0.5), (2, 2, 1), (2, 4, 2), (3, 2, 0.5), (3, 5, 1), (4, 4, 1), (2, 64, 8)],
+)
+def test_interleaved_racks_are_put_in_order(racks, members, uplink):
+    nodes = racks * members
+    cluster = Cluster(nodes, 2, racks=(*range(racks),) * members, uplink=uplink)
+    found = diagnose(cluster.run(3))
+    in_order = sorted(range(nodes), key=lambda node: node % racks)
+    assert found.host_order == tuple(f"n{node}" for node in in_order)
+    assert found.ring_rate == pytest.approx(LINK * uplink / members, rel=0.05)
+    assert found.reordered_rate == pytest.approx(LINK * min(uplink, 1), rel=0.05)
+
+
+@pytest.mark.parametrize("during", [HALFWAY, range(5), range(3, 8), range(3, 12)])
+@pytest.mark.parametrize("fault", [{"paces": {1: 2}}, {"links": {1: 0.3}}])
+def test_a_temporary_fault_names_its_trials(fault, during):
+    runs = Cluster(during=during, **fault).run()
+    [finding] = diagnose(runs).findings
+    assert finding.trials == {runs[index].trial.id for index in during}
+    assert (finding.hosts, finding.has_ended) == (("n1",), during.stop < 12)
+
+
+@pytest.mark.parametrize("during", [range(1), range(4, 6)])
+def test_a_brief_fault_is_not_a_finding(during):
+    assert not summarize(Cluster(paces={1: 2}, links={2: 0.3}, during=during).run())
+
+
+def test_results_without_a_probe_name_a_host_or_both_ends_of_a_link():
+    assert summarize(Cluster(links={1: 0.3}).run(probe=False)) == "slow-link n1"
+    [finding] = diagnose(Cluster(senders={1: 0.3}).run(probe=False)).findings
+    assert finding.links == (("n1", "n2"),)
+
+
+@pytest.mark.parametrize(
+    "record",
+    [{"failure": "timed out"}, "text", {"rings": [[]]}, {"rings": [[[9, 0, 0]] * 4]}],
+)
+def test_a_failed_probe_costs_only_its_own_findings(record):
+    runs = Cluster(links={1: 0.3}, far=(2,)).run(probe=record)
+    assert summarize(runs) == "slow-link n1"
+    assert diagnose(runs).probe_failure
+
+
+def test_a_fault_of_an_earlier_job_stays_with_its_host_and_its_trials():
+    earlier = Cluster(paces={1: 2}, name="old{}").run(4)
+    found = diagnose([*earlier, *Cluster().run()[4:]])
+    [finding] = found.findings
+    assert (found.hosts[1], found.paces, finding.hosts) == ("n1", (), ("old1",))
+    assert finding.trials == {run.trial.id for run in earlier}
