@@ -1,7 +1,9 @@
 """Output options of ``run``, ``simulate`` and ``report``: short or full, FOM lines."""
 
 import argparse
+from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dsgd_bench.io import printing
@@ -38,9 +40,32 @@ class OutputMode:
         fom = arguments.verbose or arguments.fom or is_read_by_programs
         return cls(full=arguments.verbose, fom=fom)
 
-    def lines(self, report: "Report") -> list[str]:
-        """Return the lines of the human-readable report."""
-        return (report.terminal() if self.full else report.brief()).split("\n")
+    def publish(
+        self,
+        report: "Report",
+        out: Path,
+        formats: Sequence[str] = (),
+        *,
+        every_figure: bool = False,
+    ) -> "Report":
+        """Print and write a report, the figures last; see `Report.write`."""
+        from dsgd_bench.report.tables.renderers import terminal_width
+
+        width = terminal_width()
+
+        def print_body() -> None:
+            _print_paragraphs(report.format_body(width, is_full=self.full))
+            printing.flush()
+
+        written = report.write(
+            out, formats, every_figure=every_figure, before_figures=print_body
+        )
+        _print_paragraphs(written.format_closing(width, is_full=self.full))
+        return written
+
+
+def _print_paragraphs(paragraphs: Sequence[str]) -> None:
+    printing.print_lines("\n".join(paragraphs).split("\n"))
 
 
 def add_output_options(command: argparse.ArgumentParser) -> None:

@@ -12,6 +12,7 @@ from dsgd_bench.cli.exit_codes import (
 from dsgd_bench.cli.output_options import OutputMode
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import printing
+from dsgd_bench.io.trial_folder import NOT_RUN, TrialOutcome
 
 if TYPE_CHECKING:
     from dsgd_bench.report.export.fom import Spelling
@@ -44,7 +45,6 @@ def report_outcome(
     """Report the available results and the failures; return the exit status."""
     from dsgd_bench import report
     from dsgd_bench.cli import skipped_trials
-    from dsgd_bench.config import report_settings
     from dsgd_bench.config.identity import trial_id
     from dsgd_bench.study.reuse import saved_models
 
@@ -53,11 +53,7 @@ def report_outcome(
     _print_failures(outcome)
     has_results = bool(outcome.finished or outcome.skipped)
     study_report = (
-        report.read_report(
-            outcome.folder,
-            former_names=study.former_names,
-            settings=report_settings.of_study(study),
-        )
+        report.read_report(outcome.folder, former_names=study.former_names)
         if has_results
         else report.Report((), "")
     )
@@ -66,14 +62,16 @@ def report_outcome(
     _print_study_figures(study, study_status, mllog=mllog, output=output)
     fully_written = True
     if has_results:
-        written = study_report.write(outcome.folder)
-        printing.print_lines(output.lines(written))
-        fully_written = written.complete
+        fully_written = output.publish(study_report, outcome.folder).complete
     printing.print_lines(saved_models.describe(study, outcome.folder))
+    # Another process may have ended a trial since this one found it locked.
+    states = [state for _, state in study_status.states]
+    unfinished = states.count(TrialOutcome.MISSING) + states.count(TrialOutcome.STOPPED)
+    locked = min(outcome.locked, unfinished)
     # These are last, so that nobody takes earlier results for a new measurement.
-    if outcome.locked:
+    if locked:
         printing.print_line(
-            f"{outcome.locked} trials are being run by another dsgd-bench process"
+            f"{locked} trials are being run by another dsgd-bench process"
         )
     if outcome.stopped:
         printing.print_line(
@@ -87,7 +85,7 @@ def report_outcome(
     if status in (0, TARGET_MISSED) and not fully_written:
         status = FAILED
     is_valid = status in (0, TARGET_MISSED)
-    if output.fom and not (is_valid and outcome.locked):  # those trials may yet fail
+    if output.fom and not (is_valid and locked):  # those trials may yet fail
         hashed = study_status.without_confirmations(planned)
         printing.print_lines([report.sentinel(is_valid, hashed)])
     return status
@@ -96,16 +94,12 @@ def report_outcome(
 def report_early(folder: Path, study: "Study") -> None:
     """Print and write the results so far, before trials that may end the MPI job."""
     from dsgd_bench import report
-    from dsgd_bench.config import report_settings
 
-    settings = report_settings.of_study(study)
     try:
-        found = report.read_report(
-            folder, former_names=study.former_names, settings=settings
-        )
+        found = report.read_report(folder, former_names=study.former_names)
     except TraceError:  # every trial so far was omitted
         return
-    printing.print_lines(PIPED_OUTPUT.lines(found.write(folder)))
+    PIPED_OUTPUT.publish(found, folder)
     printing.print_lines([EARLY_REPORT_NOTE])
     printing.flush()
 
@@ -129,7 +123,6 @@ def _print_study_figures(
 def _print_failures(outcome: "StudyOutcome") -> None:
     """Print each cause of failures once, with the rest of one trial's last output."""
     from dsgd_bench.config import naming
-    from dsgd_bench.io.trial_folder import NOT_RUN
     from dsgd_bench.study.ranks import trial_launch
 
     for reason in dict.fromkeys(reason for _, reason in outcome.failed):
@@ -163,7 +156,7 @@ def _exit_code(outcome: "StudyOutcome", study_status: "StudyStatus") -> int:
     """Return the exit status of a study (see `cli.dispatch.main`)."""
     if outcome.stopped:
         return STOPPED
-    if outcome.failed:
+    if outcome.failed or (outcome.locked and study_status.crashed):
         return FAILED
     if study_status.invalid:
         return VERIFICATION_FAILED

@@ -3,33 +3,19 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from msgspec import structs
+
 from dsgd_bench.config import sweep
-from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import schema
-from dsgd_bench.spec.benchmark import REPORT_FIELDS, BenchmarkSpec
-from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.spec.benchmark import REPORT_FIELDS, TRIAL_REPORT_FIELDS, BenchmarkSpec
+from dsgd_bench.spec.trial import Study
 
-ReportSettings = Mapping[str, float | None]
+ReportSettings = Mapping[str, Any]
 """Values by dotted key; None selects the default instead of the stored value."""
 
 KEYS = {f"benchmark.{name}": name for name in REPORT_FIELDS}
-"""The field of `BenchmarkSpec` for each key."""
-
-
-class ModelSettings(dict[str, float | None]):
-    """The settings of a study, which leave other models in its folder as they are."""
-
-    def __init__(self, trial: Trial) -> None:
-        super().__init__(of_benchmark(trial.benchmark) if trial.benchmark else {})
-        self.model = own_model.identify(trial.flat())
-
-
-def select(settings: ReportSettings, trial: own_model.Settings) -> ReportSettings:
-    """Return the `settings` if they apply to a trial's model, and otherwise none."""
-    if isinstance(settings, ModelSettings):
-        return settings if settings.model == own_model.identify(trial) else {}
-    return settings
+"""The name in `REPORT_FIELDS` of each key."""
 
 
 def reject_without_hours(settings: ReportSettings) -> None:
@@ -70,11 +56,26 @@ def read_changes(changes: Sequence[str] | Mapping[str, Any]) -> ReportSettings:
     return settings
 
 
+def read_known(values: Mapping[str, Any]) -> ReportSettings:
+    """Return every setting from dotted `values`, or raise a `ConfigError`."""
+    settings: dict[str, Any] = dict.fromkeys(KEYS)
+    for key, name in KEYS.items():
+        if values.get(key) is not None:
+            settings[key] = schema.read_value(values[key], REPORT_FIELDS[name], key)
+    return settings
+
+
 def of_study(study: Study) -> ReportSettings:
-    """Return the settings of a study, for the report of a command that runs it."""
-    return ModelSettings(study.trials[0]) if study.trials else {}
+    """Return the settings of a study; none unless it is a benchmark."""
+    return of_table(study.tables["benchmark"]) if "benchmark" in study.tables else {}
 
 
-def of_benchmark(spec: BenchmarkSpec) -> ReportSettings:
+def of_table(table: Mapping[str, Any]) -> ReportSettings:
     """Return the settings of a ``[benchmark]`` table."""
-    return {key: getattr(spec, name) for key, name in KEYS.items()}
+    return read_known({key: table.get(name) for key, name in KEYS.items()})
+
+
+def apply_to_spec(spec: BenchmarkSpec, settings: ReportSettings) -> BenchmarkSpec:
+    """Return a trial's benchmark with those of the `settings` that it can store."""
+    values = {name: settings.get(f"benchmark.{name}") for name in TRIAL_REPORT_FIELDS}
+    return structs.replace(spec, **values)

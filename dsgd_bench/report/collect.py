@@ -25,6 +25,7 @@ from dsgd_bench.report.benchmark_answers import (
     SweptValue,
     separate_namesakes,
 )
+from dsgd_bench.report.latest_descriptions import LatestDescriptions
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import pending, trials, user_loop
@@ -84,6 +85,9 @@ class CollectedTrials:
         The words that distinguish the answer in its name.
     older_by : int
         Versions by which its benchmark precedes the newest one in the folder.
+    replaced : tuple of str
+        Labels of the folder's algorithms that are left out, because their plug-in has
+        been edited since.
     """
 
     folder: Path
@@ -107,6 +111,7 @@ class CollectedTrials:
     swept: tuple[SweptValue, ...] = ()
     variant: str = ""
     older_by: int = 0
+    replaced: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
@@ -145,15 +150,20 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
     studies: dict[tuple[object, ...], CollectedTrials] = {}
     examples: dict[tuple[object, ...], Trial] = {}
     found = {trial: trials.stored_trial_id(trial) for trial in trials.find(folder)}
-    found = {trial: name for trial, name in found.items() if ids is None or name in ids}
-    answers = AnswerKeys(map(trials.read_trial, found))
-    for trial, identifier in found.items():
+    selected = [trial for trial, name in found.items() if ids is None or name in ids]
+    is_whole = len(selected) == len(found) and TrialFolder(folder) not in found
+    latest = LatestDescriptions(selected, omits_replaced=is_whole)
+    answers = AnswerKeys(latest.trials.values())
+    for trial in latest.current:
         state = trial.outcome
         trace = _try_open_trace(trial)
         study_folder, fabric = trial.path.parent, _detect_fabric(trial, trace)
         loop = user_loop.is_user_loop(trial)
         settings = trace.trial if isinstance(trace, Trace) else trials.read_trial(trial)
-        key = study_folder, fabric, loop, answers.of(settings)
+        # Trials that ran again in other words must not count as further repeats.
+        wording = settings and settings.benchmark and settings.benchmark.definition
+        settings = latest.trials.get(trial, settings)
+        key = study_folder, fabric, loop, wording, answers.of(settings)
         collected = studies.setdefault(
             key, CollectedTrials(study_folder, fabric, user_loop=loop)
         )
@@ -162,7 +172,7 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
         if loop and state != TrialOutcome.FINISHED:
             state = TrialOutcome.FAILED  # a killed script leaves no marker file
         collected.states[trial] = state
-        collected.ids[trial] = identifier
+        collected.ids[trial] = found[trial]
         if state == TrialOutcome.FINISHED:
             _add_finished(collected, trial, trace)
         elif state == TrialOutcome.FAILED:
@@ -173,6 +183,10 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
             _add_unfinished(collected, trial, settings)
     if ids is None:
         _add_missing_trials(folder, list(studies.values()))
+    for collected in studies.values():
+        collected.rows = [latest.describe(collected.folder, x) for x in collected.rows]
+        collected.missing = latest.without_replaced(collected.folder, collected.missing)
+        collected.replaced = latest.list_replaced(collected.folder)
     ended = {TrialOutcome.FINISHED, TrialOutcome.FAILED, TrialOutcome.UNREADABLE}
     if not any(ended & set(study.states.values()) for study in studies.values()):
         raise TraceError(_no_results_message(folder, list(studies.values())))

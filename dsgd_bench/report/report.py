@@ -1,7 +1,7 @@
 """The `Report` of one or more results folders: reading, printing and writing it."""
 
 import shlex
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from importlib.util import find_spec
 from os import PathLike
@@ -60,6 +60,8 @@ if TYPE_CHECKING:
     from dsgd_bench.report.figures.drawing import RenderedFigure
 
 
+TEXT_FILES = (MARKDOWN, CSV, JSON, PAGE, SERVERS, VALIDATION)
+
 UNRELATED_FILE = "an existing file with that name is not from a report"
 
 
@@ -96,6 +98,13 @@ class Report:
             Line width in characters; by default the terminal's width.
         """
         width = renderers.terminal_width() if columns is None else columns
+        body = self.format_body(width, is_full=True)
+        return "\n".join([*body, *self.format_closing(width, is_full=True)])
+
+    def format_body(self, width: int, *, is_full: bool) -> list[str]:
+        """Return the part of `terminal` or `brief` that depends on no written file."""
+        if not is_full:
+            return list(brief.render(self.studies, width))
         parts = []
         for study in self._for_readers:
             parts += [*_format_results(study, width), ""]
@@ -104,8 +113,7 @@ class Report:
         for title, table, notes in supplementary.sections(self._for_readers):
             parts += [printable(f"{title}:"), renderers.render_text(table, width)]
             parts += [*(_wrap_warning(note, width, "  ") for note in notes), ""]
-        again = printable(f"to print this report again: {self.command} --verbose")
-        return "\n".join([*parts, *self._closing_lines(width), again])
+        return parts
 
     def brief(self, *, columns: int | None = None) -> str:
         """Return the short report: the answer, sorted tables, caveats, the page's path.
@@ -116,8 +124,8 @@ class Report:
             Line width in characters, at most 100; by default the terminal's width.
         """
         width = renderers.terminal_width() if columns is None else columns
-        parts = [*brief.render(self.studies, width), *self._closing_lines(width)]
-        return "\n".join([*parts, printable(f"full report: {self.command} --verbose")])
+        body = self.format_body(width, is_full=False)
+        return "\n".join([*body, *self.format_closing(width, is_full=False)])
 
     def summary(self, *, columns: int | None = None) -> str:
         """Return only the answers of `terminal`, its main tables and their caveats."""
@@ -131,13 +139,15 @@ class Report:
     def _for_readers(self) -> list[StudyReport]:
         return [study.for_readers for study in self.studies]
 
-    def _closing_lines(self, width: int) -> list[str]:
-        """Return the remarks, and the path of the page if it was written."""
+    def format_closing(self, width: int, *, is_full: bool) -> list[str]:
+        """Return the remarks, the page's path if it was written, and the command."""
         remarks = [_wrap_warning(remark, width) for remark in self.remarks]
         pages = [
             printable(f"report: {file}") for file in self.files if file.name == PAGE
         ]
-        return [*remarks, "", *pages] if remarks else pages
+        purpose = "to print this report again" if is_full else "full report"
+        lines = [*pages, printable(f"{purpose}: {self.command} --verbose")]
+        return [*remarks, "", *lines] if remarks else lines
 
     def write(
         self,
@@ -145,6 +155,7 @@ class Report:
         formats: Sequence[str] = (),
         *,
         every_figure: bool = False,
+        before_figures: Callable[[], None] | None = None,
     ) -> "Report":
         """Write tables, figures and the HTML page; return a report listing the files.
 
@@ -160,29 +171,31 @@ class Report:
             Figure formats in addition to PNG: ``"pdf"``, ``"pgf"``, ``"svg"``.
         every_figure : bool
             Whether to also draw the figures that are omitted by default.
+        before_figures : callable, optional
+            Called once the summaries are written, since figures can take minutes.
         """
         out = Path(out)
         remove_stale_scratch(out)
         remove_stale_scratch(out / FIGURES)
+        summaries = _render_summaries(self)
+        markdown = summary_files.to_markdown(self._for_readers, self.command, [])
+        failed = _write_texts(out, summaries)
+        _write_texts(out, {MARKDOWN: markdown})  # it gets its figures below
+        if before_figures:
+            before_figures()
         drawings, remarks = _draw_figures(
             self._for_readers, out / FIGURES, formats=formats, all_figures=every_figure
         )
         figures = [path for each in drawings for path in (each.path, *each.extra_files)]
-        files, failed = [], {}
-        for name, text in render_text_files(self, drawings, out).items():
-            if is_unrelated_file(out / name):
-                failed[name] = UNRELATED_FILE
-                continue
-            try:
-                out.mkdir(parents=True, exist_ok=True)
-                write_text(out / name, text)
-                files.append(out / name)
-            except OSError as error:
-                failed[name] = error.strerror or str(error)
+        pages = _render_pages(self, drawings, out)
+        failed |= _write_texts(out, pages)
+        names = [name for name in TEXT_FILES if name in summaries or name in pages]
+        files = [out / name for name in names if name not in failed]
         if failed:
+            unwritten = ", ".join(name for name in names if name in failed)
             reasons = "; ".join(dict.fromkeys(failed.values()))
             remarks.append(
-                f"{', '.join(failed)} cannot be written to {out} ({reasons}): fix this,"
+                f"{unwritten} cannot be written to {out} ({reasons}): fix this,"
                 " or choose another folder with --out."
             )
         return replace(
@@ -378,15 +391,26 @@ def read_report(
     if former_names is None:
         former_names = all(were_used(each.folder) for each in collected)
     settings = settings or {}
-    check_applicable(settings, [row for each in collected for row in each.rows])
+    runs = [row for each in collected for row in each.rows]
+    check_applicable(settings, runs)
     for each in collected:
         rows = with_critical_batch(each.rows, settings)
         rows = [respell(row, former=former_names) for row in rows]
         each.rows = with_original_labels(rows)
     studies = [*map(_analyze, sorted(collected, key=lambda study: study.order))]
-    options = (f"--set={key}={x:.12g}" for key, x in settings.items() if x)
+    options = _format_options(settings, runs)
     command = shlex.join(["dsgd-bench", "report", *map(str, folders), *options])
     return Report(tuple(_disambiguate_names(studies)), command)
+
+
+def _format_options(settings: ReportSettings, runs: Sequence[RunMetrics]) -> list[str]:
+    """Return an option for each setting that the results folders do not supply."""
+    options = []
+    for key, value in settings.items():
+        if value and any(run.trial.factors.get(key) != value for run in runs):
+            text = f"{value:.12g}" if isinstance(value, float) else value
+            options.append(f"--set={key}={text}")
+    return options
 
 
 def _analyze(collected: CollectedTrials) -> StudyReport:
@@ -463,14 +487,28 @@ def render_text_files(
     report: Report, drawings: Sequence["RenderedFigure"], out: Path
 ) -> dict[str, str]:
     """Return the contents of the report's text files, keyed by file name."""
+    texts = _render_summaries(report) | _render_pages(report, drawings, out)
+    return {name: texts[name] for name in TEXT_FILES if name in texts}
+
+
+def _render_pages(
+    report: Report, drawings: Sequence["RenderedFigure"], out: Path
+) -> dict[str, str]:
+    """Return the text files that show the figures."""
     figure_paths = [drawing.path.relative_to(out).as_posix() for drawing in drawings]
-    studies, command = report.studies, report.command
-    shown = [study.for_readers for study in studies]
+    shown = [study.for_readers for study in report.studies]
+    return {
+        MARKDOWN: summary_files.to_markdown(shown, report.command, figure_paths),
+        PAGE: page.render(shown, report.command, drawings),
+    }
+
+
+def _render_summaries(report: Report) -> dict[str, str]:
+    """Return the text files for programs."""
+    studies = report.studies
     texts = {
-        MARKDOWN: summary_files.to_markdown(shown, command, figure_paths),
         CSV: summary_files.to_csv(studies),
-        JSON: summary_files.to_json(studies, command),
-        PAGE: page.render(shown, command, drawings),
+        JSON: summary_files.to_json(studies, report.command),
     }
     loads = {study.name: study.loads for study in studies if study.loads}
     if loads:
@@ -478,6 +516,21 @@ def render_text_files(
     if simulator_validation.validation_pairs(studies):
         texts[VALIDATION] = simulator_validation.to_csv(studies)
     return texts
+
+
+def _write_texts(out: Path, texts: dict[str, str]) -> dict[str, str]:
+    """Write text files; return the reason for each name that could not be written."""
+    failed = {}
+    for name, text in texts.items():
+        if is_unrelated_file(out / name):
+            failed[name] = UNRELATED_FILE
+            continue
+        try:
+            out.mkdir(parents=True, exist_ok=True)
+            write_text(out / name, text)
+        except OSError as error:
+            failed[name] = error.strerror or str(error)
+    return failed
 
 
 def _draw_figures(

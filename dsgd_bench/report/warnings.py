@@ -73,7 +73,7 @@ LEGACY_REMEDY = (
 NO_TRAFFIC = "no-traffic"
 FAILURE_KINDS = ("crashed", "nameless", "unreadable", "diverged")
 """Kinds of warning that a short report prints however many there are."""
-OMITTED_KINDS = (verdict.NO_COMMUNICATION, "few-repeats", "unsaid")
+OMITTED_KINDS = (verdict.NO_COMMUNICATION, "few-repeats", "unsaid", "replaced-plugin")
 """Kinds of warning that it states elsewhere, or that do not affect its table."""
 NO_TRACE = ("crashed", "unreadable")
 """The statuses of runs that may have no trace."""
@@ -184,6 +184,15 @@ def check_unfinished(context: WarningContext) -> Iterator[str]:
             "Stopped under a rule that has changed since, and not counted:"
             f" {', '.join(str(folder.path) for folder in folders)}. Such a trial cannot"
             " be resumed, so the study starts it anew. Its folder can be removed."
+        )
+
+
+def check_replaced(context: WarningContext) -> Iterator[str]:
+    """Name the earlier versions of plug-ins that a benchmark leaves out."""
+    if replaced := context.collected.replaced:
+        yield (
+            f"Earlier versions of edited plug-ins are left out: {'; '.join(replaced)}."
+            " To rank one again, restore it as another file, and --add both."
         )
 
 
@@ -732,6 +741,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "missing": check_missing,
     "unfinished": check_unfinished,
     LEGACY_DEFINITION: check_legacy_definition,
+    "replaced-plugin": check_replaced,
     "earlier-rule": check_earlier_rule,
     "obsolete-rule": check_obsolete_rule,
     "workload": check_workload,

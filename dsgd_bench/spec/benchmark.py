@@ -1,7 +1,7 @@
 """The record that marks a trial as part of a benchmark."""
 
 import math
-from typing import Literal
+from typing import Any, Literal
 
 from msgspec import Struct, structs
 
@@ -16,12 +16,19 @@ from dsgd_bench.spec.ranges import (
 FIRST_MARKED_VERSION = 2
 """First version that ranks by predicted hours; version 1 ranks by throughput."""
 
-REPORT_FIELDS = {
+REPORT_FIELDS: dict[str, Any] = {
     "critical_batch": PositiveFloat,
     "max_batch": LargePositiveInt,
     "samples": PositiveFloat,
 }
-"""The fields of `BenchmarkSpec` that no measurement depends on, with their types."""
+"""The keys of ``[benchmark]`` that no measurement depends on, with their types.
+
+A results folder keeps them for each model. A new one needs no field in `BenchmarkSpec`,
+and reaches the analysis as ``benchmark.NAME`` in a run's factors; None is its default.
+"""
+
+TRIAL_REPORT_FIELDS = ("critical_batch", "max_batch", "samples")
+"""The `REPORT_FIELDS` that every trial also stores."""
 
 SLOW_LINK_FRACTION = 0.6
 """Bandwidth, relative to the median link's, below which a link is named."""
@@ -101,7 +108,7 @@ class BenchmarkSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     @property
     def definition(self) -> "BenchmarkSpec":
         """The record without the `REPORT_FIELDS`."""
-        return structs.replace(self, **dict.fromkeys(REPORT_FIELDS))
+        return structs.replace(self, **dict.fromkeys(TRIAL_REPORT_FIELDS))
 
     @property
     def marks_gradients(self) -> bool:

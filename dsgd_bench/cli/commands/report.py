@@ -72,10 +72,12 @@ def execute(arguments: argparse.Namespace) -> int:
     print_machine_readable(study_status, mllog=arguments.mllog, fom=output.fom)
     out = arguments.out or arguments.results[0]
     with interrupt_on_signals():  # so that a half-written file is removed
-        written = study_report.write(
-            out, arguments.figure_format, every_figure=arguments.all_figures
+        written = output.publish(
+            study_report,
+            out,
+            arguments.figure_format,
+            every_figure=arguments.all_figures,
         )
-    printing.print_lines(output.lines(written))
     figures = [x for x in written.files if x.suffix[1:] in arguments.figure_format]
     patterns = sorted({path.with_stem("*") for path in figures})
     printing.print_lines([f"figures: {pattern}" for pattern in patterns])

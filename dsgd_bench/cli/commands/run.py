@@ -270,7 +270,9 @@ def _adopt_earlier_results(
     from dsgd_bench.study.ranks import rank_process
     from dsgd_bench.study.reuse import adoption, moved_data
 
-    if any(t.sources or moved_data.may_read_data(t) for t in study.trials):
+    if any(
+        t.benchmark or t.sources or moved_data.may_read_data(t) for t in study.trials
+    ):
         with rank_process.heartbeat_only_watchdog(fabric):
             if fabric.rank == 0:
                 study = adoption.adopt(study, results)

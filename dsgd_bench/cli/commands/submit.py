@@ -156,8 +156,7 @@ def _report_with_settings(submission: Submission) -> None:
         from dsgd_bench.cli.output_options import OutputMode
         from dsgd_bench.report import read_report
 
-        written = read_report(folder, settings=settings).write(folder)
-        printing.print_lines(OutputMode().lines(written))
+        OutputMode().publish(read_report(folder), folder)
 
 
 def print_dry_run(

@@ -153,19 +153,20 @@ def given_device(tables: Table) -> Any:
 
 def table_keys() -> schema.Keys:
     """Return the keys of the ``[benchmark]`` table."""
-    keys = schema.keys_of(BenchmarkSpec).items()
-    added: schema.Keys = {
-        "add": (tuple[str, ...], ())
-    }  # see `config.overrides.alternatives`
-    return {name: key for name, key in keys if name != "modified"} | added
+    keys = dict(schema.keys_of(BenchmarkSpec))
+    del keys["modified"]
+    for name, type_ in REPORT_FIELDS.items():
+        keys.setdefault(name, (type_ | None, None))
+    keys["add"] = (tuple[str, ...], ())  # see `config.overrides.alternatives`
+    return keys
 
 
 def _read_spec(table: Any) -> BenchmarkSpec:
     values = schema.read_table(table, table_keys(), BENCHMARK)
-    del values["add"]
-    spec = BenchmarkSpec(**values)
+    fields = values.keys() & BenchmarkSpec.__struct_fields__
+    spec = BenchmarkSpec(**{name: values[name] for name in fields})
     if not spec.marks_gradients:
-        report_settings.reject_without_hours(report_settings.of_benchmark(spec))
+        report_settings.reject_without_hours(report_settings.of_table(values))
     return spec
 
 

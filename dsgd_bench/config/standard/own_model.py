@@ -3,7 +3,8 @@
 All functions take the dotted settings of `Trial.flat` or `TrialInfo.factors`.
 """
 
-from collections.abc import Mapping
+import json
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from dsgd_bench.spec.schema import format_value
@@ -54,10 +55,30 @@ def is_own(settings: Settings) -> bool:
 
 def identify(settings: Settings) -> tuple[str, ...]:
     """Return a key that the trials of one model share, whatever their hardware."""
-    changes = settings["benchmark.modified"] if is_own(settings) else ()
+    changes = resolve_sweeps(settings) if is_own(settings) else ()
     own = (change for change in changes if change.startswith(("problem", *MODEL_KEYS)))
     size = settings.get("benchmark.size", "")
     return size, *(change for change in own if not change.startswith(STEP_KEYS))
+
+
+def select_values(settings: Settings, keys: Sequence[str]) -> dict[str, Any]:
+    """Return a trial's values of study keys, and of all keys in tables among them."""
+    values = {**settings, "problem.dimension": count_parameters(settings)}
+    prefixes = tuple(f"{key.removeprefix('study.')}." for key in keys)
+    names = sorted(name for name in values if f"{name}.".startswith(prefixes))
+    return {name: values[name] for name in names}
+
+
+def identify_setup(settings: Settings) -> str:
+    """Return a key for the definition with a trial's own values of the changed keys.
+
+    The trials of one model, batch and gradient time share it, on any ranks and network.
+    """
+    keys = ["benchmark.version", "benchmark.size", "benchmark.gradients"]
+    values = select_values(settings, keys + list_changed_keys(settings))
+    return ", ".join(
+        f"{key} = {json.dumps(values[key], default=str)}" for key in values
+    )
 
 
 def name_model(settings: Settings) -> str:

@@ -3,7 +3,12 @@
 from pathlib import Path
 
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.reuse import moved_data, unhashed_imports, unhashed_results
+from dsgd_bench.study.reuse import (
+    benchmark_models,
+    moved_data,
+    unhashed_imports,
+    unhashed_results,
+)
 from dsgd_bench.study.reuse.earlier_results import EarlierResults
 from dsgd_bench.study.standard import update_costs
 
@@ -12,6 +17,7 @@ STEPS = (
     update_costs.recognize,
     moved_data.recognize,
     unhashed_results.recognize,
+    benchmark_models.recognize,
 )
 """Hashes are assumed for an input's first path, so moved data are recognized before."""
 
@@ -26,7 +32,7 @@ def adopt(study: Study, results: Path, *, record: bool = True) -> Study:
     results : Path
         Parent directory of the study's results folder.
     record : bool
-        Whether to write the assumed hashes; false for a dry run.
+        Whether to write the folder's records; false for a dry run.
 
     Raises
     ------

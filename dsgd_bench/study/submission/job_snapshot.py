@@ -8,6 +8,7 @@ content-addressed store that all jobs of the study share.
 import shutil
 import tempfile
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -107,6 +108,15 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
     input_files.redirect(copies)
     former_names = (job_folder / FORMER_NAMES).exists()
     return Study(study_file.stem, study_file, tuple(trials), former_names=former_names)
+
+
+def list_submitted(study_folder: Path) -> list[Trial]:
+    """Return the trials of a study's readable snapshots, without trusting any code."""
+    trials: list[Trial] = []
+    for path in sorted((study_folder / JOBS_FOLDER).glob(f"*/{SNAPSHOT_FILE}")):
+        with suppress(OSError, ValueError, RecursionError):
+            trials += msgspec.json.Decoder(Trial).decode_lines(files.read_bytes(path))
+    return trials
 
 
 def _copy_input(original: Path, copy: Path, file: InputFile) -> None:

@@ -162,6 +162,7 @@ def check_bundle(bundle: Path, max_bytes: int | None = None) -> BundleCheck:
         for trial in trials.find(root / RESULTS):
             if trial.trace.is_file():
                 rewriting.unseal_if_damaged(trial.trace)
+        bundle_revisions.keep_all_plugins(root / RESULTS)
         try:
             former = former_names.were_used(root / REPORT)
             with _published_report(root, former=former) as report:
@@ -236,11 +237,16 @@ def _compare(report: Report, root: Path) -> ReportComparison:
         texts = render_text_files(report, (), root)
     if has_manifest:  # READMEs of older bundles have no parsable table
         texts[README] = _readme(report)
+    loads = [load for study in report.studies for load in study.loads]
+    may_pool_loads = not comparison.same_code and any(x.condition for x in loads)
     for name, text in texts.items():
         path = root / name if name == README else root / REPORT / name
         if name in (SERVERS, VALIDATION) and not (
             comparison.same_code or path.exists()
         ):
+            continue
+        if name == SERVERS and may_pool_loads:
+            comparison.skipped.append(bundle_revisions.SKIPPED_LOADS)
             continue
         try:
             limit = min(files.size(path), MAX_REPORT_BYTES)  # allocated up front

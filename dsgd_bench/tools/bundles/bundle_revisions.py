@@ -6,15 +6,20 @@ of method affect only statistics over several runs, never the values of individu
 
 import re
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 from dsgd_bench.compat.renamed_settings import former_trial_values
 from dsgd_bench.config import identity
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace import benchmark_record
+from dsgd_bench.trace.trials import find, read_trials
 
 SKIPPED_STATISTICS = "statistics of legacy times to target, whose method has changed"
 
 SKIPPED_ROLLBACK = "values that depend on roll-back, in which spares can now fail"
+
+SKIPPED_LOADS = "the loads of servers, in which earlier versions pooled conditions"
 
 FIRST_SUMMARY_WITH_FAILING_SPARES = 3
 
@@ -58,6 +63,19 @@ def has_earlier_rollback(trials: Iterable[Trial], summary_version: object) -> bo
         spec.rolls_back and (spec.away_seconds or spec.events)
         for spec in (trial.failures for trial in trials)
     )
+
+
+def keep_all_plugins(results: Path) -> None:
+    """Mark every plug-in as current in unpacked results that predate the record.
+
+    Their stored report has ranked all versions.
+    """
+    for study in {folder.path.parent for folder in find(results)}:
+        record = benchmark_record.BenchmarkRecord()
+        for trial in read_trials(study):
+            record.plugins |= dict.fromkeys(trial.sources, True)
+        if record.plugins and not (study / benchmark_record.RECORD_FILE).exists():
+            benchmark_record.write(study, record)
 
 
 def has_new_method(location: str, studies: Sequence[StudyReport]) -> bool:

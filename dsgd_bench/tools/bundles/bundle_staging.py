@@ -8,7 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.escape import printable
@@ -17,7 +20,7 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.tools.bundles.publishing import PublishingPolicy
-from dsgd_bench.trace import rewriting, trials
+from dsgd_bench.trace import benchmark_record, rewriting, trials
 
 DAMAGED_JSON = (
     OSError,
@@ -71,6 +74,27 @@ class StagingFolder:
         for study in studies:
             for trial_folder in study.states:
                 self._add_trial(trial_folder, self._root / paths[study.folder])
+            self._add_record(study, self._root / paths[study.folder])
+
+    def _add_record(self, study: StudyReport, target: Path) -> None:
+        """Copy the entries of the `benchmark_record` that a study's trials have."""
+        stored = filter(None, map(trials.read_trial, study.states))
+        members = [trial for trial in stored if trial.benchmark]
+        if not members:
+            return
+        original = benchmark_record.read(study.folder)
+        published = benchmark_record.read(target)
+        for trial in members:
+            published.plugins |= dict.fromkeys(trial.sources, True)
+            if entry := original.find(trial):
+                setup = own_model.identify_setup(self._publish(trial).flat())
+                values = self._policy.trial(json.loads(msgspec.json.encode(entry)))
+                published.models[setup] = msgspec.convert(values, type(entry))
+        benchmark_record.write(target, published)
+
+    def _publish(self, trial: Trial) -> Trial:
+        settings = self._policy.trial(json.loads(trial.to_json()))
+        return Trial.from_json(json.dumps(settings))
 
     def _add_trial(self, source: TrialFolder, study_folder: Path) -> None:
         name = self._folder_name(source)
@@ -102,8 +126,7 @@ class StagingFolder:
         if trial is None:
             return printable(source.name)
         self.plugins |= {Path(each.place).name for each in trial.sources.values()}
-        settings = self._policy.trial(json.loads(trial.to_json()))
-        published_id = trial_id(Trial.from_json(json.dumps(settings)))
+        published_id = trial_id(self._publish(trial))
         return (
             printable(source.name) if published_id == trial_id(trial) else published_id
         )

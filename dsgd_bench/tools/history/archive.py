@@ -9,6 +9,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from functools import cache
 from math import isfinite
 from pathlib import Path
 from typing import Any
@@ -35,7 +36,7 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY, PublishingPolicy
 from dsgd_bench.tools.history import measurement_columns
 from dsgd_bench.tools.history.run_set import RunSet
-from dsgd_bench.trace import trials
+from dsgd_bench.trace import benchmark_record, trials
 
 SCHEMA_VERSION = 4
 """Schema version of `COLUMNS`, stored as the database's ``user_version``."""
@@ -254,11 +255,16 @@ def _matches_prefix(values: Sequence[str], selector: str) -> bool:
 
 def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]:
     """Yield the database record of each run."""
+    read_record = cache(benchmark_record.read)
     for row in runs.rows:
-        trial = trials.read_trial(TrialFolder(runs.traces[row.trial.id].parent))
+        folder = runs.traces[row.trial.id].parent
+        trial = trials.read_trial(TrialFolder(folder))
         if trial is None:
             continue  # deleted since the results were read
-        settings = policy.trial(json.loads(trial.to_json()))
+        described = (
+            read_record(folder.parent).describe(trial) if trial.benchmark else trial
+        )
+        settings = policy.trial(json.loads(described.to_json()))
         published = Trial.from_json(json.dumps(settings))
         provenance = policy.provenance_facts(flatten_provenance(row.provenance))
         labels = row.trial

@@ -154,11 +154,17 @@ def write_fingerprints():
     return {"record of input fingerprints": files(input_fingerprints.RECORD_FILE)}
 
 
+def write_benchmark_record():
+    standard_results.record_benchmark_record()
+    return {"record of a benchmark": files("results/standard/benchmark.json")}
+
+
 WITHOUT_TORCH = (
     write_results,
     write_checkpoints,
     write_searches,
     write_machine_files,
     write_fingerprints,
+    write_benchmark_record,
 )
 WITH_TORCH = (write_loop_states, write_images)

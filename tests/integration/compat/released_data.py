@@ -67,6 +67,9 @@ OTHER_FORMATS = {
         3: ("formats-0.6.0", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
+    "record of a benchmark": {
+        1: ("benchmark-record-1", "results/standard/benchmark.json")
+    },
     "record of images": {
         1: ("15304ff8-standard", "results/images/images.json"),
         2: ("data-records-2", "results/images/images.json"),

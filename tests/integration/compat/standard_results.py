@@ -130,6 +130,21 @@ def record_data_records():
         db.simulate("table.toml", jobs=1)
 
 
+def record_benchmark_record():
+    """Record ``benchmark.json`` for a named model with its samples and a plug-in."""
+    import dsgd_bench as db
+    from dsgd_bench.config import shipped
+    from dsgd_bench.study.reuse import adoption
+
+    changes = {
+        "problem.dimension": 2_000_000,
+        "benchmark.model": "GPT",
+        "benchmark.samples": 1e7,
+        "benchmark.add": f"{shipped.PLUGIN_TEMPLATES / 'my_sgd.py'}:my_sgd",
+    }
+    adoption.adopt(db.read_study("standard", changes), Path("results"))
+
+
 def record_release():
     """Record all that the module's docstring names."""
     record_standard()
@@ -142,6 +157,7 @@ def record_release():
 if __name__ == "__main__":
     recorders = {
         "archive": record_archive,
+        "benchmark-record": record_benchmark_record,
         "data-records": record_data_records,
         "standard": lambda: record_standard(WHOLE_SIMULATED, WHOLE_MEASURED),
     }

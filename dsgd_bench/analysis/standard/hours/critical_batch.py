@@ -1,7 +1,8 @@
 """Choice of the critical batch, and of the other report settings, for stored runs.
 
 They affect no measurement, so they are not part of a trial's id, and can be replaced in
-loaded runs. A trial stores the values of the command that ran it.
+loaded runs. Those come with the values of their folder's `trace.benchmark_record`, or
+else with those of the command that ran them.
 """
 
 from collections.abc import Sequence
@@ -19,10 +20,8 @@ def check_applicable(settings: ReportSettings, runs: Sequence[RunMetrics]) -> No
     """Raise a `ConfigError` if the given settings do not apply to the runs."""
     if not (predicted := [run.trial for run in runs if has_hours(run.trial)]):
         report_settings.reject_without_hours(settings)
+    limit = settings.get("benchmark.max_batch")
     for trial in sorted(predicted, key=lambda trial: -trial.ranks):
-        limit = report_settings.select(settings, trial.factors).get(
-            "benchmark.max_batch"
-        )
         report_settings.check_max_batch(
             limit, trial.ranks, trial.factors["problem.batch"]
         )
@@ -43,8 +42,7 @@ def with_critical_batch(
     def adapt(run: RunMetrics) -> RunMetrics:
         stored = latest[own_model.identify(run.trial.factors)]
         values = {key: stored.get(key) for key in report_settings.KEYS}
-        given = report_settings.select(settings or {}, run.trial.factors)
-        factors = {**run.trial.factors, **values, **given}
+        factors = {**run.trial.factors, **values, **(settings or {})}
         return replace(run, trial=replace(run.trial, factors=factors))
 
     return [adapt(run) if has_hours(run.trial) else run for run in runs]
