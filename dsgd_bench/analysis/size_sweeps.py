@@ -43,19 +43,32 @@ def find_size_sweeps(configs: Sequence[ConfigSummary]) -> list[SizeSweep]:
     trials = [config.group.first.trial for config in configs]
     varying = labels.varying_fixed_keys(trials)
     paired = [key for key in varying if _follows_from_ranks(key, trials)]
-    keys = [k for k in varying if k not in paired and not k.startswith(LABEL_PREFIXES)]
-    is_slowed = any(trial.slowdown != "none" for trial in trials)
     conditions: dict[str, list[ConfigSummary]] = {}
-    for config, trial in zip(configs, trials, strict=True):
-        slowdown = "no slowdown" if trial.slowdown == "none" else trial.slowdown
-        parts = labels.format_settings(trial.factors, keys), slowdown * is_slowed
-        members = conditions.setdefault(", ".join(filter(None, parts)), [])
-        members.append(_without_settings(config, paired))
+    for config, condition in zip(configs, name_conditions(trials), strict=True):
+        conditions.setdefault(condition, []).append(_without_settings(config, paired))
     return [
         _make_sweep(condition, members)
         for condition, members in conditions.items()
         if len({config.algorithm for config in members}) < len(members)
     ]
+
+
+def name_conditions(
+    trials: Sequence[TrialInfo], ignored: tuple[str, ...] = LABEL_PREFIXES
+) -> list[str]:
+    """Return each trial's slowdown, with the settings that vary at one size."""
+    keys = []
+    for key in labels.varying_fixed_keys(trials):
+        if not (key.startswith(ignored) or _follows_from_ranks(key, trials)):
+            keys.append(key)
+    is_slowed = any(trial.slowdown != "none" for trial in trials)
+    names = []
+    for trial in trials:
+        parts = [labels.format_settings(trial.factors, keys)]
+        if is_slowed:
+            parts.append("no slowdown" if trial.slowdown == "none" else trial.slowdown)
+        names.append(", ".join(filter(None, parts)))
+    return names
 
 
 def _follows_from_ranks(key: str, trials: Sequence[TrialInfo]) -> bool:

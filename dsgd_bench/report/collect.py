@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import legacy_runs, obsolete_runs, placements
+from dsgd_bench.analysis import legacy_runs, obsolete_runs, placements, size_sweeps
 from dsgd_bench.analysis.aggregation import row_without_trace, summarize
 from dsgd_bench.analysis.metrics import servers
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
@@ -88,6 +88,8 @@ class CollectedTrials:
     replaced : tuple of str
         Labels of the folder's algorithms that are left out, because their plug-in has
         been edited since.
+    load_ids : list of str
+        Trial id of each of the `loads`.
     """
 
     folder: Path
@@ -112,6 +114,7 @@ class CollectedTrials:
     variant: str = ""
     older_by: int = 0
     replaced: tuple[str, ...] = ()
+    load_ids: list[str] = field(default_factory=list)
 
     @property
     def name(self) -> str:
@@ -196,7 +199,19 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
         rows = legacy_runs.with_common_crossing(rows)
         rows = legacy_runs.separate_legacy_runs(rows)
         collected.rows = obsolete_runs.separate_obsolete_runs(rows)
+        _name_load_conditions(collected)
     return list(studies.values())
+
+
+def _name_load_conditions(collected: CollectedTrials) -> None:
+    """Give the server loads their conditions, if these differ."""
+    by_id = {run.trial.id: run.trial for run in collected.rows}
+    loaded = [by_id[name] for name in collected.load_ids]
+    # Algorithms with their own learning rates still share a condition.
+    conditions = size_sweeps.name_conditions(loaded, ignored=("optimizer.lr",))
+    if len(set(conditions)) > 1:
+        pairs = zip(collected.loads, conditions, strict=True)
+        collected.loads = [replace(load, condition=name) for load, name in pairs]
 
 
 def _name_answers(
@@ -284,6 +299,7 @@ def _add_finished(
     collected.verified.append(verified)
     if load is not None:
         collected.loads.append(load)
+        collected.load_ids.append(run.trial.id)
 
 
 def _add_unfinished(

@@ -116,10 +116,13 @@ def scaling_curves(rows: Sequence[RunMetrics]) -> list[ScalingCurve]:
         for name in labels.varying_fixed_keys([row.trial for row in usable])
         if not name.startswith(CURVE_PREFIXES)
     ]
+    varies_slowdown = len({row.trial.slowdown for row in usable}) > 1
     rows_by_curve: dict[tuple[str, int], list[RunMetrics]] = {}
     for row in usable:
         factors = row.trial.fixed_factors
-        parts = (row.trial.label, labels.format_settings(factors, varying))
+        parts = [row.trial.label, labels.format_settings(factors, varying)]
+        if varies_slowdown and row.trial.slowdown != "none":
+            parts.append(row.trial.slowdown)
         name = ", ".join(part for part in parts if part)
         rows_by_curve.setdefault((name, row.trial.workers), []).append(row)
     names = list(dict.fromkeys(name for name, _ in rows_by_curve))

@@ -51,6 +51,8 @@ class ServerLoad:
         Bytes that a server receives per second, averaged over the servers.
     bytes_out : float
         Bytes that a server sends per second, averaged over the servers.
+    condition : str
+        The slowdown and the other swept settings; empty if all loads share them.
     """
 
     algorithm: str
@@ -64,6 +66,7 @@ class ServerLoad:
     other: float
     bytes_in: float
     bytes_out: float
+    condition: str = ""
 
     @property
     def saturated(self) -> bool:
@@ -126,13 +129,14 @@ def server_load(trace: "Trace") -> ServerLoad | None:
 
 
 def median_loads(loads: Sequence[ServerLoad]) -> list[ServerLoad]:
-    """Return the medians over repeats, by algorithm, servers and workers, ascending."""
-    by_config: dict[tuple[str, int, int], list[ServerLoad]] = {}
+    """Return the medians over repeats, by condition, algorithm, servers and workers."""
+    by_config: dict[tuple[str, str, int, int], list[ServerLoad]] = {}
     for run in loads:
-        key = (run.algorithm, run.servers, run.workers)
+        key = (run.condition, run.algorithm, run.servers, run.workers)
         by_config.setdefault(key, []).append(run)
     return [
         ServerLoad(
+            condition=condition,
             algorithm=algorithm,
             workers=workers,
             servers=servers,
@@ -141,7 +145,9 @@ def median_loads(loads: Sequence[ServerLoad]) -> list[ServerLoad]:
                 for name in LOAD_METRICS
             },
         )
-        for (algorithm, servers, workers), repeats in sorted(by_config.items())
+        for (condition, algorithm, servers, workers), repeats in sorted(
+            by_config.items()
+        )
     ]
 
 

@@ -42,6 +42,9 @@ Configs: TypeAlias = Sequence[ConfigSummary]
 """The configurations of a study that a figure shows."""
 
 
+MAX_STEM_LENGTH = 160
+"""Maximum length of a figure's file name, not counting the figure kind."""
+
 Subject = TypeVar("Subject")
 
 
@@ -66,6 +69,8 @@ class FigureKind(Generic[Subject]):
         Takes the data and returns whether there is anything to draw.
     draw_for_phone : callable, optional
         Like `draw`, in a layout that is readable on a narrow screen.
+    split : callable, optional
+        Divides the data by the names of conditions, each of which gets its own figure.
     """
 
     name: str
@@ -75,6 +80,7 @@ class FigureKind(Generic[Subject]):
     data: Callable[[Subject], Any]
     has_data: Callable[[Any], bool] = bool
     draw_for_phone: Callable[[Any], Figure] | None = None
+    split: Callable[[Any], dict[str, Any]] | None = None
 
     def plan(
         self, subject: Subject, folder: Path, stem: str = "", caption_prefix: str = ""
@@ -92,6 +98,19 @@ class FigureKind(Generic[Subject]):
             for a figure that covers all studies.
         """
         data = self.data(subject)
+        parts = self.split(data) if self.split else {}
+        if len(parts) < 2:
+            yield from self._plan_one(data, folder, stem, caption_prefix)
+            return
+        for condition, part in parts.items():
+            own_stem = file_stem(stem, *filter(None, condition.split(", ")))
+            title = f"{caption_prefix}, {condition}" if condition else caption_prefix
+            for plan in self._plan_one(part, folder, own_stem, title):
+                yield plan._replace(draw=partial(_draw_titled, plan.draw, condition))
+
+    def _plan_one(
+        self, data: Any, folder: Path, stem: str, caption_prefix: str
+    ) -> Iterator[FigurePlan]:
         if self.has_data(data):
             path = folder / ("-".join(filter(None, (stem, self.name))) + ".png")
             text = self.caption if isinstance(self.caption, str) else self.caption(data)
@@ -102,6 +121,18 @@ class FigureKind(Generic[Subject]):
             )
             phone = partial(self.draw_for_phone, data) if self.draw_for_phone else None
             yield FigurePlan(self.name, path, draw_figure, make_records, caption, phone)
+
+
+def _draw_titled(draw_figure: Callable[[], Figure], title: str) -> Figure:
+    figure = draw_figure()
+    figure.suptitle(title)
+    return figure
+
+
+def file_stem(*parts: str) -> str:
+    """Join words into a file name prefix, replacing special characters with ``_``."""
+    name = "".join(c if c.isalnum() or c in "-._" else "_" for c in "-".join(parts))
+    return name[:MAX_STEM_LENGTH]
 
 
 def identity(case: Configs) -> Configs:

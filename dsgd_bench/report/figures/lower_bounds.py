@@ -92,7 +92,10 @@ def _plot_panel(axes: Axes, configs: Sequence[ConfigSummary]) -> None:
             right_edge, y, ratio, va="center", ha="left", color=text_color, fontsize=8.5
         )
         widest = max(widest, right_edge)
-    axes.set_yticks(range(len(configs)), [config.algorithm for config in configs])
+    names = [config.algorithm for config in configs]
+    if len({config.case for config in configs}) > 1:
+        names = [f"{config.algorithm}, {config.case}" for config in configs]
+    axes.set_yticks(range(len(configs)), names)
     axes.set(ylim=(len(configs) - 0.4, -0.6), xlim=(0, 1.16 * widest))
     axes.tick_params(axis="y", length=0)
     axes.grid(visible=False, axis="y")

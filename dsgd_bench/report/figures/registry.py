@@ -33,14 +33,11 @@ from dsgd_bench.report.figures.drawing import (
     FigureKind,
     FigurePlan,
     RenderedFigure,
+    file_stem,
 )
 from dsgd_bench.report.standard.hours import HoursReport
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.user_loop import LoopReport
-
-MAX_STEM_LENGTH = 160
-"""Maximum length of a figure's file name, not counting the figure kind."""
-
 
 REPORT_FIGURES: tuple[FigureKind[Sequence[StudyReport]], ...] = (
     lower_bounds.FIGURE,
@@ -170,7 +167,7 @@ def _plans(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]
         has_lead = False
         study_kinds, case_kinds = _choose_kinds(study)
         for kind in study_kinds:
-            for plan in kind.plan(study, folder, _file_stem(study.name), study.name):
+            for plan in kind.plan(study, folder, file_stem(study.name), study.name):
                 leads = kind in (*SWEEP_FIGURES, *BENCHMARK_FIGURES)
                 has_lead |= leads
                 yield plan._replace(leads_study=study.name) if leads else plan
@@ -180,7 +177,7 @@ def _plans(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]
             caption_prefix = f"{study.name}, {case}" if case else study.name
             for case_kind in case_kinds:
                 for plan in case_kind.plan(
-                    configs, folder, _file_stem(*parts), caption_prefix
+                    configs, folder, file_stem(*parts), caption_prefix
                 ):
                     leads = case_kind is loss.FIGURE and not has_lead
                     has_lead |= leads
@@ -195,9 +192,3 @@ def _choose_kinds(study: StudyReport) -> StudyAndCaseKinds:
         HoursReport: (BENCHMARK_FIGURES, [x for x in CASE_FIGURES if x in of_time]),
     }
     return kinds.get(type(study), (STUDY_FIGURES, CASE_FIGURES))
-
-
-def _file_stem(*parts: str) -> str:
-    """Join words into a file name prefix, replacing special characters with ``_``."""
-    name = "".join(c if c.isalnum() or c in "-._" else "_" for c in "-".join(parts))
-    return name[:MAX_STEM_LENGTH]

@@ -123,6 +123,19 @@ def _loads(study: StudyReport) -> Sequence[ServerLoad]:
     return study.loads
 
 
+def _split_conditions(loads: Sequence[ServerLoad]) -> dict[str, list[ServerLoad]]:
+    by_condition: dict[str, list[ServerLoad]] = {}
+    for load in median_loads(loads):
+        by_condition.setdefault(load.condition, []).append(load)
+    return by_condition
+
+
 FIGURE = FigureKind(
-    "servers", CAPTION, plot_server_load, servers.records, _loads, has_data
+    "servers",
+    CAPTION,
+    plot_server_load,
+    servers.records,
+    _loads,
+    has_data,
+    split=_split_conditions,
 )

@@ -188,4 +188,25 @@ def records(configs: Configs) -> list[Record]:
     ]
 
 
-FIGURE = FigureKind("slowdown", CAPTION, plot_slowdown, records, identity, has_data)
+def _split_stragglers(configs: Configs) -> dict[str, list[ConfigSummary]]:
+    """Divide the configurations into series in which only the factor varies."""
+    shown = _plottable_configs(configs)
+    undisturbed = [config for config in shown if not config.group.first.trial.slow]
+    series: dict[str, list[ConfigSummary]] = {}
+    for config in shown:
+        trial = config.group.first.trial
+        if trial.slow:
+            stragglers = trial.slowdown.rpartition(" on ")[2]  # "rank 0, added"
+            series.setdefault(f"slow on {stragglers}", [*undisturbed]).append(config)
+    return series
+
+
+FIGURE = FigureKind(
+    "slowdown",
+    CAPTION,
+    plot_slowdown,
+    records,
+    identity,
+    has_data,
+    split=_split_stragglers,
+)

@@ -33,10 +33,11 @@ def records(loads: Sequence[ServerLoad]) -> list[Record]:
 
 def to_csv(studies: Mapping[str, Sequence[ServerLoad]]) -> str:
     """Return CSV text with one row per configuration; `studies` is keyed by name."""
-    return records_to_csv(
-        [
-            with_former_columns({FieldHeading("study"): study, **record})
-            for study, loads in studies.items()
-            for record in records(loads)
-        ]
-    )
+    rows = []
+    for study, loads in studies.items():
+        for load, record in zip(median_loads(loads), records(loads), strict=True):
+            row = with_former_columns({FieldHeading("study"): study, **record})
+            if load.condition:
+                row = {**row, FieldHeading("condition"): load.condition}
+            rows.append(row)
+    return records_to_csv(rows)
