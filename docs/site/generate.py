@@ -277,7 +277,8 @@ def study_key_page() -> Iterator[str]:
     yield "## `[benchmark]`"
     yield SECTION_NOTES["benchmark"]
     fields = documented_fields(BenchmarkSpec) | {
-        "add": "Further algorithms to rank, each with a row; `--add` sets this key."
+        "add": "Further algorithms to rank, each with a row. A table with `kind` "
+        "also gives settings. `--add` and `--add-set` set this key."
     }
     yield table(KEY_HEADER, key_rows(benchmark.table_keys(), fields, "benchmark"))
     yield "## Problem settings"

@@ -59,13 +59,17 @@ def _parse_algorithm(text: str) -> str:
 
 
 class Shorthand(NamedTuple):
-    """An option that sets one study key; if it `sweeps`, to any number of values."""
+    """An option that sets one study key; if it `sweeps`, to any number of values.
+
+    A list that matches the pattern `ambiguity` could also be one number.
+    """
 
     key: str
     parse: Callable[[str], Any]
     metavar: str
     help: str
     sweeps: bool = False
+    ambiguity: str = ""
 
 
 OPTIONS = {
@@ -83,6 +87,7 @@ OPTIONS = {
         "time of one forward and backward pass over --batch, such as 0.25 or 250ms "
         "(default: measured for --workload, otherwise that of --size)",
         sweeps=True,
+        ambiguity=r"\d\s*,\s*[\d.]+\s*(?![eE])[^\W\d]",  # 1,250ms or 1,5s
     ),
     "--batch": Shorthand(
         "problem.batch",
@@ -90,6 +95,7 @@ OPTIONS = {
         "N",
         "samples in one pass of one rank (default: that of --size)",
         sweeps=True,
+        ambiguity=r"(\b\d\d?,\d+|\d,\d{3})\s*[kKmMbBtT]",  # 1,5K, but not 512,1K
     ),
     "--workload": Shorthand(
         "problem.workload",
@@ -140,12 +146,48 @@ class _ShorthandAction(argparse.Action):
         except (ConfigError, argparse.ArgumentTypeError) as error:
             raise argparse.ArgumentError(self, str(error)) from None
         if flag == "--add":
+            _set_added(namespace, [*namespace.added, *parsed])
             parsed = [*namespace.shorthands.get(flag, ()), *parsed]
+        else:
+            value = json.dumps(parsed if parsed[1:] else parsed[0], ensure_ascii=False)
+            namespace.set = [*namespace.set, f"{OPTIONS[flag].key}={value}"]
         namespace.shorthands = namespace.shorthands | {flag: parsed}
-        value = json.dumps(parsed if parsed[1:] else parsed[0], ensure_ascii=False)
-        namespace.set = [*namespace.set, f"{OPTIONS[flag].key}={value}"]
         if flag == "--parameters":  # first, so that a name from --set replaces it
             namespace.set.insert(0, 'benchmark.model=""')
+
+
+class _AddedSettingAction(argparse.Action):
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,  # noqa: ARG002
+        namespace: argparse.Namespace,
+        values: Any,
+        option_string: str | None = None,  # noqa: ARG002
+    ) -> None:
+        from dsgd_bench.config import sweep
+
+        if not namespace.added or "=" not in values:
+            raise argparse.ArgumentError(
+                self,
+                "write KEY=VALUE after an algorithm, as in --add dpsgd --add-set "
+                "graph=complete",
+            )
+        *others, last = namespace.added
+        table = last if isinstance(last, dict) else {"kind": last}
+        change = f"algorithm.{values.removeprefix('algorithm.')}"
+        try:
+            changed = sweep.override({"algorithm": table}, [change])
+            _set_added(namespace, [*others, changed["algorithm"]])
+        except (ConfigError, TypeError) as error:  # the latter for a date
+            raise argparse.ArgumentError(self, str(error)) from None
+
+
+def _set_added(namespace: argparse.Namespace, added: list[Any]) -> None:
+    """Set ``benchmark.add`` to a list of kinds and [[algorithm]] tables."""
+    from dsgd_bench.config.to_toml import format_value
+
+    namespace.added = added
+    namespace.set = [*namespace.set, f"benchmark.add={format_value(added)}"]
 
 
 def _parse_values(option: Shorthand, text: str) -> list[Any]:
@@ -158,14 +200,20 @@ def _parse_values(option: Shorthand, text: str) -> list[Any]:
             f"{text!r:.40} seems to be one number, but commas separate values: write "
             "1024 or 0.25"
         )
-    return [*dict.fromkeys(map(option.parse, text.strip("[]").split(",")))]
+    values = [*dict.fromkeys(map(option.parse, text.strip("[]").split(",")))]
+    if option.ambiguity and re.search(option.ambiguity, text):
+        raise ConfigError(
+            f"the comma in {text!r:.40} is ambiguous: write one number without a "
+            "comma, or a list in which all values have a unit or none has"
+        )
+    return values
 
 
 def add_benchmark_options(
     command: argparse.ArgumentParser, *, for_report: bool = False
 ) -> None:
     """Add the options to a command that has ``--set``."""
-    command.set_defaults(shorthands={})
+    command.set_defaults(shorthands={}, added=[])
     group = (
         command.add_argument_group("your model")
         if for_report
@@ -175,6 +223,14 @@ def add_benchmark_options(
         option = OPTIONS[flag]
         group.add_argument(
             flag, action=_ShorthandAction, metavar=option.metavar, help=option.help
+        )
+    if not for_report:
+        group.add_argument(
+            "--add-set",
+            action=_AddedSettingAction,
+            metavar="KEY=VALUE",
+            help="change a setting of only the algorithm in the preceding --add, such "
+            "as graph=complete; repeatable (default: its own defaults)",
         )
 
 

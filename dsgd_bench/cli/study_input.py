@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from dsgd_bench.cli import benchmark_options
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import join_names
 from dsgd_bench.spec.machine import Machine
 
 if TYPE_CHECKING:
@@ -100,11 +101,25 @@ def read_study_for_mpi(
 
 
 def print_data_assumptions(study: "Study") -> None:
-    """Print what was assumed in reading data files, such as the label's column."""
+    """Print what was assumed in reading data files and lists of values."""
     from dsgd_bench.study import plan
 
-    for note in plan.data_assumptions(study):
+    for note in (*plan.data_assumptions(study), *describe_sweeps(study)):
         printing.print_stderr(f"dsgd-bench: {note}")
+
+
+def describe_sweeps(study: "Study") -> Iterator[str]:
+    """Yield a benchmark's swept options, since "8,192" may be meant as one number."""
+    if "benchmark" not in study.tables:
+        return
+    for flag, option in benchmark_options.OPTIONS.items():
+        section, _, key = option.key.partition(".")
+        table = study.tables.get(section)
+        values = table.get(key) if isinstance(table, dict) else None
+        if isinstance(values, list) and len(values) > 1:
+            unit = " s" if key == "seconds" else ""
+            listed = join_names([f"{value}{unit}" for value in values])
+            yield f"{flag} is a sweep over {listed}, with one answer for each"
 
 
 def short_budget_warnings(costs: "Sequence[TrialCost]") -> list[str]:

@@ -56,27 +56,27 @@ def format_study(settings: Mapping[str, Any]) -> str:
             continue
         table, _, key = name.partition(".")
         if table == "env":  # belongs in the machine file
-            tables["study"].append(f"# {name} = {_format_value(value)}")
+            tables["study"].append(f"# {name} = {format_value(value)}")
             continue
         if table in STUDY_TABLE_SETTINGS:
             table, key = "study", name
-        tables.setdefault(table, []).append(f"{key} = {_format_value(value)}")
+        tables.setdefault(table, []).append(f"{key} = {format_value(value)}")
     return "\n\n".join(
         "\n".join([f"[{table}]", *lines]) for table, lines in tables.items()
     )
 
 
-def _format_value(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Format a value as TOML, which matches JSON for all trial values except floats."""
     if isinstance(value, dict):
         pairs = [
-            f"{format_key(k)} = {_format_value(v)}"
+            f"{format_key(k)} = {format_value(v)}"
             for k, v in value.items()
             if v is not None
         ]
         return f"{{ {', '.join(pairs)} }}" if pairs else "{}"
     if isinstance(value, tuple | list):
-        return f"[{', '.join(map(_format_value, value))}]"
+        return f"[{', '.join(map(format_value, value))}]"
     if isinstance(value, float):
         return repr(value)
     return json.dumps(value, ensure_ascii=False)
@@ -92,7 +92,7 @@ def format_tables(tables: Mapping[str, Any]) -> str:
         header = f"[[{name}]]" if isinstance(value, list) else f"[{name}]"
         for table in value if isinstance(value, list) else [value]:
             lines = [
-                f"{format_key(key)} = {_format_value(item)}"
+                f"{format_key(key)} = {format_value(item)}"
                 for key, item in table.items()
             ]
             sections.append("\n".join([header, *lines]) + "\n")
@@ -101,4 +101,4 @@ def format_tables(tables: Mapping[str, Any]) -> str:
 
 def format_key(key: str) -> str:
     """Return a key for TOML, in quotes if it needs them."""
-    return key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else _format_value(key)
+    return key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else format_value(key)

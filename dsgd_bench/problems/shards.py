@@ -53,6 +53,9 @@ class Batches:
     accumulation : int
         Micro-batches in a step. They are the slices of the batch that a rank would get
         with that many times the batch size, or span several passes if one is too short.
+    is_nominal : bool
+        Whether the gradient reads no sample. A batch then has any size, and all its
+        indices are zero, so that no time is spent on shuffling.
 
     Attributes
     ----------
@@ -76,15 +79,18 @@ class Batches:
         alpha: float = 1.0,
         seed: int = 0,
         accumulation: int = 1,
+        is_nominal: bool = False,
     ) -> None:
-        _check_settings(problem, ranks, batch, shards_by, alpha)
+        self._is_nominal = is_nominal and shards_by == "even"
+        if not self._is_nominal:
+            _check_settings(problem, ranks, batch, shards_by, alpha)
         self.rounds = max(1, problem.samples // (ranks * batch))
         self._batch = batch
         self._seed = seed
         self._epoch = -1
         self._order: Indices = np.empty(0, np.intp)
         self._shard: Indices | None = None  # all samples
-        samples = problem.samples
+        samples = ranks * batch if self._is_nominal else problem.samples
         self._batches_per_round = ranks
         self._position_in_round = rank
         if shards_by == "dirichlet" and problem.labels is not None:
@@ -138,6 +144,8 @@ class Batches:
         return self._order[k * self._batch : min(k + count, per_pass) * self._batch]
 
     def _shuffle(self, epoch: int) -> Indices:
+        if self._is_nominal:
+            return np.broadcast_to(np.intp(0), self._samples)
         if self._shard is None:
             return _shared_permutation(self._samples, self._seed, epoch)
         random = rng.generator(self._seed, "batches", self._rank, epoch)

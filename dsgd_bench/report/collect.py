@@ -186,16 +186,15 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
             _add_unfinished(collected, trial, settings)
     if ids is None:
         _add_missing_trials(folder, list(studies.values()))
-    for collected in studies.values():
-        collected.rows = [latest.describe(collected.folder, x) for x in collected.rows]
-        collected.missing = latest.without_replaced(collected.folder, collected.missing)
-        collected.replaced = latest.list_replaced(collected.folder)
     ended = {TrialOutcome.FINISHED, TrialOutcome.FAILED, TrialOutcome.UNREADABLE}
     if not any(ended & set(study.states.values()) for study in studies.values()):
         raise TraceError(_no_results_message(folder, list(studies.values())))
     _name_answers([(studies[key], trial) for key, trial in examples.items()], answers)
     for collected in studies.values():
-        rows = placements.separate_placements(collected.rows)
+        collected.missing = latest.without_replaced(collected.folder, collected.missing)
+        collected.replaced = latest.list_replaced(collected.folder)
+        rows = [latest.describe(collected.folder, run) for run in collected.rows]
+        rows = placements.separate_placements(rows)
         rows = legacy_runs.with_common_crossing(rows)
         rows = legacy_runs.separate_legacy_runs(rows)
         collected.rows = obsolete_runs.separate_obsolete_runs(rows)

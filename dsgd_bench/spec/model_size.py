@@ -1,6 +1,7 @@
 """Parameter counts of large models: wire size, memory and estimated gradient time."""
 
 import math
+import re
 from typing import Literal, NamedTuple
 
 from dsgd_bench.errors import ConfigError
@@ -146,7 +147,17 @@ def parse_samples(text: str) -> int:
     return round(count)
 
 
+def reject_thousands_point(text: str) -> None:
+    """Raise a `ConfigError` for a count such as "47.000", which may mean 47,000."""
+    if re.fullmatch(r"[1-9]\d{0,2}\.\d{3}", text):
+        raise ConfigError(
+            f"the point in {text} is ambiguous: write {text.replace('.', '')} or "
+            f"{round(float(text))}"
+        )
+
+
 def _parse_count(text: str) -> float:
+    reject_thousands_point(text)
     unit = COUNT_UNITS.get(text[-1:].lower(), 1)
     try:
         return float(text[:-1] if unit > 1 else text) * unit

@@ -1,12 +1,13 @@
 """The number and the expected duration of the trials that a run has yet to execute."""
 
 import time
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.standard.benchmark_forms import (
     form_of,
     identify_choice,
+    identify_job,
     is_pilot,
 )
 from dsgd_bench.spec.trial import Trial
@@ -30,10 +31,13 @@ class Countdown:
         Whether they are a benchmark's, so that their duration is known.
     has_rechecks : bool
         Whether some were omitted earlier, and run only if they fit now.
+    models : list of str
+        Names of a benchmark's models, which a reused trial may not carry itself.
     """
 
     def __init__(self) -> None:
         self.done, self.is_timed, self.has_rechecks = 0, False, False
+        self.models: list[str] = []
         self._left: dict[Hashable, tuple[Trial, float]] = {}
         self._confirmation_seconds = self._done_seconds = 0.0
         self._began = time.monotonic()
@@ -59,14 +63,21 @@ class Countdown:
         pace = elapsed / self._done_seconds if self._done_seconds else 1.0
         return pace * (planned + self._confirmation_seconds)
 
-    def expect(self, trials: Iterable[Trial], settled: Iterable[Trial] = ()) -> None:
+    def expect(self, trials: Iterable[Trial], settled: Sequence[Trial] = ()) -> None:
         """Add `trials`, except those whose rival is among the `settled` ones."""
         taken = set(map(_identify_turn, settled))
         for trial in trials:
             self.is_timed |= trial.benchmark is not None
             if (turn := _identify_turn(trial)) not in taken:
                 self._left.setdefault(turn, (trial, _estimate_seconds(trial)))
-        self._confirmation_seconds = rounds.estimate_seconds(self._left.values())
+
+        # A resumed job also confirms the conditions whose trials have finished.
+        durations = list(self._left.values())
+        open_jobs = {identify_job(x) for x in self.left if rounds.may_be_confirmed(x)}
+        for trial in settled if open_jobs else ():
+            if identify_job(trial) in open_jobs:
+                durations.append((trial, _estimate_seconds(trial)))
+        self._confirmation_seconds = rounds.estimate_seconds(durations)
 
     def locate(self, trial: Trial) -> tuple[int, int]:
         """Return the number of a trial that starts now, and the total with it."""

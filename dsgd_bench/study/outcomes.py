@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec import structs
 
+from dsgd_bench.config.standard import own_model
 from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
@@ -17,6 +18,7 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.standard.failed_forms import FailedForms
 from dsgd_bench.study.standard.stale_omissions import StaleOmissions, is_dropped
+from dsgd_bench.trace import benchmark_record
 from dsgd_bench.trace.trials import TrialLocator
 
 if TYPE_CHECKING:
@@ -139,6 +141,10 @@ class StudyOutcome:
             elif folder.ready.exists():
                 settled.append(trial)
         self.countdown.expect(to_run, settled)
+        if any(trial.benchmark for trial in to_run):
+            described = map(benchmark_record.read(self.folder).describe, to_run)
+            names = {own_model.name_model(trial.flat()) for trial in described}
+            self.countdown.models = sorted(names)
 
     def announce(self, trial: Trial, display: StudyDisplay) -> None:
         """Display the start of a trial, unless the pilot has dropped its form."""

@@ -32,6 +32,7 @@ from dsgd_bench.study import capacity, memory
 from dsgd_bench.study.plugin_checks import check_plugins
 from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.budget import step_limits, total_samples
+from dsgd_bench.trial.loading import worker_batches
 from dsgd_bench.trial.resuming import check_pausable
 from dsgd_bench.trial.scoring.evaluation_limits import EvaluationLimits, choose_limits
 from dsgd_bench.trial.scoring.live_evaluation import frame_capacity
@@ -158,7 +159,7 @@ def estimate_cost(
         the algorithm cannot run on the graph, or if the ranks do not fit in memory.
     """
     algorithm = ALGORITHMS[trial.algorithm.kind]
-    problem = _build_sharded_problem(trial, algorithm)
+    problem = _build_sharded_problem(trial)
     prepare_for_target(problem, trial.measure)
     _check_update_rule(trial, problem)
     wire_bytes = omission.count_wire_bytes(trial, problem)
@@ -204,21 +205,12 @@ def estimate_cost(
     )
 
 
-def _build_sharded_problem(trial: Trial, algorithm: Algorithm) -> problems.Problem:
+def _build_sharded_problem(trial: Trial) -> problems.Problem:
     """Build a trial's problem and check that it can be sharded across the workers."""
-    spec, shards = trial.problem, trial.problem.shards
+    spec = trial.problem
     try:
         problem = _build_problem(msgspec.json.encode(spec), trial.seed, trial.inputs)
-        servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
-        problems.Batches(
-            problem,
-            ranks=trial.ranks - servers,
-            rank=0,
-            batch=spec.batch,
-            shards_by=shards.by,
-            alpha=shards.alpha,
-            seed=trial.seed,
-        )
+        worker_batches(trial, problem, 0, trial.ranks)
         _work_bytes(problem, spec.batch)
         if trial.measure.save_models:
             model_files.check(problem)

@@ -24,7 +24,6 @@ from rich.table import Column
 from rich.text import Text
 
 from dsgd_bench.config import naming
-from dsgd_bench.config.standard import own_model
 from dsgd_bench.io import printing
 from dsgd_bench.io.console import PlainConsole
 from dsgd_bench.io.escape import printable
@@ -277,13 +276,13 @@ def describe_round(countdown: Countdown) -> list[str]:
         count += " to confirm the advice"
     if countdown.done:
         return [f"Next: {count}; {duration}."]
-    models = dict.fromkeys(own_model.name_model(trial.flat()) for trial in trials)
+    models = ", ".join(countdown.models)
     *smaller, largest = map(str, sorted({trial.mpi_ranks for trial in trials}))
     sizes = f"{', '.join(smaller)} and {largest}" if smaller else largest
     ranks = "rank" if sizes == "1" else "ranks"
     if trials[0].network is not None:
         ranks, duration = f"simulated {ranks}", f"{duration} of CPU time"
-    text = f"Benchmark of {', '.join(models)} on {sizes} {ranks}: {count}; {duration}."
+    text = f"Benchmark of {models} on {sizes} {ranks}: {count}; {duration}."
     if countdown.has_rechecks:
         text += " Trials that an earlier job has omitted run only if they fit now."
     return textwrap.wrap(printable(text), HEADING_WIDTH)

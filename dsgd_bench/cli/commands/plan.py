@@ -25,6 +25,7 @@ from dsgd_bench.cli.console import (
     print_unwrapped,
 )
 from dsgd_bench.cli.study_input import (
+    describe_sweeps,
     read_study_and_machine,
     short_budget_warnings,
     warn_about_mpi_bugs,
@@ -149,6 +150,7 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
         for line in lines:
             console.print(line, soft_wrap=True)
     notes = [*plan.data_assumptions(study), *_describe_groups(study)]
+    notes += describe_sweeps(study)
     for message in dict.fromkeys(
         [*notes, *map(_describe_evaluation, costs), *warnings]
     ):

@@ -23,7 +23,7 @@ from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec import argument_types
-from dsgd_bench.spec.network import DEFAULT_PRESET
+from dsgd_bench.spec.network import DEFAULT_PRESET, PRESETS
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
@@ -167,6 +167,7 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
         )
     except argparse.ArgumentTypeError as error:
         raise ConfigError(f"--seed: {error}") from None
+    _move_profile_into_overrides(arguments)
     overrides = []
     if arguments.ranks:
         overrides.append(f"study.ranks={arguments.ranks}")
@@ -190,6 +191,28 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
     return (
         networks.with_cpu_cost(study, arguments.profile) if arguments.on_cpu else study
     )
+
+
+def _move_profile_into_overrides(arguments: argparse.Namespace) -> None:
+    """Turn ``--profile`` into ``network.preset`` if ``--set`` changes that network."""
+    from dsgd_bench.config import networks, shipped, sweep, tuned
+    from dsgd_bench.errors import ConfigError
+
+    if not arguments.profile or arguments.study.name == TRACE:
+        return
+    changed = sweep.override({}, arguments.set).get("network")
+    if not isinstance(changed, dict) or "preset" in changed:
+        return
+    if "network" in tuned.load_study_file(shipped.study_file(arguments.study)):
+        return  # two networks, which `with_simulated_network` rejects
+    if arguments.profile not in PRESETS:
+        networks.resolve_network(arguments.profile, 1)  # it may be a misspelled preset
+        raise ConfigError(
+            f"--set cannot change the network of the machine profile "
+            f"{arguments.profile}: remove the network keys, or give --profile a preset"
+        )
+    arguments.set = [f'network.preset="{arguments.profile}"', *arguments.set]
+    arguments.profile = None
 
 
 def _resampling_override(path: str) -> str:

@@ -20,14 +20,18 @@ def with_added_algorithms(tables: Table, overrides: Table) -> Table:
     """Return `tables` with ``benchmark.add`` turned into [[algorithm]] tables.
 
     The tables already have the `overrides`, whose settings the new kinds get too.
+    An entry is a kind, or a table with a kind and settings for it alone.
     """
     table = tables.get("benchmark")
     if not (isinstance(table, dict) and "add" in table):
         return tables
-    kinds = schema.read_value(_as_list(table["add"]), tuple[str, ...], "benchmark.add")
     changed = overrides.get("algorithm")
     settings = changed if isinstance(changed, dict) else {}
-    added = [settings | {"kind": kind} for kind in kinds]
+    added = []
+    for entry in _as_list(table["add"]):
+        own = entry if isinstance(entry, dict) else {"kind": entry}
+        schema.read_value(own.get("kind"), str, "the kind in benchmark.add")
+        added.append(sweep.merge(settings, own))
     return tables | {
         "benchmark": {key: value for key, value in table.items() if key != "add"},
         "algorithm": [*_as_list(tables.get("algorithm", [])), *added],
@@ -95,8 +99,18 @@ def select_slowdowns(tables: Table, overrides: Table) -> list[Table]:
         merged = [sweep.merge(x, changed | {"kind": kind}) for x in own or entries]
         dropped = _unused_keys(kind) - unused
         cleaned = [{k: v for k, v in x.items() if k not in dropped} for x in merged]
-        selected += [each for each in cleaned if "factor" in each] or cleaned
+        complete = [each for each in cleaned if "factor" in each] or cleaned
+        selected += complete if own else _without_modeless_copies(complete)
     return selected
+
+
+def _without_modeless_copies(entries: list[Table]) -> list[Table]:
+    """Drop each table that equals another except that it sets no mode."""
+    copies = []
+    for entry in entries:
+        if "mode" in entry:
+            copies.append({key: entry[key] for key in entry if key != "mode"})
+    return [entry for entry in entries if entry not in copies]
 
 
 def _kinds(table: Table) -> list[Any]:

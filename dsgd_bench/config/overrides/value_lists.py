@@ -8,6 +8,7 @@ from msgspec import inspect
 
 from dsgd_bench.config import study_keys
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec.model_size import reject_thousands_point
 from dsgd_bench.spec.schema import MAX_SHOWN_CHARS
 
 _ITEM = r"[\w~./:@+-]+"
@@ -21,6 +22,9 @@ _LEADING_ZERO = re.compile(r",0\d")
 SIZE_KEYS = ("study.ranks", "study.nodes")
 """Keys in which "64,128" is a list, as in the options ``--ranks`` and ``--nodes``."""
 
+COUNT_KEYS = ("benchmark.critical_batch", "benchmark.samples")
+"""Keys that count samples, but accept a float such as 1e7."""
+
 
 def with_brackets(change: str) -> str:
     """Return an assignment of comma-separated words or numbers as a TOML list.
@@ -30,8 +34,12 @@ def with_brackets(change: str) -> str:
     Raises
     ------
     ConfigError
-        If the comma may be a decimal mark or a thousands separator.
+        If a comma, or the point in a count, may be a decimal mark or a thousands
+        separator.
     """
+    key, _, text = change.partition("=")
+    if key.strip() in COUNT_KEYS:
+        reject_thousands_point(text.strip())
     if not (match := _BARE_LIST.fullmatch(change)):
         return change
     key, text = match.groups()

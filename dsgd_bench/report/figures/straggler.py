@@ -5,6 +5,7 @@ import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import estimate_fields, identity_fields

@@ -168,13 +168,14 @@ def test_each_model_keeps_its_latest_settings(capsys):
 
 
 @pytest.mark.slow
-def test_a_model_is_named_and_extended_in_a_folder_without_a_record():
+def test_a_model_is_named_and_extended_in_a_folder_without_a_record(capsys):
     simulate(SMALL)
     RECORD.unlink()
     traces = set(FOLDER.glob("*/trace.h5"))
     simulate(f"{SMALL} --set benchmark.model=GPT")
     assert set(FOLDER.glob("*/trace.h5")) == traces
     simulate(f"{SMALL},800ms --set benchmark.model=GPT --nodes 3")
+    assert "Benchmark of GPT on 3 " in capsys.readouterr().err
     assert list_factor("benchmark.model") == ["GPT", "GPT"]
     assert list_factor("compute.seconds") == [0.4, 0.8]
 

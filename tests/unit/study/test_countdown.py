@@ -1,0 +1,19 @@
+"""The duration that a benchmark announces."""
+
+import pytest
+
+from dsgd_bench.config import read_study
+from dsgd_bench.study.countdown import Countdown
+from dsgd_bench.study.standard import rounds
+
+
+@pytest.mark.parametrize(("finished", "conditions"), [(0, 3), (2, 3), (3, 0)])
+def test_an_open_job_expects_all_its_confirmations(finished, conditions, monkeypatch):
+    def estimate(durations):
+        return 1e6 * len({trial.slowdown for trial, _ in durations})
+
+    monkeypatch.setattr(rounds, "estimate_seconds", estimate)
+    trials = read_study("standard", ["algorithm.kind=osgp", "study.repeats=1"]).trials
+    countdown = Countdown()
+    countdown.expect(trials[finished:], trials[:finished])
+    assert countdown.seconds_left // 1e6 == conditions
