@@ -129,6 +129,15 @@ class CollectedTrials:
         return ", ".join(filter(None, parts))
 
     @property
+    def has_planned_trials(self) -> bool:
+        """Whether all trials have ended, except those that confirm a benchmark."""
+        has_base = any(run.trial.accumulation == 1 for run in self.rows) or self.omitted
+        for trial in map(trials.read_trial, self.unfinished):
+            if not (has_base and trial and trial.compute.accumulation > 1):
+                return False
+        return not self.missing
+
+    @property
     def order(self) -> tuple[object, ...]:
         """A key that sorts by name and swept values, with older benchmarks last."""
         values = [value.order for value in self.swept]

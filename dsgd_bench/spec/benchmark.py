@@ -42,6 +42,10 @@ ALL_REDUCE_KEY = "all_reduce_seconds"
 PILOT_CAUSE = "pilot"
 """The first word of the reason for which a trial of a row's weaker form is omitted."""
 
+CONFIRMATION_LENGTH = 3
+"""Typical time of one condition's confirmations, in multiples of its shortest trial. On
+MPI, two take half of ``benchmark.config_seconds`` each, and a planned trial a third."""
+
 EXCLUSION_KEY, WHOLE_MODELS_KEY = "markers_excluded", "reads_whole_models"
 """Keys in the same provenance: why a trial's gradients have no markers, and whether a
 model whose parts disagree shows a fault."""

@@ -11,13 +11,13 @@ from msgspec import structs
 
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.standard.benchmark_forms import identify_job
+from dsgd_bench.spec.benchmark import CONFIRMATION_LENGTH
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.trials import TrialLocator
 
-CONFIRMATION_LENGTH, SIMULATED_LENGTH = 3, 1
-"""Typical time of one condition's confirmations, in multiples of its shortest trial. On
-MPI, two take half of ``benchmark.config_seconds`` each, and a planned trial a third."""
+SIMULATED_LENGTH = 1
+"""`CONFIRMATION_LENGTH` for the CPU time of a simulation."""
 
 
 def may_be_confirmed(trial: Trial) -> bool:

@@ -3,6 +3,9 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+import numpy as np
+
+from dsgd_bench.analysis.standard.advice.cluster import Cluster
 from dsgd_bench.analysis.standard.advice.deployment import Deployment, Scope
 from dsgd_bench.analysis.standard.advice.grid import ResultGrid
 from dsgd_bench.analysis.standard.advice.options import Option
@@ -18,12 +21,12 @@ Options = Mapping[Situation, Sequence[Option]]
 
 
 def use_one_node(
-    grid: ResultGrid, situation: Situation, forms: Options
+    grid: ResultGrid, situation: Situation, forms: Options, cluster: Cluster
 ) -> Iterator[Option]:
     """Yield all-reduce on one node, or on one rank if no job has several nodes.
 
     It avoids a slowdown of particular ranks. Without trials of its own, it has the
-    gradient and the update of the larger job.
+    gradient and the update of the larger job's fastest node.
     """
     size = situation.size
     has_network = any(other.nodes > 1 for other in grid.sizes)
@@ -48,34 +51,16 @@ def use_one_node(
 
     larger = forms.get(Situation(condition, size)) or forms[situation]
     like = min(larger, key=dissimilarity).curve
-    transfer = _time_local_all_reduce(grid, situation, single.ranks)
+    transfer = _time_local_all_reduce(grid, situation, forms, single.ranks)
     model = StepModel(single.ranks, like.model.gradient, like.model.update, transfer)
+    paces = np.ones(size.ranks)
+    for factors in filter(None, (like.model.paces, like.model.delays)):
+        paces = paces * factors
+    pace = min(float(paces[unit].max()) for unit in cluster.units)
+    model = model._replace(gradient=pace * model.gradient)
     slowdown = SlowdownSpec() if is_avoidable else like.slowdown
     curve = BatchCurve(model, slowdown, settings["problem.batch"])
     yield Option(AlgorithmForm(row, DERIVED, BASELINE), curve, (), deployment)
-
-
-def leave_out_straggler(
-    grid: ResultGrid, situation: Situation, forms: Options
-) -> Iterator[Option]:
-    """Yield all-reduce without the slow node, unless only one node or rank remains.
-
-    It is derived from the undisturbed all-reduce, with the same time per step. A
-    smaller all-reduce is no slower, so this never overrates it.
-    """
-    size = situation.size
-    unit, lost = ("node", size.ranks_per_node) if size.nodes > 1 else ("rank", 1)
-    ranks = size.ranks - lost
-    slowed = grid.find_trial(situation).factors["slowdown.ranks"]
-    if len(slowed) != 1 or ranks <= lost or not select_baseline(forms[situation]):
-        return
-    for option in select_baseline(forms.get(Situation(UNDISTURBED, size), ())):
-        workers = ranks // option.curve.model.ranks_per_worker
-        yield option.derive(
-            option.form._replace(name=f"without the slow {unit}, derived"),
-            option.curve.with_costs(workers=workers),
-            Deployment(Scope.WITHOUT_STRAGGLER),
-        )
 
 
 def use_fewer_nodes(options: Iterable[Option], size: JobSize) -> Iterator[Option]:
@@ -89,7 +74,9 @@ def use_fewer_nodes(options: Iterable[Option], size: JobSize) -> Iterator[Option
 def send_sixteen_bits(options: Iterable[Option]) -> Iterator[Option]:
     """Yield the options that support 16-bit messages, with half their transfer."""
     for option in select_baseline(options):
-        curve = option.curve.with_costs(transfer=option.curve.model.transfer / 2)
+        model = option.curve.model
+        halved = model.with_whole_transfer(model.whole_transfer / 2)
+        curve = option.curve.with_costs(transfer=halved.transfer)
         deployment = option.deployment._replace(message_bits=16)
         yield option.derive(option.form, curve, deployment)
 
@@ -99,7 +86,9 @@ def select_baseline(options: Iterable[Option]) -> list[Option]:
     return [option for option in options if option.form.row == BASELINE]
 
 
-def _time_local_all_reduce(grid: ResultGrid, situation: Situation, ranks: int) -> float:
+def _time_local_all_reduce(
+    grid: ResultGrid, situation: Situation, forms: Options, ranks: int
+) -> float:
     """Return the seconds for which the ranks of one node exchange their gradients.
 
     A simulation has their bandwidth. On MPI, a worker per node measures that time.
@@ -108,8 +97,7 @@ def _time_local_all_reduce(grid: ResultGrid, situation: Situation, ranks: int) -
     bandwidth = settings.get("network.intra_node.bandwidth")
     if bandwidth and (bits := 8 * settings["network.wire_bytes"]):
         return float(2 * (1 - 1 / ranks) * bits / bandwidth)
-    for entry in grid.entries.get(Situation(UNDISTURBED, situation.size), ()):
-        if entry.config and entry.rate and entry.ranks_per_worker == ranks:
-            share = entry.config.group.shares.get("group", 0.0)
-            return share * entry.global_batch / entry.rate
+    for option in forms.get(Situation(UNDISTURBED, situation.size), ()):
+        if option.measured and option.curve.model.ranks_per_worker == ranks:
+            return option.curve.model.group
     return 0.0

@@ -66,6 +66,11 @@ def find_form(trial: TrialInfo) -> AlgorithmForm:
     return AlgorithmForm(label, label, trial.algorithm, trial.settings)
 
 
+def is_added(form: AlgorithmForm) -> bool:
+    """Return whether a form belongs to none of the benchmark's own rows."""
+    return all(form.row != own.row for own in FORMS)
+
+
 def find_situation(trial: TrialInfo, nodes: int) -> Situation:
     """Return the condition of a trial, and the size of the job that it competes for."""
     return Situation(_name_condition(trial), JobSize(nodes, trial.ranks))

@@ -99,7 +99,8 @@ class BatchCurve:
         """Yield points by accumulation, until the hours are `rise` times the fewest."""
         model, fewest = self.model, math.inf
         largest = max(int(target.batch_limit // (model.workers * self.batch)), 1)
-        hiding = math.ceil(model.transfer / model.gradient) if model.overlaps else 1
+        gradient = model.gradient * max(model.paces, default=1.0)
+        hiding = math.ceil(model.transfer / gradient) if model.overlaps else 1
         extra = (min(max(x, 1), ACCUMULATIONS[-1]) for x in (hiding, largest))
         for accumulation in sorted({*ACCUMULATIONS, *self.residuals, *extra}):
             if accumulation > largest:

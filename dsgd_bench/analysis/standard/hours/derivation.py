@@ -2,11 +2,15 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from statistics import fmean, harmonic_mean
+
+import numpy as np
 
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.labels import RECOVERY_KEY
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve, Staleness
+from dsgd_bench.analysis.standard.hours.cluster_state import EVEN, ClusterState
 from dsgd_bench.analysis.standard.hours.prediction import (
     VALID,
     predict_hours,
@@ -26,49 +30,118 @@ JUST_VISIBLE = 1.0001
 """Ratio by which the longest transfer that counts as hidden lengthens a step."""
 
 
+HIDDEN_MARGIN = 1.1
+"""Ratio to the slowest gradient up to which an overlapped transfer may be noise."""
+
+MIN_LINK_USE = 0.5
+"""Share of the link's rate that a transfer is assumed to reach, if it was not timed."""
+
+
 def find_slowdown(trial: TrialInfo) -> SlowdownSpec | None:
     """Return a trial's slowdown; None if a `StepModel` cannot describe it."""
     settings = trial.factors
-    others = "slowdown.links.seconds", "slowdown.links.bandwidth", RECOVERY_KEY
-    if settings["slowdown.kind"] not in MODELED_SLOWDOWNS or any(
-        map(settings.get, others)
-    ):
+    if settings["slowdown.kind"] not in MODELED_SLOWDOWNS or _disturbs_transfers(trial):
         return None
     names = "kind", "ranks", "factor", "probability", "alpha"
     return SlowdownSpec(**{name: settings[f"slowdown.{name}"] for name in names})
 
 
-def fit_curve(group: RunGroup) -> BatchCurve:
+def fit_curve(
+    group: RunGroup, state: ClusterState = EVEN, *, overlaps: bool = False
+) -> BatchCurve:
     """Return the curve whose model explains one configuration with a throughput.
 
-    A slowdown that is not modeled becomes part of the gradient time. A transfer that
-    accumulation hides is assumed to last the whole step, since shorter steps expose it.
+    A transfer that accumulation hides is assumed to last the whole step, since shorter
+    steps expose it. `overlaps` says that the form overlaps without declaring it.
     """
-    trial, seconds, shares = group.first.trial, _time_measured_step(group), group.shares
-    accumulation, slowdown = trial.accumulation, find_slowdown(trial)
-
-    def time_spans(*spans: str) -> float:
-        return seconds * sum(shares.get(span, 0.0) for span in spans)
-
-    work = accumulation * trial.factors["compute.seconds"]
-    work = work or time_spans("compute", "loading") or seconds
-    if slowdown is None:
-        work += time_spans("injected")
-    model = _create_model(trial, work / accumulation, time_spans("update", "other"))
-    if slowdown == SlowdownSpec():  # otherwise this time includes waiting
-        model = model._replace(group=time_spans("group"))
-    slowdown = slowdown or SlowdownSpec()
+    trial, seconds = group.first.trial, _time_measured_step(group)
+    accumulation = trial.accumulation
+    slowdown = find_slowdown(trial) or SlowdownSpec()
+    model = _measure_work(group, state)
+    model = model._replace(overlaps=model.overlaps or overlaps)
     if model.overlaps and accumulation > 1:
         seconds = max(seconds, JUST_VISIBLE * time_step(model, slowdown, accumulation))
-    curve = _create_curve(trial, model.fit(slowdown, accumulation, seconds), slowdown)
+    model = model.fit(slowdown, accumulation, seconds)
+    if (
+        model.overlaps
+        and model.paces
+        and accumulation == 1
+        and model.waits_for != "none"
+    ):
+        # A transfer that a slow rank has hidden can show once that rank is gone.
+        slowest = model.gradient * max(model.paces)
+        if model.transfer < HIDDEN_MARGIN * slowest and state.time_traffic(model):
+            model = model._replace(transfer=min(state.time_traffic(model), slowest))
+    curve = _create_curve(trial, model, slowdown)
     return replace(pass_through(curve, [group]), residuals={})
 
 
+def fit_unknown_form(
+    groups: Sequence[RunGroup], state: ClusterState, traffic: float
+) -> BatchCurve:
+    """Return the curve of an added algorithm, from its groups by accumulation.
+
+    It overlaps if a step was too short for its gradients and then its transfer.
+    `traffic` is the seconds of that transfer if an omitted trial has recorded them.
+    """
+    first, trial = groups[0], groups[0].first.trial
+    curve = fit_curve(first, state)
+    model = curve.model
+    is_identical = trial.facts is not None and "identical" in trial.facts.traits
+    if model.overlaps or is_identical or curve.least_late is not None:
+        return curve
+    if trial.nodes == model.workers and not model.links:
+        traffic = state.time_traffic(model) or traffic
+    expected = max(traffic, model.transfer)
+    for group in groups:
+        hidden = expected - fit_curve(group, state).model.transfer
+        gradients = group.first.trial.accumulation * model.gradient
+        if hidden > min(expected, gradients) / 2:
+            curve = fit_curve(first, state, overlaps=True)
+            if trial.accumulation == 1:
+                return curve
+            return replace(curve, model=curve.model._replace(transfer=expected))
+    return curve
+
+
+def attribute_waiting(
+    curve: BatchCurve,
+    group: RunGroup,
+    state: ClusterState,
+    undisturbed: StepModel | None,
+) -> BatchCurve:
+    """Count the wait for recorded stragglers and pauses as gradient time.
+
+    Workers that are slow in turn wait for longer than their mean delays explain. Unlike
+    a transfer, that time grows with the accumulation.
+    """
+    trial, model = group.first.trial, curve.model
+    if find_slowdown(trial) or _disturbs_transfers(trial):
+        return curve
+    transfer = state.time_traffic(model) / MIN_LINK_USE
+    if undisturbed:
+        transfer = undisturbed.transfer
+    if transfer >= model.transfer:
+        return curve
+    fixed = model.update + model.group
+    work = (
+        time_step(model._replace(transfer=0.0), curve.slowdown, trial.accumulation)
+        - fixed
+    )
+    slowed = _time_measured_step(group) - fixed - (0.0 if model.overlaps else transfer)
+    delays = tuple(delay * slowed / work for delay in model.delays)
+    return replace(curve, model=model._replace(transfer=transfer, delays=delays))
+
+
 def estimate_curve(
-    trial: TrialInfo, gradient: float, update: float, traffic: float
+    trial: TrialInfo,
+    gradient: float,
+    update: float,
+    traffic: float,
+    state: ClusterState = EVEN,
 ) -> BatchCurve:
     """Return the curve of a form that has not run, given the seconds of its costs."""
-    model = _create_model(trial, gradient, update)
+    model = _create_model(trial, state)._replace(gradient=gradient, update=update)
     curve = _create_curve(trial, model._replace(transfer=traffic), SlowdownSpec())
     if curve.least_late is None:
         return curve
@@ -98,17 +171,83 @@ def _time_measured_step(group: RunGroup) -> float:
     return samples / (predict_hours(group).samples_per_second or 0.0)
 
 
-def _create_model(trial: TrialInfo, gradient: float, update: float) -> StepModel:
+def _disturbs_transfers(trial: TrialInfo) -> bool:
+    keys = "slowdown.links.seconds", "slowdown.links.bandwidth", RECOVERY_KEY
+    return any(trial.factors.get(key) for key in keys)
+
+
+def _measure_work(group: RunGroup, state: ClusterState) -> StepModel:
+    """Return a model with every cost of a configuration but its transfer."""
+    trial, seconds, shares = group.first.trial, _time_measured_step(group), group.shares
+
+    def time_spans(*spans: str) -> float:
+        return seconds * sum(shares.get(span, 0.0) for span in spans)
+
+    model = _create_model(trial, state)
+    paces = model.by_worker(model.paces)
+    leaders = paces[:, 0].tolist()  # the spans are those of each worker's first rank
+    takes_equal_shares = model.waits_for != "none" and not model.balances
+    mean_pace = fmean(leaders) if takes_equal_shares else harmonic_mean(leaders)
+    work = trial.accumulation * trial.factors["compute.seconds"]
+    work = work or (time_spans("compute", "loading") or seconds) / mean_pace
+    model = model._replace(
+        gradient=work / trial.accumulation,
+        update=time_spans("update", "other"),
+        node_bits=_count_node_bits(group, all_reduces=model.all_reduces),
+    )
+    slowdown = find_slowdown(trial)
+    if slowdown is None:
+        mean_delay = 1 + time_spans("injected") / work
+        delays = _measure_delays(group) or (mean_delay,) * trial.ranks
+        return model._replace(delays=delays)
+    if slowdown == SlowdownSpec():  # otherwise this span includes unknown waiting
+        waiting = work * float(np.mean(paces.max(axis=1) - leaders))
+        return model._replace(group=max(time_spans("group") - waiting, 0.0))
+    return model
+
+
+def _measure_delays(group: RunGroup) -> tuple[float, ...]:
+    """Return each rank's mean slowdown factor; nothing if only totals are stored."""
+    times = [run.times for run in group.rows if run.times.injected_seconds]
+    if not times:
+        return ()
+    injected = np.mean([run.injected_seconds for run in times], axis=0)
+    own = np.mean([run.sample_seconds for run in times], axis=0)
+    return tuple((1 + injected / np.where(own > 0.0, own, np.inf)).tolist())
+
+
+def _count_node_bits(group: RunGroup, *, all_reduces: bool) -> float:
+    trial, traffic = group.first.trial, group.first.traffic
+    if trial.nodes <= 1:
+        return 0.0
+    if trial.servers:
+        return 8 * traffic.model_bytes * trial.workers / trial.servers
+    sent = 8 * (traffic.bytes_out or 0.0)
+    if all_reduces:  # the ranks of a node reduce their gradients first
+        return min(sent, 16 * traffic.model_bytes * (1 - 1 / trial.nodes))
+    return sent * trial.workers / trial.nodes
+
+
+def _create_model(trial: TrialInfo, state: ClusterState) -> StepModel:
+    """Return the model of a trial's algorithm, without any costs."""
     model = StepModel(
-        trial.workers, gradient, update, ranks_per_worker=trial.ranks_per_worker
+        trial.workers,
+        0.0,
+        ranks_per_worker=trial.ranks_per_worker,
+        paces=state.paces,
+        links=state.link_shares,
     )
     if (facts := trial.facts) is None:
         return model
     waits_for = "neighbors" if facts.waits_for.startswith("neighbors") else "all"
+    buckets = trial.settings.get("buckets")
     return model._replace(
         waits_for="none" if facts.keeps_step is False else waits_for,
         overlaps=bool(facts.overlapped_form_of) and "identical" not in facts.traits,
         balances=facts.balances,
+        batch=worker_batch(trial),
+        buckets=buckets if isinstance(buckets, int) and buckets > 0 else 1,
+        all_reduces=facts.traffic == "all-reduce",
     )
 
 

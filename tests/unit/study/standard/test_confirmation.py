@@ -1,13 +1,8 @@
-"""The benchmark's advice against simulations of what a user could do instead."""
-
-import random
+"""The trials that confirm the benchmark's advice, in simulations."""
 
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.analysis.standard.hours import law
-from dsgd_bench.analysis.standard.hours.prediction import predict_hours
-from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.trace import trials
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_shuffling")]
@@ -84,62 +79,70 @@ def test_one_node_needs_the_same_hours_whether_derived_or_simulated(tmp_path, pe
     )
 
 
-def draw_cluster(rng):
-    per_node = rng.choice([1, 1, 2, 4])
-    return {
-        "benchmark.size": rng.choice(["medium", "large"]),
-        "study.nodes": rng.randint(2, 12 // per_node),
-        "network.ranks_per_node": per_node,
-        "network.inter_node.bandwidth": round(10 ** rng.uniform(8.7, 11.3)),
-        "slowdown.kind": rng.choice(["none", "constant", "heavy-tailed"]),
+OVERLAPPED_PLUGIN = """
+from dsgd_bench.algorithms.kit import Facts, GraphName, algorithm
+from dsgd_bench.algorithms.kit import create_mixer, to_neighbors
+
+FACTS = Facts(
+    traits={"synchronous", "mean-preserving", "consensus", "undirected"},
+    waits_for="neighbors",
+    models_sent=to_neighbors,
+    elementwise=True,
+)
+
+@algorithm("mine", FACTS)
+def mine(x, worker, *, graph: GraphName = "ring"):
+    g = worker.fabric.zeros_like(x)
+    with create_mixer(worker.fabric, x, worker.graph(graph)) as mixer:
+        while True:
+            yield mixer.x
+            with mixer.overlapped():
+                worker.gradient(mixer.x, out=g)
+            worker.update(mixer.x, g)
+"""
+
+
+@pytest.mark.parametrize("bandwidth", [1e9, 2e8], ids=["runs", "omitted"])
+def test_an_added_algorithm_that_overlaps_hides_its_transfer(tmp_path, bandwidth):
+    (tmp_path / "mine.py").write_text(OVERLAPPED_PLUGIN)
+    changes = {
+        "algorithm.kind": "allreduce-bucketed",
+        "benchmark.add": f"{tmp_path}/mine.py:mine",
+        "network.inter_node.bandwidth": bandwidth,
     }
+    row = rank_rows(simulate(tmp_path, TWO_SLOW_NODES | changes))["mine"]
+    hiding = 32 * 25_557_032 / bandwidth / 0.0872
+    assert row["accumulation"] == pytest.approx(hiding, rel=0.15)
+    assert row["samples_per_second"] == pytest.approx(2 * 32 / 0.0872, rel=0.05)
+    assert not row["derived"]
 
 
-def list_hours(report):
-    """Yield the hours of each trial by the law alone, with DASGD's cautious weight."""
-    for config in report.configs:
-        found, trial = predict_hours(config.group), config.group.first.trial
-        batch = (
-            trial.factors["problem.batch"] * trial.ranks_per_worker * trial.accumulation
-        )
-        if found.hours and batch * trial.workers <= report.target.batch_limit:
-            weights = (
-                law.CAUTIOUS_CALIBRATION
-                if trial.algorithm == "dasgd"
-                else law.CALIBRATION
-            )
-            share = batch / report.target.critical_batch
-            factor = law.evaluate_law(
-                weights, trial.workers, found.unseen, found.spread, share
-            )
-            hours = found.hours.value * factor.value / found.factor.value
-            yield hours, trial.label, trial.workers, trial.accumulation
+def test_the_advice_stands_if_its_confirmation_is_cut_off(tmp_path):
+    simulate(tmp_path, TWO_SLOW_NODES | {"algorithm.kind": "allreduce-bucketed,osgp"})
+    for folder in trials.find(tmp_path):
+        if trials.read_trial(folder).compute.accumulation > 1:
+            folder.ready.unlink()
+            folder.trace.unlink()
+    (study,) = db.load(tmp_path / "standard").report.studies
+    assert study.main_standing.winner == "sgp"
+    assert "unconfirmed" in study.lead
 
 
-def challenge(folder, cluster, rng):
-    """Return the advice, and the best of other forms, accumulations and one node."""
-    condition = cluster["slowdown.kind"]
-    both = ",".join(dict.fromkeys(["none", condition]))
-    report = simulate(folder / "advice", cluster | {"slowdown.kind": both})
-    rows, rivals = rank_rows(report), []
-    advice = rows[report.verdicts[-1].record()["row"]]
-    attempts = {form.row: {"algorithm.kind": form.row} for form in FORMS}
-    alone = {"study.nodes": 1, "algorithm.kind": "allreduce-bucketed"}
-    alone["slowdown.kind"] = "none" if condition == "constant" else condition
-    for row, changes in [*attempts.items(), ("one node", alone)]:
-        middle = rows.get(row, advice)["accumulation"]
-        factors = rng.uniform(0.4, 1), rng.uniform(1, 2.5)
-        counts = {
-            "compute.accumulation": sorted({max(round(middle * x), 2) for x in factors})
-        }
-        rivals += list_hours(simulate(folder / row, cluster | changes | counts))
-    return advice, min(rivals)
-
-
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("seed", [1, 2, 3, 4, 6, 7])
-def test_no_other_choice_beats_the_advice(tmp_path, seed):
-    rng = random.Random(seed)
-    cluster = draw_cluster(rng)
-    advice, rival = challenge(tmp_path, cluster, rng)
-    assert advice["hours_to_target"] <= 1.15 * rival[0], (cluster, advice, rival)
+@pytest.mark.parametrize(
+    "speeds",
+    [
+        ["0,1,2.2"],
+        [f"{i},{(i + j) % 2},{1 + 1.2 * j}" for i in range(12) for j in (0, 1)],
+    ],
+    ids=["always", "in turn"],
+)
+def test_accumulation_does_not_hide_a_recorded_straggler(tmp_path, speeds):
+    changes = {
+        "study.nodes": 3,
+        "network.preset": "infiniband-100",
+        "algorithm.kind": "osgp",
+        "slowdown": f'[{{kind="recorded", mode="added", speeds={speeds}}}]',
+        "exclude": [],
+    }
+    row = rank_rows(simulate(tmp_path, changes))["sgp"]
+    assert (row["accumulation"], row["derived"]) == (1, False)

@@ -72,3 +72,16 @@ def test_late_gradients_shrink_with_the_step_rate_to_one_round():
     assert [curve.predict(k, TARGET).unseen - 2 for k in (1, 4, 64)] == pytest.approx(
         [40, 10, 4]
     )
+
+
+@pytest.mark.parametrize("overlaps", [False, True])
+def test_gossip_under_the_heavy_tail_pays_for_its_transfer(overlaps):
+    model = StepModel(4, 1.0, transfer=100.0, waits_for="neighbors", overlaps=overlaps)
+    expected = 100.0 if overlaps else 101.5
+    assert time_step(model, HEAVY_TAIL, 1) == pytest.approx(expected, rel=0.01)
+
+
+def test_a_worker_has_the_pace_of_its_slowest_rank():
+    paces = 1.0, 2.0, 4.0, 1.0, 9.0, 9.0  # the last two ranks are a server
+    model = StepModel(2, 1.0, waits_for="none", ranks_per_worker=2, paces=paces)
+    assert time_step(model, SLOW_RANK, 1) == pytest.approx(2 / (1 / 3 + 1 / 4))

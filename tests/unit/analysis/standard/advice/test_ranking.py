@@ -171,3 +171,13 @@ def test_programs_get_all_sizes_in_one_grouped_table():
     (table,) = report.studies[0].overview.grids
     assert [part.groups for part in table.split(1)] == [("4 nodes",), ("8 nodes",)]
     assert table.render_lines()[-1].split()[:2] == ["allreduce", "12.3"]
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+@pytest.mark.parametrize(("rate", "winner"), [(1415, "adpsgd"), (1440, "sgp")])
+def test_a_tie_goes_to_the_row_that_copes_with_the_slow_rank(has_run, rate, winner):
+    configs = [marked_runs("osgp", [rate] * 3), marked_runs("adpsgd", [1400] * 3)]
+    if has_run:
+        configs.append(marked_runs("osgp", [480] * 3, condition="slow rank"))
+        configs.append(marked_runs("adpsgd", [1180] * 3, condition="slow rank"))
+    assert report_of(*configs).studies[0].main_standing.winner == winner

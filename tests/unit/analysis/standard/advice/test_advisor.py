@@ -84,7 +84,7 @@ def test_a_form_without_adam_is_not_advised_however_far_it_leads(rate):
     groups = group_runs([run for config in configs for run in config])
     measured = arrange_results(compare_configs(groups), (), assess_config)
     target = TARGET._replace(optimizer=TARGETS["large"].optimizer, max_batch=1)
-    with_adam = advisor.advise(measured, Assumptions(target))
+    with_adam = advisor.advise(measured, {}, Assumptions(target))
     (standing,) = with_adam.standings.values()
     assert (standing.winner, standing.withheld.row) == ("allreduce", "odsgd")
 
@@ -154,3 +154,18 @@ def test_the_verdict_and_the_table_agree_on_a_confirmed_omission(kind, status):
     best = study.main_standing.ranked[0]
     cell = study.grid.cells(study.main_standing.situation)[best.row]
     assert (best.accumulation, best.cost) == (cell.accumulation, cell.cost)
+
+
+def test_sixteen_bits_halve_the_transfer():
+    """A step of three gradient times, two of them for the transfer, becomes two."""
+    advice, standing = advise(
+        runs('{kind="allreduce"}', 4 / 3 * RANK_RATE, max_batch=1)
+    )
+    (halved,) = advice.list_faster(standing.situation)
+    assert halved.rate == pytest.approx(2 * RANK_RATE)
+
+
+def test_the_call_of_a_worker_per_node_has_its_ranks():
+    config = runs("osgp", 5000, per_node=4, max_batch=1, unseen=1.5)
+    grouped = [replace(x, trial=replace(x.trial, ranks_per_worker=4)) for x in config]
+    assert "ranks_per_worker=4" in report_of(grouped).brief()

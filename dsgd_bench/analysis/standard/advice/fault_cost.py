@@ -1,0 +1,63 @@
+"""The cost of a cluster's faults: its hours as it is, remedied and repaired."""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from dsgd_bench.analysis.standard.advice.assumptions import Assumptions
+from dsgd_bench.analysis.standard.advice.cluster import Cluster
+from dsgd_bench.analysis.standard.advice.deployment import AS_MEASURED, Remedy
+from dsgd_bench.analysis.standard.advice.grid import GridEntry
+from dsgd_bench.analysis.standard.advice.options import Option, assess_rows
+from dsgd_bench.analysis.standard.advice.ranking import Standing, choose_advised
+from dsgd_bench.analysis.standard.advice.remedies import repair_hosts
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
+
+
+class FaultCost(NamedTuple):
+    """The best choices in one situation, on a cluster that has faults.
+
+    Attributes
+    ----------
+    as_it_is : tuple of GridEntry
+        All-reduce and the best algorithm, without any remedy.
+    repaired : GridEntry or None
+        The best algorithm if all hosts were healthy; None if no host is at fault.
+    remedies : mapping
+        The best algorithm with each remedy that applies, even if that does not pay.
+    """
+
+    as_it_is: tuple[GridEntry, ...]
+    repaired: GridEntry | None
+    remedies: Mapping[Remedy, GridEntry]
+
+
+def assess_faults(
+    options: Sequence[Option],
+    cluster: Cluster,
+    standing: Standing,
+    assumptions: Assumptions,
+    straggler_costs: Mapping[str, float],
+) -> FaultCost:
+    """Return the cost of the faults, given all options of a situation."""
+
+    def choose(some: Sequence[Option]) -> GridEntry:
+        return choose_advised(
+            [*assess_rows(some, assumptions).values()], straggler_costs
+        )
+
+    forms = [option for option in options if option.deployment == AS_MEASURED]
+    rows = assess_rows(forms, assumptions)
+    named = dict.fromkeys([BASELINE, choose(forms).row])
+    as_it_is = tuple(rows[row] for row in named if row in rows)
+
+    remedies = {}
+    for remedy in Remedy:
+        if applied := [
+            option for option in options if option.deployment.remedy is remedy
+        ]:
+            remedies[remedy] = choose(applied)
+    if standing.leaders and (advised := standing.leaders[0].deployment.remedy):
+        remedies[advised] = standing.leaders[0]
+
+    repaired = [*repair_hosts(forms, cluster)]
+    return FaultCost(as_it_is, choose(repaired) if repaired else None, remedies)
