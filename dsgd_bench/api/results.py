@@ -5,6 +5,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from dsgd_bench.analysis.standard.diagnosis.findings import Finding
 from dsgd_bench.api.columns import ResultTable
 from dsgd_bench.config.report_settings import ReportSettings
 from dsgd_bench.io.trial_folder import TrialOutcome
@@ -174,12 +175,21 @@ class Results:
             warning.text for study in self.report.studies for warning in study.warnings
         ]
 
+    @property
+    def findings(self) -> list[Finding]:
+        """The slow ranks, links and uplinks that a benchmark has found at any size."""
+        findings: list[Finding] = []
+        for study in self.report.studies:
+            for diagnosis in study.diagnoses.values():
+                findings += diagnosis.findings
+        return findings
+
     if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled attributes
 
         def __getattr__(self, name: str) -> object:
             raise AttributeError(
                 f"results have no attribute {name}: use points, trials, traces, "
-                "models, figures, verdicts, warnings or report, such as "
+                "models, figures, verdicts, findings, warnings or report, such as "
                 "results.trials.to_pandas()"
             )
 

@@ -28,6 +28,7 @@ VOLATILE_KEYS = (
     "snapshot_budget",  # has its own warning
     "bare_traffic",  # measured before each run
     "link_rates",  # likewise
+    "ring_probe",  # measured once per job
     "all_reduce_seconds",  # likewise
     "markers_excluded",  # a property of the algorithm
     "reads_whole_models",  # likewise

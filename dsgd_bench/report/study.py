@@ -13,6 +13,8 @@ from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.expectations.findings import ExpectationResult
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
+from dsgd_bench.analysis.standard.advice.rows import JobSize
+from dsgd_bench.analysis.standard.diagnosis.findings import Diagnosis
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
@@ -63,6 +65,8 @@ class StudyReport:
         The winner of each condition, in the order of the table.
     missing : tuple of str
         Ids of the trials that were requested, but have not started.
+    diagnoses : dict
+        The faults of the cluster at each size; only a benchmark looks for them.
     """
 
     name: str
@@ -79,6 +83,7 @@ class StudyReport:
     traces: Mapping[str, Path] = field(default_factory=dict)
     verdicts: tuple[Verdict, ...] = ()
     missing: tuple[str, ...] = ()
+    diagnoses: Mapping[JobSize, Diagnosis] = field(default_factory=dict, kw_only=True)
 
     SUPPLEMENTS: ClassVar[Collection[str]] = (
         "searches",

@@ -24,6 +24,7 @@ from dsgd_bench.analysis.recorded_series import (
     ending_before,
     starting_after,
 )
+from dsgd_bench.analysis.standard.diagnosis.findings import Fault
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.arrays.compiled import NUMPY
@@ -73,7 +74,15 @@ LEGACY_REMEDY = (
 NO_TRAFFIC = "no-traffic"
 FAILURE_KINDS = ("crashed", "nameless", "unreadable", "diverged")
 """Kinds of warning that a short report prints however many there are."""
-OMITTED_KINDS = (verdict.NO_COMMUNICATION, "few-repeats", "unsaid", "replaced-plugin")
+PROBE_FAILED = "probe-failed"
+OMITTED_KINDS = (
+    verdict.NO_COMMUNICATION,
+    "few-repeats",
+    "unsaid",
+    "replaced-plugin",
+    PROBE_FAILED,
+    *Fault,
+)
 """Kinds of warning that it states elsewhere, or that do not affect its table."""
 NO_TRACE = ("crashed", "unreadable")
 """The statuses of runs that may have no trace."""

@@ -34,6 +34,7 @@ from dsgd_bench.report.export.metrics import (
     THROUGHPUT,
 )
 from dsgd_bench.report.overview import Note
+from dsgd_bench.report.standard.faults import build_record
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     expectations,
@@ -45,11 +46,12 @@ from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.spec.tuning import SearchRecord
 from dsgd_bench.trace.variables import RENAMED_VARIABLES
 
-JSON_SCHEMA_VERSION = 4
+JSON_SCHEMA_VERSION = 5
 """From version 2 on, a configuration names the crossing by which it is compared.
 Version 3 adds the standard benchmark's figures, whose `winners` no longer go by
 throughput, and its roll-back lets spares fail. In version 4 they go by the best
-accumulation, and the benchmark's `shares` omit the steps that its throughput omits."""
+accumulation, and the benchmark's `shares` omit the steps that its throughput omits.
+Version 5 adds `diagnoses`."""
 JSON_VERDICTS = {
     INCONCLUSIVE: "cannot be told with so few runs",
     NOT_CHECKED: "cannot be decided here",
@@ -159,6 +161,7 @@ def to_json(studies: Sequence[StudyReport], command: str) -> str:
                 "winners": [item.record() for item in study.verdicts],
                 "points": [_config_json(study, each) for each in study.configs],
                 "warnings": [asdict(warning) for warning in study.warnings],
+                "diagnoses": [build_record(*x) for x in study.diagnoses.items()],
                 "expectations": [_expectation_json(result) for result in study.answers],
                 "verification": [asdict(trial) for trial in study.verified],
             }

@@ -12,6 +12,7 @@ from dsgd_bench.report.figures import (
     drawing,
     epochs,
     failures,
+    hosts,
     hours,
     loss,
     lower_bounds,
@@ -61,6 +62,7 @@ STUDY_FIGURES: tuple[FigureKind[StudyReport], ...] = (
     performance_profile.FIGURE,
     servers.FIGURE,
     scaling.FIGURE,
+    hosts.FIGURE,
 )
 """Figures that cover all configurations of one study."""
 
@@ -189,6 +191,9 @@ def _choose_kinds(study: StudyReport) -> StudyAndCaseKinds:
     of_time = (time_breakdown.FIGURE, blocked_time.FIGURE)
     kinds: dict[type, StudyAndCaseKinds] = {
         LoopReport: ((), LOOP_FIGURES),
-        HoursReport: (BENCHMARK_FIGURES, [x for x in CASE_FIGURES if x in of_time]),
+        HoursReport: (
+            (*BENCHMARK_FIGURES, hosts.FIGURE),
+            [x for x in CASE_FIGURES if x in of_time],
+        ),
     }
     return kinds.get(type(study), (STUDY_FIGURES, CASE_FIGURES))

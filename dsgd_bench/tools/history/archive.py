@@ -38,7 +38,7 @@ from dsgd_bench.tools.history import measurement_columns
 from dsgd_bench.tools.history.run_set import RunSet
 from dsgd_bench.trace import benchmark_record, trials
 
-SCHEMA_VERSION = 4
+SCHEMA_VERSION = 5
 """Schema version of `COLUMNS`, stored as the database's ``user_version``."""
 
 APPLICATION_ID = int.from_bytes(b"DSGD")
@@ -77,6 +77,8 @@ COLUMNS = {
     "link_rates": ("TEXT", "measured bit/s of each link between hosts, JSON"),
     "variables": ("TEXT", "tuning variables of MPI, UCX, libfabric and NCCL, JSON"),
     "omitted": ("TEXT", "in a benchmark's last run, the trials that did not fit, JSON"),
+    "sample_times": ("TEXT", "in a benchmark, each rank's seconds per sample, JSON"),
+    "ring_probe": ("TEXT", "rates and round trips in a job's random rings, JSON"),
 }
 """Type and meaning of the columns of the table ``run``."""
 
@@ -98,6 +100,8 @@ ADDED_IN_3 = {
 """The same for schema 2."""
 
 ADDED_IN_4 = {"omitted": "'[]'"}
+
+ADDED_IN_5 = dict.fromkeys(("sample_times", "ring_probe"), "'null'")
 
 LOCK_TIMEOUT_SECONDS = 10.0
 """Seconds to wait while another process holds the write lock."""
@@ -149,7 +153,7 @@ def add_runs(
 
 def _added_since(schema: int) -> dict[str, str]:
     """Return the columns that a schema lacks, and their SQL values for its runs."""
-    added = {2: ADDED_IN_2, 3: ADDED_IN_3, 4: ADDED_IN_4}.items()
+    added = {2: ADDED_IN_2, 3: ADDED_IN_3, 4: ADDED_IN_4, 5: ADDED_IN_5}.items()
     return {name: x[name] for version, x in added if version > schema for name in x}
 
 

@@ -12,6 +12,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.standard.markers import MarkerMetrics
 from dsgd_bench.report.provenance import tuning_variables
 from dsgd_bench.spec.benchmark import RATES_KEY
+from dsgd_bench.spec.ring_probe import PROBE_KEY
 from dsgd_bench.tools.bundles.publishing import PublishingPolicy, publish_variable
 
 
@@ -30,11 +31,21 @@ class LinkRates(msgspec.Struct):
     rates: list[tuple[int, float]]
 
 
+class RankTimes(msgspec.Struct):
+    """The `TimingMetrics` per sample, and whether the ranks shared their cores."""
+
+    seconds: tuple[float, ...] = ()
+    quartiles: tuple[float, ...] = ()
+    errors: tuple[float, ...] = ()
+    injected: tuple[float, ...] = ()
+    oversubscribed: bool = False
+
+
 def to_columns(run: RunMetrics, policy: PublishingPolicy) -> dict[str, Any]:
     """Return the values of a run, as far as `policy` publishes them."""
     marked, variables = run.marked, tuning_variables(run)
+    published = policy.provenance(run.provenance)
     try:
-        published = policy.provenance(run.provenance)
         links = {"hosts": published.get("hosts"), "rates": published.get(RATES_KEY)}
         rates = msgspec.convert(links, LinkRates)
     except msgspec.ValidationError:  # the links were not measured
@@ -43,11 +54,20 @@ def to_columns(run: RunMetrics, policy: PublishingPolicy) -> dict[str, Any]:
         {name: x for name, x in spans.items() if isfinite(x)}
         for spans in (run.times.seconds, run.times.steady_seconds)
     )
+    per_rank = RankTimes(
+        run.times.sample_seconds,
+        run.times.sample_quartiles,
+        run.times.sample_errors,
+        run.times.injected_seconds,
+        run.origin.oversubscribed,
+    )
     documents = {
         "work": WorkTotals(run.times.steps_per_rank, seconds, steady),
         "markers": marked and replace(marked, reason=policy.text(marked.reason)),
         "disturbance": run.times.disturbance,
         "link_rates": rates,
+        "sample_times": per_rank if per_rank.seconds else None,
+        "ring_probe": published.get(PROBE_KEY),
         "variables": variables
         and {name: publish_variable(name, x) for name, x in variables.items()},
     }
@@ -66,6 +86,9 @@ def with_columns(run: RunMetrics, record: Mapping[str, Any]) -> RunMetrics:
     provenance = {**run.provenance, "environment": decode("variables", dict[str, str])}
     if links := decode("link_rates", LinkRates):
         provenance |= {"hosts": links.hosts, RATES_KEY: links.rates}
+    if probe := decode("ring_probe", Any):
+        provenance[PROBE_KEY] = probe
+    per_rank = decode("sample_times", RankTimes) or RankTimes()
     work = decode("work", WorkTotals) or WorkTotals()
     times = replace(
         run.times,
@@ -74,6 +97,10 @@ def with_columns(run: RunMetrics, record: Mapping[str, Any]) -> RunMetrics:
         steady_seconds=work.steady_seconds,
         samples_per_second=record["samples_per_second"],
         disturbance=decode("disturbance", Disturbance),
+        sample_seconds=per_rank.seconds,
+        sample_quartiles=per_rank.quartiles,
+        sample_errors=per_rank.errors,
+        injected_seconds=per_rank.injected,
     )
     nodes = record["nodes"]
     if not nodes:  # an earlier schema lists only the hosts
@@ -83,6 +110,9 @@ def with_columns(run: RunMetrics, record: Mapping[str, Any]) -> RunMetrics:
         run,
         trial=replace(run.trial, nodes=nodes),
         provenance=provenance,
+        origin=msgspec.structs.replace(
+            run.origin, oversubscribed=per_rank.oversubscribed
+        ),
         times=times,
         marked=decode("markers", MarkerMetrics),
     )

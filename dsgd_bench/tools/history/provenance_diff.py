@@ -9,6 +9,7 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import config_key, start_time
+from dsgd_bench.analysis.standard.diagnosis.rings import measure_links
 from dsgd_bench.host.provenance import UNSET
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.report.provenance import (
@@ -16,7 +17,6 @@ from dsgd_bench.report.provenance import (
     machine_settings,
     tuning_variables,
 )
-from dsgd_bench.report.standard.outliers import measure_links
 from dsgd_bench.report.tables.numbers import MISSING, format_si
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.spec.input_file import INPUT_KEYS

@@ -4,6 +4,7 @@ The two sets have common configurations, but need not be ordered in time: they c
 come from two MPI libraries or two machines.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -17,6 +18,7 @@ from dsgd_bench.analysis.regressions import (
     config_key,
     group_by_config,
 )
+from dsgd_bench.analysis.standard.diagnosis.detection import diagnose, group_by_size
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import printable
@@ -25,6 +27,7 @@ from dsgd_bench.io.phrases import join_first, pluralize
 from dsgd_bench.report import warnings
 from dsgd_bench.report.disturbance import check_disturbed
 from dsgd_bench.report.export import fom
+from dsgd_bench.report.standard.faults import describe_faults
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.tools.history import provenance_diff, regression_table
@@ -35,6 +38,9 @@ from dsgd_bench.tools.history.time_method import TimeMethod
 
 MAX_LISTED_CONFIGS = 4
 """Maximum number of configurations that a message lists; the rest are counted."""
+
+SETUP_KEYS = ("benchmark.size", "problem.", "network.", "env.")
+"""Prefixes of the settings in which runs must agree to be diagnosed together."""
 
 
 @dataclass(frozen=True)
@@ -151,6 +157,9 @@ class RunComparison:
             for text in check_disturbed(runs)
         ]
         parts += [renderers.render_text(differences, limit), "", *disturbed]
+        for side in self.before, self.after:
+            for text in list_faults(side.rows):
+                parts.append(renderers.wrap_paragraph(f"In {side.name}: {text}", limit))
         return "\n".join([*parts, *map(printable, self._messages())])
 
     def _messages(self) -> Iterator[str]:
@@ -238,6 +247,23 @@ def _select(method: TimeMethod, runs: Sequence[RunMetrics]) -> Sequence[RunGroup
     """Return the configurations that a method compares."""
     own = (run for run in runs if method_of(run) is method)
     return method.select([*group_by_config(own).values()])
+
+
+def list_faults(runs: Sequence[RunMetrics]) -> list[str]:
+    """Return sentences on the faults that the latest runs of each benchmark show."""
+    by_benchmark: dict[object, list[RunMetrics]] = defaultdict(list)
+    for group in group_by_config(runs).values():
+        run, settings = group.first, group.first.trial.factors
+        if "benchmark.version" in settings:
+            setup = frozenset(
+                x for x in settings.items() if x[0].startswith(SETUP_KEYS)
+            )
+            by_benchmark[run.trial.study, run.fabric, setup] += group.rows
+    sentences = []
+    for own in by_benchmark.values():
+        diagnoses = {size: diagnose(x) for size, x in group_by_size(own).items()}
+        sentences += [warning.text for warning in describe_faults(diagnoses)]
+    return list(dict.fromkeys(sentences))
 
 
 def _format_section(study: str, section: TableSection, width: int) -> list[str]:

@@ -38,9 +38,10 @@ failures = { events = ["0.03,1,down", "0.08,1,up"], stall_seconds = 0.01 }
 """
 
 BENCHMARK = (
-    *("simulate", "standard", "--nodes=2", "--profile=ethernet-10"),
+    *("simulate", "standard", "--nodes=2", "--set=network.preset=ethernet-10"),
     *("--set=algorithm.kind=allreduce", '--set=slowdown=[{kind="none"}]'),
     *("--set=study.repeats=1", "--set=study.budget.seconds=2"),
+    '--set=network.rates=["0,1,5e9"]',
 )
 
 

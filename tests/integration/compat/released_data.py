@@ -54,6 +54,7 @@ OTHER_FORMATS = {
         2: ("a1bab741", "archive.db"),
         3: ("archive-3", "archive.db"),
         4: ("archive-4", "archive.db"),
+        5: ("diagnosis-5", "archive.db"),
     },
     "bundle": {1: ("a1bab741", "additions.tar.gz")},
     "efficiency file": {1: ("efficiency-1", "tiny-efficiency.csv")},
@@ -87,6 +88,7 @@ OTHER_FORMATS = {
         2: ("search-2", "results/tuned/summary.json"),
         3: ("formats-0.5.0", "results/failures/summary.json"),
         4: ("formats-0.6.0", "results/failures/summary.json"),
+        5: ("diagnosis-5", "summary.json"),
     },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),

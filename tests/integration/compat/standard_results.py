@@ -7,6 +7,7 @@ one such as ``standard-0.5.0``, it records the benchmark with all rows and condi
 """
 
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -116,6 +117,21 @@ def record_archive():
         record_data.run("archive", results)
 
 
+def record_diagnosis():
+    """Record only the summary and the archive of a simulation with a slow link."""
+    options = [
+        "--nodes=4",
+        "--set=algorithm.kind=allreduce",
+        "--set=study.repeats=1",
+        "--set=network.preset=ethernet-25",
+        '--set=network.rates=["0,1,10e9"]',
+    ]
+    record_data.run("simulate", "standard", *options, *UNDISTURBED)
+    record_data.run("archive", "results")
+    Path("results/standard/summary.json").rename("summary.json")
+    shutil.rmtree("results")
+
+
 def record_data_records():
     """Record ``images.json``, and the fingerprint of a table that counts as large."""
     from unittest import mock
@@ -159,6 +175,7 @@ if __name__ == "__main__":
         "archive": record_archive,
         "benchmark-record": record_benchmark_record,
         "data-records": record_data_records,
+        "diagnosis": record_diagnosis,
         "standard": lambda: record_standard(WHOLE_SIMULATED, WHOLE_MEASURED),
     }
     recorders.get(sys.argv[1].rpartition("-")[0], record_release)()

@@ -230,7 +230,12 @@ def test_runs_of_a_schema_1_archive_are_legacy_before_and_after_adding(
     path = tmp_path / "released.db"
     path.write_bytes(lzma.decompress((RELEASED / "fbbef06-archive.db.xz").read_bytes()))
     archive.add_runs(tmp_path / "old.db", run_set.read_runs(old))
-    added = archive.ADDED_IN_2 | archive.ADDED_IN_3 | archive.ADDED_IN_4
+    added = (
+        archive.ADDED_IN_2
+        | archive.ADDED_IN_3
+        | archive.ADDED_IN_4
+        | archive.ADDED_IN_5
+    )
     columns = ", ".join(c for c in archive.COLUMNS if c not in added)
     with closing(sqlite3.connect(path)) as base, base:
         base.execute("ATTACH ? AS other", [str(tmp_path / "old.db")])

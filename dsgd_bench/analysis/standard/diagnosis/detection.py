@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.standard.advice.rows import JobSize
 from dsgd_bench.analysis.standard.diagnosis.findings import Diagnosis, Finding
 from dsgd_bench.analysis.standard.diagnosis.rings import read_hosts
 from dsgd_bench.analysis.standard.diagnosis.simulated_links import (
@@ -12,6 +13,15 @@ from dsgd_bench.analysis.standard.diagnosis.simulated_links import (
 )
 from dsgd_bench.analysis.standard.diagnosis.slow_links import diagnose_links
 from dsgd_bench.analysis.standard.diagnosis.slow_ranks import diagnose_ranks
+
+
+def group_by_size(runs: Sequence[RunMetrics]) -> dict[JobSize, list[RunMetrics]]:
+    """Return the finished runs of each size, beginning with the smallest."""
+    by_size = defaultdict(list)
+    for run in runs:
+        if run.times.per_epoch:
+            by_size[JobSize(run.trial.nodes, run.trial.ranks)].append(run)
+    return dict(sorted(by_size.items()))
 
 
 def diagnose(runs: Sequence[RunMetrics]) -> Diagnosis:

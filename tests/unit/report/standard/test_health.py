@@ -1,11 +1,10 @@
-"""The health line of the standard benchmark, and the slow links that it names."""
+"""The health line of the standard benchmark."""
 
 from dataclasses import replace
 
 import pytest
 
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
-from dsgd_bench.report.standard import outliers
 from dsgd_bench.spec.benchmark import ALL_REDUCE_KEY, RATES_KEY
 from tests.support.marked_runs import MODEL_BYTES, marked_runs, report_of
 
@@ -46,28 +45,9 @@ def test_a_disturbed_machine_is_not_blamed_on_its_links():
 
 
 @pytest.mark.parametrize(
-    ("rates", "named"),
-    [
-        ([9, 10, 10, 11], ""),
-        ([10, 1], ""),
-        ([10, 10, 1, 1], "the link of c carries 1 Gbit/s per rank, against 10 Gbit/s"),
-        ([10, 1, 1], "the link of b carries 1 Gbit/s per rank, against 10 Gbit/s"),
-        ([10, 1, 10, 10], "a to b carries 1 Gbit/s"),
-    ],
+    "rates", [[9, 10, 10, 11], [10, 1], [10, 1, 1], [10, 10, 1, 1]]
 )
-def test_a_slow_link_is_named(rates, named):
-    runs = ring_runs(rates)
-    sentence = outliers.describe_slow_links(runs)
-    assert sentence.startswith(f"Slow link: {named}") if named else not sentence
-    assert "measured 10 Gbit/s per rank" in report_of(runs).studies[0].heading
-
-
-def test_a_link_that_was_once_fast_is_not_named():
-    runs = ring_runs([10, 1, 1])
-    runs[0] = replace(runs[0], provenance=ring_runs([10, 10, 10])[0].provenance)
-    assert not outliers.describe_slow_links(runs)
-
-
-def test_a_slow_link_of_one_trial_is_not_stated_as_a_fact():
-    sentence = outliers.describe_slow_links(ring_runs([10, 1, 1], repeats=1))
-    assert sentence.startswith("Possibly a slow link")
+def test_the_heading_has_the_rate_of_a_healthy_link(rates):
+    assert (
+        "measured 10 Gbit/s per rank" in report_of(ring_runs(rates)).studies[0].heading
+    )
