@@ -8,11 +8,20 @@ from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.config.standard.benchmark_forms import (
     BALANCED,
     BASELINE,
-    FORMS,
     AlgorithmForm,
 )
 
 LINE_WIDTH, INDENT = 71, "    "
+
+SIXTEEN_BITS = {"communication_dtype": "bfloat16"}
+"""The setting that halves the messages."""
+
+
+def can_halve_messages(form: AlgorithmForm) -> bool:
+    """Return whether a form accepts `SIXTEEN_BITS`; that is unknown for a plug-in."""
+    if form.kind not in list(ALGORITHMS) or "communication_dtype" in form.settings:
+        return False
+    return not ALGORITHMS[form.kind].why_not_sixteen_bit(form.settings)
 
 
 def accepts_adam(form: AlgorithmForm) -> bool:
@@ -28,22 +37,26 @@ def format_training_call(
     accumulation: int,
     *,
     ranks_per_worker: int = 1,
-    uses_adam: bool = False,
     facts: Algorithm | None = None,
+    counts_tokens: bool = False,
 ) -> list[str]:
-    """Return the lines of a ``with`` block, in which ``...`` stands for the loop.
+    """Return the imports and a ``with`` block, in which ``...`` stands for the loop.
 
     `batch` is one rank's micro-batch, and `facts` are those of a plug-in, whose code is
     not loaded. If a loop cannot run the form, the nearest one that it can run is used,
     and a comment says so.
     """
     lines, notes, options = [], [], []
-    if uses_adam and not accepts_adam(form):
-        notes.append(f"{form.kind} needs SGD, so its hours do not hold for Adam")
-        form = next((x for x in FORMS if x.row == form.row and accepts_adam(x)), form)
+    imports = ["from dsgd_bench.pytorch import DistributedOptimizer"]
+    size = f"{batch} tokens" if counts_tokens else str(batch)
     kind, settings = form.kind, dict(form.settings)
     if kind == BALANCED:
-        lines += _format_loader(batch, accumulation, settings.pop("max_batch", None))
+        imports = [
+            "from torch.utils.data import DataLoader",
+            "from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer",
+        ]
+        samples = f"{batch} // sequence_length" if counts_tokens else str(batch)
+        lines += _format_loader(samples, accumulation, settings.pop("max_batch", None))
         options.append("sampler=sampler")
         kind = OVERLAPPED_BASELINE
         if not settings.get("buckets"):
@@ -70,24 +83,24 @@ def format_training_call(
     keywords = [f"{key}={_format_value(value)}" for key, value in settings.items()]
     arguments = ["model", "optimizer", name, *keywords, *options]
     lines += _wrap_call("with DistributedOptimizer", arguments, " as optimizer:")
-    loop = f"{INDENT}...  # step() every {_describe_batches(batch, accumulation)}"
+    loop = f"{INDENT}...  # step() every {_describe_batches(size, accumulation)}"
     if facts and facts.servers(settings, 2):
         notes.append("a server reads no data: divide it among optimizer.workers ranks")
         lines.append(f"{INDENT}if not optimizer.serves:")
         loop = INDENT + loop
     comments = (line for note in notes for line in textwrap.wrap(note, LINE_WIDTH - 2))
-    return [*(f"# {comment}" for comment in comments), *lines, loop]
+    return [*imports, *(f"# {comment}" for comment in comments), *lines, loop]
 
 
-def _format_loader(batch: int, accumulation: int, max_batch: int | None) -> list[str]:
-    arguments = ["dataset", str(batch), f"accumulation_steps={accumulation}"]
+def _format_loader(batch: str, accumulation: int, max_batch: int | None) -> list[str]:
+    arguments = ["dataset", batch, f"accumulation_steps={accumulation}"]
     if max_batch:
         arguments.append(f"max_batch_size={max_batch}")
     sampler = _wrap_call("sampler = BalancedSampler", arguments)
     return [*sampler, "loader = DataLoader(dataset, batch_sampler=sampler)"]
 
 
-def _describe_batches(batch: int, accumulation: int) -> str:
+def _describe_batches(batch: str, accumulation: int) -> str:
     if accumulation == 1:
         return f"batch of {batch}"
     return f"{accumulation} batches of {batch}, with loss / {accumulation}"

@@ -13,6 +13,7 @@ from dsgd_bench.analysis.standard.advice.rows import UNDISTURBED, JobSize, Situa
 from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve
 from dsgd_bench.analysis.standard.hours.step_model import StepModel
 from dsgd_bench.config.standard.benchmark_forms import BASELINE, AlgorithmForm
+from dsgd_bench.config.standard.training_call import SIXTEEN_BITS, can_halve_messages
 from dsgd_bench.spec.trial import SlowdownSpec
 
 MEASURED, DERIVED = "from allreduce's trials", "derived from the gradient time"
@@ -73,12 +74,23 @@ def use_fewer_nodes(options: Iterable[Option], size: JobSize) -> Iterator[Option
 
 def send_sixteen_bits(options: Iterable[Option]) -> Iterator[Option]:
     """Yield the options that support 16-bit messages, with half their transfer."""
-    for option in select_baseline(options):
+    for option in options:
+        if option.deployment.scope is Scope.ONE_NODE or not can_halve_messages(
+            option.form
+        ):
+            continue
         model = option.curve.model
         halved = model.with_whole_transfer(model.whole_transfer / 2)
         curve = option.curve.with_costs(transfer=halved.transfer)
+        # Gradients that nobody waits for are late by half the time.
+        staleness = {
+            accumulation: found._replace(step=found.step / 2)
+            for accumulation, found in curve.staleness.items()
+        }
+        curve = replace(curve, staleness=staleness)
         deployment = option.deployment._replace(message_bits=16)
-        yield option.derive(option.form, curve, deployment)
+        form = option.form._replace(settings={**option.form.settings, **SIXTEEN_BITS})
+        yield option.derive(form, curve, deployment)
 
 
 def select_baseline(options: Iterable[Option]) -> list[Option]:

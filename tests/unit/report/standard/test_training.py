@@ -1,0 +1,79 @@
+"""The answer's instructions for the user's own training."""
+
+import shlex
+
+import pytest
+
+from dsgd_bench.analysis.standard.advice.grid import GridEntry
+from dsgd_bench.analysis.standard.advice.rows import JobSize
+from dsgd_bench.analysis.standard.hours.targets import Target
+from dsgd_bench.analysis.stats.medians import Interval
+from dsgd_bench.config.standard.benchmark_forms import FORMS
+from dsgd_bench.report.standard.faster import format_recommend_command
+from dsgd_bench.report.standard.training import TrainingNotes
+from tests.support.marked_runs import marked_runs, report_of
+
+TARGET = Target("", 1_024_000, 1000, optimizer="adamw", present_batch=4096)
+
+
+def describe_tuning(kind, ranks_per_worker=1, **changes):
+    """Describe 16 ranks with two micro-batches of 32."""
+    form = next(form for form in FORMS if form.kind == kind)
+    entry = GridEntry(
+        form,
+        1.0,
+        factor=Interval(2.5, 2, 3),
+        accumulation=2,
+        global_batch=1024,
+        ranks_per_worker=ranks_per_worker,
+    )
+    (run,) = marked_runs("sgp", [1000])
+    return TrainingNotes(entry, TARGET._replace(**changes), run.trial).describe_tuning()
+
+
+@pytest.mark.parametrize(
+    ("kind", "options", "expected"),
+    [
+        ("adpsgd-shared", {}, "by 2, and its weight decay by 0.25."),
+        (
+            "adpsgd-shared",
+            {"ranks_per_worker": 4},
+            "by 1, and its weight decay by 0.5.",
+        ),
+        ("adpsgd-shared", {"optimizer": "sgd"}, "by 0.25, and keep"),
+        ("adpsgd-shared", {"present_batch": None}, "by sqrt(16 * 1024 / B),"),
+        ("odsgd-colocated", {}, "by 0.5, and keep"),
+        (
+            "sgp",
+            {"tokens_per_sample": 10},
+            "10,240 tokens, so schedule about 2,500 steps",
+        ),
+    ],
+)
+def test_the_factors_and_the_steps_are_those_of_the_advised_job(
+    kind, options, expected
+):
+    assert expected in describe_tuning(kind, **options)
+
+
+@pytest.mark.parametrize(
+    ("kind", "has_form"), [("adpsgd-shared", True), ("osgp", False)]
+)
+def test_sixteen_bits_are_offered_for_the_forms_that_have_them(kind, has_form):
+    text = report_of(marked_runs(kind, [600] * 3)).brief()
+    assert ('communication_dtype="bfloat16"' in text) == has_form
+
+
+@pytest.mark.parametrize(
+    ("tokens_per_sample", "expected"),
+    [
+        (0, ["--gradient-time=0.1s", "--tokens=262.1M"]),
+        (64, ["--gradient-time=0.4s", "--tokens=65.54M"]),
+    ],
+)
+def test_the_recommend_command_has_the_same_work(tokens_per_sample, expected):
+    (run,) = marked_runs("sgp", [1000])
+    target = TARGET._replace(tokens_per_sample=tokens_per_sample)
+    command = format_recommend_command(run, target, JobSize(4, 8), 0.1, 2.5e9)
+    job = ["--nodes=4", "--gpus-per-node=2", "--bandwidth=2.5G", "--parameters=25.56M"]
+    assert shlex.split(command.replace("\\\n", ""))[2:] == job + expected
