@@ -129,12 +129,23 @@ class _Network:
     @cached_property
     def suspects(self) -> set[str]:
         """The hosts that send or receive slowly with all partners in the probe."""
-        outcomes = defaultdict(list)
+        transfers = []
         for ring in self.probe.rings:
             for link, expected in self._predict(ring, self.probe_rate).items():
-                for side, host in enumerate(link):
-                    outcomes[host, side].append(ring[link] < SLOW_FRACTION * expected)
-        return {host for (host, _), x in outcomes.items() if fmean(x) >= MIN_AGREEMENT}
+                sender, receiver = (link[0], "sends"), (link[1], "receives")
+                is_slow = ring[link] < SLOW_FRACTION * expected
+                transfers += [(sender, receiver, is_slow), (receiver, sender, is_slow)]
+
+        def find_slow_ends(ignored: set[tuple[str, str]]) -> set[tuple[str, str]]:
+            outcomes = defaultdict(list)
+            for end, partner, is_slow in transfers:
+                if partner not in ignored:
+                    outcomes[end].append(is_slow)
+            return {end for end, x in outcomes.items() if fmean(x) >= MIN_AGREEMENT}
+
+        # Where many hosts are slow, a healthy one may have met hardly any others.
+        candidates = find_slow_ends(ignored=set())
+        return {host for host, _ in candidates & find_slow_ends(ignored=candidates)}
 
     @cached_property
     def episodes(self) -> dict[Link, Episode]:

@@ -52,6 +52,18 @@ def test_a_fault_is_found_on_its_hosts(name):
     assert summarize(cluster.run()[::-1]) == expected
 
 
+@pytest.mark.parametrize("nodes", [4, 5, 6, 8, 16, 64])
+@pytest.mark.parametrize("kind", ["links", "senders", "far"])
+def test_any_minority_of_faulty_hosts_is_named_exactly(kind, nodes):
+    random = np.random.default_rng(0)
+    fault = "high-latency" if kind == "far" else "slow-link"
+    for count in [1, 2, 2, 3, 4, nodes // 3] * 2:
+        chosen = sorted(random.choice(nodes, min(count, (nodes - 1) // 2), False))
+        faults = {node: random.uniform(0.1, 0.6) for node in chosen}
+        found = summarize(Cluster(nodes, **{kind: faults}).run(3))
+        assert found.split() == [fault, *(f"n{node}" for node in chosen)]
+
+
 @pytest.mark.parametrize("nodes", [1, 2, 3, 4, 7, 32])
 @pytest.mark.parametrize("noise", [0.02, 0.1, 0.3])
 def test_noise_is_not_a_finding(nodes, noise):
