@@ -278,7 +278,14 @@ def study_key_page() -> Iterator[str]:
     yield SECTION_NOTES["benchmark"]
     fields = documented_fields(BenchmarkSpec) | {
         "add": "Further algorithms to rank, each with a row. A table with `kind` "
-        "also gives settings. `--add` and `--add-set` set this key."
+        "also gives settings. `--add` and `--add-set` set this key.",
+        "tokens": "The length of the run in tokens, instead of `samples`.",
+        "global_batch": "Global batch of your present DDP run, from which the advice "
+        "scales the learning rate. It counts tokens with `tokens`.",
+        "optimizer": "The optimizer of your training; by default `adamw` for your own "
+        "model, and otherwise that of the size.",
+        "total_parameters": "All parameters of a model of which only "
+        "`problem.dimension` are trained.",
     }
     yield table(KEY_HEADER, key_rows(benchmark.table_keys(), fields, "benchmark"))
     yield "## Problem settings"

@@ -83,7 +83,9 @@ def add_study_arguments(
     `nodes_of` says whose nodes give a study its size: those of the enclosing job (or of
     this host), of the machine file, or of the simulated network.
     """
-    command.set_defaults(nodes_of=nodes_of, shorthands={})
+    command.set_defaults(
+        nodes_of=nodes_of, shorthands={}, node_gpus=None, node_bandwidth=None
+    )
     command.add_argument(
         "study",
         type=Path,

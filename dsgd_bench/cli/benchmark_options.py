@@ -7,11 +7,14 @@ import argparse
 import json
 import re
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from functools import partial
+from typing import Any, NamedTuple, get_args
 
+from dsgd_bench.cli.node_options import add_node_options
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec import argument_types, model_size
+from dsgd_bench.spec.benchmark import OptimizerName
 from dsgd_bench.spec.ranges import MAX_VECTOR_LENGTH
 
 DESCRIPTION = """\
@@ -26,16 +29,14 @@ MAX_SECONDS_WITHOUT_UNIT = 10
 """A longer gradient time without a unit is probably meant in milliseconds."""
 
 
-def _parse_parameters(text: str) -> int:
-    count = model_size.parse_parameters(text)
-    if count > MAX_VECTOR_LENGTH:
+def _parse_optimizer(text: str) -> str:
+    name = text.strip().lower()
+    if name not in get_args(OptimizerName):
         raise ConfigError(
-            f"a model of {4 * count / 1e9:,.0f} GB is too large, because every rank "
-            "keeps several copies in its memory: give at most "
-            f"{model_size.format_parameters(MAX_VECTOR_LENGTH)} parameters, or use "
-            "dsgd-bench recommend, which shards large models"
+            f"there is no advice for the optimizer {text!r:.40}: give adamw for Adam "
+            "and its variants, or sgd for SGD with or without momentum"
         )
-    return count
+    return name
 
 
 def _parse_gradient_time(text: str) -> float:
@@ -75,9 +76,16 @@ class Shorthand(NamedTuple):
 OPTIONS = {
     "--parameters": Shorthand(
         "problem.dimension",
-        _parse_parameters,
+        model_size.parse_parameters,
         "N",
         "parameters of your model, such as 124M or 1.5B (default: the model of --size)",
+        sweeps=True,
+    ),
+    "--trainable-parameters": Shorthand(
+        "problem.dimension",
+        model_size.parse_parameters,
+        "N",
+        "parameters that are trained and exchanged, as under LoRA (default: all)",
         sweeps=True,
     ),
     "--gradient-time": Shorthand(
@@ -93,7 +101,8 @@ OPTIONS = {
         "problem.batch",
         model_size.parse_samples,
         "N",
-        "samples in one pass of one rank (default: that of --size)",
+        "samples in one pass of one rank; with --tokens, its tokens, unless "
+        "problem.tokens_per_sample is set (default: that of --size)",
         sweeps=True,
         ambiguity=r"(\b\d\d?,\d+|\d,\d{3})\s*[kKmMbBtT]",  # 1,5K, but not 512,1K
     ),
@@ -108,8 +117,8 @@ OPTIONS = {
         "benchmark.critical_batch",
         model_size.parse_samples,
         "N",
-        "global batch at which all-reduce needs twice the --samples (default: the "
-        "answer states its assumption)",
+        "global batch at which all-reduce needs twice the --samples or --tokens, in "
+        "their unit (default: assumed from them, and stated in the answer)",
     ),
     "--samples": Shorthand(
         "benchmark.samples",
@@ -117,6 +126,27 @@ OPTIONS = {
         "N",
         "samples that all-reduce needs to reach your target with a small batch, such "
         "as 10M (default: your model's times are relative to all-reduce)",
+    ),
+    "--tokens": Shorthand(
+        "benchmark.tokens",
+        partial(model_size.parse_tokens, minimum=model_size.MIN_BATCH_TOKENS),
+        "N",
+        "tokens that all-reduce needs with a small batch, such as 20B, instead of "
+        "--samples (default: none)",
+    ),
+    "--global-batch": Shorthand(
+        "benchmark.global_batch",
+        model_size.parse_samples,
+        "N",
+        "samples of all ranks in one step of your present DDP run; with --tokens, its "
+        "tokens (default: the advised learning rate is a formula)",
+    ),
+    "--optimizer": Shorthand(
+        "benchmark.optimizer",
+        _parse_optimizer,
+        "{adamw,sgd}",
+        "optimizer of your training (default: adamw for your own model, otherwise "
+        "that of --size)",
     ),
     "--add": Shorthand(
         "benchmark.add",
@@ -128,8 +158,16 @@ OPTIONS = {
     ),
 }
 
-REPORT_OPTIONS = ("--critical-batch", "--samples")
+REPORT_OPTIONS = (
+    "--critical-batch",
+    "--samples",
+    "--tokens",
+    "--global-batch",
+    "--optimizer",
+)
 """The options that also apply to stored results."""
+
+SIZE_OPTIONS = ("--parameters", "--trainable-parameters")
 
 
 class _ShorthandAction(argparse.Action):
@@ -149,11 +187,19 @@ class _ShorthandAction(argparse.Action):
             _set_added(namespace, [*namespace.added, *parsed])
             parsed = [*namespace.shorthands.get(flag, ()), *parsed]
         else:
-            value = json.dumps(parsed if parsed[1:] else parsed[0], ensure_ascii=False)
-            namespace.set = [*namespace.set, f"{OPTIONS[flag].key}={value}"]
+            _set_values(namespace, OPTIONS[flag].key, parsed)
         namespace.shorthands = namespace.shorthands | {flag: parsed}
-        if flag == "--parameters":  # first, so that a name from --set replaces it
+        if flag in SIZE_OPTIONS:  # first, so that a name from --set replaces it
             namespace.set.insert(0, 'benchmark.model=""')
+            total, trainable = map(namespace.shorthands.get, SIZE_OPTIONS)
+            if total and trainable:
+                _set_values(namespace, "benchmark.total_parameters", total)
+                _set_values(namespace, "problem.dimension", trainable)
+
+
+def _set_values(namespace: argparse.Namespace, key: str, values: list[Any]) -> None:
+    text = json.dumps(values if values[1:] else values[0], ensure_ascii=False)
+    namespace.set = [*namespace.set, f"{key}={text}"]
 
 
 class _AddedSettingAction(argparse.Action):
@@ -232,6 +278,7 @@ def add_benchmark_options(
             help="change a setting of only the algorithm in the preceding --add, such "
             "as graph=complete; repeatable (default: its own defaults)",
         )
+        add_node_options(command)
 
 
 def check_benchmark_options(arguments: argparse.Namespace) -> None:
@@ -249,9 +296,35 @@ def check_benchmark_options(arguments: argparse.Namespace) -> None:
             f"{flag} applies only to the standard benchmark, not to {arguments.study}: "
             f"name the study standard, or {remedy}"
         )
-    if "--parameters" in given and "--workload" in given:
+    _check_model_size(given)
+
+
+def _check_model_size(given: dict[str, list[Any]]) -> None:
+    for flag in SIZE_OPTIONS:
+        if flag in given and "--workload" in given:
+            raise ConfigError(
+                f"--workload and {flag} both give the model: remove one of them"
+            )
+    total, trainable = map(given.get, SIZE_OPTIONS)
+    exchanged = max(trainable or total or [0])
+    if total and trainable and len(total) > 1:
         raise ConfigError(
-            "--workload and --parameters both give the model: remove one of them"
+            "only the --trainable-parameters are exchanged, so a sweep of --parameters "
+            "changes no trial: give one value"
+        )
+    if total and exchanged > max(total):
+        raise ConfigError(
+            f"{model_size.format_count(exchanged)} trainable parameters exceed the "
+            f"model's {model_size.format_count(max(total))}: give the number of all "
+            "parameters as --parameters"
+        )
+    if exchanged > MAX_VECTOR_LENGTH:
+        raise ConfigError(
+            f"a model of {4 * exchanged / 1e9:,.0f} GB is too large, because every "
+            "rank keeps several copies in its memory: give at most "
+            f"{model_size.format_count(MAX_VECTOR_LENGTH)} --parameters, or "
+            "--trainable-parameters if the others are frozen, or use dsgd-bench "
+            "recommend, which shards large models"
         )
 
 

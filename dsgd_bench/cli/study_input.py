@@ -5,7 +5,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from dsgd_bench.cli import benchmark_options
+from dsgd_bench.cli import benchmark_options, node_options
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names
@@ -46,13 +46,15 @@ def read_study_and_machine(
 
 
 def read_machine(arguments: argparse.Namespace) -> Machine:
-    """Return the machine of ``--machine`` and ``--transport``; by default this host."""
+    """Return the machine that the options describe; by default this host."""
     from msgspec import structs
 
     from dsgd_bench import config
 
     machine_file = getattr(arguments, "machine", None)
     machine = config.read_machine(machine_file) if machine_file else Machine()
+    if gpus := getattr(arguments, "node_gpus", None):
+        machine = node_options.with_gpus_per_node(machine, gpus)
     transport = getattr(arguments, "transport", None)
     return structs.replace(machine, transport=transport) if transport else machine
 
@@ -72,12 +74,14 @@ def read_named_study(
     from dsgd_bench.study import allocation, loader
 
     benchmark_options.check_benchmark_options(arguments)
+    node_options.check_node_options(arguments)
     machine = read_machine(arguments)
     sizes, job = node_sizes or machine.node_sizes, node_sizes
     if arguments.nodes_of == "network":
-        sizes = networks.node_sizes_of(arguments.profile)
+        sizes = machine.node_sizes or networks.node_sizes_of(arguments.profile)
     elif not job and (arguments.nodes_of == "job" or machine.local):
         job = allocation.find_allocation(machine)
+    node_options.check_job_nodes(arguments.node_gpus, job)
     overrides = [*arguments.set, *changes]
     try:
         study = loader.read_study(
@@ -112,7 +116,10 @@ def describe_sweeps(study: "Study") -> Iterator[str]:
     """Yield a benchmark's swept options, since "8,192" may be meant as one number."""
     if "benchmark" not in study.tables:
         return
-    for flag, option in benchmark_options.OPTIONS.items():
+    options = dict(benchmark_options.OPTIONS)
+    has_frozen = "total_parameters" in study.tables["benchmark"]
+    del options["--parameters" if has_frozen else "--trainable-parameters"]
+    for flag, option in options.items():
         section, _, key = option.key.partition(".")
         table = study.tables.get(section)
         values = table.get(key) if isinstance(table, dict) else None

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Callable
 from pathlib import Path
+from typing import NamedTuple
 
 from msgspec import structs
 
@@ -12,10 +13,68 @@ from dsgd_bench.config.study import read_study
 from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
-from dsgd_bench.spec.network import DEFAULT_PRESET, PRESETS, NetworkSpec
+from dsgd_bench.spec.network import (
+    DEFAULT_PRESET,
+    PRESETS,
+    LinkSpec,
+    NetworkSpec,
+    OperationSpec,
+)
 from dsgd_bench.spec.ranges import Seed
 from dsgd_bench.spec.schema import did_you_mean, read_value
 from dsgd_bench.spec.trial import Study, Trial
+
+
+class NodeChanges(NamedTuple):
+    """The GPUs of a node, and the bit/s of all its NICs; None keeps a network's own."""
+
+    gpus: int | None = None
+    bandwidth: float | None = None
+
+    def apply(self, network: NetworkSpec) -> NetworkSpec:
+        """Return a network of such nodes, with at most one NIC per GPU."""
+        if self.gpus:
+            rails = min(network.rails, self.gpus)
+            network = structs.replace(network, ranks_per_node=self.gpus, rails=rails)
+        if self.bandwidth:
+            per_nic = self.bandwidth / network.rails
+            link = structs.replace(network.inter_node, bandwidth=per_nic)
+            network = with_inter_node_link(network, link)
+        return network
+
+
+SAME_NODES = NodeChanges()
+
+
+def with_inter_node_link(network: NetworkSpec, link: LinkSpec) -> NetworkSpec:
+    """Return a network with a different inter-node latency and bandwidth.
+
+    Measured costs are adjusted to match: bandwidths scale with the link bandwidth, and
+    each RMA operation changes by twice the change in latency (a round trip). The
+    minimum all-reduce time is only ever reduced, because the simulated rounds already
+    account for a higher latency.
+    """
+    old, measured = network.inter_node, network.allreduce
+    bandwidth_ratio = link.bandwidth / old.bandwidth if old.bandwidth else 1.0
+    added_latency = link.latency - old.latency
+    operations = {
+        kind: OperationSpec(
+            max(0.0, cost.seconds + 2 * added_latency), cost.bandwidth * bandwidth_ratio
+        )
+        for kind, cost in old.operations.items()
+    }
+    latency_ratio = (
+        1 + added_latency / (old.latency + old.overhead) if added_latency < 0 else 1.0
+    )
+    return structs.replace(
+        network,
+        inter_node=structs.replace(link, operations=operations),
+        allreduce=structs.replace(
+            measured,
+            seconds=measured.seconds * latency_ratio,
+            bandwidth=measured.bandwidth * bandwidth_ratio,
+        ),
+    )
 
 
 def resolve_network(profile: str, ranks: int) -> NetworkSpec:
@@ -99,7 +158,10 @@ def has_network(study: Study) -> bool:
 
 
 def with_simulated_network(
-    study: Study, profile: str | None = None, seed: int | None = None
+    study: Study,
+    profile: str | None = None,
+    seed: int | None = None,
+    node: NodeChanges = SAME_NODES,
 ) -> Study:
     """Return the study with every trial simulated over a network.
 
@@ -112,6 +174,8 @@ def with_simulated_network(
         to `DEFAULT_PRESET`.
     seed : int, optional
         Seed of the scheduler; different seeds give different interleavings.
+    node : NodeChanges, optional
+        Changes to the network's nodes. The study must have been read for their size.
 
     Raises
     ------
@@ -123,11 +187,20 @@ def with_simulated_network(
         default = None if study.node_sizes else DEFAULT_PRESET
         study = with_nodes_of(study, profile or default)
         group_ranks = math.lcm(*(trial.ranks_per_worker for trial in study.trials))
-        study = with_networks(study, lambda t: network_for(t, profile, group_ranks))
+        study = with_networks(
+            study, lambda t: node.apply(network_for(t, profile, group_ranks))
+        )
     elif profile is not None:
         raise ConfigError(
             f"{study.path}: the study has its own [network] table: omit the profile, "
             "or change the keys of that table"
+        )
+    elif node != SAME_NODES:
+        study = with_networks(study, lambda trial: node.apply(_network_with(trial)))
+    if node.bandwidth and all(trial.planned_nodes == 1 for trial in study.trials):
+        raise ConfigError(
+            "--bandwidth describes the links between nodes, but all ranks are on one "
+            "node: remove it, or give more --nodes"
         )
     if seed is not None:
         seed = read_value(from_dict.to_builtins(seed), Seed, "the scheduler seed")

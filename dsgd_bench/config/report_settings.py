@@ -6,6 +6,7 @@ from typing import Any
 from msgspec import structs
 
 from dsgd_bench.config import sweep
+from dsgd_bench.config.standard import job_units
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.benchmark import REPORT_FIELDS, TRIAL_REPORT_FIELDS, BenchmarkSpec
@@ -25,6 +26,15 @@ def reject_without_hours(settings: ReportSettings) -> None:
             f"{given[0]} applies only to the standard benchmark from version 2 on, "
             "which predicts hours: remove it, or run the study standard"
         )
+
+
+def check_job(
+    settings: ReportSettings, trial: Mapping[str, Any], ranks: int, batch: int
+) -> None:
+    """Raise a `ConfigError` unless the settings suit a trial with `batch` per rank."""
+    job_units.check_one_length(settings)
+    job_units.check_counts(settings, trial, ranks, batch)
+    check_max_batch(settings.get("benchmark.max_batch"), ranks, batch)
 
 
 def check_max_batch(max_batch: float | None, ranks: int, batch: int) -> None:
@@ -50,7 +60,7 @@ def read_changes(changes: Sequence[str] | Mapping[str, Any]) -> ReportSettings:
         if (key := ".".join(path)) not in KEYS:
             raise ConfigError(
                 f"{key!r:.80} cannot be changed for stored results: set only "
-                f"{' or '.join(KEYS)}"
+                f"{', '.join(KEYS)}"
             )
         settings[key] = schema.read_value(value, REPORT_FIELDS[KEYS[key]], key)
     return settings

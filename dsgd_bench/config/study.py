@@ -334,6 +334,7 @@ def _expand_study(
     tables: Table, sizes: tuple[tuple[int, ...], tuple[int, ...]], path: Path
 ) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
     """Apply `_expand_trials` to a study's tables, at its benchmark's size if any."""
+    requested = tables.get(benchmark.BENCHMARK, {})
     tables, spec = benchmark.apply_size(tables)
     layout = NodeLayout(*sizes, nodes.worker_ranks(tables))
     kept, excluded, seed = _expand_trials(
@@ -346,6 +347,7 @@ def _expand_study(
             for trial in marked
             for each in benchmark_forms.with_node_workers(trial, layout.allocation)
         ]
+        benchmark.check_report_settings(requested, kept)
     return kept, excluded, seed
 
 

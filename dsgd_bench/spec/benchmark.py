@@ -16,10 +16,17 @@ from dsgd_bench.spec.ranges import (
 FIRST_MARKED_VERSION = 2
 """First version that ranks by predicted hours; version 1 ranks by throughput."""
 
+OptimizerName = Literal["adamw", "sgd"]
+"""The optimizers for which the benchmark advises."""
+
 REPORT_FIELDS: dict[str, Any] = {
     "critical_batch": PositiveFloat,
     "max_batch": LargePositiveInt,
     "samples": PositiveFloat,
+    "tokens": PositiveFloat,
+    "global_batch": PositiveFloat,
+    "optimizer": OptimizerName,
+    "total_parameters": LargePositiveInt,
 }
 """The keys of ``[benchmark]`` that no measurement depends on, with their types.
 
@@ -83,9 +90,9 @@ class BenchmarkSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
         Time limit for the three repeats of a configuration, within which its trials are
         lengthened beyond their budget; 0 to keep the budget.
     critical_batch : float, optional
-        Global batch, in samples, at which all-reduce needs twice the least samples to
-        reach the target; by default that of the size's model. It affects only the
-        predicted hours.
+        Global batch at which all-reduce needs twice the least samples to reach the
+        target; by default that of the size's model, or assumed from the length of your
+        run. It counts tokens with `tokens`, and affects only the predicted hours.
     max_batch : int, optional
         Largest global batch, in samples, that the advice may reach by accumulating
         gradients. The default is 67,840 for ResNet-50, where its published runs end,

@@ -48,10 +48,18 @@ class BenchmarkRecord(Struct):
         The entries, by `own_model.identify_setup` of the stored trials.
     plugins : dict of str to bool
         Whether each version of a plug-in is current, by its hash.
+    pilots : dict of str to dict
+        The report settings with which each job began, by `identify_job`. Its pilot
+        keeps them, because another winner would lack the trials omitted so far.
+    concluded : list of str
+        The jobs that had ended when their model's entry last changed. They get no
+        further confirming trials, so a report setting never costs a trial.
     """
 
     models: dict[str, ModelEntry] = {}
     plugins: dict[str, bool] = {}
+    pilots: dict[str, dict[str, Any]] = {}
+    concluded: list[str] = []
 
     def find(self, trial: Trial) -> ModelEntry | None:
         """Return the entry of a stored trial, if it has one."""
@@ -95,6 +103,8 @@ def read(folder: Path) -> BenchmarkRecord:
         record = msgspec.convert(table, BenchmarkRecord)
         for entry in record.models.values():
             report_settings.read_known(entry.settings)
+        for settings in record.pilots.values():
+            report_settings.read_known(settings)
     except (FileNotFoundError, NotADirectoryError):
         return BenchmarkRecord()
     except (OSError, ValueError, RecursionError, ConfigError) as error:

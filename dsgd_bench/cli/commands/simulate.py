@@ -174,6 +174,10 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
     if arguments.compute_from:
         overrides.append(_resampling_override(arguments.compute_from))
     study = read_named_study(arguments, overrides)
+    node = networks.NodeChanges(arguments.node_gpus, arguments.node_bandwidth)
+    if node.gpus and networks.has_network(study):  # its table gives the ranks
+        overrides += _node_size_overrides(study, node.gpus)
+        study = read_named_study(arguments, overrides)
     if arguments.tune:
         # A study that cannot be simulated should fail before the search, not after it.
         networks.with_simulated_network(study, arguments.profile, seed)
@@ -181,13 +185,15 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
         profile = arguments.profile or default
         if replace_with_tuned(arguments, overrides, profile, arguments.j):
             study = read_named_study(arguments)
-    if arguments.profile is None and not networks.has_network(study):
+    if arguments.profile is None and not (
+        node.bandwidth or networks.has_network(study)
+    ):
         printing.print_line(
             f"no network specified: simulating all trials on {DEFAULT_PRESET}"
         )
     if any(trial.env for trial in study.trials):
         printing.print_line("the trial's [env] settings do not apply to a simulation")
-    study = networks.with_simulated_network(study, arguments.profile, seed)
+    study = networks.with_simulated_network(study, arguments.profile, seed, node)
     return (
         networks.with_cpu_cost(study, arguments.profile) if arguments.on_cpu else study
     )
@@ -213,6 +219,14 @@ def _move_profile_into_overrides(arguments: argparse.Namespace) -> None:
         )
     arguments.set = [f'network.preset="{arguments.profile}"', *arguments.set]
     arguments.profile = None
+
+
+def _node_size_overrides(study: "Study", gpus: int) -> list[str]:
+    """Return the overrides that give a study's own network nodes of `gpus` ranks."""
+    overrides = [f"network.ranks_per_node={gpus}"]
+    if all(trial.network and trial.network.rails > gpus for trial in study.trials):
+        overrides.append(f"network.rails={gpus}")
+    return overrides
 
 
 def _resampling_override(path: str) -> str:

@@ -22,8 +22,13 @@ _LEADING_ZERO = re.compile(r",0\d")
 SIZE_KEYS = ("study.ranks", "study.nodes")
 """Keys in which "64,128" is a list, as in the options ``--ranks`` and ``--nodes``."""
 
-COUNT_KEYS = ("benchmark.critical_batch", "benchmark.samples")
-"""Keys that count samples, but accept a float such as 1e7."""
+COUNT_KEYS = (
+    "benchmark.critical_batch",
+    "benchmark.global_batch",
+    "benchmark.samples",
+    "benchmark.tokens",
+)
+"""Keys that count samples or tokens, but accept a float such as 1e7."""
 
 
 def with_brackets(change: str) -> str:

@@ -4,6 +4,7 @@ A size supplies the keys that the study's other tables leave open. Where its gra
 come from is decided when the study is read, so that it is part of each trial's id.
 """
 
+from collections.abc import Sequence
 from functools import cache, reduce
 from importlib.util import find_spec
 from pathlib import Path
@@ -138,8 +139,18 @@ def mark_trial(trial: Trial, spec: BenchmarkSpec) -> Trial:
         raise ConfigError(
             "a benchmark forms its workers itself: remove study.ranks_per_worker"
         )
-    report_settings.check_max_batch(spec.max_batch, trial.mpi_ranks, trial.rank_batch)
     return structs.replace(trial, benchmark=spec)
+
+
+def check_report_settings(table: Table, trials: Sequence[Trial]) -> None:
+    """Raise a `ConfigError` unless a ``[benchmark]`` table suits all of its trials."""
+    settings = report_settings.of_table(table)
+    if not any(settings.values()):
+        return
+    for trial in sorted(trials, key=lambda trial: -trial.mpi_ranks):
+        report_settings.check_job(
+            settings, trial.flat(), trial.mpi_ranks, trial.rank_batch
+        )
 
 
 def given_device(tables: Table) -> Any:

@@ -7,7 +7,8 @@ the trials in its results folder, and leaves its own in the `benchmark_record`.
 
 import os
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from copy import deepcopy
 from pathlib import Path
 from typing import cast
 
@@ -15,7 +16,7 @@ from msgspec import structs
 
 from dsgd_bench.config import report_settings
 from dsgd_bench.config.report_settings import ReportSettings
-from dsgd_bench.config.standard import own_model
+from dsgd_bench.config.standard import job_units, own_model
 from dsgd_bench.config.standard.benchmark_forms import identify_job
 from dsgd_bench.spec.benchmark import BenchmarkSpec
 from dsgd_bench.spec.trial import Study, Trial
@@ -24,6 +25,7 @@ from dsgd_bench.study.reuse.earlier_results import EarlierResults
 from dsgd_bench.study.submission import job_snapshot
 from dsgd_bench.trace import benchmark_record
 from dsgd_bench.trace.benchmark_record import BenchmarkRecord, ModelEntry
+from dsgd_bench.trace.trials import TrialLocator
 
 Jobs = dict[str, list[Trial]]
 """Trials by `identify_job`."""
@@ -45,31 +47,39 @@ def recognize(study: Study, earlier: EarlierResults) -> Study:
     if "benchmark" not in study.tables:
         return study
     known = [*earlier.trials, *job_snapshot.list_submitted(earlier.folder)]
-    stored_jobs: Jobs = defaultdict(list)
-    for trial in known:
-        if trial.benchmark:
-            stored_jobs[identify_job(trial)].append(trial)
+    stored_jobs = _group_by_job(known)
 
     job_keys = [identify_job(trial) for trial in study.trials]
     requested = dict(zip(job_keys, study.trials, strict=True))
     adopted = {key: _adopt(trial, stored_jobs) for key, trial in requested.items()}
+    trials = []
+    for key, trial in zip(job_keys, study.trials, strict=True):
+        trials.append(_with_wording(trial, adopted[key]))
 
     if earlier.may_write:
-        record = benchmark_record.read(earlier.folder)
+        previous = benchmark_record.read(earlier.folder)
+        record = deepcopy(previous)
         settings = report_settings.of_study(study)
         for key, trial in requested.items():
             _enter(record, adopted[key], trial, settings)
         _share_settings(record, list(requested.values()), stored_jobs, settings)
+        jobs = stored_jobs | _group_by_job(trials)
+        _update_jobs(record, previous, jobs, earlier)
         record.plugins |= _judge_plugins(study.trials, known)
         try:
             benchmark_record.write(earlier.folder, record)
         except OSError as error:
             raise results_folder.unwritable_error(earlier.folder, error) from None
 
-    trials = []
-    for key, trial in zip(job_keys, study.trials, strict=True):
-        trials.append(_with_wording(trial, adopted[key]))
     return structs.replace(study, trials=tuple(trials))
+
+
+def _group_by_job(trials: Iterable[Trial]) -> Jobs:
+    jobs: Jobs = defaultdict(list)
+    for trial in trials:
+        if trial.benchmark:
+            jobs[identify_job(trial)].append(trial)
+    return jobs
 
 
 def _adopt(trial: Trial, stored_jobs: Jobs) -> Trial:
@@ -123,14 +133,44 @@ def _share_settings(
     stored_jobs: Jobs,
     settings: ReportSettings,
 ) -> None:
-    """Give the settings to the same models with other batches and gradient times."""
+    """Give the settings to the same models with other batches and gradient times.
+
+    Another batch keeps its settings if they have another unit, which it may count too.
+    """
+    batches = {trial.rank_batch for trial in requested}
     models = {own_model.identify(x.flat()) for x in requested if x.marks_gradients}
     limit = settings.get("benchmark.max_batch")
     for stored, *_ in stored_jobs.values():
+        in_tokens = job_units.counts_tokens(record.list_factors(stored))
+        has_other_unit = in_tokens != job_units.counts_tokens(settings)
+        if has_other_unit and stored.rank_batch not in batches:
+            continue
         described = record.describe(stored)
         if stored.marks_gradients and own_model.identify(described.flat()) in models:
             report_settings.check_max_batch(limit, stored.mpi_ranks, stored.rank_batch)
             _enter(record, stored, described, settings)
+
+
+def _update_jobs(
+    record: BenchmarkRecord,
+    previous: BenchmarkRecord,
+    jobs: Jobs,
+    earlier: EarlierResults,
+) -> None:
+    """Record which pilots and confirming trials can still follow the new settings."""
+    places = TrialLocator(earlier.folder)
+    settled = (trial for trial in earlier.trials if places.of(trial).is_settled)
+    begun = _group_by_job(settled)
+    concluded = set(record.concluded)
+    for key, trials in jobs.items():
+        entry = record.find(trials[0])
+        if entry and key not in begun:
+            record.pilots[key] = entry.settings
+        if not all(places.of(trial).is_settled for trial in trials):
+            concluded.discard(key)
+        elif entry != previous.find(trials[0]):
+            concluded.add(key)
+    record.concluded = sorted(concluded)
 
 
 def _judge_plugins(

@@ -10,12 +10,15 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import cached_property
+from typing import TYPE_CHECKING
 
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.report_settings import ReportSettings, read_known
 from dsgd_bench.config.standard.benchmark_forms import (
     FORMS,
     form_of,
     identify_choice,
+    identify_job,
     is_pilot,
 )
 from dsgd_bench.errors import TraceError
@@ -24,9 +27,13 @@ from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.study.standard.failed_forms import FailedForms
-from dsgd_bench.trace import trials
+from dsgd_bench.trace import benchmark_record, trials
 from dsgd_bench.trace.reader import open_trace
 from dsgd_bench.trace.trials import TrialLocator
+
+if TYPE_CHECKING:
+    from dsgd_bench.analysis.metrics.run_record import RunMetrics
+    from dsgd_bench.analysis.standard.hours.targets import Target
 
 MIN_SWITCHING_GAIN = 1.05
 """Ratio of derived hours from which a slowdown gets another form than the pilot's."""
@@ -135,14 +142,25 @@ class Pilot:
             run = summarize(open_trace(self._places.of(pilot).trace))
         except TraceError:
             return math.inf
-        # The stored target, because the study's may change before it resumes.
-        group, target = RunGroup((run,)), prediction.find_target(run.trial)
+        group, target = RunGroup((run,)), self._find_target(pilot, run)
         if not prediction.predict_hours(group).hours:
             return math.inf
         curve = derivation.pass_through(derivation.fit_curve(group), [group])
         if slowdown.kind in step_model.MODELED_SLOWDOWNS:
             curve = replace(curve, slowdown=slowdown)
         return curve.predict(1, target).hours.value
+
+    def _find_target(self, pilot: Trial, run: "RunMetrics") -> "Target":
+        """Return the target with which a job began; the study's may have changed."""
+        from dsgd_bench.analysis.standard.hours import critical_batch, prediction
+
+        record = benchmark_record.read(self._places.study_folder)
+        given = record.pilots.get(identify_job(pilot))
+        if given is None:  # up to release 0.6.0, the samples did not affect the pilot
+            settings: ReportSettings = {"benchmark.samples": None}
+        else:
+            settings = read_known(given)
+        return prediction.find_target(critical_batch.with_settings(run, settings).trial)
 
 
 def _candidate(trial: Trial) -> Candidate:

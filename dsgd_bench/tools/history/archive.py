@@ -79,6 +79,7 @@ COLUMNS = {
     "omitted": ("TEXT", "in a benchmark's last run, the trials that did not fit, JSON"),
     "sample_times": ("TEXT", "in a benchmark, each rank's seconds per sample, JSON"),
     "ring_probe": ("TEXT", "rates and round trips in a job's random rings, JSON"),
+    "report_settings": ("TEXT", "a benchmark's tokens, optimizer and the like, JSON"),
 }
 """Type and meaning of the columns of the table ``run``."""
 
@@ -101,7 +102,7 @@ ADDED_IN_3 = {
 
 ADDED_IN_4 = {"omitted": "'[]'"}
 
-ADDED_IN_5 = dict.fromkeys(("sample_times", "ring_probe"), "'null'")
+ADDED_IN_5 = dict.fromkeys(("sample_times", "ring_probe", "report_settings"), "'null'")
 
 LOCK_TIMEOUT_SECONDS = 10.0
 """Seconds to wait while another process holds the write lock."""

@@ -10,6 +10,7 @@ import msgspec
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.standard.markers import MarkerMetrics
+from dsgd_bench.config import report_settings
 from dsgd_bench.report.provenance import tuning_variables
 from dsgd_bench.spec.benchmark import RATES_KEY
 from dsgd_bench.spec.ring_probe import PROBE_KEY
@@ -61,6 +62,8 @@ def to_columns(run: RunMetrics, policy: PublishingPolicy) -> dict[str, Any]:
         run.times.injected_seconds,
         run.origin.oversubscribed,
     )
+    factors = run.trial.factors
+    given = {key: factors[key] for key in report_settings.KEYS if factors.get(key)}
     documents = {
         "work": WorkTotals(run.times.steps_per_rank, seconds, steady),
         "markers": marked and replace(marked, reason=policy.text(marked.reason)),
@@ -68,6 +71,7 @@ def to_columns(run: RunMetrics, policy: PublishingPolicy) -> dict[str, Any]:
         "link_rates": rates,
         "sample_times": per_rank if per_rank.seconds else None,
         "ring_probe": published.get(PROBE_KEY),
+        "report_settings": given or None,
         "variables": variables
         and {name: publish_variable(name, x) for name, x in variables.items()},
     }
@@ -102,13 +106,16 @@ def with_columns(run: RunMetrics, record: Mapping[str, Any]) -> RunMetrics:
         sample_errors=per_rank.errors,
         injected_seconds=per_rank.injected,
     )
+    factors = run.trial.factors
+    if given := decode("report_settings", dict[str, Any]):
+        factors = {**factors, **report_settings.read_known(given)}
     nodes = record["nodes"]
     if not nodes:  # an earlier schema lists only the hosts
         hosts = run.fabric != "virtual" and run.provenance.get("hosts")
         nodes = len(hosts.split(", ")) if hosts else run.trial.nodes
     return replace(
         run,
-        trial=replace(run.trial, nodes=nodes),
+        trial=replace(run.trial, nodes=nodes, factors=factors),
         provenance=provenance,
         origin=msgspec.structs.replace(
             run.origin, oversubscribed=per_rank.oversubscribed

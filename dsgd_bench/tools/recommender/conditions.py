@@ -9,6 +9,7 @@ from typing import Any, Literal
 from msgspec import structs
 
 from dsgd_bench.config import from_dict, networks
+from dsgd_bench.config.networks import with_inter_node_link
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec import model_size
@@ -17,9 +18,7 @@ from dsgd_bench.spec.network import (
     DEFAULT_PRESET,
     PRESETS,
     BackgroundSpec,
-    LinkSpec,
     NetworkSpec,
-    OperationSpec,
 )
 from dsgd_bench.spec.ranges import (
     FiniteFloat,
@@ -270,9 +269,7 @@ def network_of(
     other worker, only the first rank communicates.
     """
     network = networks.resolve_network(given.profile, ranks)
-    if gpus := given.gpus_per_node:
-        rails = min(network.rails, gpus)
-        network = structs.replace(network, ranks_per_node=gpus, rails=rails)
+    network = networks.NodeChanges(given.gpus_per_node).apply(network)
     if given.ranks_per_worker not in (None, 1):
         allreduce = structs.replace(network.allreduce, ungrouped=True)
         network = structs.replace(network, allreduce=allreduce)
@@ -445,34 +442,3 @@ def _model_values(given: Conditions) -> dict[str, Any]:
         )
     seconds = given.gradient_time or _estimated_gradient_seconds(given)
     return {"precision": precision, "bytes": nbytes, "gradient_time": seconds}
-
-
-def with_inter_node_link(network: NetworkSpec, link: LinkSpec) -> NetworkSpec:
-    """Return a network with a different inter-node latency and bandwidth.
-
-    Measured costs are adjusted to match: bandwidths scale with the link bandwidth, and
-    each RMA operation changes by twice the change in latency (a round trip). The
-    minimum all-reduce time is only ever reduced, because the simulated rounds already
-    account for a higher latency.
-    """
-    old, measured = network.inter_node, network.allreduce
-    bandwidth_ratio = link.bandwidth / old.bandwidth if old.bandwidth else 1.0
-    added_latency = link.latency - old.latency
-    operations = {
-        kind: OperationSpec(
-            max(0.0, cost.seconds + 2 * added_latency), cost.bandwidth * bandwidth_ratio
-        )
-        for kind, cost in old.operations.items()
-    }
-    latency_ratio = (
-        1 + added_latency / (old.latency + old.overhead) if added_latency < 0 else 1.0
-    )
-    return structs.replace(
-        network,
-        inter_node=structs.replace(link, operations=operations),
-        allreduce=structs.replace(
-            measured,
-            seconds=measured.seconds * latency_ratio,
-            bandwidth=measured.bandwidth * bandwidth_ratio,
-        ),
-    )

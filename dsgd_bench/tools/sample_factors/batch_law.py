@@ -12,20 +12,16 @@ from typing import NamedTuple
 
 import numpy as np
 
+from dsgd_bench.analysis.standard.hours.targets import predict_critical_tokens
 from dsgd_bench.io import printing
 from dsgd_bench.spec.model_size import format_count
 from dsgd_bench.tools.sample_factors.published import DATA
 
-COEFFICIENT, EXPONENT = 0.0471 * 2048, 0.462
-"""The critical batch size in tokens, as a power of the run's (arXiv:2505.13738)."""
-
 MAX_RELATIVE_BATCH = 4.0
 """Multiple of the critical batch size up to which the measurements check the law."""
 
-
-def critical_batch(tokens: float) -> float:
-    """Return the batch that doubles the `tokens` which a small batch needs."""
-    return float(COEFFICIENT * tokens**EXPONENT)
+critical_batch = predict_critical_tokens
+"""The law, which the standard benchmark shares."""
 
 
 class BatchLawCheck(NamedTuple):

@@ -9,6 +9,8 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
+from dsgd_bench.analysis.aggregation import summarize
+from dsgd_bench.analysis.standard.hours.prediction import find_target
 from dsgd_bench.cli import main
 from dsgd_bench.cli.study_outcome import report_outcome
 from dsgd_bench.config import networks, report_settings, shipped
@@ -19,10 +21,13 @@ from dsgd_bench.spec.benchmark import REPORT_FIELDS
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import runner
 from dsgd_bench.study.reuse import adoption
+from dsgd_bench.study.standard.pilot import Pilot
 from dsgd_bench.study.submission import job_snapshot
 from dsgd_bench.tools.bundles import bundle
+from dsgd_bench.tools.history import archive
 from dsgd_bench.tools.history.run_set import read_runs
-from dsgd_bench.trace import benchmark_record
+from dsgd_bench.trace import benchmark_record, trials
+from dsgd_bench.trace.reader import open_trace
 from tests.integration.compat.released_data import OTHER_FORMATS, unpack
 
 ONE_TRIAL = [
@@ -165,6 +170,55 @@ def test_each_model_keeps_its_latest_settings(capsys):
     assert not checked.differences
     bundled = list_factor("benchmark.samples", checked.report.studies)
     assert bundled == list_factor("benchmark.samples")
+
+
+def list_targets(runs):
+    return {find_target(run.trial) for run in runs.rows}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bandwidth", ["1G", "10M"])  # the latter omits every trial
+def test_all_readers_of_a_folder_have_the_target_of_its_report(bandwidth):
+    training = "--tokens 20B --global-batch 1M --optimizer sgd"
+    simulate(f"{LARGE} --batch 8192 --bandwidth {bandwidth} {training}")
+    (study,) = db.load(FOLDER).report.studies
+    ranking = study.verdicts[0].record()["ranking"]
+    (row,) = (row for row in ranking if row["row"] == "allreduce")
+    assert row["accumulation"] > 1
+    assert not row["derived"]
+
+    archive.add_runs(Path("a.db"), read_runs(FOLDER))
+    assert list_targets(archive.read_archive(Path("a.db"))) == {study.target}
+    assert list_targets(read_runs(FOLDER)) == {study.target}
+    assert (study.target.optimizer, study.target.present_batch) == ("sgd", 1e6)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_record", [True, False])
+def test_another_target_adds_no_trial_to_a_finished_job(has_record):
+    job = f"{LARGE} --batch 8192 --bandwidth 1G"
+    simulate(f"{job} --samples 20M")
+    traces = set(FOLDER.glob("*/trace.h5"))
+    if not has_record:  # as in release 0.6.0
+        RECORD.unlink()
+    for _ in range(2):
+        simulate(f"{job} --tokens 20B")
+        assert set(FOLDER.glob("*/trace.h5")) == traces
+
+    folder = trials.find(FOLDER)[0]
+    trial, run = trials.read_trial(folder), summarize(open_trace(folder.trace))
+    target = Pilot([], trials.TrialLocator(FOLDER))._find_target(trial, run)
+    assert target.critical_batch == (20_000 if has_record else 12_300)
+
+
+@pytest.mark.slow
+def test_a_batch_in_sequences_never_gets_a_length_in_tokens():
+    in_sequences = f"{SMALL} --batch 4 --samples 1M"
+    (first,) = simulate(in_sequences)
+    both = simulate(f"{SMALL} --batch 8192 --tokens 2B")
+    assert both[0] == first
+    assert simulate(in_sequences) == both
+    assert main(["report", str(FOLDER), "--tokens=2B"]) == 2
 
 
 @pytest.mark.slow

@@ -43,7 +43,7 @@ VERSIONED_WITH = {"rank file": "trace"}
 OPAQUE_KEYS = {
     *("dsgd_trial", "trial", "host", "software", "commit", "environment", "provenance"),
     *("settings", "statuses", "findings", "snapshot_budget", "param_groups"),
-    "plugins",
+    *("plugins", "pilots"),
 }
 """Objects whose keys are data, belong to PyTorch, or are pinned through their type."""
 

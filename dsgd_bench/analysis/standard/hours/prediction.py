@@ -11,9 +11,14 @@ from statistics import median
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.analysis.standard.hours import law
-from dsgd_bench.analysis.standard.hours.targets import TARGETS, UNKNOWN_TARGET, Target
+from dsgd_bench.analysis.standard.hours.targets import (
+    TARGETS,
+    UNKNOWN_TARGET,
+    Target,
+    assume_critical_batch,
+)
 from dsgd_bench.analysis.stats.medians import Interval
-from dsgd_bench.config.standard import own_model
+from dsgd_bench.config.standard import job_units, own_model
 from dsgd_bench.spec.benchmark import FIRST_MARKED_VERSION
 
 SECONDS_PER_HOUR = 3600.0
@@ -75,12 +80,27 @@ def default_target(trial: TrialInfo) -> Target:
 def find_target(trial: TrialInfo) -> Target:
     """Return the `default_target`, with the settings that replace its values."""
     target, settings = default_target(trial), trial.factors
-    if samples := settings.get("benchmark.samples"):
+    per_sample = job_units.count_per_sample(settings)
+    if job_units.counts_tokens(settings):
+        target = target._replace(
+            tokens_per_sample=per_sample, assumes_critical_batch=True
+        )
+    if length := settings.get(job_units.TOKENS) or settings.get(job_units.SAMPLES):
+        samples = length / per_sample
         target = target._replace(
             description="", recipe="", least_samples=samples, has_samples=True
         )
+        if target.assumes_critical_batch:
+            assumed = assume_critical_batch(target, settings["problem.batch"])
+            target = target._replace(critical_batch=assumed, max_batch=None)
     if batch := settings.get("benchmark.critical_batch"):
-        target = target._replace(critical_batch=batch, assumes_critical_batch=False)
+        target = target._replace(
+            critical_batch=batch / per_sample, assumes_critical_batch=False
+        )
+    if batch := settings.get("benchmark.global_batch"):
+        target = target._replace(present_batch=batch / per_sample)
+    if optimizer := settings.get("benchmark.optimizer"):
+        target = target._replace(optimizer=optimizer)
     if limit := settings.get("benchmark.max_batch"):
         target = target._replace(max_batch=limit)
     return target

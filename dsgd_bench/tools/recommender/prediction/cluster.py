@@ -8,6 +8,7 @@ import numpy as np
 from msgspec import structs
 from numpy.typing import NDArray
 
+from dsgd_bench.config.networks import with_inter_node_link
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
 from dsgd_bench.exchanges.collective.batch_shares import MIN_GAIN, divide_batch
@@ -26,7 +27,6 @@ from dsgd_bench.tools.recommender import condition_studies
 from dsgd_bench.tools.recommender.conditions import (
     Conditions,
     network_of,
-    with_inter_node_link,
 )
 from dsgd_bench.tools.recommender.prediction.layout import WorkerLayout, model_of
 from dsgd_bench.tools.recommender.prediction.run_length import RankBatch, run_length
