@@ -85,9 +85,10 @@ class Cluster:
         Fewer workers keep the time of a transfer, which never overrates them.
         """
         kept = [rank for rank in range(self.size.ranks) if rank not in excluded]
-        model = move_model(curve.model, self.state, state.select(kept))
+        model = curve.model
         workers = model.workers - len(excluded) // model.ranks_per_worker
         delays = tuple(model.delays[rank] for rank in kept) if model.delays else ()
+        model = model._replace(workers=workers, delays=delays)
         slowdown = curve.slowdown
         if slowdown.ranks:
             slowed = tuple(kept.index(rank) for rank in slowdown.ranks if rank in kept)
@@ -96,7 +97,7 @@ class Cluster:
             )
         return replace(
             curve,
-            model=model._replace(workers=workers, delays=delays),
+            model=move_model(model, self.state, state.select(kept)),
             slowdown=slowdown,
             # The model's errors under a fault say nothing about steps without it.
             residuals={} if self.faults else curve.residuals,

@@ -10,6 +10,10 @@ from dsgd_bench.analysis.standard.hours.step_model import StepModel
 MIN_SCATTER = 1.03
 """Pace of the slowest healthy rank below which all healthy ranks count as equal."""
 
+EVEN_AVERAGINGS, ODD_AVERAGINGS = 1.1, 1.5
+"""Shared averagings that a step must hide, in simulations with an even and an odd
+number of workers. Among the latter, one worker always has a second partner."""
+
 
 class ClusterState(NamedTuple):
     """The speeds of a job's ranks while certain faults are present.
@@ -28,11 +32,16 @@ class ClusterState(NamedTuple):
     latencies: tuple[float, ...] = ()
     rate: float = 0.0
 
-    @property
-    def link_shares(self) -> tuple[float, ...]:
-        """Each rank's time for a transfer, relative to the slowest rank's."""
-        slowest = _worst(self.links)
-        return _unless_even([factor / slowest for factor in self.links])
+    def apply(self, model: StepModel) -> StepModel:
+        """Return a model with these paces, and with pairs that meet at random."""
+        model = model._replace(paces=self.paces, fast_transfer=1.0, slow_share=1.0)
+        if model.traffic != "pairs" or len(set(self.links)) < 2:
+            return model
+        fastest = min(self.links)
+        healthy = self.links.count(fastest) / len(self.links)
+        return model._replace(
+            fast_transfer=fastest / _worst(self.links), slow_share=1 - healthy**2
+        )
 
     def select(self, ranks: Sequence[int]) -> Self:
         """Return the state of a job that has only these ranks."""
@@ -48,7 +57,10 @@ class ClusterState(NamedTuple):
 
     def time_traffic(self, model: StepModel) -> float:
         """Return the seconds of a step's traffic on the slowest link; 0 if unknown."""
-        return model.node_bits * _worst(self.links) / self.rate if self.rate else 0.0
+        bits = model.node_bits
+        if model.traffic == "pairs" and model.overlaps:
+            bits *= ODD_AVERAGINGS if model.workers % 2 else EVEN_AVERAGINGS
+        return bits * _worst(self.links) / self.rate if self.rate else 0.0
 
 
 EVEN = ClusterState()
@@ -89,10 +101,13 @@ def move_model(model: StepModel, old: ClusterState, new: ClusterState) -> StepMo
     if old.rate and new.rate:
         scale *= old.rate / new.rate
     transfer = model.whole_transfer
-    least = min(transfer, new.time_traffic(model))
+    most = transfer
+    if model.traffic == "pairs":  # other workers may pair up less well
+        most = ODD_AVERAGINGS * max(transfer, model.gradient)
+    least = min(new.time_traffic(model), most)
     if least and _worst(new.latencies) < _worst(old.latencies):
         scale *= _worst(new.latencies) / _worst(old.latencies)
-    moved = model._replace(paces=new.paces, links=new.link_shares)
+    moved = new.apply(model)
     return moved.with_whole_transfer(max(scale * transfer, least))
 
 

@@ -61,17 +61,7 @@ def fit_curve(
     model = model._replace(overlaps=model.overlaps or overlaps)
     if model.overlaps and accumulation > 1:
         seconds = max(seconds, JUST_VISIBLE * time_step(model, slowdown, accumulation))
-    model = model.fit(slowdown, accumulation, seconds)
-    if (
-        model.overlaps
-        and model.paces
-        and accumulation == 1
-        and model.waits_for != "none"
-    ):
-        # A transfer that a slow rank has hidden can show once that rank is gone.
-        slowest = model.gradient * max(model.paces)
-        if model.transfer < HIDDEN_MARGIN * slowest and state.time_traffic(model):
-            model = model._replace(transfer=min(state.time_traffic(model), slowest))
+    model = _fit_transfer(model, state, slowdown, accumulation, seconds)
     curve = _create_curve(trial, model, slowdown)
     return replace(pass_through(curve, [group]), residuals={})
 
@@ -90,7 +80,7 @@ def fit_unknown_form(
     is_identical = trial.facts is not None and "identical" in trial.facts.traits
     if model.overlaps or is_identical or curve.least_late is not None:
         return curve
-    if trial.nodes == model.workers and not model.links:
+    if trial.nodes == model.workers and not state.links:
         traffic = state.time_traffic(model) or traffic
     expected = max(traffic, model.transfer)
     for group in groups:
@@ -171,6 +161,32 @@ def _time_measured_step(group: RunGroup) -> float:
     return samples / (predict_hours(group).samples_per_second or 0.0)
 
 
+def _fit_transfer(
+    model: StepModel,
+    state: ClusterState,
+    slowdown: SlowdownSpec,
+    accumulation: int,
+    seconds: float,
+) -> StepModel:
+    """Return the model that explains a step; the links tell what a fault conceals."""
+    traffic = state.time_traffic(model)
+    if model.slow_share < 1.0 and traffic:
+        model = model._replace(transfer=traffic)
+        if model.overlaps and traffic <= accumulation * model.gradient:
+            return model
+        model = model._replace(slow_share=1.0)
+        if seconds < time_step(model, slowdown, accumulation):
+            return model.fit_slow_share(slowdown, accumulation, seconds)
+    model = model.fit(slowdown, accumulation, seconds)
+    waits_for_slowest = model.paces and model.waits_for != "none"
+    if traffic and waits_for_slowest and model.overlaps and accumulation == 1:
+        # A transfer that a slow rank has hidden can show once that rank is gone.
+        slowest = model.gradient * max(model.paces)
+        if model.transfer < HIDDEN_MARGIN * slowest:
+            return model._replace(transfer=min(traffic, slowest))
+    return model
+
+
 def _disturbs_transfers(trial: TrialInfo) -> bool:
     keys = "slowdown.links.seconds", "slowdown.links.bandwidth", RECOVERY_KEY
     return any(trial.factors.get(key) for key in keys)
@@ -193,7 +209,7 @@ def _measure_work(group: RunGroup, state: ClusterState) -> StepModel:
     model = model._replace(
         gradient=work / trial.accumulation,
         update=time_spans("update", "other"),
-        node_bits=_count_node_bits(group, all_reduces=model.all_reduces),
+        node_bits=_count_node_bits(group, model),
     )
     slowdown = find_slowdown(trial)
     if slowdown is None:
@@ -216,15 +232,20 @@ def _measure_delays(group: RunGroup) -> tuple[float, ...]:
     return tuple((1 + injected / np.where(own > 0.0, own, np.inf)).tolist())
 
 
-def _count_node_bits(group: RunGroup, *, all_reduces: bool) -> float:
+def _count_node_bits(group: RunGroup, model: StepModel) -> float:
     trial, traffic = group.first.trial, group.first.traffic
     if trial.nodes <= 1:
         return 0.0
     if trial.servers:
         return 8 * traffic.model_bytes * trial.workers / trial.servers
     sent = 8 * (traffic.bytes_out or 0.0)
-    if all_reduces:  # the ranks of a node reduce their gradients first
-        return min(sent, 16 * traffic.model_bytes * (1 - 1 / trial.nodes))
+    if (
+        model.traffic == "all-reduce"
+    ):  # the ranks of a node reduce their gradients first
+        return 2 * (1 - 1 / trial.nodes) * sent
+    if model.traffic == "pairs":
+        # Only the initiator counts an averaging, but both links carry it.
+        sent = 8 * traffic.model_bytes if model.overlaps else 2 * sent
     return sent * trial.workers / trial.nodes
 
 
@@ -234,21 +255,20 @@ def _create_model(trial: TrialInfo, state: ClusterState) -> StepModel:
         trial.workers,
         0.0,
         ranks_per_worker=trial.ranks_per_worker,
-        paces=state.paces,
-        links=state.link_shares,
     )
     if (facts := trial.facts) is None:
-        return model
+        return state.apply(model)
     waits_for = "neighbors" if facts.waits_for.startswith("neighbors") else "all"
     buckets = trial.settings.get("buckets")
-    return model._replace(
+    model = model._replace(
         waits_for="none" if facts.keeps_step is False else waits_for,
         overlaps=bool(facts.overlapped_form_of) and "identical" not in facts.traits,
         balances=facts.balances,
         batch=worker_batch(trial),
         buckets=buckets if isinstance(buckets, int) and buckets > 0 else 1,
-        all_reduces=facts.traffic == "all-reduce",
+        traffic=facts.traffic,
     )
+    return state.apply(model)
 
 
 def _create_curve(

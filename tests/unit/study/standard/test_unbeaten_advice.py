@@ -56,6 +56,8 @@ CLUSTERS = {
     "slow host and straggler": Cluster(5, 25, condition="constant", slow={3: 2.0}),
     "mixed speeds": Cluster(6, 25, slow={0: 1.3, 2: 1.3, 3: 2.5, 5: 4.0}),
     "slow link": Cluster(6, 10, links={2: 10.0}),
+    "halved link": Cluster(5, 5, links={0: 2.0}),
+    "slow link and slow host": Cluster(6, 25, slow={1: 1.5}, links={4: 20.0}),
 }
 
 
@@ -158,6 +160,8 @@ def measure_rate(simulate, cluster, entry):
     changes = select([entry.form], [entry.accumulation])
     if cluster.condition == "heavy-tailed":
         changes["study.repeats"] = 3
+    if entry.form.kind == BALANCED:  # it takes some steps to notice a mild straggler
+        changes["study.budget.steps"] = 36
     report = simulate(cluster.without(nodes), changes)
     wanted = entry.accumulation, entry.ranks_per_worker
     (entries,) = report.grid.entries.values()
