@@ -51,6 +51,10 @@ class OmissionReason(str):
             seconds = float(found[1]) if found else 0.0
             return cls._combine(stored, _Data(stored.partition(":")[0], seconds))
 
+    def reword(self, sentence: str) -> Self:
+        """Return the same data with another sentence."""
+        return self._combine(sentence, _Data(self.cause, self.round_seconds))
+
     def serialize(self) -> str:
         """Return the text to store."""
         data = msgspec.json.encode(_Data(self.cause, self.round_seconds))

@@ -29,6 +29,7 @@ from dsgd_bench.config import identity
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files, user_text
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.provenance import flatten_provenance
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
@@ -279,11 +280,12 @@ def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]
         machine = {
             key: policy.machine_setting(key, text) for key, text in row.machine.items()
         }
-        omitted = [
-            (policy.trial(json.loads(other.to_json())), policy.text(reason))
-            for other, reason in runs.omitted.get(row.trial.id, ())
-            if not (other.repeat or reason.startswith(PILOT_CAUSE))
-        ]
+        omitted = []
+        for other, text in runs.omitted.get(row.trial.id, ()):
+            reason = OmissionReason.read(text)
+            if not other.repeat and reason.cause != PILOT_CAUSE:
+                stored = reason.reword(policy.text(str(reason))).serialize()
+                omitted.append((policy.trial(json.loads(other.to_json())), stored))
         record = {
             "id": row.trial.id,
             "began": start_time(row),

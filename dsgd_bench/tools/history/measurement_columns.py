@@ -18,11 +18,13 @@ from dsgd_bench.tools.bundles.publishing import PublishingPolicy, publish_variab
 
 
 class WorkTotals(msgspec.Struct):
-    """The steps of each worker, and the seconds of all workers by time category."""
+    """The steps of each worker, their seconds by time category, and their traffic."""
 
     steps: tuple[int, ...] = ()
     seconds: dict[str, float] = {}
     steady_seconds: dict[str, float] = {}
+    model_bytes: int = 0
+    bytes_out: float | None = None
 
 
 class LinkRates(msgspec.Struct):
@@ -65,7 +67,13 @@ def to_columns(run: RunMetrics, policy: PublishingPolicy) -> dict[str, Any]:
     factors = run.trial.factors
     given = {key: factors[key] for key in report_settings.KEYS if factors.get(key)}
     documents = {
-        "work": WorkTotals(run.times.steps_per_rank, seconds, steady),
+        "work": WorkTotals(
+            run.times.steps_per_rank,
+            seconds,
+            steady,
+            run.traffic.model_bytes,
+            run.traffic.bytes_out,
+        ),
         "markers": marked and replace(marked, reason=policy.text(marked.reason)),
         "disturbance": run.times.disturbance,
         "link_rates": rates,
@@ -121,5 +129,8 @@ def with_columns(run: RunMetrics, record: Mapping[str, Any]) -> RunMetrics:
             run.origin, oversubscribed=per_rank.oversubscribed
         ),
         times=times,
+        traffic=replace(
+            run.traffic, model_bytes=work.model_bytes, bytes_out=work.bytes_out
+        ),
         marked=decode("markers", MarkerMetrics),
     )

@@ -50,7 +50,7 @@ def list_rates(report):
 
 def launch_lines(report):
     (note,) = (x for x in report.studies[0].overview.notes if x.label == "Launch")
-    return [shlex.split(line) for line in note.text.split("\n")]
+    return [shlex.split(line) for line in note.text.split("\n") if line[0] != "#"]
 
 
 def test_a_slow_host_has_a_cost_and_two_remedies(report_on):
