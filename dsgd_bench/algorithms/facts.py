@@ -39,6 +39,7 @@ TRAITS = {
     "own-momentum": "has its own momentum, so the optimizer's must be disabled",
     "lossy": "compresses or alters gradients, so a single worker is not plain SGD",
     "clipping-adds-momentum": "a step without momentum gains it if clipping is on",
+    "extrapolates": "with Adam or clipping, workers repeat the last global step",
 }
 """Traits. Each has a contract test that every algorithm declaring it must pass."""
 

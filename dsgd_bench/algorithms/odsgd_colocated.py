@@ -11,8 +11,13 @@ momentum, and all-reduces the gradient. In step k of worker i:
 
 Up to rounding, the models equal those of `odsgd` with n workers. But every rank
 computes gradients, and no link carries more than two models per step, whatever n is. A
-rank's optimizer belongs to the global model, so the local update has no momentum, and
-only SGD without clipping is supported.
+rank's optimizer belongs to the global model, so the local update has no momentum.
+
+With clipping, or another optimizer than SGD, -lr g does not predict the next global
+step. The optimizer then steps x with the mean gradient, as under DDP, and the local
+update repeats that step. This is also our extension, and gives all workers one model:
+
+    y^k+1    <-  x^k + (lr_loc / lr) (x^k - x^k-1)
 
 Traffic      one all-reduce of the gradient in every step
 Memory       six vectors (local, global, previous global and initial model, and two
@@ -42,9 +47,10 @@ from dsgd_bench.spec.ranges import (
     "odsgd-colocated",
     Facts(
         paper="arXiv:2005.06728, with our placement of the servers",
-        traits={"synchronous", "eventually-identical", "sgd"},
+        traits={"synchronous", "eventually-identical", "extrapolates"},
         vectors=7,
         pinned_vectors=2,
+        gpu_vectors=5,
         waits_for="all",
         models_sent=1,
         traffic="all-reduce",
@@ -85,7 +91,8 @@ def odsgd_colocated(  # noqa: PLR0913 (every setting is an argument)
         Number of initial steps of AllReduce-SGD; 200 in the authors' code.
     local : str
         Compensation of the local update: ``"none"`` (plain), ``"constant"`` (DC-ASGD-c)
-        or ``"adaptive"`` (DC-ASGD-a, the choice of the authors' scripts).
+        or ``"adaptive"`` (DC-ASGD-a, the choice of the authors' scripts). It applies
+        only to SGD without clipping.
     local_lr : float
         lr_loc as a multiple of lr; 0 disables the local update.
     strength : float
@@ -94,8 +101,8 @@ def odsgd_colocated(  # noqa: PLR0913 (every setting is an argument)
         Decay rate m of the running mean square.
     chunks : int
         Number of parts of a gradient, whose all-reduces overlap with the update of the
-        others. There is only one in shared memory, with a PyTorch optimizer, or with a
-        positive `memory`.
+        others. There is only one in shared memory, with a PyTorch optimizer, Adam or
+        clipping, or with a positive `memory`.
     """
     fabric, state = worker.fabric, worker.state
     y = state.keep("local", x.copy(), portable=True)

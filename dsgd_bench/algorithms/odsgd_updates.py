@@ -1,8 +1,7 @@
 """The updates of `odsgd` and `odsgd-colocated`, in one pass where the optimizer allows.
 
 The built-in SGD without clipping exposes its rule and momentum, so that one kernel can
-do all the arithmetic of a step. Any other optimizer needs several passes, for the same
-result.
+do all the arithmetic of a step. Any other optimizer needs several passes.
 """
 
 from contextlib import AbstractContextManager, nullcontext
@@ -14,6 +13,7 @@ from dsgd_bench.algorithms.base import Worker
 from dsgd_bench.algorithms.own_update import own_update
 from dsgd_bench.arrays import Array, SgdRule, finish, one_step_delay
 from dsgd_bench.arrays.local_rule import LocalRule
+from dsgd_bench.arrays.mixing import weighted_sum
 from dsgd_bench.arrays.updates import ScratchPair
 from dsgd_bench.exchanges.collective.pipelined_allreduce import PipelinedAllReduce
 from dsgd_bench.exchanges.servers.delay_compensation import (
@@ -23,6 +23,9 @@ from dsgd_bench.exchanges.servers.delay_compensation import (
 
 UNFUSED_STREAMS = 10
 """Streams of two copies and the compensation, which precede an unfused local step."""
+
+EXTRAPOLATION_STREAMS = 3
+"""Two global models are read, and the local model is written."""
 
 
 class LocalSettings(NamedTuple):
@@ -106,6 +109,9 @@ class ColocatedUpdates(LocalUpdate):
     def __init__(
         self, worker: Worker, x: Array, y: Array, settings: LocalSettings
     ) -> None:
+        self._extrapolates = not worker.optimizer.use.unclipped_sgd
+        if self._extrapolates:  # it needs no mean square
+            settings = settings._replace(local="none")
         super().__init__(worker, y, settings)
         self._x = x
         self._previous = worker.state.keep("previous global", x.copy(), portable=True)
@@ -136,7 +142,10 @@ class ColocatedUpdates(LocalUpdate):
         if not self.is_fused:
             if pipeline.in_flight:
                 self.global_step(total)
-            self(g, x, self._previous, spare=total)
+            if self._extrapolates:
+                self._extrapolate()
+            else:
+                self(g, x, self._previous, spare=total)
         elif not pipeline.in_flight:
             self._fused_step(g, x, self._previous, part)
         else:
@@ -148,6 +157,14 @@ class ColocatedUpdates(LocalUpdate):
                     y, g[part], vectors, rules, self._scratch
                 )
                 finish(y)
+
+    def _extrapolate(self) -> None:
+        """Set the local model ahead of the global one, along the last global step."""
+        y, ahead = self._y, self._settings.local_lr
+        models = self._x, self._previous
+        with self._streaming(EXTRAPOLATION_STREAMS, y):
+            weighted_sum((1 + ahead, -ahead), models, y, self._scratch.step)
+            finish(y)
 
 
 def sgd_step(worker: Worker, x: Array, g: Array, scale: float, out: Array) -> None:

@@ -195,13 +195,14 @@ def supports_optimizer(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
 
     The exceptions are:
 
-    - Adam and clipping, if the algorithm applies raw gradients or its own momentum.
+    - Adam and clipping, if the algorithm applies raw gradients or its own momentum, or
+      computes its gradients at an extrapolated model.
     - Anything but plain SGD, if the algorithm has the trait ``plain``.
     - Unclipped SGD with momentum, if the algorithm has its own, or computes a gradient
       while the server's reply is pending, at a model that lacks the momentum term.
     """
-    uses_raw_gradients = algorithm.traits & {"own-momentum", "sgd"}
-    if uses_raw_gradients and (spec.kind != "sgd" or spec.clip):
+    matches_only_sgd = algorithm.traits & {"own-momentum", "sgd", "extrapolates"}
+    if matches_only_sgd and (spec.kind != "sgd" or spec.clip):
         return False
     if not (spec.momentum or spec.weight_decay or spec.clip):
         return True
@@ -219,6 +220,8 @@ def inactive_clipping(case: Case) -> None:
     """Give the same models with a clipping threshold that is never reached."""
     algorithm, steps = case.algorithm, case.steps(8)
     if algorithm.traits & {"own-momentum", "sgd", "plain"}:  # they reject clipping
+        return
+    if "extrapolates" in algorithm.traits:  # clipping selects another local update
         return
     specs = {"weight decay and a schedule": structs.replace(FULL_SGD, momentum=0.0)}
     if "clipping-adds-momentum" not in algorithm.traits:

@@ -1,4 +1,4 @@
-"""OD-SGD with its servers on the workers takes the steps of `odsgd`."""
+"""Colocated OD-SGD takes the steps of `odsgd`, or extrapolates the global model."""
 
 import numpy as np
 import pytest
@@ -11,7 +11,14 @@ from dsgd_bench.exchanges.collective.pipelined_allreduce import (
 )
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ScheduleSpec
-from dsgd_bench.testing.harness import SAMPLES, initial_model, run_rank
+from dsgd_bench.testing.harness import (
+    SAMPLES,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+)
+
+DROP = ScheduleSpec("step", at=(11.5 / SAMPLES,))
 
 OPTIMIZERS = {
     "plain": OptimizerSpec(lr=0.2),
@@ -21,8 +28,13 @@ OPTIMIZERS = {
         momentum=0.8,
         nesterov=True,
         weight_decay=0.05,
-        schedule=ScheduleSpec("step", at=(11.5 / SAMPLES,)),
+        schedule=DROP,
     ),
+}
+EXTRAPOLATED = {
+    "adamw": OptimizerSpec("adamw", lr=0.05, weight_decay=0.1, schedule=DROP),
+    "clipped adamw": OptimizerSpec("adamw", lr=0.05, clip=0.5, schedule=DROP),
+    "clipped sgd": OptimizerSpec(lr=0.1, momentum=0.9, clip=0.5, schedule=DROP),
 }
 SETTINGS = {
     "adaptive": {"warmup": 0},
@@ -75,6 +87,55 @@ def test_final_model_holds_every_gradient_once(chunks):
     for record in records:
         expected = initial_model(0) - OptimizerSpec().lr * spent
         np.testing.assert_allclose(record.final, expected, rtol=0, atol=1e-14)
+
+
+def extrapolated_models(spec, workers, steps, warmup, local_lr):
+    """Return all local models and the final global one, from the formulas alone."""
+    x = previous = initial_model(0)
+    models, m, v = [x], 0.0, 0.0
+    for k in range(steps):
+        g = np.mean([quadratic_gradient(i, k, models[k]) for i in range(workers)], 0)
+        g *= min(1.0, (spec.clip or np.inf) / np.linalg.norm(g))
+        if spec.kind == "sgd":
+            direction = m = spec.momentum * m + g
+        else:
+            m, v = 0.9 * m + 0.1 * g, 0.999 * v + 0.001 * g * g
+            root = np.sqrt(v / (1 - 0.999 ** (k + 1))) + 1e-8
+            direction = m / (1 - 0.9 ** (k + 1)) / root + spec.weight_decay * x
+        lr = spec.lr * (0.1 if k * workers > 11.5 else 1.0)
+        ahead = x + local_lr * (x - previous)
+        previous, x = x, x - lr * direction
+        models.append(x if k < warmup else ahead)
+    return models, x
+
+
+@pytest.mark.parametrize("workers", [1, 2, 3, 4])
+@pytest.mark.parametrize("optimizer", EXTRAPOLATED)
+@pytest.mark.parametrize(("warmup", "local_lr"), [(0, 1.0), (2, 0.7)])
+def test_adam_and_clipping_repeat_the_global_step(workers, optimizer, warmup, local_lr):
+    spec, settings = EXTRAPOLATED[optimizer], {"warmup": warmup, "local_lr": local_lr}
+    options = {"settings": settings, "optimizer": spec, "budget": BudgetSpec(steps=14)}
+    models, final = extrapolated_models(spec, workers, 14, warmup, local_lr)
+    for record in run("odsgd-colocated", workers, **options):
+        np.testing.assert_allclose(record.models, models, rtol=0, atol=1e-13)
+        np.testing.assert_allclose(record.final, final, rtol=0, atol=1e-13)
+
+
+@pytest.mark.parametrize("workers", [1, 2, 3, 4])
+def test_adamw_resumes_bit_for_bit_after_every_step(workers):
+    adamw = OptimizerSpec("adamw", lr=0.05, weight_decay=0.1, clip=0.5)
+    options = {"settings": {"warmup": 2}, "optimizer": adamw}
+
+    def train(fabric):
+        whole, part = run_rank(fabric, "odsgd-colocated", steps=6, **options), None
+        for step in range(1, 7):
+            part = run_rank(
+                fabric, "odsgd-colocated", steps=step, before=part, **options
+            )
+            np.testing.assert_array_equal(part.models[-1], whole.models[step])
+        np.testing.assert_array_equal(part.final, whole.final)
+
+    World(workers).run(train)
 
 
 def test_all_reduce_overlaps_with_the_next_gradient():

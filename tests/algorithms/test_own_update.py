@@ -16,7 +16,7 @@ from dsgd_bench.testing.harness import (
 )
 from tests.support.worlds import Ranks
 
-KINDS = ("dasgd", "adpsgd-waitfree", "odsgd")
+KINDS = ("dasgd", "adpsgd-waitfree", "odsgd", "odsgd-colocated")
 
 ADAMW = OptimizerSpec("adamw", lr=0.1, epsilon=1e-30)
 """Along a constant gradient, each step is lr, as the contracts expect of SGD."""

@@ -84,6 +84,9 @@ class LoopOptimizer(UntimedOptimizer):
         self.workers = fabric.size - servers
         behavior = Behavior.of(settings)
         self._is_direct, self._in_place = behavior.is_direct, behavior.in_place
+        self._discards_mean = (
+            "extrapolates" in algorithm.traits and not behavior.is_plugin
+        )
         self._strided: dict[bool, StridedStep] = {}
         self.writes: Writes | None = None
         self.stepping_thread: int | None = None
@@ -144,7 +147,8 @@ class LoopOptimizer(UntimedOptimizer):
         skip, scale = self._inspect(g)
         if len(skip) == len(model.parameters):
             return
-        if g is OWN_GRADIENTS or (self._is_direct and g is self.last_gradient):
+        is_direct = self._is_direct and g is self.last_gradient
+        if g is OWN_GRADIENTS or is_direct or self._discards_mean:
             model.scale_gradient(g, scale)  # nothing reads it after this step
             scale = 1.0
         if not (g is OWN_GRADIENTS or self._needs_strided_step()):

@@ -161,7 +161,14 @@ class ManagedOptimizer(DistributedOptimizer):
     def averages_gradients(self) -> bool:
         """Whether the optimizer applies the mean gradient of several ranks."""
         is_grouped = self._settings.ranks_per_worker > 1
-        return self.size > 1 and (is_grouped or self.has_identical_models)
+        is_global = self.has_identical_models or self._extrapolates
+        return self.size > 1 and (is_grouped or is_global)
+
+    @property
+    def _extrapolates(self) -> bool:
+        """Whether a local model follows the global steps, not its own gradient."""
+        is_sgd = type(self.optimizers[0]) is torch.optim.SGD and not self.clips
+        return "extrapolates" in self._settings.algorithm.traits and not is_sgd
 
     @property
     def has_identical_models(self) -> bool:
@@ -181,7 +188,10 @@ class ManagedOptimizer(DistributedOptimizer):
 
     def clip_mean_gradient(self, max_norm: float) -> None:
         """Take over a framework's clipping if it belongs after an average."""
-        can_clip = self._settings.algorithm.optimizers == "any"
+        algorithm = self._settings.algorithm
+        can_clip = algorithm.optimizers == "any"
+        if "extrapolates" in algorithm.traits:  # SGD must keep its local update
+            can_clip = self._extrapolates
         if self.averages_gradients and can_clip and max_norm > 0 and not self.clips:
             self._settings = replace(self._settings, max_grad_norm=float(max_norm))
 

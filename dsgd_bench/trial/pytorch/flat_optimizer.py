@@ -16,8 +16,8 @@ from dsgd_bench.errors import AlgorithmError, ConfigError
 from dsgd_bench.problems.pytorch.memory import FlatViews, ParameterViews, TorchContext
 from dsgd_bench.trial.pytorch.shadow import ShadowParameters
 
-SCHEDULED_KEYS = ("lr", "momentum", "weight_decay")
-"""The keys of a parameter group of SGD that a schedule may change."""
+SCHEDULED_KEYS = ("lr", "momentum", "betas", "weight_decay")
+"""The keys of a parameter group that a schedule may change."""
 
 
 class FlatOptimizer:

@@ -15,6 +15,7 @@ CHECKS = (
     "adpsgd_shared",
     "sgp",
     "osgp",
+    "odsgd_colocated",
     "dasgd",
     "diloco",
     "diloco_offloaded",

@@ -16,7 +16,7 @@ MUON = OptimizerUse("Muon", momentum=True)
         (OptimizerUse("SGD", sgd=True), set()),
         (OptimizerUse("SGD", sgd=True, weight_decay=True), set()),
         (OptimizerUse("SGD", sgd=True, momentum=True), {"qgm", "eamsgd"}),
-        (MUON, {"qgm", "eamsgd", "odsgd-colocated"}),
+        (MUON, {"qgm", "eamsgd"}),
     ],
 )
 def test_only_algorithms_with_their_own_rule_reject(use, rejecting):

@@ -241,6 +241,38 @@ def late_gradients_keep_their_learning_rate():
     np.testing.assert_allclose(flat(model), -(2 - 2**-4) * (SIZE + 1) / 2, rtol=1e-12)
 
 
+def colocated_adamw_equals_one_process():
+    """With clipping, a schedule of the rate and the betas, and a reloaded state."""
+
+    def create():
+        model = Net(0)
+        adamw = torch.optim.AdamW(model.parameters(), weight_decay=0.1)
+        return model, adamw, torch.optim.lr_scheduler.OneCycleLR(adamw, 0.05, 10)
+
+    (center, adamw, scheduler), local = create(), Net(0)
+    previous = flat(center)
+    for step in range(8):
+        local.zero_grad()
+        for rank in range(SIZE):
+            (batch_loss(local, step, rank) / SIZE).backward()
+        gradients = [p.grad for p in local.parameters()]
+        norm = torch.cat([g.flatten() for g in gradients if g is not None]).norm()
+        for parameter, g in zip(center.parameters(), gradients, strict=True):
+            parameter.grad = None if g is None else g / max(norm, 1.0)
+        ahead, previous = 2 * flat(center) - previous, flat(center)
+        nn.utils.vector_to_parameters(torch.from_numpy(ahead), local.parameters())
+        adamw.step()
+        scheduler.step()
+
+    model, adamw, scheduler = create()
+    options = {"warmup": 0, "max_grad_norm": 1.0}
+    with DistributedOptimizer(model, adamw, "odsgd-colocated", **options) as optimizer:
+        train(model, optimizer, range(4), scheduler)
+        optimizer.load_state_dict(through_a_file(optimizer.state_dict()))
+        train(model, optimizer, range(4, 8), scheduler)
+    np.testing.assert_allclose(flat(model), flat(center), rtol=0, atol=1e-12)
+
+
 def through_a_file(state):
     file = io.BytesIO()
     torch.save(state, file)

@@ -88,6 +88,8 @@ def recommended_scripts_train():
         ("sgp", GROUPED, {}),
         ("odsgd", FLAT, {"warmup": 0}),
         ("diloco", SHARDED, {"model": frozen, **streaming}),
+        ("odsgd-colocated", SHARDED, {"warmup": 0}),
+        ("odsgd-colocated", GROUPED, {"warmup": 0}),
     ]
     for kind, layout, options in sweep(plans):
         assert final_loss(kind, layout, **options) < 3.2, kind

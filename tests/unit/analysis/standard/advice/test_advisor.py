@@ -79,14 +79,14 @@ def test_a_transfer_that_accumulation_hides_is_not_free_without_it(kind, speed):
 
 
 @pytest.mark.parametrize("rate", [750, 1400])
-def test_a_form_without_adam_is_not_advised_however_far_it_leads(rate):
+def test_colocated_odsgd_is_advised_with_adam(rate):
     configs = runs("allreduce", 700, max_batch=1), runs(COLOCATED, rate, max_batch=1)
     groups = group_runs([run for config in configs for run in config])
     measured = arrange_results(compare_configs(groups), (), assess_config)
     target = TARGET._replace(optimizer=TARGETS["large"].optimizer, max_batch=1)
     with_adam = advisor.advise(measured, {}, Assumptions(target))
     (standing,) = with_adam.standings.values()
-    assert (standing.winner, standing.withheld.row) == ("allreduce", "odsgd")
+    assert (standing.winner, standing.withheld) == ("odsgd", None)
 
 
 def test_damage_in_a_confirming_trial_unranks_its_row():
