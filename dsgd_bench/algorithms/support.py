@@ -122,6 +122,16 @@ def is_supported(algorithm: Algorithm, layout: LoopLayout | None = None) -> bool
     return not _why_unsuitable(Combination.of(algorithm, {}, layout or LoopLayout()))
 
 
+def runs_in_lockstep(algorithm: Algorithm, *, in_framework: bool) -> bool:
+    """Return whether all workers of a loop must take the same number of steps.
+
+    A worker of OSGP that waits in a framework's collective cannot relay messages. No
+    worker needs it to if all make that call after the same step.
+    """
+    follows_schedule = "push-sum" in algorithm.traits and not algorithm.is_plugin
+    return algorithm.end_together or (in_framework and follows_schedule)
+
+
 def why_not_elastic(
     algorithm: Algorithm, settings: Mapping[str, Any], layout: LoopLayout
 ) -> str:
@@ -175,7 +185,9 @@ def _why_unsuitable(case: Combination) -> str:
         return "cannot run on each shard of a sharded model separately"
     if layout.in_framework and case.servers:
         return "needs a parameter server, but a framework trains on every rank"
-    if layout.in_framework and algorithm.relays and layout.workers > 1:
+    in_lockstep = runs_in_lockstep(algorithm, in_framework=layout.in_framework)
+    must_relay = algorithm.relays and layout.workers > 1 and not in_lockstep
+    if layout.in_framework and must_relay:
         return (
             "needs further steps from a rank that waits, but a framework's collectives "
             "would block them"
@@ -218,7 +230,8 @@ def _check_algorithm(case: Combination) -> Iterator[Refusal]:
         )
     if reason := _why_unsuitable(case):
         other = _nearest_algorithm(case)
-        sampler = " with a BalancedSampler" if algorithm.balances else ""
+        balancer = "balance=True" if case.layout.in_framework else "a BalancedSampler"
+        sampler = f" with {balancer}" if algorithm.balances else ""
         yield Refusal(
             f"algorithm {algorithm.name} {reason}",
             f"use {other.name}{sampler}",

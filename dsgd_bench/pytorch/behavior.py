@@ -69,8 +69,8 @@ class Behavior:
     def of(cls, settings: LoopSettings) -> Self:
         """Return the behavior for a loop's algorithm."""
         facts, traits = settings.algorithm, settings.algorithm.traits
-        is_plugin, relays = facts.is_plugin, facts.relays
-        in_lockstep = facts.end_together
+        is_plugin, in_lockstep = facts.is_plugin, settings.in_lockstep
+        relays = facts.relays and not in_lockstep
         has_center = "center" in traits or facts.servers(settings.spec.settings, 2) > 0
         replaces_gradient = "identical" in traits and not (has_center or is_plugin)
         is_shared = "eventually-identical" in traits or (

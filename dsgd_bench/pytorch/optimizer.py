@@ -222,6 +222,7 @@ class DistributedOptimizer(Optimizer):
             read_with_options(algorithm, study, settings, (self.size, group), options),
             trace=_as_folder(trace),
             is_sharded=mesh is not None,
+            in_framework=self._is_managed,
             max_grad_norm=schema.read_value(
                 max_grad_norm, NonNegativeFloat, "max_grad_norm"
             ),
@@ -233,14 +234,11 @@ class DistributedOptimizer(Optimizer):
         self.workers = self.size - servers * group
         self.serves = self.rank >= self.workers
         self._use_sampler(sampler)
-        self._settings.check(self.size // group, in_framework=self._is_managed)
-        self._check_optimizers(
-            chosen.layout(self.size // group, in_framework=self._is_managed)
-        )
+        self._settings.check(self.size // group)
+        self._check_optimizers(chosen.layout(self.size // group))
         self._run: Run | None = None
         self._checks: FirstStepChecks | None = None
         self._detector: DeadlockDetector | None = None
-        self._in_lockstep = Behavior.of(self._settings).in_lockstep
         self._saved, self._global_steps, self._offset = RankState(), 0, 0
         self._may_enter, self._lacks_arrays = True, False
         # Unlike the base constructor, this leaves the groups with the inner optimizers.
@@ -323,8 +321,7 @@ class DistributedOptimizer(Optimizer):
     def _stop_cohort(self) -> int:
         """The number of consecutive ranks that must stop after the same step."""
         settings = self._settings
-        in_lockstep = settings.algorithm.end_together
-        return self.size if in_lockstep else settings.ranks_per_worker
+        return self.size if settings.in_lockstep else settings.ranks_per_worker
 
     def keep_across_restarts(self, *objects: object) -> bool:
         """Continue from memory when torchrun restarts the script; collective.
@@ -539,7 +536,7 @@ class DistributedOptimizer(Optimizer):
         if self._balancing is not None:
             self._balancing.close()
         settings, is_balanced = self._settings, self._balancing is not None
-        if self.size > 1 and (is_balanced or not settings.algorithm.end_together):
+        if self.size > 1 and (is_balanced or not settings.in_lockstep):
             self._idle.report(self._world, settings.spec.kind, is_balanced=is_balanced)
 
     def _close(self, saved: RankState) -> None:
@@ -596,7 +593,7 @@ class DistributedOptimizer(Optimizer):
         if self._detector is not None:
             is_step = call == "step()"
             self._detector.count(
-                pauses=not is_step, steps=is_step and self._in_lockstep
+                pauses=not is_step, steps=is_step and self._settings.in_lockstep
             )
         try:
             world.check_peers()

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm, Steps, from_plugin
-from dsgd_bench.algorithms.support import LoopLayout, why_unsupported
+from dsgd_bench.algorithms.support import LoopLayout, runs_in_lockstep, why_unsupported
 from dsgd_bench.config.pinning import resolve_name
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
@@ -77,6 +77,8 @@ class LoopSettings:
         The library for collectives on a GPU, and its time limit.
     progress : str
         ``"thread"`` if RMA is known to need a progress thread, which shortens its test.
+    in_framework : bool
+        Whether Trainer, Lightning or Accelerate runs the loop.
     """
 
     spec: AlgorithmSpec
@@ -93,28 +95,34 @@ class LoopSettings:
     transport: Transport = "auto"
     gpu: GpuSpec = field(default_factory=GpuSpec)
     progress: str = "auto"
+    in_framework: bool = False
 
     @property
     def algorithm(self) -> Algorithm:
         """The algorithm's registry entry."""
         return ALGORITHMS[self.spec.kind]
 
-    def layout(self, workers: int, *, in_framework: bool = False) -> LoopLayout:
+    @property
+    def in_lockstep(self) -> bool:
+        """Whether all workers take the same number of steps."""
+        return runs_in_lockstep(self.algorithm, in_framework=self.in_framework)
+
+    def layout(self, workers: int) -> LoopLayout:
         """Return the layout of `workers` participants, including a server."""
         return LoopLayout(
             workers=workers,
             ranks_per_worker=self.ranks_per_worker,
             is_sharded=self.is_sharded,
-            in_framework=in_framework,
+            in_framework=self.in_framework,
             knows_epochs=self.steps_per_epoch > 0,
             clips=self.max_grad_norm > 0,
             overlap_backward=bool(self.overlap_backward),
             offload_outer_state=self.offload_outer_state,
         )
 
-    def check(self, workers: int, *, in_framework: bool = False) -> None:
+    def check(self, workers: int) -> None:
         """Raise `ConfigError` unless these settings work in a training loop."""
-        layout = self.layout(workers, in_framework=in_framework)
+        layout = self.layout(workers)
         if refusal := why_unsupported(self.algorithm, self.spec.settings, layout):
             raise ConfigError(str(refusal))
 

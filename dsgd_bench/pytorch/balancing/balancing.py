@@ -182,7 +182,7 @@ class Balancing:
     ) -> None:
         """Serve an optimizer that has `ranks` ranks that take steps."""
         self._require_free()
-        is_synchronous = settings.algorithm.end_together or self.has_equal_steps
+        is_synchronous = settings.in_lockstep or self.has_equal_steps
         self.options = self._given.for_model(model, ranks)
         self.options.check(ranks, is_synchronous=is_synchronous)
         self._warn_of_shorter_epoch(ranks)
@@ -266,7 +266,7 @@ class Balancing:
     @property
     def claims_batches(self) -> bool:
         """Whether the ranks claim batches, and thus take different numbers of steps."""
-        is_synchronous = not self._settings or self._settings.algorithm.end_together
+        is_synchronous = not self._settings or self._settings.in_lockstep
         return self.ranks > 1 and not (is_synchronous or self.has_equal_steps)
 
     @property

@@ -64,7 +64,7 @@ class Segment:
         self._ledger, self.global_steps = fabric.ledger, global_steps
         self.current = x
         self._counters = None
-        if not algorithm.end_together:
+        if not settings.in_lockstep:
             self._counters = TerminationCounters(fabric, global_steps)
         self._final = None
         if Behavior.of(settings).is_plugin:

@@ -337,7 +337,7 @@ class DistributedRun:
     @property
     def _is_in_sync(self) -> bool:
         """Whether the parameters follow the algorithm's model through a pause."""
-        return self._behavior.in_lockstep or self._serves
+        return self._settings.algorithm.end_together or self._serves
 
     def _resume(self, state: RankState) -> None:
         """Start the algorithm from the model vector, consuming `state`; collective."""
@@ -347,6 +347,8 @@ class DistributedRun:
                 f"the ranks resume from steps {min(counts)} to {max(counts)}: call "
                 "load_state_dict() on every rank, with states from the same step"
             )
+        if self._behavior.in_lockstep and self._settings.algorithm.relays:
+            state.algorithm_steps = state.steps  # a plain loop also counts its relays
         self.steps, self._ledger.steps = state.steps, state.algorithm_steps
         self._drained = None
         saved = {name: array.cpu().numpy() for name, array in state.arrays.items()}

@@ -20,6 +20,8 @@ ADAPTERS = (
     "evaluated_and_saved_models_are_the_plain_loops_average",
     "a_run_resumes_to_the_same_weights",
     "asynchronous_algorithms_evaluate_and_save_one_model",
+    "overlapped_forms_evaluate_save_and_resume",
+    "osgp_survives_a_collective_in_every_step",
     "a_checkpoint_of_ddp_resumes",
     "a_script_without_the_adapter_resumes",
     "weights_that_were_changed_in_a_checkpoint_are_kept",

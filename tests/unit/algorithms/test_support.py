@@ -5,6 +5,7 @@ from itertools import combinations
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.support import LoopLayout, why_unsupported
+from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.pytorch.settings import read_settings
 
 SHARDED = LoopLayout(ranks_per_worker=2, is_sharded=True)
@@ -40,8 +41,23 @@ def test_a_refusal_lists_all_the_changes():
     assert refusal.remedy.endswith(", and remove overlap_backward")
 
 
+def test_adapters_accept_every_form_of_the_benchmark_or_name_the_next_best():
+    remedies = {}
+    for form in FORMS:
+        if refusal := why_unsupported(ALGORITHMS[form.kind], form.settings, FRAMEWORK):
+            remedies[form.kind] = refusal.remedy
+    assert remedies == {
+        "allreduce-balanced": "use allreduce with balance=True",
+        "odsgd": "use odsgd-colocated",
+    }
+
+
 def test_the_facts_decide_and_not_the_name():
-    for name, layout in [("sparta", SHARDED), ("asgd", FRAMEWORK), ("osgp", FRAMEWORK)]:
+    for name, layout in [
+        ("sparta", SHARDED),
+        ("asgd", FRAMEWORK),
+        ("swift", FRAMEWORK),
+    ]:
         copy = replace(ALGORITHMS[name], name="copy")
         assert why_unsupported(copy, {}, LoopLayout()) is None
         assert "algorithm copy" in why_unsupported(copy, {}, layout).reason

@@ -295,7 +295,7 @@ def trainer_evaluates_over_the_tokens_of_all_ranks(folder):
 
 
 def check_global_progress(train, folder, algorithm, **options):
-    claims = algorithm != "diloco" and train is not with_accelerate
+    claims = algorithm not in ("diloco", "osgp") and train is not with_accelerate
     run = Run(folder, algorithm, **options, **stall(INTERVAL) if claims else {})
     train(run)
     assert run.steps == list(range(1, STEPS + 1))
@@ -321,6 +321,7 @@ def balance_works_with_loader_processes_and_other_algorithms(folder):
         path = folder / train.__name__
         check_global_progress(train, path / "dasgd", "dasgd", workers=1, passes=1)
         check_global_progress(train, path / "diloco", "diloco")
+        check_global_progress(train, path / "osgp", "osgp")
 
 
 def a_rank_without_a_batch_evaluates_and_saves(folder):

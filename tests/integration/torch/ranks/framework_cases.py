@@ -99,6 +99,42 @@ def asynchronous_algorithms_evaluate_and_save_one_model(folder):
             assert_close(weights(run.model), saved[-1])
 
 
+def overlapped_forms_evaluate_save_and_resume(folder):
+    """Both have a message in flight whenever the framework calls a collective."""
+    for train in runs.FRAMEWORKS:
+        for method in ("osgp", {}), ("odsgd-colocated", {"warmup": 0}):
+            whole = Run(folder / f"{train.__name__}-{method[0]}", *method)
+            with printed_warnings() as lines:
+                saved = list(map(weights, train(whole)))
+            assert lines == []
+            assert all(map(is_common, whole.model.evaluated))
+            assert_close(saved, whole.model.evaluated)
+            resumed = Run(whole.folder.with_suffix(".2"), *method, whole.folder)
+            train(resumed)
+            assert torch.equal(weights(resumed.model), weights(whole.model))
+            # A plain loop of OSGP relays in a pause, for as long as that lasts.
+            epochs = 1 if whole.algorithm == "osgp" else runs.EPOCHS
+            assert_close(saved[:epochs], runs.with_plain_loop(whole)[:epochs])
+
+
+def osgp_survives_a_collective_in_every_step(folder):
+    class Meeting(Model):
+        def forward(self, x, labels):
+            dist.barrier()
+            return super().forward(x, labels)
+
+    variants = {}, {"tau": 0}, {"tau": 3}, {"split_first": True}, {"transport": "mpi"}
+    for settings in variants:
+        run = Run(folder, "osgp", settings, model=Meeting())
+        accelerator, *rest = prepared(run, DATA * 3)
+        for _ in range(2):
+            runs.accelerate_epoch(accelerator, *rest)
+            accelerator.wait_for_everyone()
+        accelerator.free_memory()
+        first, *others = MPI.COMM_WORLD.allgather(weights(run.model))
+        assert all(torch.equal(first, other) for other in others)
+
+
 def a_checkpoint_of_ddp_resumes(folder):
     ddp = Run(folder / "ddp", "allreduce")
     runs.create_trainer(ddp, transformers.Trainer).train()
@@ -448,7 +484,7 @@ def what_cannot_be_honored_is_rejected(folder):
         with rejected("parameter server"):
             train(Run(folder, "asgd"))
         with rejected("needs further steps"):
-            train(Run(folder, "osgp"))
+            train(Run(folder, "swift"))
         with rejected("evrey"):
             train(Run(folder, "diloco", {"evrey": 3}))
         with rejected("dtype=torch.float32"):

@@ -25,6 +25,7 @@ BATCH, ACCUMULATION, STEPS_PER_EPOCH, EPOCHS, MAX_NORM = 3, 2, 2, 3, 0.5
 SAMPLES = 2 * BATCH * ACCUMULATION * STEPS_PER_EPOCH
 POINTS = torch.arange(4.0 * SAMPLES, dtype=torch.float64).square().sin().view(-1, 4)
 DATA = [{"x": point[:3], "labels": 3 * point[3]} for point in POINTS]
+CLIP_THE_MEAN = "allreduce", "allreduce-bucketed", "odsgd-colocated"
 
 
 def weights(tensors):
@@ -166,7 +167,7 @@ def accelerate_epoch(accelerator, model, optimizer, loader, schedule=None):
 
 
 def with_accelerate(run):
-    if run.algorithm == "allreduce":
+    if run.algorithm in CLIP_THE_MEAN:
         run.settings = run.settings | {"max_grad_norm": MAX_NORM}
     accelerator = create_accelerator(run)
     optimizer, schedule, model, training, validation = accelerator.prepare(
@@ -193,7 +194,7 @@ def with_plain_loop(run):
     model, averages = Model(), []
     adamw, schedule = model.optimizer_and_schedule()
     settings = run.settings | {"max_grad_norm": 0.0}
-    if clips_mean := run.algorithm == "allreduce":  # as under DDP
+    if clips_mean := run.algorithm in CLIP_THE_MEAN:  # as under DDP
         settings["max_grad_norm"] = MAX_NORM
     with DistributedOptimizer(model, adamw, run.algorithm, **settings) as optimizer:
         for count, batch in enumerate(run.model.batches, 1):
