@@ -25,14 +25,13 @@ def describe_verdict(forecast: Forecast) -> str:
     """Return the recommendation, with its price beside the baseline's."""
     sentences = [_describe_choice(forecast)]
 
-    # Without the time that decided, and a riskier plan that may be faster, a better
+    # Without the cautious time, and a riskier plan that may be faster, a better
     # machine that gets a safer plan would seem to be slower.
     best, fastest = forecast.recommended, forecast.fastest
     is_cautious = not is_benchmark_row(best.plan.method, best.factor)
     if is_cautious and forecast.winner and (cautious := best.cautious_seconds):
         sentences.append(
-            f"With cautious assumptions it takes {format_duration(cautious)}, and plans"
-            " are ranked by that time."
+            f"With cautious assumptions it takes {format_duration(cautious)}."
         )
     seconds = fastest.seconds
     if seconds and forecast.gain(fastest) > MIN_GAIN * forecast.gain(best):

@@ -27,9 +27,10 @@ METHOD = (
     "Time to target is the tokens of the run, times the cost of the batch, times the "
     "sample factor k, times the simulated time per token. An interval combines the "
     f"errors of the first two factors with {100 * (MARGIN - 1):.0f} % in the step "
-    "times. Plans are chosen by the upper end of k, and win only if the whole interval "
-    "of the speedup is above 1. The core algorithms are chosen as in the standard "
-    "benchmark: by their expected k, with a cautious weight of delay."
+    "times. A plan beats plain PyTorch if the whole interval of its speedup is above "
+    "1; a core algorithm needs only an expected lead, as in the standard benchmark. Of "
+    "these plans, the one with the shortest expected time is recommended, unless "
+    "another is faster throughout its interval."
 )
 
 

@@ -133,7 +133,13 @@ def _scripted(forecast: Forecast) -> Prediction:
 def render_script(forecast: Forecast, prediction: Prediction) -> str:
     """Return the training script of one of a forecast's plans."""
     summary = answer.describe_script(forecast, prediction)
-    return script.render(forecast.cluster, prediction.plan, prediction.steps, summary)
+    return script.render(
+        forecast.cluster,
+        prediction.plan,
+        prediction.steps,
+        summary,
+        forecast.baseline.plan.global_batch,
+    )
 
 
 def _verdict_and_code(forecast: Forecast) -> list[str]:

@@ -90,9 +90,6 @@ class Options:
             return TOO_LITTLE_MEMORY if is_enlarged else TOO_FEW_WORKERS
         is_requested_anyway = cluster.conditions.settings and method.why_only_in_studies
         lowest, reason = law_factor.lowest_factor(method), method.why_unsupported()
-        needs_sgd = method.algorithm.optimizers != "any"
-        if lowest and needs_sgd and not cluster.conditions.settings:
-            reason = "it cannot train with AdamW"
         if reason and not is_requested_anyway:
             return reason
         if cluster.model.gpus_needed(method.state_bytes) > layout.shards:

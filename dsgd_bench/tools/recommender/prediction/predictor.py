@@ -4,6 +4,7 @@ import math
 from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.comparison import REFERENCE
@@ -16,6 +17,8 @@ from dsgd_bench.tools.recommender.prediction.cluster import Cluster
 from dsgd_bench.tools.recommender.prediction.options import Option, Options
 from dsgd_bench.tools.recommender.prediction.prediction import (
     Prediction,
+    cautious_factor,
+    expected_factor,
     is_benchmark_row,
 )
 from dsgd_bench.tools.recommender.prediction.search import PlanSearch
@@ -76,15 +79,24 @@ class Forecast:
         return [p for p in self.predictions if not p.plan.method.why_only_in_studies]
 
     @property
-    def winner(self) -> Prediction | None:
-        """The preferred plan that is shown to beat the baseline, if there is one."""
+    def leader(self) -> Prediction:
+        """The fastest plan that is shown to beat the baseline, or else the baseline."""
         contenders = (p for p in self.runnable if p.cost < self.baseline.cost)
-        return next(filter(self.is_faster, contenders), None)
+        shown_faster = _by_preference(filter(self.is_faster, contenders))
+        return shown_faster[0] if shown_faster else self.baseline
+
+    @cached_property
+    def recommended(self) -> Prediction:
+        """The `leader`, unless another plan beats it throughout its interval."""
+        best = self.leader
+        while better := [p for p in self.runnable if p.dominates(best, self.baseline)]:
+            best = _by_preference(better)[0]
+        return best
 
     @property
-    def recommended(self) -> Prediction:
-        """The winner, or else the baseline."""
-        return self.winner or self.baseline
+    def winner(self) -> Prediction | None:
+        """The recommended plan, unless that is the baseline."""
+        return None if self.recommended is self.baseline else self.recommended
 
     @property
     def fastest(self) -> Prediction:
@@ -108,9 +120,12 @@ class Forecast:
     @property
     def order(self) -> list[Prediction]:
         """The `ranked` plans and the baseline, with the recommended one first."""
-        ranked = self.ranked
-        faster = sum(map(self.is_faster, ranked)) if self.winner else 0
-        return [*ranked[:faster], self.baseline, *ranked[faster:]]
+        if self.winner is None:
+            return [self.baseline, *self.ranked]
+        winner, *others = self.ranked
+        ahead = [p for p in others if self.is_faster(p)]
+        behind = [p for p in others if not self.is_faster(p)]
+        return [winner, *ahead, self.baseline, *behind]
 
 
 class Predictor:
@@ -158,9 +173,11 @@ class Predictor:
         for entrant in sorted(
             self._entrants_on(search.cluster), key=lambda e: e.kind not in kinds
         ):
-            to_beat = math.inf if entrant.kind in kinds else found.recommended.cost
+            to_beat = math.inf if entrant.kind in kinds else found.leader.expected_cost
             with suppress(ConfigError):
-                if best := search.best(self._ranked_options(search, entrant), to_beat):
+                options = self._ranked_options(search, entrant)
+                caution = max(map(_caution, options), default=1.0)
+                if best := search.best(options, caution * to_beat):
                     predictions = _by_preference((*found.predictions, best))
                     found = Forecast(search.cluster, found.baseline, predictions)
         return found
@@ -218,5 +235,13 @@ class Predictor:
         raise ConfigError("its codec saves nothing here" if options else reason)
 
 
+def _caution(option: Option) -> float:
+    """Return the ratio of the cost that a search minimizes to the expected cost."""
+    factor = option.factor
+    return cautious_factor(option.method, factor) / expected_factor(factor)
+
+
 def _by_preference(predictions: Iterable[Prediction]) -> tuple[Prediction, ...]:
-    return tuple(sorted(predictions, key=lambda p: (not p.is_ranked, p.cost, p.kind)))
+    return tuple(
+        sorted(predictions, key=lambda p: (not p.is_ranked, p.expected_cost, p.kind))
+    )

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from jinja2 import StrictUndefined, Template
 
+from dsgd_bench.config.standard.learning_rate import scaling_rule
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
 from dsgd_bench.fabric.base import GROUP_BUCKETS
@@ -132,9 +133,22 @@ def _launch_lines(cluster: Cluster, plan: Plan) -> list[str]:
     return [*lines, "To try it on one computer:", command]
 
 
-def render(cluster: Cluster, plan: Plan, steps: float, description: str) -> str:
-    """Return the script that runs a plan, headed by its `description`."""
+def render(
+    cluster: Cluster, plan: Plan, steps: float, description: str, ddp_batch: int = 0
+) -> str:
+    """Return the script that runs a plan, headed by its `description`.
+
+    Its learning rate is scaled from a run with `ddp_batch` tokens per step, by default
+    as many as in the plan.
+    """
     method = plan.method
+    uses_adam = method.algorithm.optimizers == "any"
+    rule = scaling_rule(
+        method.exchange.kind,
+        "adamw" if uses_adam else "sgd",
+        method.setup.workers,
+        settings=method.exchange.settings,
+    )
     template = Template(
         TEMPLATE.read_text(encoding="utf-8"),
         trim_blocks=True,
@@ -154,7 +168,10 @@ def render(cluster: Cluster, plan: Plan, steps: float, description: str) -> str:
         balanced=bool(_sampler_lines(plan)),
         dtype=TORCH_DTYPES[method.precision],
         has_frozen=method.model.trainable < method.model.parameters,
-        inner_optimizer="AdamW" if method.algorithm.optimizers == "any" else "SGD",
+        inner_optimizer="AdamW" if uses_adam else "SGD",
+        ddp_batch=ddp_batch or plan.global_batch,
+        rate_formula=rule.rate_formula(plan.global_batch, "DDP_BATCH"),
+        decay_factor=f"{rule.decay_factor:.3g}",
         optimizer_clips=_optimizer_clips(method),
         model_lines=_model_lines(method),
         optimizer_lines=[*_sampler_lines(plan), *call],

@@ -3,16 +3,18 @@
 import math
 import random
 from dataclasses import replace
+from operator import truediv
 
 import pytest
 
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.tools.recommender.conditions import Conditions
 from dsgd_bench.tools.recommender.prediction.answer import describe_verdict
+from dsgd_bench.tools.recommender.prediction.cluster import Cluster
 from dsgd_bench.tools.recommender.prediction.formats import format_duration
 from dsgd_bench.tools.recommender.prediction.layout import WorkerLayout
 from dsgd_bench.tools.recommender.prediction.prediction import MARGIN
-from dsgd_bench.tools.recommender.prediction.predictor import Predictor
+from dsgd_bench.tools.recommender.prediction.predictor import Forecast, Predictor
 from dsgd_bench.tools.recommender.prediction.run_length import RankBatch, list_batches
 from dsgd_bench.tools.sample_factors.factor import Factor, Source
 from tests.support.plans import only, predict
@@ -76,6 +78,30 @@ def test_safer_answer_on_faster_links_still_states_the_shorter_time():
     assert f"expected to take {format_duration(expected)}" in describe_verdict(fast)
 
 
+def test_no_plan_beats_the_recommended_one_throughout_its_interval():
+    """Whatever the sources and the widths of the sample factors are."""
+    given, draw = Conditions(2, parameters="1B"), random.Random(0)
+    cluster, baseline = Cluster(given), predict(given, "allreduce")
+    timed = [predict(given, "sgp", batch=RankBatch(1024, 8, n)) for n in (1, 999)]
+
+    def draw_plan():
+        plan = draw.choice(timed)
+        k = plan.break_even(baseline) * draw.uniform(0.5, 1.2)
+        ends = k / draw.uniform(1, 1.5), k * draw.uniform(1, 2)
+        source = draw.choice([Source.LAW, Source.PUBLISHED])
+        return replace(plan, factor=Factor(k, *ends, source, ""))
+
+    for _ in range(300):
+        found = Forecast(cluster, baseline, (draw_plan(), draw_plan(), draw_plan()))
+        best, lead = found.recommended, 1.0 if found.winner else 1.05
+        assert found.order[0] is best
+        for rival in baseline, *found.predictions:
+            assert min(map(truediv, best.seconds, rival.seconds)) <= lead
+            assert min(map(truediv, found.speedup(rival), found.speedup(best))) <= lead
+            if found.is_faster(rival):
+                assert best.seconds.value <= rival.seconds.value
+
+
 def test_each_end_of_a_speedup_comes_from_the_opposite_end_of_k():
     baseline = predict(Conditions(2, parameters="1B"), "allreduce")
     other = replace(
@@ -133,7 +159,8 @@ def test_more_resources_never_lengthen_the_answer(seed):
         values |= change
         after = predictor.answer(Conditions(**values), [before.answer])
         assert after.baseline.cost < NOISE * before.baseline.cost, values
-        assert after.recommended.cost < NOISE * before.recommended.cost, values
+        least = min(each.cost for each in (after.baseline, *after.ranked))
+        assert least < NOISE * before.recommended.cost, values
         promised = before.recommended.seconds.value
         assert after.fastest.seconds.value < NOISE * promised, values
         before = after

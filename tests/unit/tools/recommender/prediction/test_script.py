@@ -1,9 +1,28 @@
 """Writing a plan's script; `torch.ranks.loop_scripts` runs the scripts."""
 
+import math
+
 import pytest
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.tools.recommender.conditions import Conditions
 from dsgd_bench.tools.recommender.prediction import script
+from dsgd_bench.tools.recommender.prediction.cluster import Cluster
+from tests.support.plans import predict
+
+
+@pytest.mark.parametrize(
+    ("kind", "rate", "decay"),
+    [("allreduce", 1 / 3, 0.01), ("sgp", 2 / 3, 0.005), ("qgm", 1 / 9, 0.0)],
+)
+def test_a_script_scales_the_settings_of_a_ddp_run(kind, rate, decay):
+    given = Conditions(4, parameters="1M")
+    plan = predict(given, kind).plan
+    text = script.render(Cluster(given), plan, 1, "", 9 * plan.global_batch)
+    names = {"math": math}
+    exec(text[text.index("DDP_BATCH =") : text.index("# ---- Replace")], names)
+    assert names["LEARNING_RATE"] == pytest.approx(rate * names["DDP_LEARNING_RATE"])
+    assert names["WEIGHT_DECAY"] == pytest.approx(decay)
 
 
 def test_only_an_unedited_script_is_replaced(tmp_path):
