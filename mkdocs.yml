@@ -20,6 +20,7 @@ nav:
   - How-to:
       - Study files and sweeps: configs/README.md
       - The standard benchmark: docs/how-to/standard.md
+      - Finding a slow node: docs/how-to/slow-node.md
       - Your model and algorithm: docs/how-to/own-model.md
       - Stragglers and slow links: docs/how-to/slowdowns.md
       - Failures in a study: docs/how-to/failures.md

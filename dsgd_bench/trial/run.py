@@ -19,6 +19,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.preflight import preflight
 from dsgd_bench.host import milestones
 from dsgd_bench.problems import sharing
+from dsgd_bench.spec.benchmark import RATES_KEY
 from dsgd_bench.spec.machine import GpuSpec
 from dsgd_bench.spec.memory import PROVENANCE_KEY, MemoryDemand
 from dsgd_bench.spec.trial import Trial
@@ -130,9 +131,22 @@ class TrialRun(Struct, frozen=True):
             with loader_processes(trial, runtime.problem, fabric):
                 measured = preparation.prepare_workload(runtime, fabric, device)
                 provenance = self.provenance | measured
+                provenance |= self._probe_network(runtime, fabric, measured)
                 if trial.ranks_per_worker > 1 and fabric.kind == "mpi":
                     return self._run_in_group(runtime, fabric, device, provenance)
                 return self._run(runtime, fabric, device, provenance)
+
+    def _probe_network(
+        self, runtime: Runtime, fabric: Fabric, measured: dict[str, Any]
+    ) -> dict[str, Any]:
+        """Probe the network before a benchmark's first trial of a size; collective."""
+        if RATES_KEY not in measured or fabric.gather(bool(self.earlier_trace))[0]:
+            return {}
+        from dsgd_bench.trial.standard.job_probe import probe_network
+
+        nbytes = runtime.problem.dimension * runtime.problem.dtype.itemsize
+        world = cast("MpiFabric", fabric)
+        return probe_network(world, measured[RATES_KEY], nbytes, self.folder.parent)
 
     def _run(
         self, runtime: Runtime, base: Fabric, device: Device, provenance: dict[str, Any]
