@@ -214,6 +214,31 @@ def test_no_rank_starves_when_exchanges_are_slow(
     assert min(steps) > sum(steps) / size / 2, steps
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_reserved_lock_is_handed_over(
+    size: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Rank 0 releases its own lock, and asks for it again before others can notice."""
+    monkeypatch.setattr("dsgd_bench.exchanges.pairwise.replicas.OVERTAKING_CHANGES", 0)
+    link = LinkSpec(latency=1e-3, overhead=1e-5, bandwidth=1e9)
+    network = Interconnect(NetworkSpec(inter_node=link, progress="thread"), size)
+    holders = []
+
+    def work(fabric: VirtualFabric) -> None:
+        timers = fabric.ledger.training
+        with Replicas(fabric, np.zeros(1), no_update) as replicas:
+            fabric.pause(0.1 * fabric.rank)
+            for _ in range(2 if fabric.rank == 0 else 1):
+                replicas._locks.acquire(timers, 0)
+                holders.append(fabric.rank)
+                fabric.pause(0.5)
+                replicas._locks.release(timers, 0)
+
+    World(size, network, seed=1).run(work)
+    assert holders[:2] == [0, 1]
+
+
 # --- staleness
 
 
