@@ -54,6 +54,7 @@ bytecode: install
 	-$(BIN)/python -m pytest --collect-only --sample >/dev/null
 
 smoke: $(RUNTIME) ## install only what a run needs, and compare the algorithms on 4 ranks
+	@$(ENSURE_PIP)
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/dsgd-bench smoke
 
 # Tests. Each pytest command is a target suite-NAME, which leaves the outcome and duration
@@ -414,6 +415,13 @@ PIP = $(shell test -x $(BIN)/pip && echo $(BIN)/pip || echo $(PYTHON) -m pip --p
 PIP_COPY = $(shell test -x $(BIN)/pip || $(PYTHON) -c 'import pip; print("pip==" + pip.__version__)')
 HAS_RECENT_PIP = $(PYTHON) -c 'import pip; exit(int(pip.__version__.split(".")[0]) < 23)'
 
+# pip omits that copy if it finds itself on PYTHONPATH, as after `module load py-pip`.
+# Debian's Python may lack ensurepip.
+ENSURE_PIP = test -x $(BIN)/pip || \
+    PYTHONPATH= $(BIN)/python -m ensurepip --default-pip >/dev/null 2>&1; \
+    test -x $(BIN)/pip || \
+    $(PYTHON) -m pip --python $(BIN)/python install --quiet --ignore-installed pip
+
 # The environment is recreated only when the package metadata changes.
 $(VENV)/pyvenv.cfg: setup.cfg
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit(\
@@ -434,6 +442,7 @@ packages: $(VENV)/pyvenv.cfg
 	@echo "Installing dsgd-bench$(EXTRAS:%=[%])" $(PACKAGES)
 	@DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(PIP) install --quiet \
 	    --no-warn-script-location $(PIP_COPY) $(PACKAGES) --editable ".$(EXTRAS:%=[%])"
+	@$(ENSURE_PIP)
 	@$(BIN)/python -m compileall -q dsgd_bench
 
 # The build may fail, for example without a compiler, so an outdated binary is removed first.
