@@ -1,4 +1,4 @@
-"""Fixtures that all tests share, and the plugins for ranks and test selection."""
+"""Fixtures that all tests share, and the plugins for ranks, cleanup and selection."""
 
 import gc
 import os
@@ -17,7 +17,7 @@ from dsgd_bench.host.garbage import collection_paused
 from tests.support.kernel_paths import using_path
 from tests.support.paths import WITHOUT_MATPLOTLIB
 
-pytest_plugins = ["tests.ranks", "tests.selection"]
+pytest_plugins = ["tests.ranks", "tests.segments", "tests.selection"]
 
 
 def pytest_configure() -> None:
