@@ -32,7 +32,7 @@ MINIMAL := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,minimal)
 .PHONY: test-gpu show-gpu test-slurm test-hosts test-simgrid test-page test-wheel test-numpy
 .PHONY: fuzz chaos check docs reference leaderboard accuracy release coverage format clean
 .PHONY: test-oldest-torch test-hiprtc test-nccl install-tools sample-factors results
-.PHONY: install-libraries test-libraries install-minimal install-nccl bytecode
+.PHONY: install-libraries test-libraries install-minimal install-nccl bytecode durations
 .PHONY: install-packages install-slurm install-iproute2 install-simgrid install-chromium
 .DEFAULT_GOAL := help
 
@@ -112,6 +112,9 @@ suite-plain suite-mpi-core suite-numpy-ranks: SELECTION :=
 
 test-all: ## run every test that needs no GPU, or one LANE=core|torch|platforms; resumes if interrupted
 	@.ci/run --all $(if $(LANE),--job $(LANE))
+
+durations: install ## record which cases of the latest test runs are too expensive for .ci/run
+	$(BIN)/python -m tests.durations build/tests
 
 TRANSPORT_SUITES := gpu-aware $(if $(SAMPLE),,staged ipc without-shared-memory)
 RANK_SUITES := mpi-slow four-ranks $(if $(SAMPLE),,two-ranks) $(TRANSPORT_SUITES)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.durations import recorded_seconds
 from tests.support.sweeps import SAMPLE_VARIABLE
 
 TESTS = Path(__file__).resolve().parent
@@ -27,18 +28,22 @@ QUICK = (
     "integration/cli/test_simulate.py",
     "unit/algorithms",
     "unit/analysis/metrics",
+    "unit/analysis/standard",
     "unit/analysis/stats",
     "unit/analysis/test_winners.py",
+    "unit/config/standard",
     "unit/config/validation/test_checks.py",
     "unit/exchanges",
     "unit/fabric",
     "unit/graphs",
+    "unit/report/standard",
     "unit/slowdowns",
     "unit/spec",
+    "unit/study/standard",
     "unit/trace",
     "unit/trial",
 )
-"""The path of a trial from the command to its trace and its time to target."""
+"""The path of a trial from the command to its time to target, and the benchmark."""
 
 NOT_QUICK = (
     "algorithms/compressed",
@@ -58,15 +63,26 @@ NOT_QUICK = (
     "unit/exchanges/pairwise/test_staged_replicas.py",
     "unit/exchanges/sums/test_sum_replicas.py",
     "unit/fabric/gpu",
+    "unit/report/standard/test_throughput.py",
     "unit/trace/test_merging.py",
     "unit/trial/groups",
     "unit/trial/scoring/test_model_saver.py",
     "unit/trial/scoring/test_snapshot_budget.py",
-    "unit/trial/standard",
+    "unit/trial/standard/markers/test_marking.py",
     "unit/trial/test_resume_probe.py",
     "unit/trial/test_update_cost.py",
 )
 """The parts of `QUICK` that are left to CI: rival algorithms, and expensive files."""
+
+GUARDS = (
+    "integration/compat/test_formats.py",
+    "integration/compat/test_moved_names.py",
+    "integration/compat/test_public_interface.py",
+    "integration/compat/test_released_names.py",
+    "meta",
+    "unit/compat",
+)
+"""Checks of the whole codebase, which CI runs however long they take."""
 
 SELF_CONTAINED = ("integration/cli", "integration/compat")
 """The integration tests that need no ranks, root or extra packages."""
@@ -177,6 +193,8 @@ def pytest_collection_modifyitems(
         only_slow = [item for item in items if function_id(item) not in with_fast_cases]
         chosen = choose_per_function(only_slow)
         keep(lambda i: i in chosen or is_marked(i, "ci") or not is_marked(i, "slow"))
+    if option.sample:  # last, or a case that was never timed would take the place
+        keep(lambda item: is_marked(item, "ci") or not is_expensive(item))
 
 
 def is_marked(item: pytest.Item, *names: str) -> bool:
@@ -194,7 +212,7 @@ def add_derived_markers(item: pytest.Item) -> None:
     is_core = is_within(item.path, *CORE_FILES)
     if is_core and "kind" in item.fixturenames:
         is_core = item.callspec.params["kind"] in CORE_ALGORITHMS
-    is_quick = is_quick_file(item.path) and not is_slow
+    is_quick = is_quick_file(item.path) and not is_slow and not is_expensive(item)
     if is_contract and not is_core and "size" in item.fixturenames:
         is_quick = is_quick and item.callspec.params["size"] == 3
     sizes = [marker.kwargs.get("min_size", 0) for marker in item.iter_markers("mpi")]
@@ -208,6 +226,11 @@ def add_derived_markers(item: pytest.Item) -> None:
     }
     for name in filter(applies.get, applies):
         item.add_marker(name)
+
+
+def is_expensive(item: pytest.Item) -> bool:
+    """Return whether a case is left to the lanes because of its recorded duration."""
+    return recorded_seconds(item.nodeid) > 0 and not is_within(item.path, *GUARDS)
 
 
 def is_exhaustive(item: pytest.Item) -> bool:

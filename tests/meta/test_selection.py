@@ -13,9 +13,11 @@ import pytest
 import yaml
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.host import shared_memory
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.ranks.launch import launcher_command, launcher_environment
-from tests import selection
+from tests import segments, selection
+from tests.integration.cli.command_line import wait_until
 from tests.support import emulated_cuda
 from tests.support.paths import ROOT
 from tests.support.sweeps import SAMPLE_VARIABLE, STRIDE, sweep
@@ -110,6 +112,7 @@ def test_emulated_gpus_cannot_skip_in_hosted_jobs_even_of_forks(monkeypatch):
 
 def test_selection_names_only_existing_paths_and_algorithms():
     paths = *selection.QUICK, *selection.NOT_QUICK, *selection.CORE_FILES
+    paths += selection.GUARDS
     assert not [path for path in paths if not (selection.TESTS / path).exists()]
     assert set(selection.CORE_ALGORITHMS) <= set(ALGORITHMS)
 
@@ -174,6 +177,30 @@ def test_markers_select_cases(run_pytest, option, expected):
     assert re.findall(r"::test_(\S+)", done.stdout) == expected.split(), done
 
 
+RECORDED_CASES = """
+from tests import durations
+
+expensive = "test_mixed[1]", "test_mixed[3]", "test_slow[2]"
+durations.read_record()["test_example.py"] = dict.fromkeys(expensive, 9.0)
+"""
+
+
+@pytest.mark.parametrize(
+    ("option", "expected"),
+    [("--sample", "mixed[0] mixed[3]"), ("-m not slow", "mixed[0] mixed[1]")],
+)
+def test_only_the_sample_omits_expensive_cases(run_pytest, option, expected):
+    done = run_pytest(RECORDED_CASES + MARKED_CASES, "--collect-only", option)
+    assert re.findall(r"::test_(\S+)", done.stdout) == expected.split(), done
+
+
+def test_the_quick_tier_has_every_folder_of_the_benchmark():
+    folders = list(selection.TESTS.glob("unit/**/standard"))
+    assert folders
+    for folder in folders:
+        assert any(map(selection.is_quick_file, folder.rglob("test_*.py"))), folder
+
+
 def test_keywords_do_not_start_a_cluster():
     others = "unit", "algorithms", "meta", *selection.SELF_CONTAINED
     options = [f"--ignore=tests/{name}" for name in others]
@@ -188,6 +215,7 @@ def test_a_file_without_tests_for_ranks_gets_a_hint(run_pytest):
 
 
 ON_RANKS = """
+from pathlib import Path
 from mpi4py.MPI import COMM_WORLD as world
 from tests import ranks
 
@@ -203,6 +231,8 @@ def test_afterwards(): assert world.allreduce(1) == 3
 
 def test_stuck():
     ranks.GRACE_SECONDS = 0
+    maps = Path("/proc/self/maps").read_text()
+    Path(__file__).with_name(f"maps-{world.rank}").write_text(maps)
     assert world.rank != 1
     world.Barrier()
 """
@@ -216,10 +246,34 @@ def test_a_failure_on_any_rank_is_reported_once(run_pytest):
     assert "passed, passed, failed" in done.stdout
 
 
-def test_a_failure_that_blocks_other_ranks_ends_the_job(run_pytest):
+def test_a_failure_that_blocks_other_ranks_ends_the_job(run_pytest, tmp_path):
     done = run_pytest(ON_RANKS, "--with-mpi", "-k", "stuck", ranks=2)
     assert done.returncode != 0
     assert "test_stuck failed on rank 1" in done.stderr, done
+    mapped = re.findall(r"/dev/shm/\S+", (tmp_path / "maps-1").read_text())
+
+    def is_cleaned_up():
+        shared_memory.remove_leftovers()
+        return not any(map(os.path.exists, mapped))
+
+    wait_until(is_cleaned_up, seconds=30)  # the launcher may end before its ranks
+
+
+@pytest.mark.parametrize("in_container", [False, True])
+def test_a_session_removes_only_new_unused_segments(
+    in_container, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(shared_memory, "sees_all_processes", lambda: not in_container)
+    (tmp_path / "mpich_shm_earlier").touch()
+    earlier = segments.list_segments(tmp_path)
+    left = {"mpich_shm_left", "sm_segment.left", "osc_sm.left"}
+    for name in (*left, "unrelated"):
+        (tmp_path / name).touch()
+    with (tmp_path / "mpich_shm_used").open("w"):
+        before = set(tmp_path.iterdir())
+        segments.remove_new_segments(tmp_path, earlier)
+    removed = {path.name for path in before if not path.exists()}
+    assert removed == (set() if in_container else left)
 
 
 def test_the_launcher_of_another_library_is_rejected(run_pytest):

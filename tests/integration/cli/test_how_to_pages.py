@@ -91,12 +91,13 @@ def recommendations(follow):
 @pytest.mark.parametrize(
     "steps",
     [
-        pytest.param(sweep_of_the_readme, marks=pytest.mark.ci),
+        sweep_of_the_readme,
         regression_tracking,
         saving_sharing_and_reading,
         simulation_and_tuning,
         recommendations,
     ],
 )
+@pytest.mark.exhaustive  # each case takes up to minutes
 def test_documented_commands_write_their_files(steps, follow, tmp_path):
     assert list(tmp_path.glob(steps(follow)))

@@ -76,7 +76,6 @@ def test_compiler_failure_shows_dash_and_reason(bench, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.ci
 def test_loop_benchmark_compares_the_wrapper_with_plain_pytorch(dsgd_bench):
     process = dsgd_bench("bench", "loop", "--case", "wrapper", "-m", "4K", "-i", "2")
     assert process.returncode == 0, process.stdout

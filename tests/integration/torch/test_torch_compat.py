@@ -28,6 +28,7 @@ CHECKS = (
 )
 
 
+@pytest.mark.ci
 def test_the_public_interface_is_offered():
     pytest.importorskip("torch", "2.6", reason="transformers needs PyTorch 2.6")
     for name in INTERFACE_NAMES:

@@ -103,9 +103,7 @@ def assert_one_run(folder, algorithm, settings, momentum, lag=0):
         assert end["weights"]["samples"] == pytest.approx([each] * SAMPLES)
 
 
-@pytest.mark.parametrize(
-    "method", [pytest.param("diloco", marks=pytest.mark.ci), *list(METHODS)[1:]]
-)
+@pytest.mark.parametrize("method", METHODS)
 def test_a_node_leaves_on_notice_and_another_joins(tmp_path, method):
     algorithm, settings = METHODS[method]
     statuses, _ = run_job(

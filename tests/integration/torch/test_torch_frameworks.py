@@ -69,11 +69,8 @@ FAILURE = "fail_on_one_rank"
 IN_CI = (
     "the_public_interface_is_offered",
     "released_checkpoints_resume",
-    "evaluated_and_saved_models_are_the_plain_loops_average",
     "misplaced_arguments_are_explained",
     "an_untested_major_version_is_reported_once",
-    "a_signal_leads_to_one_checkpoint",
-    "balanced_allreduce_equals_one_process",
     "the_trainer_example_learns_and_resumes",
 )
 

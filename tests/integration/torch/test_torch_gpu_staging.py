@@ -17,7 +17,7 @@ CHECKS = (*COUNTS, "no_update_is_lost")
 
 @pytest.mark.parametrize(
     ("ranks", "check"),
-    check_cases(2, CHECKS, ci=["bus_bytes_in_a_trial", "no_update_is_lost"])
+    check_cases(2, CHECKS, ci=["no_update_is_lost"])
     + check_cases(2, ["memory_table_holds"])
     + check_cases(3, CHECKS),
 )

@@ -35,9 +35,7 @@ def results(output):
     return {line for line in output.splitlines() if line.startswith("result:")}
 
 
-@pytest.mark.parametrize(
-    ("ranks", "compared"), [pytest.param(2, True, marks=pytest.mark.ci), (4, False)]
-)
+@pytest.mark.parametrize(("ranks", "compared"), [(2, True), (4, False)])
 def test_torchrun_restarts_a_job_with_the_numbers_of_mpiexec(ranks, compared, tmp_path):
     checks = (*SHARED, *["synchronous_algorithms_train"] * compared)
     own = (*checks, "pmi_servers_listen_on_no_port")

@@ -31,7 +31,6 @@ MUTATIONS = (
     "without_the_average_before_its_repetition",
 )
 IN_CI = (
-    "synchronous_algorithms_equal_the_cpu",
     "asynchronous_algorithms_run",
     "without_the_bucket_before_nccl",
 )
@@ -71,9 +70,7 @@ def test_adapters_on_gpus(gpu_job, ranks, check):
     gpu_job(ranks, "framework_gpu").check(check)
 
 
-@pytest.mark.parametrize(
-    ("ranks", "check"), check_cases(2, ON_ROCM, ci=["sixteen_bits_travel_through_rccl"])
-)
+@pytest.mark.parametrize(("ranks", "check"), check_cases(2, ON_ROCM))
 def test_on_emulated_amd_gpus(gpu_job, ranks, check):
     if reason := emulated_cuda.why_unavailable():
         pytest.skip(reason)

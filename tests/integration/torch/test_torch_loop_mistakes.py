@@ -35,7 +35,6 @@ IN_CI = (
     "metrics_of_different_lines_are_rejected",
     "only_the_gathering_rank_replaces_a_checkpoint",
     "a_summed_loss_is_reported",
-    "clipping_before_the_average_is_reported",
     "lone-save",
 )
 

@@ -109,9 +109,7 @@ FAILURES = {
 
 IN_CI = (
     "equals_ddp",
-    "sixteen_bits_lose_no_update",
     "equals_study",
-    "resumes_exactly",
     "draining_loses_no_gradient",
     "server_follows_the_scheduler",
     "colocated_adamw_equals_one_process",
@@ -124,8 +122,6 @@ IN_CI = (
     "buffers_follow_the_chosen_rule",
     "metrics_and_decisions_are_shared",
     "released_states_resume",
-    "writes_take_effect_or_are_rejected",
-    "stored_gathered_states_resume",
     "uneven",
 )
 
@@ -142,7 +138,7 @@ CASES = [
             *PROPERTIES,
             "exception",
         ],
-        ci=["an_early_leaver_stalls_no_algorithm", "exception"],
+        ci=["exception"],
     ),
     *check_cases(4, [*NUMBERS, "uneven-pair"]),
 ]

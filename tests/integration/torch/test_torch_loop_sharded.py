@@ -43,11 +43,7 @@ FAILURES = {
     "evaluate_on_one_rank": "rank 0 began a forward pass without gradients, but rank 1",
     "overwrite_a_loaded_replica": "load the checkpoint before the block",
 }
-IN_CI = (
-    "sharded_allreduce_equals_hsdp",
-    "a_straggling_shard_loses_no_gradient",
-    "released_states_resume",
-)
+IN_CI = ("sharded_allreduce_equals_hsdp",)
 
 
 @pytest.mark.parametrize(

@@ -82,7 +82,6 @@ def check_rejections(command):
         assert "your own training loop" in process.stderr
 
 
-@pytest.mark.ci
 def test_traced_loops(command):
     """One test, so that parallel test processes do not each launch the ranks."""
     check_runs(command)

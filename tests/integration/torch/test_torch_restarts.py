@@ -107,7 +107,7 @@ def test_the_usual_loop_continues_exactly(
         *itertools.product(["allreduce", "localsgd"], KILL_PHASES[1::2], [0]),
         *itertools.product(["sgp", "adpsgd"], KILL_PHASES[::2], [0]),
         *itertools.product(["sgp", "adpsgd"], KILL_PHASES[1::2], [1]),
-        pytest.param("localsgd", "lead", 1, marks=pytest.mark.ci),
+        ("localsgd", "lead", 1),
         ("adpsgd", "lead", 1),
     ],
 )

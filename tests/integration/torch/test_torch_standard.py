@@ -48,9 +48,7 @@ def test_the_gradient_is_the_derivative_of_the_loss(model):
     assert (more - less) / 2e-8 == pytest.approx(np.linalg.norm(g), rel=1e-3)
 
 
-@pytest.mark.parametrize(
-    "size", ["small", pytest.param("medium", marks=pytest.mark.ci), "large"]
-)
+@pytest.mark.parametrize("size", ["small", "medium", "large"])
 def test_each_size_computes_its_gradients_on_gpus(size, tmp_path):
     reason = emulated_cuda.why_unavailable()
     if reason and torch.cuda.device_count() < 2:
