@@ -73,6 +73,8 @@ class TrainingNotes:
         if not self.target.present_batch:
             sentences.append("B is that run's global batch (--global-batch).")
         sentences.append("The predicted time assumes a tuned rate.")
+        if not self.entry.is_alone:
+            sentences.append("To clip, pass max_grad_norm to the call.")
         return " ".join(sentences)
 
     @property

@@ -184,7 +184,6 @@ def check_advice(simulate, cluster):
     ratios = {
         key: x.rate / measure_rate(simulate, cluster, x) for key, x in derived.items()
     }
-    print("RATIOS", {k: round(v, 3) for k, v in ratios.items()})
     assert ratios == pytest.approx(dict.fromkeys(ratios, 1.0), abs=0.1)
     return standing
 
@@ -212,11 +211,4 @@ def test_the_remedies_for_a_slow_host_have_their_derived_rates(simulate):
 def test_no_other_choice_beats_the_advice(simulate, name):
     standing = check_advice(simulate, CLUSTERS[name])
     rival = min(list_rivals(simulate, CLUSTERS[name], standing))
-    print(
-        "RATIOS",
-        name,
-        standing.leaders[0].form.title,
-        standing.leaders[0].cost.value / rival[0],
-        rival,
-    )
     assert standing.leaders[0].cost.value <= 1.15 * rival[0], rival
