@@ -71,7 +71,9 @@ def allreduce_balanced(
         buckets, as in `allreduce-bucketed`.
     """
     g = worker.fabric.zeros_like(x)
-    measured = MeasuredShares(worker.fabric, worker.batch, max_batch, worker.state)
+    measured = MeasuredShares(
+        worker.fabric, worker.batch, max_batch, worker.state, worker.least_batch
+    )
     averaging = create_buckets(worker, g, buckets) if buckets else None
     while True:
         yield x

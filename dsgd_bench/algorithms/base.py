@@ -160,6 +160,10 @@ class BalancingWorker(Worker, Protocol):
     def batch(self) -> int:
         """Mean number of samples per worker and step."""
 
+    @property
+    def least_batch(self) -> int:
+        """Fewest samples that the model needs, such as two for batch normalization."""
+
     def weighted_gradient(
         self,
         x: Array,

@@ -174,7 +174,7 @@ class Gpu(Device):
         return min(share, limit - int(pool.used_bytes())) if limit else share
 
     def _check_precision(self) -> None:
-        if self.precision == "mixed":  # PyTorch's autocast, which every GPU supports
+        if self.precision in ("mixed", "float16"):  # every GPU supports this autocast
             return
         if self.precision not in PRECISIONS:
             raise ConfigError(

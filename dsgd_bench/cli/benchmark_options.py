@@ -49,6 +49,14 @@ def _parse_gradient_time(text: str) -> float:
     return seconds
 
 
+def _parse_precision(text: str) -> str:
+    name = model_size.PRECISION_ALIASES.get(text, text)
+    if name not in model_size.PRECISION_BYTES:
+        choices = ", ".join(model_size.PRECISION_BYTES)
+        raise ConfigError(f"{text!r:.40} is not a precision: give one of {choices}")
+    return name.replace("fp", "float")
+
+
 def _parse_algorithm(text: str) -> str:
     file, _, name = text.rpartition(":")
     if text.endswith(".py") or (file and not name.isidentifier()):
@@ -112,6 +120,13 @@ OPTIONS = {
         "FILE:NAME",
         "compute the real gradients of a PyTorch model, instead of --parameters; see "
         "dsgd-bench new workload (default: none)",
+    ),
+    "--precision": Shorthand(
+        "compute.precision",
+        _parse_precision,
+        "{bfloat16,fp16,fp32}",
+        "number format in which --workload computes its gradients, under autocast; "
+        "they travel in float32 (default: fp32)",
     ),
     "--critical-batch": Shorthand(
         "benchmark.critical_batch",
@@ -288,7 +303,8 @@ def check_benchmark_options(arguments: argparse.Namespace) -> None:
     given = arguments.shorthands
     if not given or arguments.study.name == TRACE:  # a trace rejects every override
         return
-    if "size" not in tuned.load_study_file(shipped.study_file(arguments.study)):
+    tables = tuned.load_study_file(shipped.study_file(arguments.study))
+    if "size" not in tables:
         flag = next(iter(given))
         key = OPTIONS[flag].key
         remedy = "remove it" if key.startswith("benchmark.") else f"use --set {key}=..."
@@ -297,6 +313,8 @@ def check_benchmark_options(arguments: argparse.Namespace) -> None:
             f"name the study standard, or {remedy}"
         )
     _check_model_size(given)
+    if "--precision" in given:
+        _resolve_precision(arguments, tables)
 
 
 def _check_model_size(given: dict[str, list[Any]]) -> None:
@@ -326,6 +344,22 @@ def _check_model_size(given: dict[str, list[Any]]) -> None:
             "--trainable-parameters if the others are frozen, or use dsgd-bench "
             "recommend, which shards large models"
         )
+
+
+def _resolve_precision(arguments: argparse.Namespace, tables: dict[str, Any]) -> None:
+    """Require a workload, and drop the default, which would change the trials' ids."""
+    has_workload = "workload" in tables.get("problem", ()) or any(
+        change.startswith("problem.workload") for change in arguments.set
+    )
+    if not has_workload:
+        raise ConfigError(
+            "--precision selects how the gradients of --workload are computed: give a "
+            "workload, or remove it and give the --gradient-time of your precision"
+        )
+    is_default = arguments.shorthands["--precision"] == ["float32"]
+    if is_default and "precision" not in tables.get("compute", ()):
+        key = OPTIONS["--precision"].key
+        arguments.set = [x for x in arguments.set if not x.startswith(key)]
 
 
 def check_plugin_options(arguments: argparse.Namespace) -> None:

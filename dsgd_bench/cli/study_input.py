@@ -154,6 +154,8 @@ def _describe_uncovered(costs: "Sequence[TrialCost]") -> Iterator[str]:
     for cost in costs:
         trial = cost.trial
         dimension = cost.model_bytes // (8 if trial.problem.dtype == "float64" else 4)
+        if trial.problem.kind == "message":  # a simulation has its own vector
+            dimension = trial.problem.settings["dimension"]
         if trial.marks_gradients and dimension < MIN_DIMENSION:
             setting = benchmark_options.WIDER_TEMPLATE
             example = f" (for the unedited template, add --set {setting})"

@@ -340,6 +340,11 @@ def _expand_study(
     kept, excluded, seed = _expand_trials(
         tables, layout, shipped=is_shipped_study(path)
     )
+    if spec is None and any(trial.compute.precision == "float16" for trial in kept):
+        raise ConfigError(
+            "compute.precision float16 can only be timed in a benchmark, because the "
+            "loss is not scaled: train with bfloat16"
+        )
     if spec is not None:
         marked = (benchmark.mark_trial(trial, spec) for trial in kept)
         kept = [

@@ -266,6 +266,10 @@ class ProblemExtras:
     caveats: Sequence[str] = ()
     mixed_precision = ""
 
+    def least_batch(self) -> int:
+        """Return the fewest samples that load balancing may give to a rank."""
+        return 1
+
 
 def extras_of(problem: Problem) -> ProblemExtras:
     """Return the optional members of a problem, which need not declare any."""

@@ -206,6 +206,10 @@ class MLP(Classifier):
         network = RegressionNetwork if self._data.regression else SequentialNetwork
         return network(builder, layers, values[0], values[-1])
 
+    def least_batch(self) -> int:
+        """Return the fewest samples; batch norm maps a single one to a constant."""
+        return 2 if self._batch_norm else 1
+
     def gradients(
         self, models: Array, batches: NDArray[np.intp], out: Array
     ) -> NDArray[np.float64]:

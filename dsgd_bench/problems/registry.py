@@ -10,9 +10,10 @@ from dsgd_bench.io import input_files
 from dsgd_bench.plugins.registry import Registry
 from dsgd_bench.problems.base import TRIAL_ARGUMENTS, Problem
 from dsgd_bench.problems.plugin import adapt_plugin
+from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.schema import Keys
 from dsgd_bench.spec.signatures import settings_of
-from dsgd_bench.spec.trial import ProblemSpec
+from dsgd_bench.spec.trial import ProblemSpec, Trial
 
 PROBLEMS = Registry[Callable[..., Problem]](
     "dsgd_bench.problems",
@@ -124,8 +125,15 @@ def _settings_of(problem: Callable[..., Problem]) -> Keys:
     return {name: key for name, key in keys.items() if name not in TRIAL_ARGUMENTS}
 
 
-def make(spec: ProblemSpec, seed: int, *, device: Device = HOST) -> Problem:
-    """Build the problem of a trial, identically on every rank.
+def make_for(trial: Trial, device: Device = HOST) -> Problem:
+    """Build the problem of a trial, for the use that the trial makes of it."""
+    return make(trial.problem, trial.seed, device=device, usage=Usage.in_trial(trial))
+
+
+def make(
+    spec: ProblemSpec, seed: int, *, device: Device = HOST, usage: Usage | None = None
+) -> Problem:
+    """Build a problem, identically on every rank.
 
     Parameters
     ----------
@@ -135,6 +143,8 @@ def make(spec: ProblemSpec, seed: int, *, device: Device = HOST) -> Problem:
         Seed of the trial.
     device : Device
         Device that stores the data and models and runs the computation.
+    usage : Usage, optional
+        Where and how a PyTorch module runs.
 
     Raises
     ------
@@ -152,9 +162,10 @@ def make(spec: ProblemSpec, seed: int, *, device: Device = HOST) -> Problem:
             )
     if arguments:
         own["arguments"] = arguments
-    return PROBLEMS[spec.kind](
-        **input_files.apply_redirects(own), dtype=spec.dtype, seed=seed, device=device
-    )
+    own = dict(input_files.apply_redirects(own))
+    if spec.kind == "torch":
+        own["usage"] = usage
+    return PROBLEMS[spec.kind](**own, dtype=spec.dtype, seed=seed, device=device)
 
 
 def _suggestion(name: str, known: Mapping[str, object]) -> str:

@@ -94,7 +94,7 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     watchdog : float
         Seconds without a step after which a trial is aborted and all stack traces are
         printed. It must exceed the longest step, including slowdowns, and the time to
-        load the data and build the model.
+        load the data and build the model. A benchmark adds its measured step time.
     progress : str
         Source of asynchronous MPI progress during gradient computation: ``thread``
         starts a progress thread, ``none`` does not, and ``auto`` starts one if the

@@ -11,6 +11,9 @@ Precision = Literal["bfloat16", "fp16", "fp32"]
 PRECISION_BYTES: dict[Precision, int] = {"bfloat16": 2, "fp16": 2, "fp32": 4}
 """Bytes per parameter on the wire."""
 
+PRECISION_ALIASES = {"bf16": "bfloat16", "float16": "fp16", "float32": "fp32"}
+"""Other spellings that ``--precision`` accepts."""
+
 DEFAULT_PRECISION: Precision = "bfloat16"
 
 COUNT_UNITS = {"k": 10**3, "m": 10**6, "b": 10**9, "t": 10**12}

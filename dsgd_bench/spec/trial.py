@@ -363,6 +363,8 @@ class ComputeSpec(
         accumulated in float32. ``mixed``, for the problems ``synthetic`` and
         ``images``, is ``bfloat16`` with channels-last and cuDNN's autotuning, and is
         not deterministic. On a GPU without bfloat16, ``synthetic`` then uses float16.
+        The problem ``torch`` runs ``bfloat16`` under autocast, also on the CPU. In a
+        benchmark it accepts ``float16`` too.
     fixed_fraction : float
         Fraction of an emulated or resampled gradient time that does not depend on the
         number of samples. It matters only if an algorithm changes a worker's batch.
@@ -387,7 +389,7 @@ class ComputeSpec(
     variation: CoefficientOfVariation = 0.0
     trace: str = ""
     device: Literal["cpu", "cuda"] = "cpu"
-    precision: Literal["float32", "tf32", "bfloat16", "mixed"] = "float32"
+    precision: Literal["float32", "tf32", "bfloat16", "float16", "mixed"] = "float32"
     fixed_fraction: Fraction = 0.0
     loaders: Annotated[int, Meta(ge=0, le=128)] = 0
     update: Literal["partly-included", "added"] = "partly-included"

@@ -108,16 +108,20 @@ def _estimate_seconds(trial: Trial) -> float:
         return 0.0
     # Other studies do not need these modules.
     from dsgd_bench.study.plan import TRIAL_OVERHEAD_SECONDS
+    from dsgd_bench.study.standard.workload_timing import time_workload
     from dsgd_bench.trial.standard import scaled_limits, trial_length
 
-    gradient = trial.compute.seconds
-    trial = scaled_limits.scale_limits(trial, 0, gradient)
+    workload = time_workload(trial)
+    gradient = trial.compute.seconds or workload.gradient_seconds
     step = gradient * trial.compute.accumulation
+    trial = scaled_limits.scale_limits(trial, workload.model_bytes, step)
     seconds = trial.budget.seconds or (trial.budget.steps or 0) * step
     if trial.network is not None:
         least = trial_length.count_rounds(trial) if trial.is_lengthened else 0
         steps = trial.mpi_ranks * max(least, seconds / step if step else 0)
         return SIMULATED_SETUP_SECONDS + steps * SIMULATED_STEP_SECONDS
     if trial.is_lengthened:
-        return trial_length.longest_seconds(trial, seconds, TRIAL_OVERHEAD_SECONDS)
-    return seconds + TRIAL_OVERHEAD_SECONDS
+        seconds = trial_length.longest_seconds(trial, seconds, TRIAL_OVERHEAD_SECONDS)
+    else:
+        seconds += TRIAL_OVERHEAD_SECONDS
+    return workload.setup_seconds + seconds

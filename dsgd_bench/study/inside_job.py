@@ -260,7 +260,7 @@ def _run_trial_on_ranks(
     ):
         if trial_fabric is not None:
             run = rank_process.run_trial
-            work = partial(run, trial_fabric, job, folder, display.evaluating)
+            work = partial(run, trial_fabric, job, folder, display.evaluating, watchdog)
             rank_process.run_or_abort(trial_fabric, folder, work)
             trial_fabric.close()
         fabric.barrier()

@@ -14,6 +14,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Setup
 from dsgd_bench.config import naming
+from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.graphs import Graph
@@ -23,6 +24,7 @@ from dsgd_bench.problems.base import Loading, extras_of
 from dsgd_bench.problems.classifier import Classifier
 from dsgd_bench.problems.datafiles import of_problem
 from dsgd_bench.problems.datafiles.settings import Reading, describe_task
+from dsgd_bench.problems.usage import Usage
 from dsgd_bench.slowdowns.facts import slowed_workers
 from dsgd_bench.spec import communication, schema
 from dsgd_bench.spec.machine import Machine
@@ -209,7 +211,8 @@ def _build_sharded_problem(trial: Trial) -> problems.Problem:
     """Build a trial's problem and check that it can be sharded across the workers."""
     spec = trial.problem
     try:
-        problem = _build_problem(msgspec.json.encode(spec), trial.seed, trial.inputs)
+        encoded, usage = msgspec.json.encode(spec), Usage.in_plan(trial)
+        problem = _build_problem(encoded, trial.seed, usage, trial.inputs)
         worker_batches(trial, problem, 0, trial.ranks)
         _work_bytes(problem, spec.batch)
         if trial.measure.save_models:
@@ -238,7 +241,7 @@ def _check_update_rule(trial: Trial, problem: problems.Problem) -> None:
             f"loaded ({error}): pip install torch, or choose sgd, adam "
             "or adamw"
         ) from None
-    trial_optimizer.dry_run(trial.optimizer, problem)
+    trial_optimizer.dry_run(trial.optimizer, problem, steps=Usage.in_plan(trial).runs)
 
 
 def _process_bytes(trial: Trial, problem: problems.Problem) -> int:
@@ -381,22 +384,24 @@ def model_bytes(trial: Trial) -> int:
     ConfigError
         If the problem cannot be built.
     """
-    spec = msgspec.json.encode(trial.problem)
-    return _count_model_bytes(spec, trial.seed - trial.repeat, trial.inputs)
+    spec, usage = msgspec.json.encode(trial.problem), Usage.in_plan(trial)
+    return _count_model_bytes(spec, trial.seed - trial.repeat, usage, trial.inputs)
 
 
 @lru_cache(maxsize=8)
-def _count_model_bytes(spec: bytes, seed: int, inputs: Hashable) -> int:
+def _count_model_bytes(spec: bytes, seed: int, usage: Usage, inputs: Hashable) -> int:
     """Return a problem's model size, cached because trials alternate among problems."""
-    problem = _build_problem(spec, seed, inputs)
+    problem = _build_problem(spec, seed, usage, inputs)
     return problem.dimension * problem.dtype.itemsize
 
 
 @lru_cache(maxsize=1)
-def _build_problem(spec: bytes, seed: int, inputs: Hashable) -> problems.Problem:
+def _build_problem(
+    spec: bytes, seed: int, usage: Usage, inputs: Hashable
+) -> problems.Problem:
     """Build a problem from its JSON spec, cached because its data may be large."""
     del inputs  # part of the cache key, so that an edited input file is read again
-    return problems.make(msgspec.json.decode(spec, type=ProblemSpec), seed)
+    return problems.make(msgspec.json.decode(spec, type=ProblemSpec), seed, usage=usage)
 
 
 def _estimate_seconds(
@@ -464,13 +469,16 @@ def check_memory(costs: Sequence[TrialCost], processes: int = 1) -> None:
 
 
 def data_assumptions(study: Study) -> list[str]:
-    """Return what was assumed in reading the data files of a checked study."""
-    notes = (
+    """Return what a checked study assumes about its data files and its workload."""
+    notes = [
         f"{of_problem.data_file(trial.problem)}: {assumption}"
         for trial in study.trials
         if (reading := _reading(trial))
         for assumption in reading.assumptions
-    )
+    ]
+    for trial in study.trials:
+        if trial.benchmark and (text := own_model.describe_precision(trial.flat())):
+            notes.append(f"the workload's gradients are computed in {text}")
     return list(dict.fromkeys(notes))
 
 

@@ -32,6 +32,7 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.standard import rounds
+from dsgd_bench.study.standard.workload_timing import is_timed_by_ranks
 
 if TYPE_CHECKING:
     from dsgd_bench.study.simulation import SimulationProgress
@@ -283,6 +284,8 @@ def describe_round(countdown: Countdown) -> list[str]:
     if trials[0].network is not None:
         ranks, duration = f"simulated {ranks}", f"{duration} of CPU time"
     text = f"Benchmark of {models} on {sizes} {ranks}: {count}; {duration}."
+    if any(map(is_timed_by_ranks, trials)):
+        text += " The first trial times your workload, and corrects this estimate."
     if countdown.has_rechecks:
         text += " Trials that an earlier job has omitted run only if they fit now."
     return textwrap.wrap(printable(text), HEADING_WIDTH)

@@ -172,7 +172,7 @@ def _simulate_trial(
 def _run_ranks(job: Job, folder: TrialFolder, display: SimulationDisplay) -> None:
     """Run all ranks of a trial, and write its trace."""
     trial = job.trial
-    problem = problems.make(trial.problem, trial.seed)
+    problem = problems.make_for(trial)
     omission.admit_simulated(trial, problem)
     saver = ModelSaver(problem, folder.path) if trial.measure.save_models else None
     world, shared = _prepare(trial, problem, saver=saver)
@@ -191,7 +191,7 @@ def _run_ranks(job: Job, folder: TrialFolder, display: SimulationDisplay) -> Non
 
 def simulate_search_run(trial: Trial, limit: float) -> dict[int, trace.Shard]:
     """Simulate a trial in memory until it is decided, or for `limit` seconds."""
-    world, shared = _prepare(trial, problems.make(trial.problem, trial.seed), limit)
+    world, shared = _prepare(trial, problems.make_for(trial), limit)
     return _run_in_memory(trial, world, shared)
 
 

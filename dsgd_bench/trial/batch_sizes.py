@@ -9,6 +9,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.exchanges.collective.batch_shares import MAX_FIXED_BATCHES, divide_batch
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems import Problem
+from dsgd_bench.problems.base import extras_of
 from dsgd_bench.slowdowns import Slowdown
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.trial import Trial
@@ -21,7 +22,7 @@ class Autotuned(Protocol):
         """Let cuDNN time its kernels in the first gradient of each of these sizes."""
 
 
-def expected_batch_sizes(trial: Trial, rank: int) -> list[int]:
+def expected_batch_sizes(trial: Trial, rank: int, problem: Problem) -> list[int]:
     """Return the sizes that an MPI rank's batches should have, the largest first.
 
     With a lasting straggler, a balanced share depends on the fixed part of a gradient's
@@ -36,18 +37,20 @@ def expected_batch_sizes(trial: Trial, rank: int) -> list[int]:
         for each in range(trial.mpi_ranks)
     ]
     total = batch * trial.mpi_ranks
-    limit = trial.algorithm.settings.get("max_batch") or total
+    least = min(extras_of(problem).least_batch(), batch)
+    most = total - least * (trial.mpi_ranks - 1)
+    limit = min(trial.algorithm.settings.get("max_batch") or most, most)
     shares = [
-        divide_batch(total, speeds, limit, fixed)[rank]
+        divide_batch(total, speeds, limit, fixed, least)[rank]
         for fixed in (0.0, MAX_FIXED_BATCHES * batch)
     ]
-    sizes = range(max(1, min(shares) - 1), min(limit, max(shares) + 1) + 1)
+    sizes = range(max(least, min(shares) - 1), min(limit, max(shares) + 1) + 1)
     return sorted({batch, *sizes}, reverse=True)
 
 
 def enable_autotuning(problem: Problem, trial: Trial, rank: int) -> None:
     """Let a problem in mixed precision autotune for the expected batch sizes."""
-    cast(Autotuned, problem).autotune_for(expected_batch_sizes(trial, rank))
+    cast(Autotuned, problem).autotune_for(expected_batch_sizes(trial, rank, problem))
 
 
 def warm_up_batch_sizes(fabric: Fabric, trial: Trial, problem: Problem) -> None:
@@ -55,7 +58,7 @@ def warm_up_batch_sizes(fabric: Fabric, trial: Trial, problem: Problem) -> None:
 
     Even without autotuning, cuDNN builds its plans in the first gradient of a size.
     """
-    sizes, x = expected_batch_sizes(trial, fabric.rank), problem.initial()
+    sizes, x = expected_batch_sizes(trial, fabric.rank, problem), problem.initial()
     g = np.zeros_like(x)
     for number in range(fabric.agree(len(sizes), max)):
         if number < len(sizes):

@@ -61,7 +61,8 @@ def prepare_workload(
     if trial.may_be_omitted:
         from dsgd_bench.trial.standard.benchmark_setup import prepare  # likewise
 
-        provenance, runtime.length = prepare(fabric, trial, problem, device)
+        setup = prepare(fabric, trial, problem, device)
+        provenance, runtime.length, runtime.gradient_seconds = setup
         if runtime.length and not runtime.length.warms_up:
             runtime.warms_up = False
     if autotunes:

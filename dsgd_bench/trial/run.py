@@ -43,6 +43,7 @@ from dsgd_bench.trial.scoring.evaluation_team import StopCheck
 from dsgd_bench.trial.scoring.snapshot_budget import agree_on_budget
 from dsgd_bench.trial.segments import Segment
 from dsgd_bench.trial.shared_state import SharedState
+from dsgd_bench.trial.standard.trial_length import allow_for_step
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -83,6 +84,8 @@ class TrialRun(Struct, frozen=True):
         Called on rank 0 with the progress of the evaluation.
     demand : MemoryDemand, optional
         The largest memory demand among the trials that are compared with this one.
+    extend_watchdog : callable, optional
+        Called with the seconds that a benchmark's measured steps add to the timeout.
     """
 
     trial: Trial
@@ -98,6 +101,7 @@ class TrialRun(Struct, frozen=True):
     shared: SharedState | None = None
     on_evaluation_progress: ProgressCallback | None = None
     demand: MemoryDemand | None = None
+    extend_watchdog: Callable[[float], None] | None = None
 
     def __call__(self, fabric: Fabric) -> bool:
         """Run or resume this rank's part of the trial; collective.
@@ -132,9 +136,20 @@ class TrialRun(Struct, frozen=True):
                 measured = preparation.prepare_workload(runtime, fabric, device)
                 provenance = self.provenance | measured
                 provenance |= self._probe_network(runtime, fabric, measured)
+                run = self._allow_for_steps(runtime.gradient_seconds)
                 if trial.ranks_per_worker > 1 and fabric.kind == "mpi":
-                    return self._run_in_group(runtime, fabric, device, provenance)
-                return self._run(runtime, fabric, device, provenance)
+                    return run._run_in_group(runtime, fabric, device, provenance)
+                return run._run(runtime, fabric, device, provenance)
+
+    def _allow_for_steps(self, gradient_seconds: float) -> "TrialRun":
+        """Extend the watchdog's timeout, and return the run with NCCL's extended."""
+        seconds = math.floor(allow_for_step(self.trial, gradient_seconds))
+        if self.extend_watchdog is not None:
+            self.extend_watchdog(seconds)
+        if self.gpu.nccl_timeout is None:
+            return self
+        gpu = structs.replace(self.gpu, nccl_timeout=self.gpu.nccl_timeout + seconds)
+        return structs.replace(self, gpu=gpu)
 
     def _probe_network(
         self, runtime: Runtime, fabric: Fabric, measured: dict[str, Any]

@@ -48,9 +48,12 @@ class Runtime(ABC):
         The MPI ranks of this worker, if it has several.
     length : TrialLength or None
         Replaces the budget in a benchmark that marks its gradients.
+    gradient_seconds : float
+        The slowest rank's time for the gradients of a step, if a benchmark measured it.
     """
 
     warms_up = False
+    gradient_seconds = 0.0
     shared: SharedState | None = None
     live: "LiveEvaluation | None" = None
     model_saver: "ModelSaver | None" = None
@@ -117,7 +120,7 @@ class MpiRuntime(Runtime):
         device: Device,
     ) -> None:
         with first_rank.shared_with(fabric.rank, fabric.gather):
-            problem = problems.make(trial.problem, trial.seed, device=device)
+            problem = problems.make_for(trial, device)
         super().__init__(trial, folder, stop, problem)
         if trial.sources:
             from dsgd_bench.trial import consistency  # only plug-ins need it

@@ -267,6 +267,11 @@ class TrialWorker(WorkerDefaults):
             self.loss = self._delayed_gradient(x, out, step, started, ready=ready)
         return self.loss
 
+    @property
+    def least_batch(self) -> int:
+        """Fewest samples that the model needs; see `BalancingWorker`."""
+        return extras_of(self.problem).least_batch()
+
     def weighted_gradient(
         self,
         x: Array,

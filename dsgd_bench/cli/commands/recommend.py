@@ -64,8 +64,6 @@ OUTPUTS = {
 }
 """The options that name a file for a prediction, and its content."""
 
-PRECISION_ALIASES = {"bf16": "bfloat16", "float16": "fp16", "float32": "fp32"}
-
 AXIS_PARSERS: dict[str, Callable[[str], float]] = {
     "latency": argument_types.parse_duration,
     "bandwidth": parse_bandwidth,
@@ -351,7 +349,7 @@ def _add_workload_options(command: argparse.ArgumentParser) -> None:
     )
     add(
         "--precision",
-        type=lambda text: PRECISION_ALIASES.get(text, text),
+        type=lambda text: model_size.PRECISION_ALIASES.get(text, text),
         choices=tuple(model_size.PRECISION_BYTES),
         help="number format of --parameters on the wire (default: "
         f"{model_size.DEFAULT_PRECISION})",

@@ -22,7 +22,11 @@ from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.console import create_console, create_table, format_duration
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option
 from dsgd_bench.cli.save_option import add_save_models_option
-from dsgd_bench.cli.study_input import read_study_for_mpi, warn_about_mpi_bugs
+from dsgd_bench.cli.study_input import (
+    print_data_assumptions,
+    read_study_for_mpi,
+    warn_about_mpi_bugs,
+)
 from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import pluralize
@@ -104,6 +108,8 @@ def _read_submission(arguments: argparse.Namespace, *, warn: bool) -> Submission
     from dsgd_bench.study.submission import submit
 
     study, machine = read_study_for_mpi(arguments, warn=warn)
+    if warn:
+        print_data_assumptions(study)
     machine_file, results = shipped.machine_file(arguments.machine), arguments.results
     submission = Submission(
         study, tuple(arguments.set), machine, machine_file, results.resolve()

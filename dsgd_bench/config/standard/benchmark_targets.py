@@ -9,6 +9,7 @@ from dsgd_bench.config.overrides import budgets
 from dsgd_bench.config.standard import benchmark, own_model
 from dsgd_bench.config.standard.benchmark import BENCHMARK, EMULATED, SIZE
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
+from dsgd_bench.config.standard.simulated_workload import replace_workload
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
@@ -78,7 +79,7 @@ def with_simulated_gradients(study: Study) -> Study:
             f"{study.path}: {model} has no published gradient time to simulate: give "
             "--compute-from the trace of a run, or --gradient-time"
         )
-    return study
+    return replace_workload(study)
 
 
 def reduced_for_simulation(study: Study) -> Study:

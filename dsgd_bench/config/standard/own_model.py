@@ -94,6 +94,16 @@ def assumes_gradient_time(settings: Settings) -> bool:
     return is_kept and (is_own(settings) or "problem.batch" in changed)
 
 
+def describe_precision(settings: Settings) -> str:
+    """Return the precision of a benchmark's workload on GPUs; otherwise ``""``."""
+    is_workload = settings.get("benchmark.size") and settings.get("problem.workload")
+    if not is_workload or settings["compute.device"] == "cpu":
+        return ""
+    if settings.get("problem.dtype") == "float64":
+        return "float64"
+    return f"{settings['compute.precision']} (select with --precision)"
+
+
 def list_departures(settings: Settings) -> list[str]:
     """Return the changes to the run rules, except those that describe the model."""
     changes = list(settings.get("benchmark.modified") or ())

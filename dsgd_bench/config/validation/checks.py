@@ -353,8 +353,13 @@ def _loader_rules(trial: Trial) -> Iterator[tuple[object, str]]:
 def _precision_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     compute = trial.compute
     reduced = compute.precision != "float32"
+    autocasts = trial.problem.kind == "torch" and compute.precision.endswith("16")
     yield (
-        reduced and compute.device == "cpu",
+        compute.precision == "float16" and not autocasts,
+        "compute.precision float16 needs a PyTorch workload: use bfloat16",
+    )
+    yield (
+        reduced and compute.device == "cpu" and not autocasts,
         f"compute.precision {compute.precision} needs compute.device cuda: "
         "set the device, or remove compute.precision",
     )

@@ -163,11 +163,17 @@ class ShareExchange:
 class MeasuredShares(ShareExchange):
     """The exchange of an algorithm in a study, whose ranks load no batch ahead.
 
-    `batch` is the mean number of samples per rank, and `limit` the largest.
+    `batch` is the mean number of samples per rank, `limit` the largest, and `least`
+    the smallest.
     """
 
     def __init__(
-        self, fabric: Fabric, batch: int, limit: int | None, state: CheckpointState
+        self,
+        fabric: Fabric,
+        batch: int,
+        limit: int | None,
+        state: CheckpointState,
+        least: int = 1,
     ) -> None:
-        balancer = Balancer(batch * fabric.size, fabric.size, limit)
+        balancer = Balancer(batch * fabric.size, fabric.size, limit, least)
         super().__init__(fabric, balancer, state)

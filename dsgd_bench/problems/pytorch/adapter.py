@@ -10,7 +10,7 @@ Random numbers (dropout, augmentation) depend only on the trial's seed, the rank
 step. Buffers are local to each rank. Running statistics, such as batch norm's, are
 re-estimated from training samples before a model is evaluated, unless they are frozen.
 The module must not change its own trainable parameters. Float32 convolutions use TF32
-only if the study or the module's own code enables it. With bfloat16 precision, the
+only if the study or the module's own code enables it. With a 16-bit precision, the
 module runs under `torch.autocast`.
 
 PyTorch allocates the activations in every step.
@@ -18,6 +18,7 @@ PyTorch allocates the activations in every step.
 
 import hashlib
 import math
+import warnings
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -30,7 +31,7 @@ import torch
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, Device, on_gpu, to_host
-from dsgd_bench.errors import ConfigError, DsgdError
+from dsgd_bench.errors import ConfigError, DsgdError, GpuMemoryError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import (
     ACCURACY,
@@ -49,9 +50,15 @@ from dsgd_bench.problems.pytorch.classification import (
 )
 from dsgd_bench.problems.pytorch.hooks import BackwardPass
 from dsgd_bench.problems.pytorch.loader import build_module, seed_python_and_numpy
+from dsgd_bench.problems.pytorch.marked_parameters import tolerates_markers
 from dsgd_bench.problems.pytorch.memory import ParameterViews, TorchContext, allow_tf32
 from dsgd_bench.problems.pytorch.parameters import ParameterGuard
-from dsgd_bench.problems.pytorch.precision import Autotuning, autocast_dtype
+from dsgd_bench.problems.pytorch.precision import (
+    Autotuning,
+    autocast_dtype,
+    find_autocast_weights,
+    move_module,
+)
 from dsgd_bench.problems.pytorch.scoring import Score
 from dsgd_bench.problems.pytorch.task import Batch, Indices, ModulePlacement, Task
 from dsgd_bench.problems.pytorch.workload_loader import build_workload
@@ -63,6 +70,7 @@ from dsgd_bench.problems.sharing import (
     OtherRankFailedError,
     Team,
 )
+from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.seeding import generator_states
 
 SEED_MASK = 2**64 - 1
@@ -79,9 +87,6 @@ REESTIMATION_PASSES = 100
 
 REESTIMATION_BATCH = 64
 """Samples in each of those passes."""
-
-PROBE_BATCHES = (2, 32, 96)
-"""Batch sizes tried in turn, because a module may need a minimum size for training."""
 
 PROBE_STEP = 1e-3
 """Largest change of a parameter between the models with which a module is probed."""
@@ -112,6 +117,8 @@ class TorchProblem(ProblemExtras):
         Device that stores the model and the gradient.
     arguments : mapping, optional
         Keyword arguments of the user's function.
+    usage : Usage, optional
+        Where and how the module runs.
 
     Raises
     ------
@@ -129,12 +136,16 @@ class TorchProblem(ProblemExtras):
         dtype: np.dtype[Any],
         device: Device,
         arguments: Mapping[str, Any] | None = None,
+        usage: Usage | None = None,
     ) -> None:
         self.dtype, self._seed, self._device = dtype, seed, device
         self._context = TorchContext(device)
-        _configure_precision(device.precision)
+        self._usage = usage = usage or Usage()
+        on_host = device.kind == "cpu"
+        self._precision = usage.host_precision if on_host else device.precision
+        _configure_precision(self._precision)
         self._placement = ModulePlacement(
-            self._context, _torch_dtype(dtype), autocast_dtype(device.precision)
+            self._context, _torch_dtype(dtype), autocast_dtype(self._precision)
         )
         self._autotuning = Autotuning()
         self._task = task = self._build_task(module, data, shape, arguments or {})
@@ -146,7 +157,7 @@ class TorchProblem(ProblemExtras):
         self.preprocessing = {} if data is None else data.preprocessing
         self.optimum: float | None = None
         self._module = task.module
-        self._module.to(self._context.device, _torch_dtype(dtype)).train()
+        self._place_module()
         trained = [p for p in self._module.parameters() if p.requires_grad]
         self._views = ParameterViews(trained)
         self._guard = ParameterGuard(self._module, self._views, module, task.key)
@@ -156,11 +167,34 @@ class TorchProblem(ProblemExtras):
         flat = torch.cat([p.detach().reshape(-1).cpu() for p in trained])
         self._initial_model: Array = flat.numpy()
         self._uses_global_generators = task.lazy  # any sample may draw from them
-        self._probe_batch = PROBE_BATCHES[0]
+        self._probe_batch = usage.probe_batches[0]
+        self._least_batch = 0
         self._position: tuple[int, int] | None = None
         self._loaded: tuple[int, bytes, Batch] | None = None
         self.caveats: list[str] = []
-        self._probe()
+        if usage.runs:
+            self._probe()
+            if usage.is_marked:
+                self._hide_markers(flat)
+
+    def _place_module(self) -> None:
+        """Move the module to its device; a frozen base grows only where it must."""
+        module, placement = self._module, self._placement
+        unconverted = set()
+        if not self._usage.runs:
+            unconverted = {p for p in module.parameters() if not p.requires_grad}
+        elif not self._usage.trains:
+            unconverted = find_autocast_weights(module, placement.autocast_dtype)
+        move_module(module, self._context.device, placement.dtype, unconverted)
+        module.train()
+
+    def _hide_markers(self, initial: torch.Tensor) -> None:
+        """Hold the parameters that markers could break at their initial values."""
+        with self._context.on_stream():
+            for index, part in enumerate(self._views.slices):
+                values = initial[part].view(self.shapes[index])
+                if not tolerates_markers(values):
+                    self._views.hold(index, values.to(self._context.device, copy=True))
 
     def _build_task(
         self,
@@ -192,6 +226,33 @@ class TorchProblem(ProblemExtras):
     def module(self) -> torch.nn.Module:
         """The module, whose parameters view the model that was used last."""
         return self._module
+
+    def least_batch(self) -> int:
+        """Return the fewest samples with which the module trains.
+
+        Batch norm gets two even where it accepts one, if that leaves any to balance.
+        """
+        if not self._least_batch:
+            size = 2 if self._buffers.norms and self._usage.batch > 2 else 1
+            while size < self._probe_batch and not self._accepts_batch(size):
+                size = min(2 * size, self._probe_batch)
+            self._least_batch = size
+        return self._least_batch
+
+    def _accepts_batch(self, size: int) -> bool:
+        """Return whether so many samples have a finite loss in training mode."""
+        try:
+            with warnings.catch_warnings(action="ignore"), self._context.on_stream():
+                self._seed_generators(self._seed)  # all ranks must find the same
+                return bool(
+                    self._try_at_start(np.arange(size) % self.samples).isfinite()
+                )
+        except (GpuMemoryError, MemoryError):
+            raise
+        except Exception:  # noqa: BLE001 (it is the user's code)
+            return False
+        finally:
+            self._views.clear_cache()
 
     def set_step(self, rank: int, step: int) -> None:
         """Select the random numbers of the following gradients."""
@@ -279,14 +340,16 @@ class TorchProblem(ProblemExtras):
         is_finite = bool(np.isfinite(to_host(x)).all())
         return is_divergence(error, is_finite=is_finite, at_start=at_start)
 
-    def _try_at_start(self, indices: Indices) -> None:
+    def _try_at_start(self, indices: Indices) -> torch.Tensor:
         """Compute the initial model's loss on a batch, in training mode."""
+        x = self.initial()
         with (
+            self._context.on_stream(),
             self._buffers.preserved(),
-            self._guard.bound_to(self.initial()),
+            self._guard.bound_to(x),
             torch.no_grad(),
         ):
-            self._loss(self._task.train.copy(indices))
+            return self._loss(self._task.train.copy(indices))
 
     def _undefined_gradient(self, out: Array, ready: ReadyCallback | None) -> float:
         """Write NaN as the gradient, report all its parts, and return NaN."""
@@ -465,7 +528,7 @@ class TorchProblem(ProblemExtras):
         """Try the module in both modes, and reject it if it cannot be trained."""
         originals = [parameter.data for parameter in self._views.parameters]
         generators = generator_states()[:-1]
-        loss = self._probe_evaluation(validate=True)
+        loss = self._probe_evaluation(validate=self._usage.trains)
         self._buffers = ModuleBuffers(self._module)
         with self._context.on_stream():
             self._buffers.classify(self._probe_training)
@@ -474,7 +537,11 @@ class TorchProblem(ProblemExtras):
                 self._reject_stale_views(originals)
         self._uses_global_generators |= generators != generator_states()[:-1]
         if isinstance(self._task, WorkloadTask):
-            self._calibrate(self._task)
+            if self._usage.trains:
+                self._calibrate(self._task)
+            with self._context.on_stream():
+                if not self._task.is_reproducible():
+                    self.caveats.append(PRIVATE_RANDOMNESS)
         self._views.clear_cache()
 
     def _calibrate(self, task: WorkloadTask) -> None:
@@ -483,7 +550,7 @@ class TorchProblem(ProblemExtras):
         start = self._initial_model.copy()
         zeros = start == 0
         start[zeros] = np.random.default_rng(0).uniform(-0.1, 0.1, zeros.sum())
-        is_exact = self._device.precision == "float32"
+        is_exact = self._precision == "float32"
         with (
             self._context.on_stream(),
             self._buffers.preserved(),
@@ -492,23 +559,25 @@ class TorchProblem(ProblemExtras):
         ):
             self._module.eval()
             self.caveats = task.calibrate(
-                POOLING_TOLERANCE if is_exact else LOW_PRECISION_TOLERANCE
+                POOLING_TOLERANCE if is_exact else LOW_PRECISION_TOLERANCE,
+                self._usage.batch,
             )
             self._module.train()
 
     def _probe_evaluation(self, *, validate: bool = False) -> torch.Tensor:
-        """Return the initial model's loss on two samples, on the host.
+        """Return the initial model's loss on one or two samples, on the host.
 
         With `validate`, also try the validation set and the metric of a workload.
         """
-        x, task, pair = self.initial(), self._task, np.arange(PROBE_BATCHES[0])
+        x, task = self.initial(), self._task
+        indices = np.arange(self._usage.probe_batches[0])
         with self._context.on_stream(), self._guard.bound_to(x, isolated=True):
             self._module.eval()
             try:
                 with torch.no_grad():
-                    loss = self._loss(task.train.copy(pair % self.samples)).cpu()
+                    loss = self._loss(task.train.copy(indices % self.samples)).cpu()
                     if validate and task.lazy and task.validation is not None:
-                        task.score(pair[: self.held], validation=True)
+                        task.score(indices[: self.held], validation=True)
             except DsgdError:
                 raise
             except Exception as error:  # it is the user's code
@@ -528,7 +597,8 @@ class TorchProblem(ProblemExtras):
             start = start + 2 * PROBE_STEP * (step - 0.5)
         x, out = self._device.put(start), self._device.put(start)
         failures = []
-        for size in PROBE_BATCHES[PROBE_BATCHES.index(self._probe_batch) :]:
+        sizes = self._usage.probe_batches
+        for size in sizes[sizes.index(self._probe_batch) :]:
             self._probe_batch = size
             try:
                 with self._context.on_stream(), self._guard.bound_to(x, isolated=True):
@@ -542,12 +612,14 @@ class TorchProblem(ProblemExtras):
                 failures.append(error)
             else:
                 return
+        remedy = ", or raise problem.batch" if self._usage.batch == 1 else ""
         if isinstance(failures[0], DsgdError):
-            raise failures[0]
+            raise ConfigError(f"{failures[0]}{remedy}") from failures[0].__cause__
         raise ConfigError(
             f"{self._subject} fails in training mode "
             f"({loader.describe_exception(failures[0])}); "
             "make its forward and backward pass work in a plain PyTorch training loop"
+            f"{remedy}"
         ) from failures[0]
 
     def _reject_stale_views(self, originals: list[torch.Tensor]) -> None:

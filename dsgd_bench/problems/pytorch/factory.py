@@ -23,6 +23,7 @@ from dsgd_bench.problems.datafiles.settings import (
     Separator,
     Task,
 )
+from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.ranges import (
     ClassCount,
     LayerWidths,
@@ -36,6 +37,7 @@ DEFAULT_LENGTH = 32
 
 def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
     arguments: Mapping[str, Any] | None = None,
+    usage: Usage | None = None,
     *,
     workload: str = "",
     module: str = "mlp",
@@ -65,6 +67,8 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
     ----------
     arguments : mapping, optional
         Keyword arguments of the function in `workload` or `module`.
+    usage : Usage, optional
+        Where and how the module runs.
     workload : str
         A function that returns a model with its own datasets and loss, as
         ``"file.py:name"`` or ``"package.module:name"``. Its keyword arguments replace
@@ -132,6 +136,7 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
         dtype=numpy_dtype,
         device=device,
         arguments=arguments,
+        usage=usage,
     )
     if workload:
         return build(workload, None)

@@ -110,15 +110,23 @@ class ParameterViews:
         self._gradient: FlatViews | None = None
         self._gradient_parts: list[torch.Tensor] = []
         self._gradient_views: list[torch.Tensor] = []
+        self._held: dict[int, torch.Tensor] = {}
+
+    def hold(self, index: int, values: torch.Tensor) -> None:
+        """Bind one parameter to `values` from now on, whatever the model."""
+        self._held[index], self._model = values, None
 
     def bind_model(self, x: Array) -> list[torch.Tensor]:
-        """Bind the parameters to `x`, and return their views of it."""
+        """Bind the parameters to `x`, and return the tensors that they now view."""
         model = self.views_of(x)
+        parts = model.parts
+        if self._held:
+            parts = [self._held.get(index, part) for index, part in enumerate(parts)]
         if model is not self._model:
-            for parameter, part in zip(self.parameters, model.parts, strict=True):
+            for parameter, part in zip(self.parameters, parts, strict=True):
                 parameter.data = part
             self._model = model
-        return model.parts
+        return parts
 
     def bind_gradient(self, out: Array) -> None:
         """Zero `out` and make backward passes accumulate their gradients in it."""

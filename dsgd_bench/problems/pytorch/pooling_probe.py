@@ -78,12 +78,22 @@ class _Probe:
 
 
 def choose_method(
-    meter: WorkloadMeter, samples: DatasetSamples, quantity: Quantity, tolerance: float
+    meter: WorkloadMeter,
+    samples: DatasetSamples,
+    quantity: Quantity,
+    tolerance: float,
+    batch: int,
 ) -> PoolingMethod:
-    """Probe a quantity on a dataset, with the module in evaluation mode."""
+    """Probe a quantity on a dataset, with the module in evaluation mode.
+
+    If both ``evaluation_batch`` and the training `batch` are 1, no batch can be split,
+    and the quantity counts as a mean over its denominator.
+    """
+    allowed = max(samples.evaluation_batch, min(batch, 2))
+    size = min(allowed, MAX_PROBED_SAMPLES, len(samples))
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        probes = list(_probes(meter, samples, quantity))
+        probes = list(_probes(meter, samples, quantity, size))
         noise = (
             relative_difference(p.whole.value.value, p.again.value.value)
             for p in probes
@@ -118,26 +128,26 @@ def choose_method(
 
 
 def _probes(
-    meter: WorkloadMeter, samples: DatasetSamples, quantity: Quantity
+    meter: WorkloadMeter, samples: DatasetSamples, quantity: Quantity, size: int
 ) -> Iterator[_Probe]:
     def measure(indices: Indices, seed: int = 0) -> Measurement:
         with seeded(seed):
             batch = samples.fixed_batch(indices, seed)
             return meter.measure(batch, [quantity])[quantity]
 
-    size = min(max(samples.evaluation_batch, 2), MAX_PROBED_SAMPLES, len(samples))
     # Unequal parts tell weights apart, but not every model accepts a single sample.
     cut = max(2, size // 2 - 1) if size > 3 else 1
     random = np.random.default_rng(0)
     is_random = True
-    for _ in range(PROBED_BATCHES if size > 1 else 0):
+    for _ in range(PROBED_BATCHES if len(samples) > 1 else 0):
         indices = random.choice(len(samples), size, replace=False)
         with suppress(ConfigError):  # an evaluation reports it, if it occurs there
             whole = measure(indices)
             if math.isfinite(whole.value.value):
                 again = measure(indices, 1) if is_random else whole
                 is_random = again.value.value != whole.value.value
-                yield _Probe(whole, again, [*map(measure, np.split(indices, [cut]))])
+                parts = np.split(indices, [cut]) if size > 1 else [indices]
+                yield _Probe(whole, again, [*map(measure, parts)])
 
 
 def _can_join(

@@ -1,9 +1,9 @@
 """The settings of PyTorch for each value of ``compute.precision``.
 
-``bfloat16`` runs a forward pass under autocast. ``mixed`` adds the other settings with
-which throughputs are published: the channels-last layout, and cuDNN's autotuning among
-all its kernels, including those that are not deterministic. Parameters and gradients
-stay in float32.
+``bfloat16`` and ``float16`` run a forward pass under autocast. ``mixed`` adds the other
+settings with which throughputs are published: the channels-last layout, and cuDNN's
+autotuning among all its kernels, including those that are not deterministic. Trainable
+parameters and gradients stay in float32.
 """
 
 from collections.abc import Collection, Iterator
@@ -13,10 +13,39 @@ import torch
 
 
 def autocast_dtype(precision: str) -> torch.dtype | None:
-    """Return the type of autocast on the current GPU, or None for no autocast."""
+    """Return the type of autocast on the current device, or None for no autocast."""
+    if precision == "float16":
+        return torch.float16
     if precision == "mixed" and not torch.cuda.is_bf16_supported(False):
         return torch.float16
     return torch.bfloat16 if precision in ("bfloat16", "mixed") else None
+
+
+def find_autocast_weights(
+    module: torch.nn.Module, dtype: torch.dtype | None
+) -> set[torch.nn.Parameter]:
+    """Return the frozen weights that already have autocast's type, `dtype`."""
+    linear: set[torch.nn.Parameter] = set()
+    others: set[torch.nn.Parameter] = set()
+    for layer in module.modules():
+        group = linear if isinstance(layer, torch.nn.Linear) else others
+        group.update(layer.parameters(recurse=False))
+    return {p for p in linear - others if p.dtype == dtype and not p.requires_grad}
+
+
+def move_module(
+    module: torch.nn.Module,
+    device: torch.device,
+    dtype: torch.dtype,
+    unconverted: Collection[torch.nn.Parameter],
+) -> None:
+    """Call ``module.to``, but let the `unconverted` parameters keep their type."""
+    values = {parameter: parameter.data for parameter in unconverted}
+    for parameter in values:
+        parameter.data = parameter.new_empty(0)
+    module.to(device, dtype)
+    for parameter, value in values.items():
+        parameter.data = value.to(device)
 
 
 def describe_mixed_precision(dtype: torch.dtype | None, *, has_images: bool) -> str:

@@ -4,6 +4,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from numbers import Real
 from typing import Any
 
@@ -57,10 +58,10 @@ class WorkloadScorer:
         }
 
     def calibrate(
-        self, quantity: Quantity, samples: DatasetSamples, tolerance: float
+        self, quantity: Quantity, samples: DatasetSamples, tolerance: float, batch: int
     ) -> str:
         """Choose how a quantity is pooled; return a warning, or an empty string."""
-        method = choose_method(self._meter, samples, quantity, tolerance)
+        method = choose_method(self._meter, samples, quantity, tolerance, batch)
         self._methods[quantity] = method
         return method.caveat
 
@@ -217,14 +218,17 @@ class WorkloadTask:
         metric = validation and self.metric is not None
         return self._scorer.score(self._sets[validation], indices, team, metric=metric)
 
-    def calibrate(self, tolerance: float) -> list[str]:
+    def calibrate(self, tolerance: float, batch: int) -> list[str]:
         """Find how batches are pooled, in evaluation mode; return any warnings."""
-        caveats = [self._scorer.calibrate("loss", max(self._sets, key=len), tolerance)]
+        calibrate = partial(self._scorer.calibrate, tolerance=tolerance, batch=batch)
+        caveats = [calibrate("loss", max(self._sets, key=len))]
         if self.metric is not None:
-            caveats.append(self._scorer.calibrate("metric", self._sets[1], tolerance))
-        if not all(samples.is_reproducible() for samples in self._sets):
-            caveats.append(PRIVATE_RANDOMNESS)
+            caveats.append(calibrate("metric", self._sets[1]))
         return list(filter(None, [*self._find_broadcasts(), *caveats]))
+
+    def is_reproducible(self) -> bool:
+        """Return whether equal seeds give equal samples."""
+        return all(samples.is_reproducible() for samples in self._sets)
 
     def _find_broadcasts(self) -> Iterator[str]:
         def first_batch(samples: DatasetSamples) -> Batch:

@@ -117,7 +117,9 @@ def main(path: Path, probe: str | None = None) -> int:
             milestones.record_phase_end("MPI_Init")
             watchdog.last_resort = False  # the launching process monitors the heartbeat
             watchdog.reconfigure(seconds, *_watchdog_arguments(fabric, folder))
-            work = partial(run_trial, fabric, job, folder, print_evaluation_progress)
+            work = partial(
+                run_trial, fabric, job, folder, print_evaluation_progress, watchdog
+            )
             run_or_abort(fabric, folder, work)
             watchdog.last_resort = True
             watchdog.reconfigure(
@@ -256,7 +258,11 @@ def _heartbeat_file() -> Path | None:
 
 
 def run_trial(
-    fabric: "MpiFabric", job: Job, folder: TrialFolder, evaluating: ProgressCallback
+    fabric: "MpiFabric",
+    job: Job,
+    folder: TrialFolder,
+    evaluating: ProgressCallback,
+    watchdog: Watchdog,
 ) -> None:
     """Run this rank's part of a trial; rank 0 writes the outcome marker.
 
@@ -290,6 +296,7 @@ def run_trial(
             folder.path.parent / job.earlier / TRACE if job.earlier else None,
             on_evaluation_progress=evaluating,
             demand=job.demand,
+            extend_watchdog=watchdog.extend,
         )
         _run_and_mark(run, fabric, folder)
         fabric.barrier()

@@ -117,6 +117,11 @@ class Watchdog:
         self._progress, self._abort = progress, abort
         self._send_heartbeat()
 
+    def extend(self, seconds: float) -> None:
+        """Add to the timeout, until the next `reconfigure`."""
+        self._seconds += seconds
+        self._send_heartbeat()
+
     def __enter__(self) -> Self:
         self._send_heartbeat()
         self._thread.start()

@@ -506,7 +506,7 @@ def with_model_size(conditions: Conditions, axes: Container[str]) -> Conditions:
     if conditions.bytes or "bytes" not in axes:
         return conditions
     trial = build_study(conditions, 1).trials[0]
-    problem = problems.make(trial.problem, trial.seed)
+    problem = problems.make_for(trial)
     return replace(conditions, bytes=problem.dimension * problem.dtype.itemsize)
 
 

@@ -105,7 +105,7 @@ def run_to_end(
         with backend.launch(trial) as trace:
             variables = {name: trace[name] for name in VARIABLES}
             return _summarize(trial, variables, trace.model_bytes)
-    problem = problems.make(trial.problem, trial.seed)
+    problem = problems.make_for(trial)
     grace = grace_intervals(trial, problem.samples)
     live = FinalEvaluation(trial, problem, partial(is_hopeless, rival, grace))
     shards = simulation.simulate_in_memory(_without_link_costs(trial), problem, live)

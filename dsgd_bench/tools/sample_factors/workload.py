@@ -61,7 +61,7 @@ def inspect_workload(trial: Trial) -> WorkloadSizes:
     ConfigError
         If the problem cannot be built, or has no validation loss.
     """
-    problem, measure = problems.make(trial.problem, trial.seed), VALIDATION_ONLY
+    problem, measure = problems.make_for(trial), VALIDATION_ONLY
     try:
         prepare_for_target(problem, measure)
     except ConfigError:
@@ -112,7 +112,7 @@ def depends_on_batch_split(trial: Trial) -> bool:
     """
     if trial.problem.shards.by != "even":
         return True
-    problem = problems.make(trial.problem, trial.seed)
+    problem = problems.make_for(trial)
     x, indices = problem.initial(), np.arange(4) % problem.samples
     whole, first, second = (np.zeros_like(x) for _ in range(3))
     for out, batch in ((whole, indices), (first, indices[:2]), (second, indices[2:])):

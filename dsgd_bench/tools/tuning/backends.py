@@ -150,7 +150,7 @@ def _result(
 
 def gradient_seconds(trial: Trial) -> float:
     """Measure the time of one gradient of a trial on this CPU, to 3 digits."""
-    problem = problems.make(trial.problem, trial.seed)
+    problem = problems.make_for(trial)
     x = problem.initial()
     gradient = np.zeros_like(x)
     indices = np.arange(trial.rank_batch) % problem.samples

@@ -124,8 +124,8 @@ class TorchOptimizer(UntimedOptimizer):
         self._flat.descend(x, g, scale)
 
 
-def dry_run(settings: OptimizerSpec, problem: Problem) -> None:
-    """Build a trial's optimizers and schedulers, and take one step with them.
+def dry_run(settings: OptimizerSpec, problem: Problem, *, steps: bool = True) -> None:
+    """Build a trial's optimizers and schedulers, and take one step if `steps`.
 
     Raises
     ------
@@ -133,6 +133,8 @@ def dry_run(settings: OptimizerSpec, problem: Problem) -> None:
         If that fails.
     """
     optimizer, x = TorchOptimizer(settings, problem), problem.initial()
+    if not steps:
+        return
     with factory.user_errors("optimizer", settings.kind):
         optimizer.update(x, np.ones_like(x))
     optimizer.schedule(1 / problem.samples)

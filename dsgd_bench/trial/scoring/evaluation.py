@@ -116,7 +116,7 @@ class EvaluationSettings(Struct, frozen=True):
             identical=identical and not servers,  # servers are ahead of the workers
             all_reduce_seconds=float(np.nan_to_num(all_reduce_seconds)),
             shared_replicas=shares_replicas(algorithm),
-            only_batch=0 if trial.trains else trial.problem.batch,
+            only_batch=0 if trial.trains else trial.rank_batch,
         )
 
 

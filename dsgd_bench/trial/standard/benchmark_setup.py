@@ -25,10 +25,11 @@ from dsgd_bench.trial.standard.trial_length import TrialLength, choose_length
 
 
 class BenchmarkSetup(NamedTuple):
-    """Entries for a trial's provenance, and its length if it marks its gradients."""
+    """Entries for a trial's provenance; `Runtime` describes the other fields."""
 
     provenance: dict[str, Any]
-    length: TrialLength | None = None
+    length: TrialLength | None
+    gradient_seconds: float
 
 
 def prepare(
@@ -45,16 +46,21 @@ def prepare(
     planned = scale_limits(trial, model_bytes)
     traffic_seconds, rates = omission.admit(fabric, planned, problem, device)
     provenance: dict[str, Any] = {RATES_KEY: rates} if rates else {}
+    computes = fabric.kind == "mpi" and trial.problem.kind != "message"
+    emulated, measured = _emulated_seconds(trial), [0.0]
+    if computes or not emulated:
+        measured = _time_gradients(fabric, trial, problem)
     if not trial.marks_gradients:
-        return BenchmarkSetup(provenance)
-    seconds = _time_gradient(fabric, trial, problem)
+        return BenchmarkSetup(provenance, None, max(measured))
+    seconds = emulated or min(measured)
     scaled = scale_limits(trial, model_bytes, seconds)
     length = choose_length(scaled, seconds, traffic_seconds)
     if exclusion := coverage.explain_exclusion(trial, problem.dimension):
         provenance[EXCLUSION_KEY] = exclusion
-        return BenchmarkSetup(provenance, length._replace(marked_steps=0))
-    provenance[WHOLE_MODELS_KEY] = coverage.reads_whole_models(trial)
-    return BenchmarkSetup(provenance, length)
+        length = length._replace(marked_steps=0)
+    else:
+        provenance[WHOLE_MODELS_KEY] = coverage.reads_whole_models(trial)
+    return BenchmarkSetup(provenance, length, max(measured))
 
 
 def has_collectives(trial: Trial) -> bool:
@@ -78,17 +84,19 @@ def time_all_reduce(fabric: Fabric, trial: Trial, problem: Problem) -> dict[str,
     return {ALL_REDUCE_KEY: seconds}
 
 
-def _time_gradient(fabric: Fabric, trial: Trial, problem: Problem) -> float:
-    """Return the seconds of the fastest rank's gradient; collective."""
+def _emulated_seconds(trial: Trial) -> float:
+    """Return the emulated time of a step's gradients; 0 if it is measured."""
     times = gradient_time.for_rank(trial.compute, seed=trial.seed, rank=0)
-    if seconds := trial.compute.seconds * trial.compute.accumulation or times.seconds(
-        0
-    ):
-        return seconds
+    return trial.compute.seconds * trial.compute.accumulation or times.seconds(0)
+
+
+def _time_gradients(fabric: Fabric, trial: Trial, problem: Problem) -> list[float]:
+    """Return each rank's seconds for computing a step's gradients; collective."""
     x, indices = problem.initial(), np.arange(trial.rank_batch) % problem.samples
     g = np.zeros_like(x)
     for _ in range(2):  # the first call also sets up kernels and buffers
+        fabric.barrier()  # shows the watchdog that the ranks make progress
         started = fabric.now()
         problem.gradient(x, indices, g)
         finish(g)
-    return fabric.agree(fabric.now() - started, min) * trial.compute.accumulation
+    return fabric.gather((fabric.now() - started) * trial.compute.accumulation)

@@ -200,7 +200,7 @@ def _check_gpu_memory(
 ) -> None:
     """Check the memory that remains beside a gradient's activations; collective."""
     model_bytes = problem.dimension * problem.dtype.itemsize
-    largest = max(expected_batch_sizes(trial, fabric.rank))
+    largest = max(expected_batch_sizes(trial, fabric.rank, problem))
     has_run = False
     with suppress(GpuMemoryError), device.catch_out_of_memory(fabric.rank):
         x = problem.initial()

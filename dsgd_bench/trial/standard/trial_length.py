@@ -126,10 +126,21 @@ def estimate_gradient_seconds(trial: Trial) -> float:
 
 
 def extend_watchdog(trial: Trial, seconds: float) -> float:
-    """Return the watchdog's timeout, with time for a step that a benchmark chose."""
+    """Return the watchdog's timeout, with time for a benchmark's emulated step.
+
+    A trial adds the time for computed gradients once it has measured them.
+    """
     if trial.benchmark is None or trial.compute.accumulation == 1:
         return seconds
-    return seconds + 2 * _estimate_slowed_seconds(trial)
+    return seconds + allow_for_step(trial, mean_seconds(trial.compute))
+
+
+def allow_for_step(trial: Trial, gradient_seconds: float) -> float:
+    """Return the seconds that timeouts add for a step with this unslowed time."""
+    if not gradient_seconds:
+        return 0.0
+    factor = slowdown_facts(trial).constant or max(RANDOM_FACTOR, trial.slowdown.factor)
+    return 2 * factor * gradient_seconds
 
 
 def extend_nccl_timeout(trial: Trial, machine: Machine) -> GpuSpec:

@@ -6,7 +6,10 @@ import pytest
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.collective.batch_shares import Balancer
+from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.trial.batch_sizes import expected_batch_sizes
+
+PROBLEM = PROBLEMS["message"]()
 
 
 def trial_of(kind, ranks, *changes):
@@ -17,7 +20,7 @@ def trial_of(kind, ranks, *changes):
 @pytest.mark.parametrize("ranks", [2, 4, 64])
 def test_every_share_of_the_balancer_is_expected(ranks):
     trial = trial_of("allreduce-balanced", ranks)
-    expected = [expected_batch_sizes(trial, rank) for rank in range(ranks)]
+    expected = [expected_batch_sizes(trial, rank, PROBLEM) for rank in range(ranks)]
     costs = np.array([3.0] + [1.0] * (ranks - 1))
     for fixed in 0, 8, 48, 128:
         balancer, seen = Balancer(32 * ranks, ranks), set()
@@ -33,11 +36,20 @@ def test_every_share_of_the_balancer_is_expected(ranks):
 
 def test_no_size_exceeds_the_limit():
     trial = trial_of("allreduce-balanced", 2, "algorithm.max_batch=40")
-    assert expected_batch_sizes(trial, 1) == [40, 39, 32]
+    assert expected_batch_sizes(trial, 1, PROBLEM) == [40, 39, 32]
+
+
+@pytest.mark.parametrize("ranks", [2, 3])
+@pytest.mark.parametrize("batch", [1, 2])
+def test_the_least_batch_leaves_nothing_to_balance(ranks, batch):
+    problem = PROBLEMS["mlp"](batch_norm=batch == 2)
+    trial = trial_of("allreduce-balanced", ranks, f"problem.batch={batch}")
+    for rank in range(ranks):
+        assert expected_batch_sizes(trial, rank, problem) == [batch]
 
 
 def test_other_algorithms_have_one_size():
-    assert expected_batch_sizes(trial_of("sgp", 4), 0) == [32]
+    assert expected_batch_sizes(trial_of("sgp", 4), 0, PROBLEM) == [32]
 
 
 @pytest.mark.parametrize(

@@ -264,7 +264,7 @@ def no_batch_size_is_autotuned_on_the_clock():
         patch.object(Segment, "run", record_start),
     ):
         run_trial(trial)
-    expected = set(expected_batch_sizes(trial, get_rank()))
+    expected = set(expected_batch_sizes(trial, get_rank(), problems.make_for(trial)))
     assert len(expected) > 1
     assert set(tuned) == set(tuned_before) == expected
 

@@ -1,0 +1,55 @@
+"""The use that a trial makes of a PyTorch model, which limits how it is probed."""
+
+from dataclasses import dataclass, replace
+from typing import Self
+
+from dsgd_bench.spec.trial import Trial
+
+PROBE_BATCHES = (2, 32, 96)
+"""Batch sizes tried in turn, because a module may need a minimum size for training."""
+
+
+@dataclass(frozen=True)
+class Usage:
+    """Where and how a model runs.
+
+    Attributes
+    ----------
+    batch : int
+        Samples in one pass of a rank.
+    host_precision : str
+        ``compute.precision`` on the CPU; a GPU's `Device` has its own.
+    runs : bool
+        Whether the model may run in this process. Otherwise only its sizes are read.
+    trains : bool
+        Whether it is trained and evaluated. A benchmark only times its gradients.
+    is_marked : bool
+        Whether markers overwrite some elements of the model vector.
+    """
+
+    batch: int = PROBE_BATCHES[-1]
+    host_precision: str = "float32"
+    runs: bool = True
+    trains: bool = True
+    is_marked: bool = False
+
+    @classmethod
+    def in_trial(cls, trial: Trial) -> Self:
+        """Return the usage on the ranks of a trial."""
+        on_host = trial.compute.device == "cpu"
+        return cls(
+            batch=trial.rank_batch,
+            host_precision=trial.compute.precision if on_host else "float32",
+            trains=trial.trains,
+            is_marked=trial.marks_gradients,
+        )
+
+    @classmethod
+    def in_plan(cls, trial: Trial) -> Self:
+        """Return the usage in planning, which is on the CPU, often of a login node."""
+        return replace(cls.in_trial(trial), runs=trial.compute.device == "cpu")
+
+    @property
+    def probe_batches(self) -> list[int]:
+        """The `PROBE_BATCHES`, limited to `batch`."""
+        return sorted({min(size, self.batch) for size in PROBE_BATCHES})
