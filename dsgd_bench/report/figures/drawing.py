@@ -125,7 +125,7 @@ class FigureKind(Generic[Subject]):
 
 def _draw_titled(draw_figure: Callable[[], Figure], title: str) -> Figure:
     figure = draw_figure()
-    figure.suptitle(title)
+    figure.supxlabel(title, fontweight="bold")  # the legend takes the top
     return figure
 
 
