@@ -3,7 +3,8 @@
 Run it like ``record_data.py``, with the name of the fixture as its argument. For a
 name such as ``archive-3``, it records only an archive, and for one such as
 ``data-records-2`` only the files with which a results folder identifies its data. For
-one such as ``standard-0.5.0``, it records the benchmark with all rows and conditions.
+one such as ``standard-0.5.0``, it records the benchmark with all rows and conditions,
+and for ``own-model-0.6.0`` with a user's model and algorithm.
 """
 
 import os
@@ -35,6 +36,19 @@ WHOLE_MEASURED = [
     *("--set", "study.budget.steps=40", *ONE_REPEAT),
 ]
 """Options of a simulation and of a run on two ranks, with all rows and conditions."""
+
+WITH_PLUGIN = [
+    *("--add", "mine.py:my_sgd", "--set", "algorithm.kind=allreduce-bucketed"),
+    *("--batch", "12", "--samples", "10M", "--critical-batch", "2000"),
+    *UNDISTURBED,
+    *ONE_REPEAT,
+]
+OWN_SIMULATED = [
+    *("--nodes", "4", "--parameters", "124M", "--gradient-time", "250ms"),
+    *WITH_PLUGIN,
+]
+OWN_MEASURED = ["--parameters", "100k", "--gradient-time", "50ms", *WITH_PLUGIN]
+"""Options of a simulation and of a run on two ranks, for a user's model and plug-in."""
 
 INPUTS = {
     "events.csv": "seconds,rank,event\n0.03,1,down\n0.08,1,up\n",
@@ -81,6 +95,12 @@ def record_standard(simulated=SIMULATED, measured=MEASURED):
     record_data.keep_figures("measured", record_data.run("report", "measured/standard"))
     for name in ("simulated", "measured"):
         record_data.run("archive", f"{name}/standard", "--to", f"{name}.db")
+
+
+def record_own_model():
+    """Record the benchmark for a user's model, with the template of an algorithm."""
+    record_data.run("new", "algorithm", "mine.py")
+    record_standard(OWN_SIMULATED, OWN_MEASURED)
 
 
 def write_images():
@@ -176,6 +196,7 @@ if __name__ == "__main__":
         "benchmark-record": record_benchmark_record,
         "data-records": record_data_records,
         "diagnosis": record_diagnosis,
+        "own-model": record_own_model,
         "standard": lambda: record_standard(WHOLE_SIMULATED, WHOLE_MEASURED),
     }
     recorders.get(sys.argv[1].rpartition("-")[0], record_release)()

@@ -1,0 +1,65 @@
+"""A benchmark of 0.6.0 for a user's model and plug-in opens, and is not run again."""
+
+from pathlib import Path
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.analysis.verification.invariants import verify_trace
+from dsgd_bench.cli import dispatch
+from tests.integration.compat.released_data import unpack
+from tests.integration.compat.released_names import csv_rows, figures_of_merit
+from tests.integration.compat.standard_results import OWN_SIMULATED
+
+pytestmark = [pytest.mark.slow, pytest.mark.ci]
+
+for_both_folders = pytest.mark.parametrize("name", ["simulated", "measured"])
+
+
+@pytest.fixture(autouse=True)
+def stored(tmp_path, monkeypatch, no_figures):
+    monkeypatch.chdir(unpack("own-model-0.6.0", tmp_path))
+
+
+def read_traces(name):
+    paths = list(Path(name).rglob("trace.h5"))
+    assert paths
+    return {path: path.read_bytes() for path in paths}
+
+
+@for_both_folders
+def test_figures_and_columns_stay_without_the_plugins_file(name, capsys):
+    Path("mine.py").unlink()
+    for path in read_traces(name):
+        assert not verify_trace(db.open_trace(path)).failed
+    table = Path(name, "standard/summary.csv")
+    before = csv_rows(table)
+    assert dispatch.main(["report", str(table.parent)]) == 0
+
+    printed = figures_of_merit(capsys.readouterr().out)
+    released = figures_of_merit(Path(f"{name}.fom").read_text())
+    assert not released.keys() - printed.keys()
+    for key, value in released.items():
+        if "seed=" in key:  # a measurement, whereas the advice may improve
+            assert printed[key] == value
+    after = {row["trial_ids"]: row for row in csv_rows(table)}
+    for old in before:
+        new = after[old["trial_ids"]]
+        assert list(new)[: len(old)] == list(old)
+        assert (new["case"], new["algorithm"]) == (old["case"], old["algorithm"])
+
+
+def test_the_same_command_adds_at_most_confirming_trials():
+    before = read_traces("simulated")
+    command = ["simulate", "standard", *OWN_SIMULATED, "--results", "simulated"]
+    assert dispatch.main(command) == 0
+    after = read_traces("simulated")
+    assert before.items() <= after.items()
+    for path in after.keys() - before.keys():
+        assert db.open_trace(path).trial.compute.accumulation > 1
+
+
+@for_both_folders
+def test_the_archive_compares_with_its_folder(name, capsys):
+    assert dispatch.main(["compare", f"{name}.db", f"{name}/standard"]) == 0
+    assert "my_sgd" in capsys.readouterr().out
