@@ -124,6 +124,7 @@ def server_load(trace: "Trace") -> ServerLoad | None:
         other=1.0 - sum(spans.values()),
         bytes_in=bytes_per_second("bytes_in"),
         bytes_out=bytes_per_second("bytes_out"),
+        condition="",  # it depends on the other trials of a study
         **spans,
     )
 

@@ -93,7 +93,7 @@ def select_slowdowns(tables: Table, overrides: Table) -> list[Table]:
         return []  # reported as an error later
     # An override that no kind uses stays, so that it is reported.
     unused = set.intersection(changed.keys() - {"kind"}, *map(_unused_keys, kinds))
-    selected = []
+    selected: list[Table] = []
     for kind in kinds:
         own = [entry for entry in entries if kind in _kinds(entry)]
         merged = [sweep.merge(x, changed | {"kind": kind}) for x in own or entries]
