@@ -224,14 +224,14 @@ def _compare(report: Report, root: Path) -> ReportComparison:
     """Compare every text file of a bundle's report with its recomputed form."""
     has_manifest = (root / MANIFEST).exists()
     stored = trials.read_trials(root / RESULTS)
+    schema = _json_entry(root / REPORT / JSON, "schema")
     comparison = ReportComparison(
         report.studies,
         same_code=_manifest_entry(root, "code") == code_digest(),
         needs_plugins=not has_manifest and any(trial.sources for trial in stored),
         added_settings=bundle_revisions.added_settings(stored),
-        has_earlier_rollback=bundle_revisions.has_earlier_rollback(
-            stored, _json_entry(root / REPORT / JSON, "schema")
-        ),
+        has_earlier_rollback=bundle_revisions.has_earlier_rollback(stored, schema),
+        has_earlier_advice=bundle_revisions.has_earlier_advice(stored, schema),
     )
     with np.errstate(all="ignore"):  # damaged traces can contain infinities
         texts = render_text_files(report, (), root)

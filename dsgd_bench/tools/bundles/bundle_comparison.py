@@ -70,6 +70,8 @@ class ReportComparison:
         Columns in which an earlier version may have left cells empty.
     has_earlier_rollback : bool
         Whether the bundle's numbers may come from an earlier model of roll-back.
+    has_earlier_advice : bool
+        Whether a benchmark's hours and ranking come from an earlier method.
     values : int
         Number of values that were compared.
     differences, skipped : list of str
@@ -81,6 +83,7 @@ class ReportComparison:
     needs_plugins: bool = False
     added_settings: frozenset[str] = frozenset()
     has_earlier_rollback: bool = False
+    has_earlier_advice: bool = False
     values: int = 0
     differences: list[str] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
@@ -117,6 +120,13 @@ class ReportComparison:
                 return
             if not same and self.has_earlier_rollback:
                 self._skip(bundle_revisions.SKIPPED_ROLLBACK)
+                return
+            if (
+                not same
+                and self.has_earlier_advice
+                and bundle_revisions.is_advice(location)
+            ):
+                self._skip(bundle_revisions.SKIPPED_ADVICE)
                 return
         if not same and self.needs_plugins and _PLUGIN_NAME.search(str(row)):
             self._skip("values that an earlier version computed by running a plug-in")

@@ -1,7 +1,7 @@
 """Expected differences between bundles from earlier versions and current reports.
 
 These mismatches do not indicate that a bundle was edited. Apart from roll-back, changes
-of method affect only statistics over several runs, never the values of individual runs.
+of method affect only predictions and statistics, never the measurements of a run.
 """
 
 import re
@@ -21,11 +21,14 @@ SKIPPED_ROLLBACK = "values that depend on roll-back, in which spares can now fai
 
 SKIPPED_LOADS = "the loads of servers, in which earlier versions pooled conditions"
 
-FIRST_SUMMARY_WITH_FAILING_SPARES = 3
+SKIPPED_ADVICE = "the benchmark's predictions and ranking, whose method has changed"
+
+FIRST_SUMMARY_WITH_FAILING_SPARES, FIRST_SUMMARY_WITH_PRESENT_ADVICE = 3, 5
 
 _RULE = re.compile(r", rule \d+")
 _SINGLE_RUN = re.compile(r"\.each\[\d+\]")
 _SIGNIFICANCE = re.compile(r"\b(told|more_repeats)\b")
+_ADVICE = re.compile(r"hours|sample.factor|useful_samples|efficiency|standing")
 _WITH_MISSES = re.compile(
     r"time_to_target|time to target|epochs_to_target|to target|against_reference|energy"
 )
@@ -63,6 +66,17 @@ def has_earlier_rollback(trials: Iterable[Trial], summary_version: object) -> bo
         spec.rolls_back and (spec.away_seconds or spec.events)
         for spec in (trial.failures for trial in trials)
     )
+
+
+def has_earlier_advice(trials: Iterable[Trial], summary_version: object) -> bool:
+    """Return whether a bundle's hours were predicted with earlier assumptions."""
+    is_earlier = summary_version in range(FIRST_SUMMARY_WITH_PRESENT_ADVICE)
+    return is_earlier and any(trial.marks_gradients for trial in trials)
+
+
+def is_advice(location: str) -> bool:
+    """Return whether a column or key holds a prediction, and not a measurement."""
+    return bool(_ADVICE.search(location))
 
 
 def keep_all_plugins(results: Path) -> None:

@@ -33,3 +33,12 @@ def test_only_an_added_setting_may_be_empty(column, stored, same_code, differenc
     comparison = ReportComparison((), same_code, added_settings=ADDED)
     comparison.add("t.csv", f"a,{column}\n0,{stored}\n", f"a,{column}\n0,1\n")
     assert len(comparison.differences) == differences
+
+
+@pytest.mark.parametrize("is_earlier", [False, True])
+def test_earlier_advice_excuses_predictions_but_no_measurement(is_earlier):
+    header = "hours_to_target [h],standing,samples_per_second [1/s]\n"
+    comparison = ReportComparison((), same_code=False, has_earlier_advice=is_earlier)
+    comparison.add("summary.csv", header + "19,winner,150", header + "21,tied,160")
+    assert len(comparison.differences) == (1 if is_earlier else 3)
+    assert "samples_per_second" in comparison.differences[-1]
