@@ -7,7 +7,7 @@ The random rings show the cause: a host that is slow with every partner, or an u
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain
 from statistics import fmean, median
 from typing import NamedTuple
@@ -25,6 +25,10 @@ MIN_RINGS = 3
 
 NOISE_MULTIPLE = 4.0
 """A link's loss must be this many times the usual change of a rate between trials."""
+
+DISTURBED_LEVELS = (1.0, 0.85, 0.7)
+"""Fractions of the probe's best rates that are tried as the rate within a rack. Waiting
+for a core distorts these short transfers the most."""
 
 
 class Episode(NamedTuple):
@@ -62,9 +66,7 @@ class _Network:
         self.runs, self.observed, self.series = runs, observed, series
         self.typical = {x: median(ring[x] for ring in series) for x in series[0]}
         self.probe = rings.read_probe(runs, hosts)
-        probed = chain.from_iterable(ring.values() for ring in self.probe.rings)
-        self.probe_rate = rings.find_healthy_rate(probed)
-        racks = host_groups.find_racks(self.probe.rings, self.probe_rate, hosts)
+        racks = self._find_racks()
         self.has_unknown_racks = racks is None
         self.racks = racks or Racks()
 
@@ -94,6 +96,26 @@ class _Network:
             host_order=tuple(chain.from_iterable(self.racks.groups)),
             reordered_rate=min(self.link_rate, self.uplink_rate, *own_limits),
         )
+
+    @cached_property
+    def probe_rate(self) -> float:
+        """The typical rate of the probe's fastest links, which it cannot overrate."""
+        rates = [rate for ring in self.probe.rings for rate in ring.values()] or [0.0]
+        best = np.quantile(rates, 1 - evidence.MIN_HEALTHY_FRACTION, method="higher")
+        return median(rate for rate in rates if rate >= SLOW_FRACTION * best)
+
+    def _find_racks(self) -> Racks | None:
+        """Return the racks; on a disturbed machine, only if the trials confirm them."""
+        find = partial(host_groups.find_racks, self.probe.rings, hosts=self.hosts)
+        disturbed = sum(run.times.disturbance is not None for run in self.observed)
+        if 2 * disturbed < len(self.observed):
+            return find(self.probe_rate)
+        for level in DISTURBED_LEVELS:
+            racks = find(level * self.probe_rate) or Racks()
+            crossing = [self.typical[x] for x in racks.count_sharers(self.typical)]
+            if crossing and max(crossing) < SLOW_FRACTION * self.link_rate:
+                return racks
+        return Racks()
 
     @cached_property
     def link_rate(self) -> float:
@@ -139,12 +161,15 @@ class _Network:
         def find_slow_ends(ignored: set[tuple[str, str]]) -> set[tuple[str, str]]:
             outcomes = defaultdict(list)
             for end, partner, is_slow in transfers:
-                if partner not in ignored:
+                if not (is_slow and partner in ignored):
                     outcomes[end].append(is_slow)
             return {end for end, x in outcomes.items() if fmean(x) >= MIN_AGREEMENT}
 
-        # Where many hosts are slow, a healthy one may have met hardly any others.
         candidates = find_slow_ends(ignored=set())
+        for link, expected in self.expected.items():  # the trials are more accurate
+            if min(self.series[0][link], self.typical[link]) > SLOW_FRACTION * expected:
+                candidates -= {(link[0], "sends"), (link[1], "receives")}
+        # Where many hosts are slow, a healthy one may have met hardly any others.
         return {host for host, _ in candidates & find_slow_ends(ignored=candidates)}
 
     @cached_property

@@ -81,10 +81,29 @@ def test_runs_without_a_result_have_no_diagnosis():
     assert diagnose([]) == diagnose(crashed) == Diagnosis()
 
 
+def disturb(runs):
+    lost = Disturbance(0.5, 0.5, "other processes")
+    return [replace(run, times=replace(run.times, disturbance=lost)) for run in runs]
+
+
 def test_one_disturbed_trial_gives_the_paces():
-    [run] = Cluster(3, paces={1: 3}).run(1)
-    times = replace(run.times, disturbance=Disturbance(0.5, 0.5, "other processes"))
-    assert diagnose([replace(run, times=times)]).paces == (1, pytest.approx(3, 0.1), 1)
+    runs = disturb(Cluster(3, paces={1: 3}).run(1))
+    assert diagnose(runs).paces == (1, pytest.approx(3, 0.1), 1)
+
+
+@pytest.mark.parametrize("seen", [{"senders": {0: 0.3, 3: 0.3}}, {"racks": (0, 1) * 3}])
+def test_a_disturbed_probe_blames_nothing_that_the_trials_refute(seen):
+    probe = Cluster(6, **seen).run(1)[0].provenance["ring_probe"]
+    runs = Cluster(6, links={5: 0.3}).run(probe=probe)
+    assert summarize(disturb(runs)) == "slow-link n5"
+
+
+def test_racks_are_found_although_short_transfers_are_delayed():
+    runs = disturb(Cluster(6, racks=(0, 1, 2) * 2, uplink=0.3).run())
+    for ring in runs[0].provenance["ring_probe"]["rings"]:
+        for reception in ring[1:]:
+            reception[1] = min(reception[1], 0.55 * LINK)
+    assert " ".join(diagnose(runs).host_order) == "n0 n3 n1 n4 n2 n5"
 
 
 @pytest.mark.parametrize("per_node", [1, 2])
