@@ -50,7 +50,7 @@ from dsgd_bench.spec.ranges import (
         traits={"synchronous", "eventually-identical", "extrapolates"},
         vectors=7,
         pinned_vectors=2,
-        gpu_vectors=5,
+        gpu_vectors=6,
         waits_for="all",
         models_sent=1,
         traffic="all-reduce",

@@ -163,7 +163,7 @@ CHECKS = {
     "adpsgd_shared": partial(check_row, "adpsgd-shared", 20),
     "sgp": partial(check_row, "sgp", 28),
     "osgp": partial(check_row, "osgp", 40),
-    "odsgd_colocated": partial(check_row, "odsgd-colocated", 36, {"warmup": 0}),
+    "odsgd_colocated": partial(check_row, "odsgd-colocated", 40, {"warmup": 0}),
     "dasgd": partial(check_row, "dasgd", 28),
     "diloco": partial(check_row, "diloco", 28),
     "diloco_offloaded": partial(check_row, "diloco", 20, offloads=True),
