@@ -381,6 +381,8 @@ def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
     seen: dict[tuple[str, int, int], set[str]] = {}
     for run in context.rows:
         for name, value in flatten_provenance(run.provenance).items():
+            if name.startswith("gpu_collectives.") and not _needs_collectives(run):
+                continue
             size = run.trial.ranks_per_worker if "transport" in name else 1
             seen.setdefault((name, run.trial.ranks, size), set()).add(value)
     mixed = {name: values for (name, *_), values in seen.items() if len(values) > 1}
@@ -405,6 +407,11 @@ def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
             " their times are not comparable. Use a separate results folder for each"
             " setting."
         )
+
+
+def _needs_collectives(run: RunMetrics) -> bool:
+    """Return whether a run had a reason to set up NCCL between its workers."""
+    return run.origin.gpu_collectives.library != "none" and run.trial.participants > 1
 
 
 def check_mixed_machines(context: WarningContext) -> Iterator[str]:

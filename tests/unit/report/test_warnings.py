@@ -319,3 +319,15 @@ def test_warns_about_mixed_tuning_variables(tmp_path, name, ranks, is_mixed):
     result = report.read_report(tmp_path / "tuned")
     assert ("mixed-provenance" in warning_kinds(result)) == is_mixed
     assert (f"({name}: 1 and unset)" in warning_text(result)) == is_mixed
+
+
+@pytest.mark.parametrize(("library", "is_mixed"), [("none", False), ("mpi", True)])
+def test_only_a_fallback_from_nccl_is_another_setup(tmp_path, library, is_mixed):
+    nccl = {"library": "nccl", "why": "it works", "version": "2.30", "network": "IB"}
+    other = {"library": library, "why": "a reason", "version": "", "network": ""}
+    for kind, collectives in ("allreduce", nccl), ("adpsgd", other):
+        toy = synthetic.make_trace(synthetic.make_trial(kind))
+        toy.provenance = {**synthetic.PROVENANCE, "gpu_collectives": collectives}
+        synthetic.save(toy, tmp_path / "gpus")
+    result = report.read_report(tmp_path / "gpus")
+    assert ("mixed-provenance" in warning_kinds(result)) == is_mixed
