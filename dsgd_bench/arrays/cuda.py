@@ -104,6 +104,13 @@ def _free_pinned(start: int) -> None:
 PINNED_POOL = BufferPool(_allocate_pinned, _free_pinned)
 
 
+def empty_pools() -> None:
+    """Free the unused blocks of the current GPU's pool, and those of pinned memory."""
+    cupy.get_default_memory_pool().free_all_blocks()
+    cupy.get_default_pinned_memory_pool().free_all_blocks()
+    PINNED_POOL.free_unused()
+
+
 class Gpu(Device):
     """One GPU of this host; see `Device` for the methods.
 
@@ -161,9 +168,7 @@ class Gpu(Device):
 
     def free_unused_memory(self) -> None:
         """Free the unused blocks of the pools of GPU memory and pinned memory."""
-        cupy.get_default_memory_pool().free_all_blocks()
-        cupy.get_default_pinned_memory_pool().free_all_blocks()
-        PINNED_POOL.free_unused()
+        empty_pools()
 
     def available_memory(self) -> int:
         """Return the bytes that this rank can still allocate."""

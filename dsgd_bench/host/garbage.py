@@ -1,5 +1,6 @@
-"""Control of Python's garbage collector during imports."""
+"""Control of Python's garbage collector and of the C library's heap."""
 
+import ctypes
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,3 +16,10 @@ def collection_paused() -> Iterator[None]:
     finally:
         if was_enabled:
             gc.enable()
+
+
+def trim_heap() -> None:
+    """Return glibc's free heap memory to the system, which counts it as in use."""
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "malloc_trim"):
+        libc.malloc_trim(ctypes.c_size_t(0))

@@ -34,6 +34,7 @@ from dsgd_bench.study.reuse.shared_training import SharedTraining
 from dsgd_bench.study.runner import Decision
 from dsgd_bench.study.standard import failed_forms, trial_order
 from dsgd_bench.study.standard.failed_forms import identify_form
+from dsgd_bench.trial import devices
 from dsgd_bench.trial.standard.trial_length import extend_watchdog
 
 if TYPE_CHECKING:
@@ -264,6 +265,9 @@ def _run_trial_on_ranks(
             rank_process.run_or_abort(trial_fabric, folder, work)
             trial_fabric.close()
         fabric.barrier()
+    if trial_fabric is not None:
+        del trial_fabric, work
+        devices.release_trial_memory(job.trial.compute)
     markers = None if fabric.rank else (folder.stopped.exists(), folder.omission)
     stopped, omission = fabric.gather(markers)[0]
     if omission:

@@ -12,6 +12,7 @@ from dsgd_bench import arrays
 from dsgd_bench.arrays import Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.host import garbage
 from dsgd_bench.spec.machine import GpuSpec
 from dsgd_bench.spec.trial import ComputeSpec
 
@@ -55,6 +56,21 @@ def free_cached_memory(device: Device) -> None:
         return
     gc.collect()
     device.free_unused_memory()
+    _empty_torch_cache()
+
+
+def release_trial_memory(compute: ComputeSpec) -> None:
+    """Return the memory of an ended trial, so that the next finds as much available."""
+    gc.collect()
+    if compute.device != "cpu":
+        from dsgd_bench.arrays import cuda
+
+        cuda.empty_pools()
+        _empty_torch_cache()
+    garbage.trim_heap()
+
+
+def _empty_torch_cache() -> None:
     if "torch" in sys.modules:
         from dsgd_bench.problems.pytorch.memory import empty_cache
 

@@ -1,5 +1,6 @@
 """Gradient hooks that report finished parts of a gradient during the backward pass."""
 
+import weakref
 from functools import partial
 
 import torch
@@ -90,11 +91,7 @@ class BackwardPass:
 
     def _run_with_hooks(self, loss: torch.Tensor, ready: ReadyCallback) -> None:
         if not self._hooked:
-            for index, parameter in enumerate(self._views.parameters):
-                if parameter.requires_grad:
-                    hook = partial(self._on_accumulated, index)
-                    parameter.register_post_accumulate_grad_hook(hook)
-            self._hooked = True
+            self._register_hooks()
         self._versions.clear()
         self._ready = ready
         try:
@@ -104,6 +101,20 @@ class BackwardPass:
         for index, version in self._versions.items():
             if self._views.gradient(index)._version != version:
                 self._handle_late_change(index)
+
+    def _register_hooks(self) -> None:
+        """Register hooks that are removed when this object is freed.
+
+        The garbage collector cannot follow a tensor's reference to its hooks, so a
+        strong reference back would keep the module and its vectors forever.
+        """
+        owner = weakref.proxy(self)
+        for index, parameter in enumerate(self._views.parameters):
+            if parameter.requires_grad:
+                hook = partial(BackwardPass._on_accumulated, owner, index)
+                handle = parameter.register_post_accumulate_grad_hook(hook)
+                weakref.finalize(self, handle.remove)  # the user may keep the module
+        self._hooked = True
 
     def _on_accumulated(self, index: int, _: torch.Tensor) -> None:
         """Record a parameter's gradient, and report those that are next in order."""
