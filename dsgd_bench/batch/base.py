@@ -56,7 +56,7 @@ class BatchSystem(Protocol):
         """Raise a `ConfigError` if it is certain that a job cannot get its nodes.
 
         Of a study sized by ranks, the jobs that the batch system can run are submitted,
-        so the limits that it enforces itself are not checked.
+        so `submit` rejects the others one by one.
         """
 
     def memory_per_node(self, jobs: Sequence[JobRequest]) -> int | None:
@@ -112,6 +112,9 @@ class BatchSystem(Protocol):
         LaunchError
             If the batch system is unavailable or does not respond.
         """
+
+    def explain_state(self, record: JobRecord, state: str) -> str:
+        """Return why a job is pending or has failed; empty if no reason is known."""
 
     def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         """Return instructions for finding a possibly queued job, or resubmitting it."""

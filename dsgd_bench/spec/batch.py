@@ -109,7 +109,8 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
         With SMT, a rank uses one hardware thread of each core, unless `options` or the
         launcher has ``--threads-per-core`` or ``--hint``.
     gpus_per_node : int
-        GPUs per node; 0 requests none.
+        GPUs per node; 0 requests none. A request in `options` replaces it, such as
+        ``--gres=gpu:a100:4`` for a type of GPU.
     account, partition, qos, constraint : str or None
         Value of the sbatch option of the same name; by default the site's choice.
     partitions : dict of str to int
@@ -117,8 +118,8 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
         A job goes to the one with the lowest limit that fits, or else to `partition`.
     exclusive : bool
         Whether to request exclusive use of the nodes. Other jobs on a node, also those
-        of the same sweep, disturb the timings. Such a job also requests all memory of
-        its nodes if the site has a default limit, unless `options` has a request.
+        of the same sweep, disturb the timings. Such a job also requests as much memory
+        as the site allows, unless `options` has a request.
     array : int
         Number of job array tasks that share the trials of one rank count.
     at_once : int or None
@@ -127,7 +128,7 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
         Environment modules to load, in order, before the preamble. All templates but
         ``cray`` run ``module purge`` first.
     options : tuple of str
-        Additional sbatch options, such as ``--mem=200G``.
+        Additional sbatch options, such as ``--mem=200G`` or ``--exclude=node05``.
     """
 
     system: ClassVar[BatchSystemName] = "slurm"

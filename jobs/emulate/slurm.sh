@@ -128,7 +128,8 @@ SelectTypeParameters=CR_CPU
 SlurmdParameters=config_overrides
 SchedulerType=sched/backfill
 SchedulerParameters=batch_sched_delay=0,bf_interval=2,sched_interval=2
-EnforcePartLimits=ALL
+# Slurm's default: a job beyond its partition's limits is accepted, and never runs.
+EnforcePartLimits=NO
 ReturnToService=2
 SlurmdTimeout=0
 MessageTimeout=60

@@ -83,6 +83,9 @@ class LocalQueue:
         is_local = record.cluster == self.cluster
         return states.GONE if is_local else f"may be alive (on {record.cluster})"
 
+    def explain_state(self, record: JobRecord, state: str) -> str:  # noqa: ARG002
+        return ""  # a job waits only for the jobs before it
+
     def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         return (
             f"check with `dsgd-bench status` on {record.cluster}; if that host no "

@@ -2,7 +2,8 @@
 
 ``--exclusive`` allocates all CPUs of a node, but only the memory that the job requests,
 or else the site's default. ``--mem=0`` requests all of it. Some sites refuse every
-memory option, so a job has this one only where there is such a default.
+memory option, so a job has one only where there is a default or a limit. A job that
+exceeds the limit is usually accepted, but never runs.
 """
 
 import os
@@ -31,6 +32,18 @@ class MemoryRequest(NamedTuple):
     mib: int = 0
     is_per_cpu: bool = False
 
+    @property
+    def option(self) -> str:
+        """The option of sbatch that requests this amount."""
+        return f"--mem-per-cpu={self.mib}" if self.is_per_cpu else f"--mem={self.mib}"
+
+    def per_node(self, cpus: int) -> int:
+        """Return the MiB for `cpus` CPUs of one node."""
+        return self.mib * cpus if self.is_per_cpu else self.mib
+
+
+WHOLE_NODE = MemoryRequest()
+
 
 def takes_whole_memory(spec: SlurmSpec) -> bool:
     """Return whether a job has exclusive nodes, and the user requests no memory."""
@@ -47,7 +60,7 @@ def find_request(script: str) -> MemoryRequest | None:
         if value := options.find_value(script, name) or os.environ.get(variable):
             size = _SIZE.fullmatch(value)
             if not size or name == "--mem-per-gpu":
-                return MemoryRequest()
+                return WHOLE_NODE
             mib = int(int(size[1]) * MIB_PER_UNIT[size[2].upper()])
             return MemoryRequest(mib, is_per_cpu=name == "--mem-per-cpu")
     return None
@@ -56,10 +69,21 @@ def find_request(script: str) -> MemoryRequest | None:
 def find_default(fields: Mapping[str, str]) -> MemoryRequest | None:
     """Return the default in the settings of a partition or of the cluster, if any."""
     if "DefMemPerGPU" in fields.get("JobDefaults", ""):
-        return MemoryRequest()
-    for name in ("DefMemPerCPU", "DefMemPerNode"):
-        if re.fullmatch(r"\d{1,12}", fields.get(name, "")):
-            return MemoryRequest(int(fields[name]), is_per_cpu=name == "DefMemPerCPU")
+        return WHOLE_NODE
+    return _find_setting(fields, "DefMem")
+
+
+def find_limit(fields: Mapping[str, str]) -> MemoryRequest | None:
+    """Return the limit in the settings of a partition or of the cluster, if any."""
+    limit = _find_setting(fields, "MaxMem")
+    return limit if limit and limit.mib else None
+
+
+def _find_setting(fields: Mapping[str, str], prefix: str) -> MemoryRequest | None:
+    for unit in ("CPU", "Node"):
+        value = fields.get(f"{prefix}Per{unit}", "")
+        if re.fullmatch(r"\d{1,12}", value):
+            return MemoryRequest(int(value), is_per_cpu=unit == "CPU")
     return None
 
 
@@ -77,4 +101,4 @@ def compute_step_mib(request: MemoryRequest, script: str, cpus: int, mib: int) -
     )
     if all(map(str.isdecimal, counts)) and not has_all_cpus:
         cpus = int(counts[0]) * int(counts[1])
-    return min(mib, request.mib * (cpus if request.is_per_cpu else 1) or mib)
+    return min(mib, request.per_node(cpus) or mib)

@@ -100,6 +100,8 @@ def check(arguments: Iterable[str]) -> None:
         If the job script sets such an option itself, or if the option is forbidden.
     """
     for argument in arguments:
+        if re.match(r"--gpus-per-node=.+:", argument):
+            continue  # slurm.gpus_per_node cannot name a type
         if advice := RESERVED_OPTIONS.get(_full_name(argument)):
             raise ConfigError(
                 f"slurm.options contains {argument}, which the job script already "
@@ -211,6 +213,12 @@ def _why_rejected(argument: str, jobs: int) -> str:
     return _why_forbidden(argument)
 
 
+def name_variable(option: str) -> str:
+    """Return the environment variable from which sbatch reads a long option."""
+    derived = option.removeprefix("--").upper().replace("-", "_")
+    return OPTION_VARIABLES.get(option, f"SBATCH_{derived}")
+
+
 def variables_to_hide(text: str) -> dict[str, str]:
     """Return the environment variables to hide from sbatch, each with the reason.
 
@@ -243,10 +251,7 @@ def variables_to_hide(text: str) -> dict[str, str]:
         if argument.startswith("--")
     ]
     overriding = {
-        OPTION_VARIABLES.get(name, f"SBATCH_{name[2:].upper().replace('-', '_')}"): (
-            f"the job script sets {name}"
-        )
-        for name in options
+        name_variable(name): f"the job script sets {name}" for name in options
     }
     return {
         name: reason

@@ -10,6 +10,7 @@ import subprocess
 
 from dsgd_bench.batch.base import SubmitResponse
 from dsgd_bench.batch.slurm.commands import one_line
+from dsgd_bench.batch.slurm.gpus import WITHOUT_REQUEST
 
 PARSABLE_JOB_ID = re.compile(
     r"^[ \t]*([1-9][0-9]{0,9})(?:;([\w.-]+))?[ \t\r]*$", re.M | re.A
@@ -77,7 +78,10 @@ REMEDIES = {
     r"feature": "check slurm.constraint",
     r"time limit": "lower slurm.time",
     r"array": "lower slurm.array",
-    r"gres|\bgpus?\b": "check slurm.gpus_per_node",
+    r"gres|\bgpus?\b": (
+        "check slurm.gpus_per_node; name the GPUs' type in slurm.options, as in "
+        f"--gres=gpu:a100:4; or remove the request and {WITHOUT_REQUEST}"
+    ),
     r"exclusive|oversubscri": "set slurm.exclusive = false if the site shares nodes",
     r"node configuration": f"check {CORE_KEYS}, or {BY_SIZE}",
     r"cpu count": f"lower {CORE_KEYS}",

@@ -5,7 +5,7 @@ from typing import Any, cast
 
 from dsgd_bench.batch import script
 from dsgd_bench.batch.groups import Submission, TrialGroup
-from dsgd_bench.batch.slurm import memory, options, partitions
+from dsgd_bench.batch.slurm import gpus, memory, options, partitions
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.batch import SlurmSpec
 
@@ -34,14 +34,22 @@ def render(submission: Submission, group: TrialGroup, folder: Path) -> str:
     spec = cast(SlurmSpec, group.batch)
     template = Path(spec.template)
     variables = _template_variables(submission, group, folder)
-    text = script.render_template(template, variables | {"whole_memory": False})
+    cluster = partitions.SlurmCluster()
+    text = script.render_template(template, variables)
+    has_gpu_line = spec.gpus_per_node and options.find_value(text, "--gpus-per-node")
+    if has_gpu_line and (gpus.has_own_request(spec) or cluster.lacks_gpu_resource):
+        variables["gpus_per_node"] = 0
     may_request = (
         group.may_add_memory
         and memory.takes_whole_memory(spec)
         and memory.find_request(text) is None  # the template may have its own
     )
-    if may_request and partitions.SlurmCluster().limits_memory(text):
-        text = script.render_template(template, variables | {"whole_memory": True})
+    request = cluster.choose_memory(text) if may_request else None
+    if request == memory.WHOLE_NODE:
+        variables["whole_memory"] = True
+    elif request is not None:
+        variables["options"] = (*spec.options, request.option)
+    text = script.render_template(template, variables)
     options.check_script(text, template.name, group.jobs)
     return text
 
@@ -72,6 +80,7 @@ def _template_variables(
                 option.startswith(SMT_OPTIONS)
                 for option in (*spec.options, *submission.machine.launcher)
             ),
+            "whole_memory": False,
             "array": group.jobs,
             "here": _check_sbatch_value(common["here"], "the working directory"),
             "log": f"{log_folder}/{log}",

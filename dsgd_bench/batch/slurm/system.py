@@ -14,6 +14,7 @@ from dsgd_bench.batch.slurm import (
     options,
     partitions,
     queue,
+    reasons,
     sbatch_output,
     script,
 )
@@ -45,7 +46,10 @@ class Slurm:
     def submit(self, folder: Path, record: JobRecord) -> SubmitResponse:
         path = folder / SCRIPT_FILE
         command = ["sbatch", "--parsable", f"--job-name={record.name}", str(path)]
-        hidden = options.variables_to_hide(files.read_text(path))
+        text = files.read_text(path)
+        hidden = options.variables_to_hide(text)
+        if limit := partitions.explain_node_limit(record.nodes, text):
+            return SubmitResponse(rejected=limit)
         try:
             response = sbatch_output.classify(
                 commands.run_command(command, hidden=hidden)
@@ -56,6 +60,11 @@ class Slurm:
 
     def states(self, job_records: Mapping[Path, JobRecord]) -> dict[Path, str]:
         return queue.query_records(job_records)
+
+    def explain_state(self, record: JobRecord, state: str) -> str:
+        if not record.job or state in (states.RUNNING, states.GONE, "completed"):
+            return ""
+        return reasons.explain(record, is_pending=state == states.PENDING)
 
     def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         clusters = f" --clusters={record.cluster}" if record.cluster else ""

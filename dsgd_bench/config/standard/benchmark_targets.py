@@ -5,6 +5,7 @@ from typing import Any
 from msgspec import structs
 
 from dsgd_bench.arrays.cuda_environment import format_install_command
+from dsgd_bench.batch.slurm import gpus
 from dsgd_bench.config.overrides import budgets
 from dsgd_bench.config.standard import benchmark, own_model
 from dsgd_bench.config.standard.benchmark import BENCHMARK, EMULATED, SIZE
@@ -50,7 +51,7 @@ def for_machine(study: Study, machine: Machine) -> Study:
     is_open = BENCHMARK in study.tables and not benchmark.given_device(study.tables)
     if not (is_open and machine.slurm) or environment.launcher_world_size():
         return study
-    uses_gpus = machine.slurm.gpus_per_node > 0
+    uses_gpus = gpus.count_per_node(machine.slurm) > 0
     if uses_gpus and not benchmark.has_cupy():
         benchmark.warn_of_unused_gpus(f"it needs CuPy: {format_install_command()}")
         uses_gpus = False

@@ -197,10 +197,28 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
             trial_folder.name, set()
         )
         _add_trial(status, name, description, trial_folder, jobs)
+    status.notes += tuple(_explain_job_states(status))
     status.notes += tuple(_describe_pilot_progress(status, index))
     if not any(states.is_active(state) for _, state in status.jobs):
         _add_due_confirmations(status, index)
     return status
+
+
+def _explain_job_states(status: StatusSummary) -> Iterator[str]:
+    """Yield the reason for each job that is pending, or has left trials unfinished."""
+    last_job: dict[str, records.JobRecord] = {}
+    for record, _ in status.jobs:
+        last_job |= dict.fromkeys(record.trials, record)
+    for name, (_, state) in status.trials.items():
+        if state in ("finished", "omitted"):
+            last_job.pop(name, None)
+
+    for record, state in status.jobs:
+        has_open_trials = any(last_job.get(name) is record for name in record.trials)
+        if state == states.PENDING or (has_open_trials and state != UNAVAILABLE):
+            system = registry.SYSTEMS[record.system]
+            if reason := system.explain_state(record, state):
+                yield f"job {record.job} ({state}): {reason}"
 
 
 def _add_due_confirmations(status: StatusSummary, index: "TrialIndex") -> None:

@@ -14,6 +14,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.batch import records, registry, script, states
 from dsgd_bench.batch.base import BatchSystem, JobRequest, SubmitResponse
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
+from dsgd_bench.batch.slurm import gpus, partitions
 from dsgd_bench.config import naming, nodes
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
@@ -183,8 +184,15 @@ def _describe_benchmark(
     if not (sizes := {x.benchmark.size for x in to_submit if x.benchmark}):
         return
     folder, slurm = submission.folder, submission.machine.slurm
-    if slurm and not slurm.gpus_per_node and to_submit[0].compute.device == "cpu":
-        yield "the jobs use no GPU: if the nodes have GPUs, set slurm.gpus_per_node"
+    if (
+        slurm
+        and not gpus.count_per_node(slurm)
+        and to_submit[0].compute.device == "cpu"
+    ):
+        yield (
+            "the jobs use no GPU: if the nodes have GPUs, set slurm.gpus_per_node, or "
+            + gpus.WITHOUT_REQUEST
+        )
     running = sum(map(len, split_alternatives(to_submit)))
     if running < len(to_submit):
         yield f"about {running} of these trials will run; the others have weaker forms"
@@ -231,6 +239,7 @@ def check_sizes(submission: Submission) -> list[str]:
     ]
     system.check_node_counts(jobs)
     warnings = list(check_gpu_request(unfinished, submission.machine))
+    warnings += _check_gpu_allocation(unfinished, submission.machine)
     if not any(trial.may_be_omitted for trial in unfinished):
         return warnings
     if available := system.memory_per_node(jobs):
@@ -240,7 +249,8 @@ def check_sizes(submission: Submission) -> list[str]:
             if submission.machine.slurm is None:
                 raise
             raise ConfigError(
-                f"{error}; if the nodes have more memory, request it in slurm.options"
+                f"{error}; if the nodes have more memory, request it in slurm.options, "
+                "or raise slurm.cores_per_rank where memory is limited per CPU"
             ) from None
     return [*warnings, *forecast_omissions(study.trials, submission.machine, available)]
 
@@ -363,8 +373,8 @@ def _submit_group(
         response = _submit_group(submission, plain, folder, record)
         if response.job:
             printing.print_stderr(
-                f"dsgd-bench: {system.name} refused the request for all memory of the "
-                f"nodes, so the job {response.job} gets the site's default"
+                f"dsgd-bench: {system.name} refused the request for the nodes' "
+                f"memory, so the job {response.job} gets the site's default"
             )
     return response
 
@@ -507,17 +517,35 @@ def _remove_job_folder(folder: Path) -> None:
     shutil.rmtree(folder, ignore_errors=True)
 
 
+def _check_gpu_allocation(trials: Sequence[Trial], machine: Machine) -> Iterator[str]:
+    """Warn if Slurm cannot allocate the requested GPUs, or no trial would use them."""
+    slurm = machine.slurm
+    if not (slurm and trials and gpus.count_per_node(slurm)):
+        return
+    if slurm.gpus_per_node and partitions.SlurmCluster().lacks_gpu_resource:
+        yield (
+            "this Slurm does not allocate GPUs (GresTypes), so the jobs request none: "
+            "make sure that slurm.partition or slurm.constraint selects nodes with GPUs"
+        )
+    # A benchmark selects the GPUs itself, or says why it cannot.
+    if all(trial.compute.device == "cpu" and not trial.benchmark for trial in trials):
+        yield (
+            "the machine file requests GPUs, but the study computes on CPUs: add --set "
+            "compute.device=cuda, or remove the request"
+        )
+
+
 def check_gpu_request(trials: Sequence[Trial], machine: Machine) -> Iterator[str]:
     """Warn if `trials` would leave GPUs idle, or lack the cores for staged windows."""
     slurm = machine.slurm
     on_gpus = [trial for trial in trials if trial.compute.device == "cuda"]
     if not (slurm and on_gpus):
         return
-    if slurm.ranks_per_node < slurm.gpus_per_node:
+    requested = gpus.count_per_node(slurm)
+    if slurm.ranks_per_node < requested:
         yield (
             f"each rank uses one GPU, so the jobs use at most {slurm.ranks_per_node} "
-            f"of a node's {slurm.gpus_per_node} GPUs: set slurm.ranks_per_node = "
-            f"{slurm.gpus_per_node}"
+            f"of a node's {requested} GPUs: set slurm.ranks_per_node = {requested}"
         )
     cores = slurm.cores_per_rank or machine.threads_per_rank
     if cores < AVERAGING_CORES and any(

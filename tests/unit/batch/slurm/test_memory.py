@@ -163,3 +163,48 @@ def test_submit_names_the_forms_that_a_site_file_loses(site, capsys, name):
     text = re.sub(r"ranks_per_node = \d+", f"ranks_per_node = {advised}", text)
     Path("mine.toml").write_text(text)
     assert "omitted" not in preview(capsys, *words).err
+
+
+@pytest.mark.parametrize(
+    ("cluster", "partition", "requests"),
+    [
+        ("", "DefMemPerCPU=2000 MaxMemPerNode=200000", ["--mem=200000"]),
+        ("", "DefMemPerCPU=2000 MaxMemPerNode=256000", ["--mem=0"]),
+        ("", "DefMemPerCPU=2000 MaxMemPerCPU=3000", ["--mem-per-cpu=3000"]),
+        ("", "DefMemPerCPU=2000 MaxMemPerCPU=9000", ["--mem-per-cpu=4000"]),
+        ("", "DefMemPerCPU=2000 MaxMemPerCPU=2000", []),
+        ("", "DefMemPerNode=192000 MaxMemPerCPU=3000", []),
+        ("", "MaxMemPerNode=200000", ["--mem=200000"]),
+        ("MaxMemPerNode = 9000", "MaxMemPerNode=UNLIMITED", ["--mem=9000"]),
+        ("MaxMemPerCPU = 1000", "MaxMemPerNode=200000", ["--mem=200000"]),
+        ("DefMemPerCPU = 500\nMaxMemPerCPU = 1000", "TotalNodes=0", []),
+    ],
+)
+def test_the_added_request_is_within_the_limit(
+    site, capsys, cluster, partition, requests
+):
+    site(cluster, partition)
+    script = preview(capsys, "study.toml", "--machine=machine.toml").out
+    assert re.findall(r"^#SBATCH (--mem.*)", script, re.M) == requests
+
+
+@pytest.mark.parametrize(
+    ("limit", "option", "error"),
+    [
+        ("MaxMemPerNode=9000", "--mem=9000", ""),
+        ("MaxMemPerNode=9000", "--mem-per-gpu=1G", ""),
+        ("MaxMemPerNode=9000", "--mem=0", "256000 MiB"),
+        ("MaxMemPerNode=9000", "--mem-per-cpu=5000", "10000 MiB"),
+        ("MaxMemPerCPU=1000", "--mem=60G", ""),  # Slurm adds CPUs
+        ("MaxMemPerCPU=1000", "--mem=70G", "allows 64000"),
+        ("MaxTime=01:00:00", "--hold", ""),
+        ("MaxTime=00:30:00", "--hold", "allows 30 minutes"),
+        ("MaxTime=00:30:00", "--time-min=20", ""),
+        ("MinNodes=2", "--hold", "allows 2 to 8 nodes"),
+    ],
+)
+def test_a_job_that_would_never_run_is_not_queued(site, capsys, limit, option, error):
+    slurm = site(partition=limit)
+    Path("machine.toml").write_text(MACHINE + f'options = ["{option}"]')
+    assert (slurm.submit(), slurm.sbatch_calls()) == ((2, 0) if error else (0, 1))
+    assert error in capsys.readouterr().err

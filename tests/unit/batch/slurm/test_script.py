@@ -95,7 +95,7 @@ def test_all_slurm_settings_appear_in_the_script(submit_folder, template):
             restarts = 5
             modules = ["gcc/13", "mpi"]
             preamble = ["ulimit -s unlimited", "export A='b c'"]
-            options = ["--mem=0", "--dependency=afterok:12"]
+            options = ["--mem=0", "--dependency=afterok:12", "--exclude=node[05,07]"]
             """,
         ),
     )
@@ -111,6 +111,7 @@ def test_all_slurm_settings_appear_in_the_script(submit_folder, template):
     assert options["--output"].endswith("/slurm-%A_%a.out")
     assert {"--exclusive", "--requeue"} <= set(options)
     assert options["--mem"] == "0"
+    assert options["--exclude"] == "node[05,07]"
     assert options["--kill-on-invalid-dep"] == "yes"
     assert options["--cpus-per-task"] == "1"  # equals the thread count
     assert ("\nmodule purge\n" in text) == (template != "cray.sbatch.j2")

@@ -1,0 +1,77 @@
+"""The GPUs that a machine file requests from Slurm, in any of sbatch's spellings."""
+
+import os
+import re
+from pathlib import Path
+
+from dsgd_bench.batch.slurm import options
+from dsgd_bench.io import files
+from dsgd_bench.spec.batch import SlurmSpec
+
+PER_NODE_OPTIONS = ("--gpus-per-node", "--gres")
+PER_TASK_OPTIONS = ("--gpus-per-task", "--tres-per-task")
+OTHER_OPTIONS = ("--gpus", "--gpus-per-socket", "--ntasks-per-gpu")
+"""Options that request GPUs, but leave their number on a node open."""
+
+WITHOUT_REQUEST = "add --set compute.device=cuda if the site takes no request for GPUs"
+
+_GPU_RESOURCE = re.compile(r"(gres[/:])?gpu([:=]|$)")
+_PARENT_TEMPLATE = re.compile(r"""{%-?\s*extends\s+["'](.+?)["']""")
+
+
+def count_per_node(spec: SlurmSpec) -> int:
+    """Return the GPUs requested for a node; one per rank if the request is open."""
+    directives = _collect_directives(spec)
+    if per_node := _count(directives, PER_NODE_OPTIONS) or spec.gpus_per_node:
+        return per_node
+    if per_task := _count(directives, PER_TASK_OPTIONS):
+        return per_task * spec.ranks_per_node
+    return spec.ranks_per_node if _count(directives, OTHER_OPTIONS) else 0
+
+
+def has_own_request(spec: SlurmSpec) -> bool:
+    """Return whether an option replaces the request of ``slurm.gpus_per_node``."""
+    return _count(_collect_directives(spec), PER_NODE_OPTIONS) > 0
+
+
+def _collect_directives(spec: SlurmSpec) -> str:
+    """Return the user's options as ``#SBATCH`` lines, of which the last one counts."""
+    lines = []
+    if not spec.gpus_per_node:
+        for name in (*PER_NODE_OPTIONS, *PER_TASK_OPTIONS, *OTHER_OPTIONS):
+            if value := os.environ.get(options.name_variable(name)):
+                lines.append(f"#SBATCH {name}={value}")
+    lines += _read_fixed_directives(spec)
+    lines += [f"#SBATCH {option}" for option in spec.options]
+    return "\n".join(lines)
+
+
+def _read_fixed_directives(spec: SlurmSpec) -> list[str]:
+    """Return the ``#SBATCH`` lines that a template and its parents give every job."""
+    unread = {path.name: path for path in (*spec.templates, Path(spec.template))}
+    name = Path(spec.template).name
+    lines = []
+    while name in unread:
+        text = files.read_text(unread.pop(name))
+        text = re.sub(r"{#.*?#}", "", text, flags=re.DOTALL)
+        open_conditions = 0
+        for line in text.splitlines():
+            if line.startswith("#SBATCH") and "{" not in line and not open_conditions:
+                lines.append(line)
+            open_conditions += len(re.findall(r"{%-?\s*if\b", line))
+            open_conditions -= len(re.findall(r"{%-?\s*endif\b", line))
+        parent = _PARENT_TEMPLATE.search(text)
+        name = parent[1] if parent else ""
+    return lines
+
+
+def _count(directives: str, names: tuple[str, ...]) -> int:
+    """Add up the GPUs in values such as ``a100:2`` or ``gpu:a100:2,nvme:100``."""
+    total = 0
+    for name in names:
+        value = options.find_value(directives, name, "-G" if name == "--gpus" else "")
+        for entry in filter(None, value.split(",")):
+            if "gpu" in name or _GPU_RESOURCE.match(entry):
+                number = re.search(r"(?:^|[:=])([0-9]{1,9})$", entry)
+                total += int(number[1]) if number else 1
+    return total
