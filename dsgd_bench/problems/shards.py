@@ -156,6 +156,12 @@ class Batches:
         return order
 
 
+def clear_caches() -> None:
+    """Free the permutations and shards that are kept for other ranks of a trial."""
+    _shared_permutation.cache_clear()
+    _cached_shards.cache_clear()
+
+
 @lru_cache(maxsize=4)  # shared by thousands of simulated ranks in one process
 def _shared_permutation(samples: int, seed: int, epoch: int) -> Indices:
     """Return the read-only permutation of all samples for one epoch."""

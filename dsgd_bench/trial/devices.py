@@ -13,6 +13,7 @@ from dsgd_bench.arrays import Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import garbage
+from dsgd_bench.problems import shards
 from dsgd_bench.spec.machine import GpuSpec
 from dsgd_bench.spec.trial import ComputeSpec
 
@@ -61,6 +62,7 @@ def free_cached_memory(device: Device) -> None:
 
 def release_trial_memory(compute: ComputeSpec) -> None:
     """Return the memory of an ended trial, so that the next finds as much available."""
+    shards.clear_caches()
     gc.collect()
     if compute.device != "cpu":
         from dsgd_bench.arrays import cuda

@@ -24,8 +24,8 @@ def worker_batches(trial: Trial, problem: Problem, rank: int, size: int) -> Batc
     """Return the mini-batches of one of `size` workers and servers."""
     spec, shards = trial.algorithm, trial.problem.shards
     workers = size - ALGORITHMS[spec.kind].servers(spec.settings, size)
-    # The samples of a benchmark's size say nothing about another model or batch.
-    is_modified = bool(trial.benchmark and trial.benchmark.modified)
+    # A benchmark's samples say nothing about another model, and can be very many.
+    reads_samples = trial.problem.kind not in ("message", "synthetic")
     return Batches(
         problem,
         ranks=workers,
@@ -35,7 +35,7 @@ def worker_batches(trial: Trial, problem: Problem, rank: int, size: int) -> Batc
         alpha=shards.alpha,
         seed=trial.seed,
         accumulation=trial.compute.accumulation,
-        is_nominal=is_modified and trial.problem.kind == "message",
+        is_nominal=trial.benchmark is not None and not reads_samples,
     )
 
 

@@ -23,7 +23,9 @@ import torch
 from dsgd_bench.pytorch import Workload
 
 def make():
-    data = torch.utils.data.TensorDataset(torch.randn(64, 128), torch.arange(64))
+    samples = 10_000  # so that the census counts their permutation
+    labels = torch.randint(128, [samples])
+    data = torch.utils.data.TensorDataset(torch.randn(samples, 128), labels)
     model = torch.nn.Linear(128, 128)
     return Workload(model, data, loss=torch.nn.functional.cross_entropy)
 """
@@ -65,7 +67,13 @@ def test_every_form_of_the_benchmark_gives_back_all(device, transport, tmp_path)
         counts = dict(map(json.loads, lines))
         assert {trial.split()[0] for trial in counts} == {form.kind for form in FORMS}
         expected = next(iter(counts.values())) | {"parameters": 0, "host arrays": 0}
-        assert counts == dict.fromkeys(counts, expected)
+        awaits_nccl = device == "cuda"
+        for trial, held in counts.items():
+            if awaits_nccl and trial.startswith("allreduce"):
+                # The job keeps NCCL's communicator and log for its further trials.
+                expected |= {name: held[name] for name in ("threads", "files")}
+                awaits_nccl = False
+            assert held == expected, trial
 
 
 @pytest.mark.parametrize("device", ["cpu", "cuda"])

@@ -21,7 +21,8 @@ run_trial = inside_job._run_trial_on_ranks
 
 
 def run_and_count(fabric, job, *arguments):
-    tracemalloc.start()
+    if (folder / f"census-{fabric.rank}").exists():  # the first trial imports a lot
+        tracemalloc.start()
     result = run_trial(fabric, job, *arguments)
     record = describe_trial(job.trial), census.count_resources(MODEL_BYTES)
     tracemalloc.stop()
