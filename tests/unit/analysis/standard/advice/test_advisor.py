@@ -78,15 +78,16 @@ def test_a_transfer_that_accumulation_hides_is_not_free_without_it(kind, speed):
     assert standing.ranked[0].accumulation == 40
 
 
-@pytest.mark.parametrize("rate", [750, 1400])
-def test_colocated_odsgd_is_advised_with_adam(rate):
-    configs = runs("allreduce", 700, max_batch=1), runs(COLOCATED, rate, max_batch=1)
+@pytest.mark.parametrize(("kind", "winner"), [(COLOCATED, "odsgd"), ("", "allreduce")])
+def test_only_forms_that_take_adam_are_advised_for_large(kind, winner):
+    configs = runs("allreduce", 700, max_batch=1), runs(kind, 1400, max_batch=1)
     groups = group_runs([run for config in configs for run in config])
     measured = arrange_results(compare_configs(groups), (), assess_config)
     target = TARGET._replace(optimizer=TARGETS["large"].optimizer, max_batch=1)
     with_adam = advisor.advise(measured, {}, Assumptions(target))
     (standing,) = with_adam.standings.values()
-    assert (standing.winner, standing.withheld) == ("odsgd", None)
+    assert standing.winner == winner
+    assert bool(standing.withheld) == (winner == "allreduce")
 
 
 def test_damage_in_a_confirming_trial_unranks_its_row():

@@ -159,6 +159,7 @@ def test_more_resources_never_lengthen_the_answer(seed):
         values |= change
         after = predictor.answer(Conditions(**values), [before.answer])
         assert after.baseline.cost < NOISE * before.baseline.cost, values
+        # The advice follows the expected time, so its own cautious cost may rise.
         least = min(each.cost for each in (after.baseline, *after.ranked))
         assert least < NOISE * before.recommended.cost, values
         promised = before.recommended.seconds.value
