@@ -45,7 +45,8 @@ def _simulation_rules(trial: Trial) -> Iterator[tuple[object, str]]:
         network.model == "flows"
         and not network.inter_node.bandwidth
         and network.topology.kind != "switch",
-        "network.topology needs the NIC bandwidth: set network.inter_node.bandwidth",
+        "network.topology needs the NIC bandwidth: set network.inter_node.bandwidth "
+        "or network.preset",
     )
     yield (
         network.update.busy_rate and not network.update.rate,
@@ -124,11 +125,13 @@ def _nic_rules(trial: Trial) -> Iterator[tuple[object, str]]:
     )
     yield (
         network.rates and not network.inter_node.bandwidth,
-        "network.rates needs the NIC bandwidth: set network.inter_node.bandwidth",
+        "network.rates needs the NIC bandwidth: set network.inter_node.bandwidth "
+        "or network.preset",
     )
     yield (
         network.cpu_rate and not network.inter_node.bandwidth,
-        "network.cpu_rate needs the NIC bandwidth: set network.inter_node.bandwidth",
+        "network.cpu_rate needs the NIC bandwidth: set network.inter_node.bandwidth "
+        "or network.preset",
     )
     yield (
         network.staging.host_rate and not network.staging.bandwidth,

@@ -10,6 +10,7 @@ from dsgd_bench.analysis.standard.advice.deployment import Deployment, Scope
 from dsgd_bench.analysis.standard.advice.grid import ResultGrid
 from dsgd_bench.analysis.standard.advice.options import Option
 from dsgd_bench.analysis.standard.advice.rows import UNDISTURBED, JobSize, Situation
+from dsgd_bench.analysis.standard.diagnosis.findings import Fault
 from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve
 from dsgd_bench.analysis.standard.hours.step_model import StepModel
 from dsgd_bench.config.standard.benchmark_forms import BASELINE, AlgorithmForm
@@ -26,8 +27,9 @@ def use_one_node(
 ) -> Iterator[Option]:
     """Yield all-reduce on one node, or on one rank if no job has several nodes.
 
-    It avoids a slowdown of particular ranks. Without trials of its own, it has the
-    gradient and the update of the larger job's fastest node.
+    It avoids a slowdown of particular ranks. Without trials of its own, or if they may
+    have run on a slow host, it has the gradient and the update of the larger job's
+    fastest node.
     """
     size = situation.size
     has_network = any(other.nodes > 1 for other in grid.sizes)
@@ -35,12 +37,20 @@ def use_one_node(
     if size.ranks <= single.ranks or not forms[situation]:
         return
     row = "one node" if has_network else "one rank"
-    deployment = Deployment(Scope.ONE_NODE, single)
+    slow = cluster.round_to_units(cluster.find_affected(Fault.SLOW_RANK))
+    excluded = tuple(sorted(slow)) if len(slow) < size.ranks else ()
+    deployment = Deployment(
+        Scope.ONE_NODE,
+        single,
+        excluded_ranks=excluded,
+        excluded_hosts=cluster.list_hosts(excluded),
+    )
     settings = grid.find_trial(situation).factors
     is_avoidable = settings["slowdown.kind"] == "none" or settings["slowdown.ranks"]
     condition = UNDISTURBED if is_avoidable else situation.condition
 
-    if measured := select_baseline(forms.get(Situation(condition, single), ())):
+    measured = select_baseline(forms.get(Situation(condition, single), ()))
+    if measured and not excluded:
         for option in measured:
             form = option.form._replace(row=row, name=MEASURED)
             yield Option(form, option.curve, option.measured, deployment)

@@ -9,7 +9,7 @@ from msgspec import structs
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.standard.advice.rows import JobSize
-from dsgd_bench.analysis.standard.diagnosis.findings import Diagnosis, Finding
+from dsgd_bench.analysis.standard.diagnosis.findings import Diagnosis, Fault, Finding
 from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve
 from dsgd_bench.analysis.standard.hours.cluster_state import (
     ClusterState,
@@ -56,6 +56,18 @@ class Cluster:
             node = hosts[rank] if has_hosts else rank // size.ranks_per_node
             by_node.setdefault(node, []).append(rank)
         return list(by_node.values())
+
+    def find_affected(self, fault: Fault) -> frozenset[int]:
+        """Return the ranks that have a kind of fault."""
+        ranks = [finding.ranks for finding in self.faults if finding.fault is fault]
+        return frozenset().union(*ranks)
+
+    def list_hosts(self, ranks: Iterable[int]) -> tuple[str, ...]:
+        """Return the hosts of `ranks`; none if the units are the ranks of one node."""
+        if self.size.nodes <= 1:
+            return ()
+        hosts = [self.diagnosis.hosts[rank] for rank in sorted(ranks)]
+        return tuple(dict.fromkeys(hosts))
 
     def round_to_units(self, ranks: Iterable[int]) -> frozenset[int]:
         """Return all ranks of the units that have any of `ranks`."""

@@ -21,7 +21,7 @@ class FaultCost(NamedTuple):
     as_it_is : tuple of GridEntry
         All-reduce and the best algorithm, without any remedy.
     repaired : GridEntry or None
-        The best algorithm if all hosts were healthy; None if no host is at fault.
+        The best algorithm on healthy hosts in one rack; None if that changes no speed.
     remedies : mapping
         The best algorithm with each remedy that applies, even if that does not pay.
     """

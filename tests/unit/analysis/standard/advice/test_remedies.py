@@ -63,6 +63,41 @@ def test_a_slow_host_has_a_cost_and_two_remedies(report_on):
     )
     assert launch_lines(report) == [["sbatch", "--exclude=node3", "--nodes=3", "..."]]
     assert "BalancedSampler" in report.brief()
+    assert "# Not the advice" in report.brief()
+
+
+@pytest.mark.parametrize("paces", [(9, 1), (9, 9, 1)])
+@pytest.mark.parametrize("is_swept", [False, True])
+def test_one_node_is_a_healthy_one(monkeypatch, paces, is_swept):
+    nodes = len(paces)
+    diagnosis = with_slow_ranks(*paces, hosts=HOSTS[:nodes])
+    configs = [marked_runs("sgp", [nodes / 9 * RANK_RATE] * 3, nodes=nodes)]
+    if is_swept:
+        configs.append(marked_runs("allreduce", [RANK_RATE / 9] * 3, nodes=1))
+    by_nodes = {1: Diagnosis(), nodes: diagnosis}
+    monkeypatch.setattr(advisor, "diagnose", lambda runs: by_nodes[runs[0].trial.nodes])
+    report = report_of(*configs)
+    advised = report.studies[0].main_standing.leaders[0]
+    assert advised.rate == pytest.approx(RANK_RATE)
+    assert advised.deployment.excluded_hosts == HOSTS[: nodes - 1]
+    assert "--nodes=1" in launch_lines(report)[0]
+    assert "# Not the advice" not in report.brief()
+
+
+def test_the_recommend_command_leaves_out_the_excluded_host(report_on):
+    finding = Finding(Fault.SLOW_LINK, ("node2",), (1,), 100.0)
+    diagnosis = Diagnosis(HOSTS, (finding,), ring_rate=1e7, healthy_rate=1e9)
+    runs = marked_runs(BLOCKING, [rate_of(4, 50)] * 3, max_batch=None)
+    assert "recommend --nodes=3 " in report_on(diagnosis, runs).brief()
+
+
+def test_an_uplink_has_a_cost_even_in_the_best_order(report_on):
+    finding = Finding(
+        Fault.SHARED_UPLINK, (), (0, 1, 2, 3), 4.0, (HOSTS[:2], HOSTS[2:])
+    )
+    diagnosis = Diagnosis(HOSTS, (finding,), (), 1e9, 1e9, link_rate=4e9)
+    report = report_on(diagnosis, marked_runs(BLOCKING, [rate_of(4, 0.2)] * 3))
+    assert list_rates(report)["repair"] == pytest.approx(rate_of(4, 0.05))
 
 
 @pytest.mark.parametrize("kind", ["allreduce", "osgp", "sgp"])
