@@ -7,7 +7,6 @@ from functools import partial
 
 import torch
 
-from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer
 from dsgd_bench.pytorch.job import world
 from tests.integration.torch.ranks import census, gpus
@@ -16,8 +15,9 @@ WIDTH = 128
 MODEL_BYTES = 4 * WIDTH**2
 
 VARIANTS = [
-    *((x.kind, dict(x.settings)) for x in FORMS if x.row != "allreduce"),
-    ("allreduce", {}),
+    *((kind, {}) for kind in ("adpsgd", "adpsgd-shared", "dasgd", "sgp", "osgp")),
+    ("odsgd", {"warmup": 0}),
+    ("odsgd-colocated", {"warmup": 0}),
     ("allreduce", {"overlap_backward": True}),
     ("allreduce", {"overlap_backward": True, "communication_dtype": "bfloat16"}),
     ("allreduce", {"is_balanced": True}),
