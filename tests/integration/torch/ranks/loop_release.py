@@ -7,7 +7,7 @@ from functools import partial
 
 import torch
 
-from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer
+from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer, get_rank
 from dsgd_bench.pytorch.job import world
 from tests.integration.torch.ranks import census, gpus
 
@@ -29,8 +29,8 @@ VARIANTS = [
 
 def train(model, inner, kind, *, is_balanced=False, is_traced=False, **options):
     """Run one block of about three steps."""
-    samples = torch.randn(24, WIDTH)
-    batches = torch.arange(12).split(4)
+    samples = torch.eye(24, WIDTH)
+    batches = torch.arange(get_rank(), 24, 2).split(4)
     if is_balanced:
         batches = options["sampler"] = BalancedSampler(samples, batch_size=4)
     with tempfile.TemporaryDirectory() as folder:
