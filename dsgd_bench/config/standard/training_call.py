@@ -24,13 +24,6 @@ def can_halve_messages(form: AlgorithmForm) -> bool:
     return not ALGORITHMS[form.kind].why_not_sixteen_bit(form.settings)
 
 
-def accepts_adam(form: AlgorithmForm) -> bool:
-    """Return whether a form can train with Adam; a plug-in is assumed to."""
-    return (
-        form.kind not in list(ALGORITHMS) or ALGORITHMS[form.kind].optimizers == "any"
-    )
-
-
 def format_training_call(
     form: AlgorithmForm,
     batch: int,

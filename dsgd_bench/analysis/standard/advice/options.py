@@ -11,7 +11,6 @@ from dsgd_bench.analysis.standard.hours import law
 from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve, CurvePoint
 from dsgd_bench.analysis.standard.hours.targets import Target
 from dsgd_bench.config.standard.benchmark_forms import AlgorithmForm
-from dsgd_bench.config.standard.training_call import accepts_adam
 
 
 @dataclass(frozen=True)
@@ -26,6 +25,8 @@ class Option:
         Ratio of hours by which it must beat the other options of its row.
     is_verified : bool
         False for an added algorithm whose staleness no trial has measured.
+    needs_sgd : bool
+        Whether its update rule allows no other optimizer.
     """
 
     form: AlgorithmForm
@@ -34,6 +35,7 @@ class Option:
     deployment: Deployment = AS_MEASURED
     handicap: float = 1.0
     is_verified: bool = True
+    needs_sgd: bool = False
 
     def derive(
         self, form: AlgorithmForm, curve: BatchCurve, deployment: Deployment
@@ -46,7 +48,7 @@ class Option:
 
     def find_objection(self, target: Target) -> Objection | None:
         """Return the reason why it cannot be advised, if there is one."""
-        if target.uses_adam and not accepts_adam(self.form):
+        if target.uses_adam and self.needs_sgd:
             return Objection.NEEDS_SGD
         return None if self.is_verified else Objection.UNVERIFIED
 

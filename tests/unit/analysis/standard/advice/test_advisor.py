@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 import dsgd_bench as db
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.standard.advice import advisor, sensitivity
@@ -78,9 +79,15 @@ def test_a_transfer_that_accumulation_hides_is_not_free_without_it(kind, speed):
     assert standing.ranked[0].accumulation == 40
 
 
-@pytest.mark.parametrize(("kind", "winner"), [(COLOCATED, "odsgd"), ("", "allreduce")])
+@pytest.mark.parametrize(
+    ("kind", "winner"), [("odsgd-colocated", "odsgd"), ("qgm", "allreduce")]
+)
 def test_only_forms_that_take_adam_are_advised_for_large(kind, winner):
-    configs = runs("allreduce", 700, max_batch=1), runs(kind, 1400, max_batch=1)
+    rival = [
+        replace(x, trial=replace(x.trial, facts=ALGORITHMS[kind]))
+        for x in runs(COLOCATED, 1400, max_batch=1)
+    ]
+    configs = runs("allreduce", 700, max_batch=1), rival
     groups = group_runs([run for config in configs for run in config])
     measured = arrange_results(compare_configs(groups), (), assess_config)
     target = TARGET._replace(optimizer=TARGETS["large"].optimizer, max_batch=1)
