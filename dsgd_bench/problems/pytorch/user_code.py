@@ -1,5 +1,6 @@
 """One-line error messages for failures in a workload's code."""
 
+import re
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -9,6 +10,12 @@ import torch
 
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
+
+_MISSING_GPU = re.compile(
+    r"not compiled with CUDA|no NVIDIA driver|No (CUDA|HIP) GPUs"
+    r"|deserialize object on a CUDA device"
+)
+"""PyTorch's messages for code that uses a GPU on a host without one."""
 
 
 class UserCode:
@@ -38,4 +45,9 @@ class UserCode:
             place = f" at {Path(self._file).name}, line {lines[-1]}" if lines else ""
             cause = loader.describe_exception(error)
             fault = f"fails{place} while {activity()} ({cause})"
+            if _MISSING_GPU.search(str(error)):
+                remedy = (
+                    "create or load the model and the data on the CPU, without .cuda() "
+                    'or "cuda"; each rank moves them to its own GPU'
+                )
             raise self.error(fault, remedy) from error

@@ -395,3 +395,14 @@ def test_the_template_reaches_a_metric_on_mpi(tmp_path, monkeypatch):
     run = summarize(trace)
     assert run.trial.target == "accuracy ≥ 0.5"
     assert run.quality.metric == run.quality.accuracy
+
+
+@pytest.mark.parametrize(
+    "cause", ["Torch not compiled with CUDA enabled", "Found no NVIDIA driver"]
+)
+def test_a_workload_that_uses_a_missing_gpu_is_told_to_use_the_cpu(cause):
+    from dsgd_bench.problems.pytorch.user_code import UserCode
+
+    building = UserCode("make", "mine.py").running(lambda: "building the workload")
+    with pytest.raises(ConfigError, match=r"on the CPU, without \.cuda"), building:
+        raise RuntimeError(cause)
