@@ -254,7 +254,10 @@ def _set_added(namespace: argparse.Namespace, added: list[Any]) -> None:
 def _parse_values(option: Shorthand, text: str) -> list[Any]:
     if not text.strip():
         raise ConfigError(f"the value is empty: give {option.metavar}")
-    if not option.sweeps:
+    # No model has under 1,000 parameters, whereas 128,256,512 is a list of batches.
+    counts_parameters = option.parse is model_size.parse_parameters
+    is_one_count = counts_parameters and model_size.GROUPED_COUNT.fullmatch(text)
+    if is_one_count or not option.sweeps:
         return [option.parse(text)]
     if re.search(r"\d,0\d\d|^0,\d", text):
         raise ConfigError(

@@ -16,6 +16,9 @@ PRECISION_ALIASES = {"bf16": "bfloat16", "float16": "fp16", "float32": "fp32"}
 
 DEFAULT_PRECISION: Precision = "bfloat16"
 
+GROUPED_COUNT = re.compile(r"[1-9]\d{0,2}(,\d{3}){2,}")
+"""A count such as 124,439,808, none of whose commas can be a decimal mark."""
+
 COUNT_UNITS = {"k": 10**3, "m": 10**6, "b": 10**9, "t": 10**12}
 """Parameters or tokens per unit, keyed by the lowercase suffix."""
 
@@ -161,6 +164,8 @@ def reject_thousands_point(text: str) -> None:
 
 def _parse_count(text: str) -> float:
     reject_thousands_point(text)
+    if GROUPED_COUNT.fullmatch(text):
+        return float(text.replace(",", ""))
     unit = COUNT_UNITS.get(text[-1:].lower(), 1)
     try:
         return float(text[:-1] if unit > 1 else text) * unit

@@ -129,8 +129,6 @@ def _count_type(parse: Callable[[str], int]) -> Callable[[str], int]:
     """Return the argument type of a count such as "7B"."""
 
     def convert(text: str) -> int:
-        if re.fullmatch(r"\d{1,3}(,\d{3}){2,}", text):  # one comma may be a decimal one
-            text = text.replace(",", "")
         try:
             return parse(text)
         except ConfigError as error:
