@@ -78,6 +78,19 @@ def with_gpus_per_node(machine: "Machine", count: int) -> "Machine":
     return structs.replace(machine, slurm=slurm, ranks_per_node=count)
 
 
+def check_requested_gpus(machine: "Machine", count: int) -> None:
+    """Raise a `ConfigError` if a job would request other than `count` GPUs per node."""
+    from dsgd_bench.batch.slurm import gpus
+
+    requested = gpus.count_own_request(machine.slurm) if machine.slurm else 0
+    if requested and requested != count:
+        raise ConfigError(
+            f"--gpus-per-node is {count}, but slurm.options or the template requests "
+            f"{requested} per node with an option such as --gres: change that request, "
+            "or remove --gpus-per-node and set slurm.ranks_per_node"
+        )
+
+
 def check_job_nodes(count: int | None, node_sizes: Sequence[int]) -> None:
     """Raise a `ConfigError` unless every node of a running job has `count` ranks."""
     for size in node_sizes:

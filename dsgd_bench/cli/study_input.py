@@ -55,6 +55,8 @@ def read_machine(arguments: argparse.Namespace) -> Machine:
     machine = config.read_machine(machine_file) if machine_file else Machine()
     if gpus := getattr(arguments, "node_gpus", None):
         machine = node_options.with_gpus_per_node(machine, gpus)
+        if arguments.nodes_of == "machine":
+            node_options.check_requested_gpus(machine, gpus)
     transport = getattr(arguments, "transport", None)
     return structs.replace(machine, transport=transport) if transport else machine
 

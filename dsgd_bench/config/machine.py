@@ -1,5 +1,6 @@
 """Parsing and validation of TOML machine files into `Machine` records."""
 
+import re
 from os import PathLike
 from pathlib import Path
 
@@ -13,6 +14,9 @@ from dsgd_bench.io import user_text
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.machine import Machine
+
+SBATCH_KEYS = ("gres", "gpus_per_task", "mem", "mem_per_cpu", "exclude", "reservation")
+"""Common options of sbatch that have no key in ``[slurm]``."""
 
 
 def read_machine(path: str | PathLike[str]) -> Machine:
@@ -66,6 +70,26 @@ def _check_slurm_table(slurm: object) -> None:
             "slurm.partition takes one name, and slurm.partitions a positive number of "
             "nodes for each name: write partitions = { small = 2, large = 64 }"
         )
+    _check_sbatch_spellings(slurm)
+
+
+def _check_sbatch_spellings(slurm: Table) -> None:
+    """Say how to write a request that was copied from a site's job script."""
+    for key, value in slurm.items():
+        is_typed = key == "gpus_per_node" and isinstance(value, str) and ":" in value
+        if is_typed or key.replace("-", "_") in SBATCH_KEYS:
+            option = f"--{key.replace('_', '-')}={value}"
+            raise ConfigError(
+                f"slurm.{key} cannot make this request: remove the key, and add "
+                f"{option!r:.80} to the list slurm.options"
+            )
+    options = slurm.get("options")
+    for option in options if isinstance(options, list) else ():
+        if re.match(r"#SBATCH|-[A-Za-z]|--[a-z-]+ ", str(option)):
+            raise ConfigError(
+                f"slurm.options has {option!r:.80}: write each item as the option's "
+                'long name, with = before its value, as in "--gres=gpu:a100:4"'
+            )
 
 
 def _check_env_names(machine: Machine) -> None:

@@ -34,6 +34,13 @@ def has_own_request(spec: SlurmSpec) -> bool:
     return _count(_collect_directives(spec), PER_NODE_OPTIONS) > 0
 
 
+def count_own_request(spec: SlurmSpec) -> int:
+    """Return the GPUs that the user's options fix for a node; 0 if they fix none."""
+    directives = _collect_directives(spec)
+    per_task = _count(directives, PER_TASK_OPTIONS)
+    return _count(directives, PER_NODE_OPTIONS) or per_task * spec.ranks_per_node
+
+
 def _collect_directives(spec: SlurmSpec) -> str:
     """Return the user's options as ``#SBATCH`` lines, of which the last one counts."""
     lines = []

@@ -17,7 +17,7 @@ from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
 from dsgd_bench.batch.slurm import gpus, partitions
 from dsgd_bench.config import naming, nodes
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.config.standard.benchmark_forms import split_alternatives
+from dsgd_bench.config.standard.benchmark_forms import identify_job, split_alternatives
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.phrases import inflect
@@ -25,7 +25,7 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import AVERAGING_CORES
-from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, plan
 from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.standard.failed_forms import identify_form
@@ -270,7 +270,7 @@ def _group_by_size(
         running = set(map(id, main + pilots))
         times = [cost.seconds for cost in members if id(cost.trial) in running]
         estimates = [seconds for seconds in times if seconds is not None]
-        added = rounds.estimate_seconds((cost.trial, cost.seconds) for cost in members)
+        added = _estimate_confirmations(submission.study, members)
         groups.append(
             TrialGroup(
                 trials=tuple(cost.trial for cost in members),
@@ -283,6 +283,25 @@ def _group_by_size(
             )
         )
     return groups
+
+
+def _estimate_confirmations(study: Study, members: Sequence[plan.TrialCost]) -> float:
+    """Return the seconds for a job's confirming trials, also of finished conditions."""
+    open_jobs, conditions = set(), set()
+    for trial in (cost.trial for cost in members):
+        if rounds.may_be_confirmed(trial) and trial.compute.accumulation == 1:
+            job = identify_job(trial)
+            open_jobs.add(job)
+            conditions.add((job, trial.slowdown))
+    finished = []
+    for trial in study.trials if open_jobs else ():
+        job = identify_job(trial)
+        if job in open_jobs and (job, trial.slowdown) not in conditions:
+            finished.append(trial)
+    costs = list(members)
+    if finished:
+        costs += plan.estimate_costs(structs.replace(study, trials=tuple(finished)))
+    return rounds.estimate_seconds((cost.trial, cost.seconds) for cost in costs)
 
 
 def _trials_in_state(
@@ -536,7 +555,7 @@ def _check_gpu_allocation(trials: Sequence[Trial], machine: Machine) -> Iterator
 
 
 def check_gpu_request(trials: Sequence[Trial], machine: Machine) -> Iterator[str]:
-    """Warn if `trials` would leave GPUs idle, or lack the cores for staged windows."""
+    """Warn if `trials` would waste or share GPUs, or lack cores for staged windows."""
     slurm = machine.slurm
     on_gpus = [trial for trial in trials if trial.compute.device == "cuda"]
     if not (slurm and on_gpus):
@@ -546,6 +565,13 @@ def check_gpu_request(trials: Sequence[Trial], machine: Machine) -> Iterator[str
         yield (
             f"each rank uses one GPU, so the jobs use at most {slurm.ranks_per_node} "
             f"of a node's {requested} GPUs: set slurm.ranks_per_node = {requested}"
+        )
+    ranks = min(slurm.ranks_per_node, max(trial.mpi_ranks for trial in on_gpus))
+    if 0 < requested < ranks and on_gpus[0].benchmark:
+        yield (
+            f"the {ranks} ranks of a node would share {requested} "
+            f"{inflect('GPU', requested)}, which slows their gradients: set "
+            f"slurm.ranks_per_node = {requested}"
         )
     cores = slurm.cores_per_rank or machine.threads_per_rank
     if cores < AVERAGING_CORES and any(

@@ -8,6 +8,7 @@ import pytest
 from dsgd_bench.batch.slurm import gpus, partitions
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.standard import benchmark, benchmark_targets
+from dsgd_bench.errors import ConfigError
 from tests.support.fake_slurm import MACHINE
 from tests.support.slurm_jobs import replace_in_file
 
@@ -87,3 +88,36 @@ def test_a_rejected_request_names_both_alternatives(fake, capsys):
     fake.set_sbatch_script("echo 'error: Invalid generic resource (gres)' >&2; exit 1")
     assert fake.submit() == 2
     assert re.search("--gres=gpu:.*compute.device=cuda", capsys.readouterr().err)
+
+
+@pytest.mark.parametrize(
+    ("option", "conflicts"),
+    [
+        ("--gres=gpu:a100:2", True),
+        ("--gpus-per-node=a100:8", True),
+        ("--gpus-per-task=2", True),
+        ("--gres=gpu:a100:4", False),
+        ("--gpus-per-task=1", False),
+    ],
+)
+def test_the_flag_must_agree_with_the_machine_file(fake, capsys, option, conflicts):
+    write_machine(f'options = ["{option}"]')
+    flags = "--nodes 1 --gpus-per-node 4 --size small --set algorithm.kind=osgp"
+    status = fake.submit(*flags.split(), "--dry-run", study="standard")
+    assert status == (2 if conflicts else 0)
+    assert ("--gpus-per-node is 4, but" in capsys.readouterr().err) == conflicts
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ('gres = "gpu:a100:4"', "add '--gres=gpu:a100:4' to"),
+        ("gpus-per-task = 1", "add '--gpus-per-task=1' to"),
+        ('gpus_per_node = "a100:4"', "add '--gpus-per-node=a100:4' to"),
+        ('options = ["--gres gpu:4"]', "with = before its value"),
+        ('options = ["--hold", "-C gpu"]', "'-C gpu'.*long name"),
+    ],
+)
+def test_a_request_from_a_job_script_gets_its_spelling(line, advice):
+    with pytest.raises(ConfigError, match=advice):
+        write_machine(line)

@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+from dataclasses import replace
 
 import h5py
 import pytest
@@ -19,6 +20,7 @@ from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import mpi_bugs
 from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.job import Job
+from dsgd_bench.study import plan
 from dsgd_bench.study.submission import status, submit
 from tests.support.slurm_jobs import (
     STUDY,
@@ -327,3 +329,18 @@ def test_selects_trials_from_a_trial_list(submit_folder):
         config.select_listed(study, path)
     with pytest.raises(ConfigError, match="cannot be read"):
         config.select_listed(study, submit_folder / "none.txt")
+
+
+def test_a_resubmitted_job_has_time_to_confirm_finished_conditions(submit_folder):
+    changes = ["benchmark.size=small", "algorithm.kind=osgp", "study.ranks=2"]
+    study = read_study("standard", changes)
+    submission = replace(build_submission(submit_folder), study=study)
+    (whole,) = submit.plan_submission(submission).groups
+    finished_seconds = 0.0
+    for cost in plan.estimate_costs(study):
+        if cost.trial.slowdown.kind == "none":
+            write_marker(submission, cost.trial, "READY")
+            finished_seconds += cost.seconds
+    (rest,) = submit.plan_submission(submission).groups
+    assert finished_seconds > 0
+    assert rest.seconds == pytest.approx(whole.seconds - finished_seconds)
