@@ -12,6 +12,7 @@ from dsgd_bench.analysis.metrics.step_time import nic_traffic_ratio
 from dsgd_bench.trace import reader
 from tests.integration.hosts.virtual_hosts import ROOT, eventually
 from tests.support import process_table
+from tests.support.standard_runs import QUICK, as_options
 from tests.support.sweeps import sweep
 
 STUDY = """
@@ -113,3 +114,18 @@ def test_a_rank_that_raises_ends_the_job_on_all_hosts(hosts, tmp_path):
     assert hosts.start(4, program, log) != 0
     assert "this rank was told to fail" in log.read_text()
     assert hosts.empty()
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("inside_job", [False, True])
+def test_a_benchmark_probes_the_network_once(hosts, tmp_path, inside_job):
+    rows = "algorithm=[{kind='allreduce'}]", "slowdown.kind=none", "exclude=[]"
+    options = as_options([*QUICK, *rows, "study.ranks=3", "study.repeats=2"])
+    run = ["-m", "dsgd_bench", "run", "standard", f"--results={tmp_path}", *options]
+    if inside_job:
+        assert hosts.start(3, run, tmp_path / "log.txt", seconds=250) == 0
+    else:  # one launch per trial, as in a submitted job
+        machine = f"--machine={hosts.machine_file(tmp_path)}"
+        subprocess.run([sys.executable, *run, machine], check=True, timeout=250)
+    traces = map(reader.open_trace, tmp_path.rglob("trace.h5"))
+    assert sorted("ring_probe" in trace.provenance for trace in traces) == [False, True]
