@@ -30,6 +30,7 @@ import delivered
 import end_to_end
 import failures
 import papers
+import planted_faults
 import sample_factors
 import slow_links
 import speed
@@ -51,6 +52,7 @@ TABLES = [
         end_to_end,
         failures,
         papers,
+        planted_faults,
         sample_factors,
         slow_links,
         standard_results,
