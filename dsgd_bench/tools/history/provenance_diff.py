@@ -156,7 +156,13 @@ def _placement_differences(
         {f"{x.trial.ranks / x.trial.nodes:.4g}" for x in rows if x.trial.nodes}
         for rows in (before, after)
     )
-    return {"ranks per node": (old, new)} if old and new and old != new else {}
+    differences = {"ranks per node": (old, new)} if old and new and old != new else {}
+    old, new = (
+        {str(x.trial.nodes) for x in rows if x.trial.nodes} for rows in (before, after)
+    )
+    if old and new and old.isdisjoint(new):
+        differences["nodes"] = old, new
+    return differences
 
 
 def _link_differences(

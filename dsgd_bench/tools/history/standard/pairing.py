@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from dsgd_bench.analysis.labels import ENV_PREFIX
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.standard.diagnosis.detection import diagnose, group_by_size
 from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.tools.history.run_set import RunSet
@@ -19,6 +20,8 @@ def align(
     before: RunSet, after: RunSet, is_chosen: Callable[[RunMetrics], bool]
 ) -> tuple[RunSet, RunSet]:
     """Return two sets of runs in which the chosen trials match by their nodes.
+
+    A job with faulty hosts also matches a smaller, later job that may leave them out.
 
     Raises
     ------
@@ -51,7 +54,11 @@ def align(
         sorted({run.trial.nodes for run in runs.rows if describe_definition(run)})
         for runs in (before, after)
     )
-    if old_nodes and new_nodes and set(old_nodes).isdisjoint(new_nodes):
+    is_disjoint = bool(old_nodes and new_nodes) and not {*old_nodes} & {*new_nodes}
+    partners = {}
+    if is_disjoint and _may_exclude_hosts(before, old_nodes[-1], new_nodes[-1]):
+        partners[new_nodes[-1]] = old_nodes[-1]
+    elif is_disjoint:
         raise ConfigError(
             f"{before.name} (nodes: {', '.join(map(str, old_nodes))}) and {after.name} "
             f"(nodes: {', '.join(map(str, new_nodes))}) have no node count in common: "
@@ -63,10 +70,23 @@ def align(
     )
 
     def rekey(runs: RunSet) -> RunSet:
-        rows = (rekeyed(x, by_nodes=by_nodes) if is_chosen(x) else x for x in runs.rows)
+        rows = []
+        for run in runs.rows:
+            nodes = partners.get(run.trial.nodes)
+            rows.append(
+                rekeyed(run, by_nodes=by_nodes, nodes=nodes) if is_chosen(run) else run
+            )
         return replace(runs, rows=tuple(rows))
 
     return rekey(before), rekey(after)
+
+
+def _may_exclude_hosts(runs: RunSet, nodes: int, remaining: int) -> bool:
+    """Return whether the job on `nodes` has a fault that a smaller job could avoid."""
+    job = [x for x in runs.rows if version_of(x) and x.trial.nodes == nodes]
+    return remaining < nodes and any(
+        diagnose(same_size).findings for same_size in group_by_size(job).values()
+    )
 
 
 def describe_definition(run: RunMetrics) -> str:
@@ -111,12 +131,16 @@ def place_of(run: RunMetrics) -> tuple[str, str]:
     return run.trial.config_id.partition("\n")[0], run.fabric
 
 
-def rekeyed(run: RunMetrics, *, by_nodes: bool) -> RunMetrics:
-    """Return a run whose configuration id is its place and, in a second line, form."""
+def rekeyed(run: RunMetrics, *, by_nodes: bool, nodes: int | None = None) -> RunMetrics:
+    """Return a run whose configuration id is its place and, in a second line, form.
+
+    The place has the run's own number of nodes, unless `nodes` is given.
+    """
     definition = describe_definition(run)
     trial, settings = run.trial, run.trial.factors
     env = _swept_variables(run)
-    size = (trial.nodes,) if by_nodes else (trial.nodes, *_shape(run))
+    nodes = nodes or trial.nodes
+    size = (nodes,) if by_nodes else (nodes, *_shape(run))
     form = trial.label, trial.ranks_per_worker > 1
     place = definition, trial.slowdown, trial.accumulation, size, env
     key = f"{place!r}\n{form!r}"

@@ -179,7 +179,9 @@ def check_advice(simulate, cluster):
     entries = [entry for entry in standing.ranked if not entry.is_alone]
     if cluster.slow or cluster.links:
         cost = advice.fault_costs[standing.situation]
-        entries += [*cost.as_it_is, *cost.remedies.values()]
+        entries += cost.as_it_is
+        # One node has no form of its own to run; `list_rivals` measures it.
+        entries += [entry for entry in cost.remedies.values() if not entry.is_alone]
     derived = {(x.form.title, x.global_batch): x for x in entries if x.is_derived}
     ratios = {
         key: x.rate / measure_rate(simulate, cluster, x) for key, x in derived.items()

@@ -157,6 +157,7 @@ def test_reordering_helps_only_an_all_reduce(report_on):
     rates = [entry.rate for entry in report.studies[0].main_standing.ranked[:2]]
     assert rates == pytest.approx([rate_of(4, 0.05), rate_of(4, 0.1)])
     assert "--nodelist=node1,node3,node2,node4" in launch_lines(report)[0]
+    assert "# Or without Slurm" in report.brief()
 
 
 @pytest.mark.parametrize(("has_ended", "ranks"), [(False, 3), (True, 4)])
