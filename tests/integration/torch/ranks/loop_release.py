@@ -71,6 +71,8 @@ def check_blocks(device, kind, options):
 
 def check_variants(device):
     check_blocks(device, "allreduce", {})  # the first block sets up the job
+    gc.collect()
+    gc.freeze()  # its imports would make each count slow
     before = count()
     for kind, options in VARIANTS:
         check_blocks(device, kind, options)
