@@ -35,6 +35,7 @@ import sample_factors
 import slow_links
 import speed
 import standard_results
+import time_to_loss
 from result_files import DATA, ROOT, output
 
 from dsgd_bench.algorithms import ALGORITHMS
@@ -56,6 +57,7 @@ TABLES = [
         sample_factors,
         slow_links,
         standard_results,
+        time_to_loss,
     )
     for table in each.TABLES
 ]

@@ -1,0 +1,46 @@
+"""The targets of the workloads, and the emulated cluster on which they train."""
+
+from typing import NamedTuple
+
+HOSTS = 4
+
+
+class Workload(NamedTuple):
+    """A model of `loss_runs.models`, with its target loss and its cluster.
+
+    `first_steps` has each global batch that is tuned for DDP, with the length at which
+    its search starts. The search for the learning rate starts at `first_rate`.
+    """
+
+    name: str
+    target: float
+    parameters: int
+    micro_batch: int
+    gradient_seconds: float
+    bandwidth: str
+    first_rate: float
+    first_steps: dict[int, int]
+
+
+WORKLOADS = [
+    Workload(
+        "pretraining",
+        target=2.53,
+        parameters=65_280,
+        micro_batch=1,
+        gradient_seconds=0.03,
+        bandwidth="40mbit",
+        first_rate=0.007,
+        first_steps={8: 500, 12: 370, 20: 260, 40: 180},
+    ),
+    Workload(
+        "fine-tuning",
+        target=0.98,
+        parameters=47_616,
+        micro_batch=2,
+        gradient_seconds=0.05,
+        bandwidth="11mbit",
+        first_rate=0.01,
+        first_steps={24: 125, 40: 80, 64: 56, 128: 36},
+    ),
+]
