@@ -23,4 +23,4 @@ def tolerates_markers(values: torch.Tensor) -> bool:
     is_square = values.shape[-2] == values.shape[-1]
     if is_square and (values.diagonal(dim1=-2, dim2=-1) > 0).all():
         return False
-    return min(positive, negative) >= MIN_SIGN_SHARE * values.numel()
+    return min(positive, negative) >= MIN_SIGN_SHARE * int(values.numel())
