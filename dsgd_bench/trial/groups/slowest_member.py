@@ -31,7 +31,7 @@ class SlowestMember:
         }
         self._times = list(times.values())
         if isinstance(self._times[0], gradient_time.ConstantTimes):
-            del self._times[1:]
+            self._times = [max(self._times, key=lambda times: times.seconds(0))]
         self._unslowed_before_last = 1 - 1 / trial.compute.accumulation
         facts = slowdown_facts(trial)
         self._stragglers = [

@@ -12,7 +12,8 @@ from dsgd_bench.errors import ConfigError
 def test_a_workload_does_not_fall_back_to_the_cpus_of_gpu_nodes(tmp_path, monkeypatch):
     monkeypatch.setattr(benchmark, "has_cupy", lambda: False)
     (tmp_path / "gpus.toml").write_text(
-        '[slurm]\ntemplate = "mpich.sbatch.j2"\ngpus_per_node = 4\nranks_per_node = 4\n'
+        '[slurm]\ntemplate = "mpich.sbatch.j2"\ntime = "30"\n'
+        "gpus_per_node = 4\nranks_per_node = 4\n"
     )
     machine = read_machine(tmp_path / "gpus.toml")
     study = db.read_study("standard", ["study.ranks=4", "algorithm.kind=sgp"])
