@@ -12,7 +12,7 @@ NAMES = {
 """Release -> section -> its recorded names."""
 
 RELEASES = list(NAMES)
-LATEST = "20b2526d"
+LATEST = "266f7fa0"
 
 INTERFACES = DATA / "interface"
 """Folder with the Python interface of each release, and the names added since."""
@@ -34,6 +34,7 @@ TRACE_FORMATS = {
     "trace-10": 10,
     "20b2526d": 10,
     "trace-11": 11,
+    "266f7fa0": 11,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -44,6 +45,7 @@ CHECKPOINT_FORMATS = {
     "32a2772e": 3,
     "15304ff8": 3,
     "20b2526d": 4,
+    "266f7fa0": 5,
 }
 LONG_TRIAL_FORMATS = {"long-trials-0.4.0": 3, "formats-0.5.0": 4, "checkpoint-5": 5}
 """Fixture -> the format of its checkpoints, which have a progress folder."""
@@ -110,6 +112,7 @@ RAISED_RULES = {
     "32a2772e": _ALL_RELEASES | {"allreduce-balanced": 1},
     "15304ff8": {},
     "20b2526d": {},
+    "266f7fa0": {},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 
