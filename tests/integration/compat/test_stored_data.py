@@ -200,7 +200,8 @@ def test_a_bundle_is_verified():
 def simulate_plugins(names):
     """Simulate and verify copies of released algorithm files."""
     for name in names:
-        shutil.copy(f"algorithms/{name}.py", f"copied_{name}.py")
+        (path,) = Path("algorithms").rglob(f"{name}.py")
+        shutil.copy(path, f"copied_{name}.py")
     kinds = [f"copied_{name}.py:{name}" for name in names]
     study = {
         "study": {"ranks": 4, "budget": {"steps": 6}},
@@ -223,5 +224,5 @@ def test_copies_of_released_algorithms_run_as_plugins():
 @pytest.mark.slow
 @pytest.mark.parametrize("version", WITH_ARCHIVES)
 def test_copies_of_all_released_algorithms_run_as_plugins():
-    paths = sorted(Path("algorithms").glob("*.py"))
+    paths = sorted(Path("algorithms").rglob("*.py"))
     simulate_plugins([p.stem for p in paths if "\n@algorithm(" in p.read_text()])
