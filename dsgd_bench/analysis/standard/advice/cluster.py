@@ -94,7 +94,7 @@ class Cluster:
     ) -> BatchCurve:
         """Return the curve of a form at other speeds, without the `excluded` ranks.
 
-        Fewer workers keep the time of a transfer, which never overrates them.
+        Fewer workers are assumed to keep the time of a transfer.
         """
         kept = [rank for rank in range(self.size.ranks) if rank not in excluded]
         model = curve.model
