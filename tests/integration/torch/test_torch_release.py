@@ -48,7 +48,6 @@ def test_an_overlapped_gradient_leaves_no_hook_and_no_parameter():
 @pytest.mark.parametrize(
     ("device", "transport"), [("cpu", "auto"), ("cuda", "auto"), ("cuda", "staged")]
 )
-@pytest.mark.usefixtures("no_figures")
 def test_every_form_of_the_benchmark_gives_back_all(device, transport, tmp_path):
     reason = emulated_cuda.why_unavailable()
     if device == "cuda" and reason and torch.cuda.device_count() < 2:
@@ -66,7 +65,8 @@ def test_every_form_of_the_benchmark_gives_back_all(device, transport, tmp_path)
     for rank in range(2):
         lines = (tmp_path / f"census-{rank}").read_text().splitlines()
         counts = dict(map(json.loads, lines))
-        assert {trial.split()[0] for trial in counts} == {form.kind for form in FORMS}
+        kinds = {trial.split()[0].rstrip(",") for trial in counts}
+        assert kinds == {form.kind for form in FORMS}
         expected = next(iter(counts.values()))
         assert expected["parameters"] <= 2, "only the plan may keep its model"
         awaits_nccl = device == "cuda"
