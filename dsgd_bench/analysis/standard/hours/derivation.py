@@ -168,7 +168,7 @@ def _fit_transfer(
     accumulation: int,
     seconds: float,
 ) -> StepModel:
-    """Return the model that explains a step; the links tell what a fault conceals."""
+    """Fit the transfer to a measured step, or to the link rate if a fault hides it."""
     traffic = state.time_traffic(model)
     if model.slow_share < 1.0 and traffic:
         model = model._replace(transfer=traffic)
