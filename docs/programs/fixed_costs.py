@@ -13,7 +13,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from result_files import DATA, markdown, read_rows
+from result_files import DATA, read_rows
 
 from dsgd_bench import report
 from dsgd_bench.config import read_study
@@ -91,20 +91,6 @@ def read_medians(column: str) -> list[float]:
     ]
 
 
-def fixed_costs_table() -> str:
-    """Return the median costs of a trial."""
-    rows = (
-        ("files", FILES, lambda x: f"{x:.0f}"),
-        ("kB written", BYTES, lambda x: f"{x / 1e3:,.0f}"),
-        ("rank 0's CPU seconds", CPU, lambda x: f"{x:.2f}"),
-        ("CPU seconds of the report", REPORT, lambda x: f"{x:.2f}"),
-    )
-    return markdown(
-        ("per trial", *(f"{ranks} ranks" for ranks in RANKS)),
-        ((name, *map(show, read_medians(column))) for name, column, show in rows),
-    )
-
-
 def estimate_minutes() -> dict[str, float]:
     """Return the parts of the benchmark's duration in `LARGE_JOB`."""
     changes = "compute.device=cpu", f"study.nodes={len(LARGE_JOB)}"
@@ -126,17 +112,11 @@ def estimate_minutes() -> dict[str, float]:
     return {name: x / 60 for name, x in seconds.items()}
 
 
-def duration_estimate_table() -> str:
-    """Return the estimated duration in `LARGE_JOB`, and its parts."""
-    parts = estimate_minutes()
-    rows = [(name, f"{minutes:.1f}") for name, minutes in parts.items()]
-    total = "estimate", f"{sum(parts.values()):.0f}"
-    return markdown((f"`medium` on {sum(LARGE_JOB)} ranks", "minutes"), [*rows, total])
-
-
 if __name__ == "__main__":
     results = [row for ranks in RANKS for row in measure(ranks)]
     with (DATA / FILE).open("w", encoding="utf-8") as file:
         writer = csv.DictWriter(file, list(results[0]), lineterminator="\n")
         writer.writeheader()
         writer.writerows(results)
+    for part, minutes in estimate_minutes().items():
+        print(f"{minutes:4.1f} min  {part}")

@@ -1,8 +1,6 @@
 """The tables of the page on the standard benchmark's results."""
 
 from advised_loops import advised_loops_table
-from fixed_costs import duration_estimate_table, fixed_costs_table
-from limits import limits_table
 from marker_cost import marker_cost_table
 from result_files import markdown, read_rows
 
@@ -10,8 +8,8 @@ RATE = "samples_per_second [1/s]"
 
 CONDITIONS = {
     "none": "undisturbed",
-    "3x on rank 0, added": "slow rank",
-    "2x with tail 3 on all ranks, added": "heavy tail",
+    "3x on rank 0, added": "one slow rank",
+    "2x with tail 3 on all ranks, added": "random delays",
 }
 """The benchmark's conditions, by their labels in a CSV file."""
 
@@ -44,26 +42,4 @@ def standard_prediction_table() -> str:
     return markdown(("form", *conditions), rows)
 
 
-def standard_peers_table() -> str:
-    """Return the benchmark's all-reduce against a bare MPI program and DDP."""
-    cases = {
-        "all-reduce": "all-reduce of 102 MB without the update, against bare MPI",
-        "training": "a step of ResNet-50, against DDP over gloo",
-    }
-    rows = (
-        (cases[row["case"]], f"{float(row['ratio']):.2f}")
-        for row in read_rows("peers/standard.csv")
-        if row["pair"] == "median"
-    )
-    return markdown(("case", "our time divided by the peer's"), rows)
-
-
-TABLES = (
-    standard_prediction_table,
-    standard_peers_table,
-    marker_cost_table,
-    fixed_costs_table,
-    duration_estimate_table,
-    limits_table,
-    advised_loops_table,
-)
+TABLES = standard_prediction_table, marker_cost_table, advised_loops_table

@@ -5,7 +5,7 @@ import pytest
 from tests.support.manual import import_script
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs/results/standard.md"
+PAGE = ROOT / "docs/how-to/standard.md"
 
 
 @pytest.mark.slow
