@@ -7,6 +7,7 @@ that the kernel does not offer are NaN.
 """
 
 import math
+import os
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -86,7 +87,9 @@ class CpuMeter:
         """Return the trace variables for the time since `start`; collective."""
         used = read_counters().since(self._before)
         cpus = placement.format_cpu_list(placement.allowed_cpus())
-        own = RankUsage(identity.boot_id(), cpus, used.own)
+        # Emulated hosts have boot ids of their own, but share one kernel's counters.
+        is_emulated = placement.SHARED_CORES_VARIABLE in os.environ
+        own = RankUsage("" if is_emulated else identity.boot_id(), cpus, used.own)
         neighbors = [rank for rank in self._gather(own) if rank.kernel == own.kernel]
         return contention_variables(used, own, neighbors)
 

@@ -91,6 +91,27 @@ def test_meter_ignores_the_ranks_of_other_machines(monkeypatch):
     assert meter.stop() == pytest.approx(expected, abs=0.05)
 
 
+def test_the_ranks_of_other_emulated_hosts_are_no_foreign_load(monkeypatch):
+    monkeypatch.setenv("DSGD_BENCH_SHARED_CORES", "1")
+    monkeypatch.setattr(cpu_contention.placement, "allowed_cpus", lambda: {0})
+    start = CpuCounters(0, 0, 0, 0, {0: CpuTimes(0, 0, 0)})
+    stop = CpuCounters(SECONDS, 40, 30, 0, {0: CpuTimes(90, 10, 0)})
+    monkeypatch.setattr(
+        cpu_contention, "read_counters", iter([start, stop] * 2).__next__
+    )
+    monkeypatch.setattr(cpu_contention.identity, "boot_id", iter("ab").__next__)
+    usages = []
+
+    def gather(own):
+        usages.append(own)
+        return usages
+
+    for meter in CpuMeter(gather), CpuMeter(gather):
+        meter.start()
+        variables = meter.stop()
+    assert variables["foreign_cpu"] == pytest.approx(10, abs=0.05)
+
+
 def test_the_cpu_time_of_loader_processes_is_the_ranks_own(tmp_path, monkeypatch):
     (tmp_path / "proc/77").mkdir(parents=True)
     (tmp_path / "proc/77/stat").write_text(f"77 (a) b) S {'1 ' * 10}300 50 9 9\n")
