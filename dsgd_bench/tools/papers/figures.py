@@ -38,7 +38,7 @@ STAR = {"marker": "*", "markersize": 13, "linestyle": "", "fillstyle": "none"}
 
 def draw(paper: Paper, observations: Sequence[Observation]) -> Figure:
     """Return a paper's figure."""
-    figure = Figure(figsize=(11, 4.8), layout="constrained")
+    figure = Figure(figsize=(3 + 4 * len(paper.panels), 4.8), layout="constrained")
     is_brief = any(
         run.losses and (run.updates or run.steps or 0) < MIN_STEPS
         for run in observations
@@ -63,13 +63,23 @@ def draw(paper: Paper, observations: Sequence[Observation]) -> Figure:
     return figure
 
 
+def _assign_styles(panel: Panel) -> style.SeriesStyles:
+    """Give each line the color of its algorithm, which its name need not mention."""
+    labels = {}
+    for name, changes in panel.lines.items():
+        algorithm = with_changes(panel.of, changes)["algorithm"]
+        labels[name] = f"{algorithm}, {name}"
+    styles = style.assign_styles(list(labels.values()))
+    return {name: styles[label] for name, label in labels.items()}
+
+
 def _plot_losses(axes: Axes, panel: Panel, observations: Sequence[Observation]) -> None:
-    for name, line in style.assign_styles(list(panel.lines)).items():
+    for name, line in _assign_styles(panel).items():
         for run in select(observations, with_changes(panel.of, panel.lines[name])):
             ends = np.linspace(0, run.steps or 0, len(run.losses) + 1)
             label = name if run.losses else f"{name} (diverged)"
             middles = (ends[1:] + ends[:-1]) / 2
-            axes.plot(middles, run.losses, color=line.color, label=label)
+            axes.plot(middles, run.losses, line.dash, color=line.color, label=label)
 
 
 def _plot_sweep(axes: Axes, panel: Panel, observations: Sequence[Observation]) -> None:
@@ -77,7 +87,7 @@ def _plot_sweep(axes: Axes, panel: Panel, observations: Sequence[Observation]) -
         return float(run.labels.get(panel.x) or run.staleness or 0)
 
     ticks = set()
-    for name, line in style.assign_styles(list(panel.lines)).items():
+    for name, line in _assign_styles(panel).items():
         sweep = sorted(
             select(observations, with_changes(panel.of, panel.lines[name])),
             key=position,
@@ -89,7 +99,15 @@ def _plot_sweep(axes: Axes, panel: Panel, observations: Sequence[Observation]) -
             and np.isfinite(height.value)
         ]
         x, y, low, high = np.reshape(points, (-1, 4)).T
-        axes.plot(x, y, color=line.color, marker=line.marker, markersize=4, label=name)
+        axes.plot(
+            x,
+            y,
+            line.dash,
+            color=line.color,
+            marker=line.marker,
+            markersize=4,
+            label=name,
+        )
         axes.vlines(x, low, high, color=line.color)
         for point in panel.published.get(name, ()):
             axes.plot(*point, color=line.color)[0].set(**STAR)
