@@ -66,6 +66,7 @@ nav:
       - Output and exit codes: docs/reference/output.md
       - Limits: docs/reference/limits.md
       - Trace format: docs/reference/trace-format.md
+      - Earlier releases: docs/reference/earlier-releases.md
       - Glossary: docs/reference/glossary.md
       - Python API:
           - Public interface: docs/reference/public-interface.md

@@ -2,6 +2,7 @@
 
 Run as a script, it simulates the published measurements of real clusters in
 results/reference/published-*.csv with shipped studies, and writes `REAL_CLUSTERS`.
+The steps of DDP have their own program, ddp_steps.py.
 """
 
 import csv
@@ -13,6 +14,7 @@ from dataclasses import dataclass
 from math import isclose
 from typing import TYPE_CHECKING
 
+import ddp_steps
 from result_files import DATA, FIGURES, Row, markdown, read_rows
 from standard_results import compare_rates
 
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 REAL_CLUSTERS = "reference/real-clusters.csv"
+SGP_SECTION = "SGP paper, ms per step"
 MPI_RUNS = {
     "MPI, one host, small messages": "reference/validation.csv",
     "MPI, emulated hosts, saturated links": "reference/links-validation.csv",
@@ -152,7 +155,7 @@ def compare() -> dict[str, list[Comparison]]:
     return {
         "DiLoCo on AWS, s per round": [*diloco_rows(1, 10), *diloco_rows(32, 4)],
         "NCCL all-reduce, ms": [*allreduce_rows()],
-        "SGP paper, ms per step": [*paper_rows("sgp-paper")],
+        SGP_SECTION: [*paper_rows("sgp-paper")],
         "SlowMo paper, ms per step": [*paper_rows("slowmo-paper-gpus")],
     }
 
@@ -186,9 +189,11 @@ def percent(error: float) -> str:
 
 
 def real_clusters_table() -> str:
-    """Return the table of all published measurements."""
+    """Return the published measurements, except those on the page of the papers."""
     lines: list[tuple[str, ...]] = []
     for title, rows in stored_sections().items():
+        if title == SGP_SECTION:
+            continue
         lines.append((f"**{title}**", "", "", "", ""))
         for row in rows:
             times = map(format_number, (row.measured, row.simulated))
@@ -212,6 +217,8 @@ def errors_by_group() -> dict[str, list[float]]:
                 label += FIT_LABELS.get(row.fitted, ", calibrated")
             if not row.fitted.startswith("this row"):
                 groups.setdefault(label, []).append(row.error)
+    for rate in ddp_steps.RATES:
+        groups[f"DDP on AWS, {rate} link rate"] = ddp_steps.read_errors(rate)
     return groups
 
 
@@ -234,7 +241,7 @@ def plot() -> "Figure":
     from matplotlib.figure import Figure
 
     groups = errors_by_group()
-    figure = Figure(figsize=(9, 3.8), layout="constrained")
+    figure = Figure(figsize=(9, 4.4), layout="constrained")
     axes = figure.subplots()
     axes.axvspan(-10, 10, color=style.TEXT_COLOR, alpha=0.07, linewidth=0)
     axes.axvline(0, color=style.TEXT_COLOR, linewidth=0.9)
@@ -257,7 +264,7 @@ def draw() -> None:
     output_file.write(FIGURES / "accuracy.png", plot)
 
 
-TABLES = errors_table, real_clusters_table
+TABLES = errors_table, real_clusters_table, ddp_steps.ddp_steps_table
 
 if __name__ == "__main__":
     (DATA / REAL_CLUSTERS).write_text(to_csv(compare()), encoding="utf-8")

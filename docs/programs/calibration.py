@@ -23,7 +23,7 @@ from dsgd_bench.analysis.standard.hours import law
 RUNS, CELLS = "calibration-runs.csv", "calibration-cells.csv"
 PROGRESS = ROOT / "build" / "calibration"
 
-ACCEPTABLE_LOSS = 1.15
+ACCEPTABLE_REGRET = 1.15
 
 PUBLISHED_CLASSES = {
     "mixing": "gossip on ResNet-50, spread below 2",
@@ -47,34 +47,30 @@ def fit_constants() -> law.Calibration:
 
 
 def law_constants() -> str:
-    """Tabulate the weights of the law beside their latest fit and their ranges."""
+    """Tabulate the weights of the law with their ranges."""
     fitted = np.exp(list(map(fit.fit_workload, read_outcomes().values()))).T
     names, weights = ("`a`, delay", "`b`, spread"), law.CALIBRATION[:2]
     return markdown(
         (
             "weight",
-            "in use",
-            "latest fit",
-            "range over the workloads",
-            "interval for another",
+            "value",
+            "range over the six workloads",
+            "interval for a new workload",
         ),
         (
             (
                 name,
                 f"{weight.value:.2f}",
-                f"{latest.value:.2f}",
                 f"{own.min():.2f} to {own.max():.2f}",
                 f"{weight.low:.2g} to {weight.high:.2g}",
             )
-            for name, weight, latest, own in zip(
-                names, weights, fit_constants()[:2], fitted, strict=True
-            )
+            for name, weight, own in zip(names, weights, fitted, strict=True)
         ),
     )
 
 
 def _describe_validation(found: fit.Validation) -> list[str]:
-    acceptable = sum(loss <= ACCEPTABLE_LOSS for loss in found.losses)
+    acceptable = sum(regret <= ACCEPTABLE_REGRET for regret in found.losses)
     return [
         f"{acceptable} of {len(found.losses)}",
         f"{max(found.losses):.2f}",
@@ -99,11 +95,11 @@ def law_validation() -> str:
     header = (
         "workload left out",
         "critical batch, in workers",
-        f"cells with a loss up to {ACCEPTABLE_LOSS}",
-        "worst loss",
-        "worst loss by throughput",
-        "single leaders (worst loss)",
-        "factors in their intervals",
+        f"cells with a regret up to {ACCEPTABLE_REGRET}",
+        "worst regret",
+        "worst regret if chosen by throughput",
+        "cells without a tie (worst regret)",
+        "sample factors in their intervals",
     )
     return markdown(header, [*rows, ["**all**", "", *_describe_validation(total)]])
 

@@ -1,4 +1,4 @@
-"""The throughput of the core algorithms over their physical limits.
+"""The step times of the standard benchmark's forms over their lower bounds.
 
     python docs/programs/limits.py WORK [SETUP ...] [--forms KIND ...]
 
@@ -11,6 +11,7 @@ import argparse
 import csv
 import os
 import subprocess
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
@@ -20,16 +21,16 @@ import numpy as np
 from numpy.typing import NDArray
 from result_files import DATA, ROOT, Row, markdown, read_rows
 
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.facts import BoundInputs
 from dsgd_bench.analysis.metrics.step_time import steady_throughput
 from dsgd_bench.analysis.standard.markers import marker_metrics
+from dsgd_bench.host.links import HostLinks
 from dsgd_bench.trace.reader import Trace, open_trace
 
 FILE = "reference/limits.csv"
 HOSTS_SCRIPT = str(ROOT / "jobs/emulate/hosts.sh")
 SEEDS, BATCH, FULL_SIZE = range(3), 32, 25_557_032
-
-PAYLOAD_FRACTION = 0.984
-"""Share of a link's rate that remains beside the headers."""
 
 FORMS = {
     "allreduce-bucketed": '{kind="allreduce-bucketed", buckets=8}',
@@ -60,21 +61,23 @@ SETUPS = {
 }
 
 
-def compute_limits(machine: Machine) -> dict[str, tuple[float, str]]:
-    """Return each row's most gradients or sums per second, with the formula."""
-    n, t, rate = machine.ranks, machine.gradient_seconds, machine.bit_rate
-    model = 32 * machine.dimension / (PAYLOAD_FRACTION * rate) if rate else 0.0
-    ring = 2 * (n - 1) / n * model
-    to_others = max(t, (n - 1) * model)
-    return {
-        "allreduce-bucketed": (n / max(t, t / 3 + ring), "n / max(t, t/3 + A)"),
-        "adpsgd-shared": (n / max(t, model), "n / max(t, T)"),
-        "dasgd": (n / t, "n / t"),
-        SUMS: (n / to_others, "n / max(t, (n - 1) T)"),
-        "osgp": (n / max(t, model), "n / max(t, T)"),
-        "odsgd": ((n - 1) / to_others, "(n - 1) / max(t, (n - 1) T)"),
-        "odsgd-colocated": (n / max(t, ring), "n / max(t, A)"),
-    }
+def compute_limit(row: str, machine: Machine) -> float:
+    """Return the gradients or sums per second of a row that attains its lower bound."""
+    model_bytes, gradient = 4 * machine.dimension, machine.gradient_seconds
+    bit_rate = machine.bit_rate or np.inf
+    if row == SUMS:
+        to_all_others = (machine.ranks - 1) * 8 * model_bytes / bit_rate
+        return machine.ranks / max(gradient, to_all_others)
+    settings = tomllib.loads(f"form = {FORMS[row]}")["form"]
+    algorithm = ALGORITHMS[settings.pop("kind")]
+    setup = algorithm.setup(settings, machine.ranks)
+    links = HostLinks(tuple(map(str, range(machine.ranks))), bit_rate, {})
+    gradients = np.full(setup.workers, gradient)
+    inputs = BoundInputs(setup, gradients, model_bytes, "float32", links)
+    bound = algorithm.bound(inputs) if algorithm.bound else None
+    if bound is None:
+        raise SystemExit(f"{row} declares no lower bound")
+    return setup.workers / float(bound.seconds)
 
 
 def run_seeds(
@@ -148,7 +151,6 @@ def measure(name: str, kinds: list[str], work: Path) -> Iterator[Row]:
 
 def read_results(name: str, results: Path) -> Iterator[Row]:
     """Yield the rows of a set-up's finished runs."""
-    limits = compute_limits(SETUPS[name])
     for trace in map(open_trace, results.glob("standard/*/trace.h5")):
         for row, rate in read_rates(trace):
             yield {
@@ -156,28 +158,28 @@ def read_results(name: str, results: Path) -> Iterator[Row]:
                 "row": row,
                 "seed": str(trace.trial.seed),
                 "rate [1/s]": f"{rate:.4g}",
-                "limit [1/s]": f"{limits[row][0]:.4g}",
             }
 
 
+def read_ratios(setup: str) -> dict[str, float]:
+    """Return each row's median step time over its lower bound in one set-up."""
+    rates: dict[str, list[float]] = {}
+    for run in read_rows(FILE):
+        if run["setup"] == setup:
+            rates.setdefault(run["row"], []).append(float(run["rate [1/s]"]))
+    machine = SETUPS[setup]
+    return {row: compute_limit(row, machine) / median(rates[row]) for row in rates}
+
+
 def limits_table() -> str:
-    """Return the median share of its limit that each row reaches in each set-up."""
-    data = read_rows(FILE)
-
-    def format_share(row: str, setup: str) -> str:
-        runs = [x for x in data if (x["row"], x["setup"]) == (row, setup)]
-        shares = (float(x["rate [1/s]"]) / float(x["limit [1/s]"]) for x in runs)
-        return f"{median(shares):.2f}"
-
-    rows = (
-        (
-            f"`{row}`".replace(", delivered sums`", "`, delivered sums"),
-            formula,
-            *(format_share(row, setup) for setup in SETUPS),
-        )
-        for row, (_, formula) in compute_limits(SETUPS["2 hosts"]).items()
-    )
-    return markdown(("form", "limit", *SETUPS), rows)
+    """Return the step times over their lower bounds, with a column for each set-up."""
+    columns = [read_ratios(setup) for setup in SETUPS]
+    lines = []
+    for row in columns[0]:
+        kind, comma, remark = row.partition(",")
+        cells = (f"{ratios[row]:.2f}" for ratios in columns)
+        lines.append((f"`{kind}`{comma}{remark}", *cells))
+    return markdown(("step time / lower bound", *SETUPS), lines)
 
 
 def main() -> None:

@@ -1,6 +1,6 @@
 """Measure the reference table of sample factors, and format it for the leaderboard.
 
-Run as a script, it writes the efficiency files that the package ships, and the figure.
+Run as a script, it writes the efficiency files that the package ships.
 It resumes from its logs in build/sample-factors.
 """
 
@@ -9,7 +9,7 @@ import json
 import os
 import sys
 
-from result_files import FIGURES, ROOT, Row, markdown
+from result_files import ROOT, Row, markdown
 
 import dsgd_bench as db
 from dsgd_bench.problems import foldoc
@@ -17,7 +17,6 @@ from dsgd_bench.tools.sample_factors import published
 from dsgd_bench.tools.sample_factors.reference import ReferenceTable
 
 WORK = ROOT / "build" / "sample-factors"
-FIGURE = FIGURES / "sample-factors.png"
 
 STUDIES = "reference", "reference-scale", "reference-large"
 MAIN_WORKERS = 8
@@ -117,9 +116,8 @@ def measure() -> None:
         sys.exit(f"{path} is not the reference text: {foldoc.fetch_hint(path)}")
     jobs = len(os.sched_getaffinity(0))
     for study in STUDIES:
-        figure = FIGURE if study == "reference" else None
         out = published.DATA / f"{study}.csv"
-        db.efficiency(study, out=out, figure=figure, jobs=jobs, results=WORK)
+        db.efficiency(study, out=out, jobs=jobs, results=WORK)
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from statistics import median
 from typing import TYPE_CHECKING
 
+from limits import limits_table, read_ratios
 from partners import partners_table
 from result_files import FIGURES, Row, markdown, read_lines, read_rows
 
@@ -29,6 +30,7 @@ KERNELS = {
     "update": "SGD with Nesterov momentum",
     "AdamW": "AdamW",
 }
+IN_PARTNERS_TABLE = "adpsgd", "adpsgd-overlapped"
 RATIO_COLUMN = 6
 """Position of the ratio in the output of ``bench loop --case balanced``."""
 
@@ -117,14 +119,14 @@ def links_table() -> str:
     rows = (
         (
             f"`{row['algorithm.kind']}`",
-            row["bound_formula"],
             milliseconds(row["bound [s]"]),
             milliseconds(row["time_per_step [s]"]),
             f"{float(row['over_bound [1]']):.2f}",
         )
         for row in bound_rows()
+        if row["algorithm.kind"] not in IN_PARTNERS_TABLE
     )
-    header = "algorithm", "lower bound", "bound [ms]", "step [ms]", "step / bound"
+    header = "algorithm", "bound [ms]", "step [ms]", "step / bound"
     return markdown(header, rows)
 
 
@@ -218,9 +220,9 @@ def plot() -> "Figure":
     }
     plot_ratios(left, speedups, 1)
     left.set(title="One node, 2 ranks", xlabel="speedup over gloo (higher is better)")
-    ratios = {r["algorithm.kind"]: float(r["over_bound [1]"]) for r in bound_rows()}
-    plot_ratios(right, ratios, 2)
-    right.set_title("Four hosts at 200 Mbit/s")
+    ratios = sorted(read_ratios("4 hosts").items(), key=lambda item: item[1])
+    plot_ratios(right, dict(ratios), 2)
+    right.set_title("Four emulated hosts at 100 Mbit/s")
     right.set_xlabel("step time / lower bound (lower is better)")
     return figure
 
@@ -235,6 +237,7 @@ TABLES = (
     gloo_table,
     exchange_table,
     kernel_table,
+    limits_table,
     links_table,
     partners_table,
     loaders_table,

@@ -515,7 +515,7 @@ def public_interface() -> Iterator[str]:
     yield "# Public Python interface"
     yield (
         "The names, parameters and members on this page keep working in every later "
-        "release, as do their [former names](../getting-started/upgrading.md). Other "
+        "release, as do their [former names](earlier-releases.md). Other "
         "Python names are internal, even if they have no leading "
         "underscore. The [commands](commands.md), [study keys]"
         "(study-keys.md), [machine keys](machine-keys.md), [result columns]"
@@ -615,7 +615,8 @@ def bound_table(ranks: int = 8) -> str:
         setup = entry.setup({}, ranks)
         inputs = BoundInputs(setup, np.full(setup.workers, 5e-3), 1e6, "float32", links)
         if bound := entry.bound and entry.bound(inputs):
-            names.setdefault(bound.formula, []).append(name)
+            formula = bound.formula.replace("n/k", "n/servers")
+            names.setdefault(formula, []).append(name)
     rows = ((code_list(group), formula) for formula, group in names.items())
     return table(("algorithm", "bound"), rows)
 

@@ -187,12 +187,13 @@ def _declared_properties(entry: Algorithm) -> dict[str, str]:
     links = HostLinks(tuple(map(str, range(RANKS))), 1e9, {})
     inputs = BoundInputs(setup, np.full(setup.workers, 5e-3), 1e6, "float32", links)
     bound = entry.bound and entry.bound(inputs)
+    formula = bound.formula.replace("n/k", "n/servers") if bound else ""
     return {
         "Waits for": WAITS_FOR[entry.waits_for],
         "Models sent": f"{fewest:.3g} per gradient, with {RANKS} ranks"
         if fewest == most
         else "depends on the run",
-        "Lower bound on the step time": f"`{bound.formula}`" if bound else "unknown",
+        "Lower bound on the step time": f"`{formula}`" if bound else "unknown",
         "Staleness": STALENESS[entry.staleness],
         f"[Optimizers]({OPTIMIZERS_LINK})": OPTIMIZERS[entry.optimizers],
         "Traits": "; ".join(TRAITS[trait] for trait in sorted(entry.traits)),

@@ -1,10 +1,13 @@
 """The page on the simulator's accuracy against the simulator and the published data."""
 
+from itertools import islice
+
 import pytest
 
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.spec.network import get_preset
 from tests.support.manual import import_script
+from tests.support.paths import ROOT
 
 SCRIPT = vars(import_script("accuracy"))
 
@@ -18,6 +21,21 @@ def test_table_is_up_to_date():
     errors = [abs(row.error) for row in rounds if "setup" in row.fitted]
     assert len(errors) == 4
     assert max(errors) < 0.05
+
+
+@pytest.mark.slow
+def test_the_stored_steps_of_ddp_are_those_of_the_simulator():
+    script = SCRIPT["ddp_steps"]
+    count = 4  # both link rates, with one and with four GPUs per node
+    stored = script.read_rows(script.FILE)[:count]
+    assert list(islice(script.compare_steps(), count)) == stored
+
+
+def test_the_page_opens_with_the_worst_errors():
+    page = (ROOT / "docs/explanation/simulator-accuracy.md").read_text()
+    opening, groups = page.partition("![")[0], SCRIPT["errors_by_group"]().values()
+    assert f"{-100 * min(map(min, groups)):.0f} % too short" in opening
+    assert f"{100 * max(map(max, groups)):.0f} % too long" in opening
 
 
 def test_presets_predict_the_sizes_that_were_not_fitted():

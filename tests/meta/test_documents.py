@@ -44,8 +44,8 @@ def test_study_keys_page_has_every_key():
     assert not [name for name in names if f"| `{name}` |" not in text]
 
 
-def test_upgrading_page_lists_every_former_name():
-    text = (ROOT / "docs/getting-started/upgrading.md").read_text()
+def test_reference_lists_every_former_name():
+    text = (ROOT / "docs/reference/earlier-releases.md").read_text()
     tables = [
         renamed_settings.ALGORITHM_NAMES,
         renamed_settings.CODEC_NAMES,
@@ -123,6 +123,12 @@ def test_kit_exports_all_imports_of_the_example_algorithms():
 def test_relative_links_resolve(path):
     links = re.findall(r"\]\((?!https?:)([^)#\s]+)", path.read_text())
     assert not [link for link in links if not (path.parent / link).exists()]
+
+
+def test_every_figure_is_on_a_page():
+    text = "".join(path.read_text() for path in DOCUMENTS)
+    figures = (ROOT / "docs/results").glob("*.png")
+    assert not [figure.name for figure in figures if f"{figure.name})" not in text]
 
 
 def test_documented_make_targets_exist():

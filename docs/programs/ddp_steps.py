@@ -1,0 +1,104 @@
+"""Simulated against published steps of DDP, at the nominal and the real link rate.
+
+python docs/programs/ddp_steps.py
+"""
+
+import csv
+from collections.abc import Iterator
+from tempfile import TemporaryDirectory
+
+from result_files import DATA, Row, markdown, read_rows
+
+import dsgd_bench as db
+
+PUBLISHED, FILE = "reference/published-ddp-steps.csv", "reference/ddp-steps.csv"
+
+NOMINAL_BIT_RATE = 50e9
+RATES = "nominal", "estimated"
+
+SHARE_BEFORE_TRANSFER = 0.4
+"""Share of the gradient time that passes before the first bucket can be sent."""
+
+
+def estimate_bit_rate(step: Row) -> float:
+    """Return a node's link rate by the formula that the manual gives its readers."""
+    nodes = int(step["nodes"])
+    bits = 2 * (nodes - 1) / nodes * 8 * int(step["gradient_bytes"])
+    before_transfer = SHARE_BEFORE_TRANSFER * float(step["one_gpu_step_s"])
+    return bits / (float(step["measured_step_s"]) - before_transfer)
+
+
+def simulate_step(step: Row, bit_rate: float) -> float:
+    """Return the seconds of a step of bucketed all-reduce in a published job."""
+    gpus_per_node = int(step["gpus_per_node"])
+    ranks = int(step["nodes"]) * gpus_per_node
+    study = {
+        "study": {"ranks": ranks, "budget": {"steps": 2}},
+        "problem": {"kind": "message", "dimension": 256, "layers": 8, "batch": 1},
+        "algorithm": {"kind": "allreduce-bucketed", "buckets": 8},
+        "compute": {"mode": "emulated", "seconds": float(step["one_gpu_step_s"])},
+        "measure": {"snapshots": 3},
+        "network": {
+            "preset": "ethernet-25",
+            "ranks_per_node": gpus_per_node,
+            "wire_bytes": int(step["gradient_bytes"]),
+            "inter_node": {"bandwidth": bit_rate},
+        },
+    }
+    with TemporaryDirectory() as folder:
+        results = db.simulate(study, results=folder, progress=False)
+        return ranks / float(results.trials["samples_per_second"][0])
+
+
+def compare_steps() -> Iterator[Row]:
+    """Yield the rows of `FILE`: each step that gave no link rate, at both `RATES`."""
+    steps = read_rows(PUBLISHED)
+    estimates = {
+        step["gpus_per_node"]: estimate_bit_rate(step)
+        for step in steps
+        if step["use"] == "link rate"
+    }
+    for step in steps:
+        if step["use"] != "test":
+            continue
+        bit_rates = NOMINAL_BIT_RATE, estimates[step["gpus_per_node"]]
+        for name, bit_rate in zip(RATES, bit_rates, strict=True):
+            yield {
+                "model": step["model"],
+                "batch": step["batch"],
+                "layout": f"{step['nodes']} x {step['gpus_per_node']}",
+                "rate": name,
+                "gbit_per_s": f"{bit_rate / 1e9:.3g}",
+                "measured_s": step["measured_step_s"],
+                "simulated_s": f"{simulate_step(step, bit_rate):.4g}",
+            }
+
+
+def compute_error(row: Row) -> float:
+    """Return the relative error of a simulated step."""
+    return float(row["simulated_s"]) / float(row["measured_s"]) - 1
+
+
+def read_errors(rate: str) -> list[float]:
+    """Return the stored errors at one of the `RATES`."""
+    return [compute_error(row) for row in read_rows(FILE) if row["rate"] == rate]
+
+
+def ddp_steps_table() -> str:
+    """Return the error of every step, with a column for each layout of the job."""
+    rows = sorted(read_rows(FILE), key=lambda row: RATES.index(row["rate"]))
+    layouts = dict.fromkeys(row["layout"] for row in rows)
+    cells: dict[tuple[str, str, str], list[str]] = {}
+    for row in rows:
+        key = row["rate"], row["model"], row["batch"]
+        cells.setdefault(key, []).append(f"{100 * compute_error(row):+z.0f} %")
+    lines = ((*key, *errors) for key, errors in cells.items())
+    return markdown(("link rate", "model", "batch per GPU", *layouts), lines)
+
+
+if __name__ == "__main__":
+    compared = list(compare_steps())
+    with (DATA / FILE).open("w", encoding="utf-8") as file:
+        writer = csv.DictWriter(file, list(compared[0]), lineterminator="\n")
+        writer.writeheader()
+        writer.writerows(compared)
