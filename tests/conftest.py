@@ -25,6 +25,8 @@ def pytest_configure() -> None:
     # a job, mpiexec may need it.
     if "SLURM_JOB_ID" not in os.environ:
         os.environ["SLURM_CONF"] = os.devnull
+    # Helpers would compete with other tests, and would not see a test's patches.
+    os.environ["DSGD_BENCH_MAX_PROCESSES"] = "1"
 
 
 @pytest.fixture(scope="session")

@@ -37,6 +37,8 @@ class JobVariables:
     launchers : mapping of str to str
         MPI family -> recommended launcher inside a job; empty if jobs are confined to
         the local machine.
+    cpus : str
+        Variable with the job's number of CPUs on this host; unset on a login node.
     """
 
     job: str = ""
@@ -50,3 +52,4 @@ class JobVariables:
     requested_tasks: tuple[str, ...] = ()
     prefix: str = ""
     launchers: Mapping[str, str] = field(default_factory=dict)
+    cpus: str = ""

@@ -6,7 +6,7 @@ Each is short for ``--set`` with a study key, so submitted jobs need nothing els
 import argparse
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Any, NamedTuple, get_args
 
@@ -274,9 +274,12 @@ def _parse_values(option: Shorthand, text: str) -> list[Any]:
 
 
 def add_benchmark_options(
-    command: argparse.ArgumentParser, *, for_report: bool = False
+    command: argparse.ArgumentParser,
+    *,
+    for_report: bool = False,
+    hidden: Container[str] = (),
 ) -> None:
-    """Add the options to a command that has ``--set``."""
+    """Add the options to a command that has ``--set``; its help omits the `hidden`."""
     command.set_defaults(shorthands={}, added=[])
     group = (
         command.add_argument_group("your model")
@@ -285,8 +288,9 @@ def add_benchmark_options(
     )
     for flag in REPORT_OPTIONS if for_report else OPTIONS:
         option = OPTIONS[flag]
+        text = argparse.SUPPRESS if flag in hidden else option.help
         group.add_argument(
-            flag, action=_ShorthandAction, metavar=option.metavar, help=option.help
+            flag, action=_ShorthandAction, metavar=option.metavar, help=text
         )
     if not for_report:
         group.add_argument(

@@ -33,10 +33,13 @@ class Countdown:
         Whether some were omitted earlier, and run only if they fit now.
     models : list of str
         Names of a benchmark's models, which a reused trial may not carry itself.
+    processes : int
+        Number of trials that can run at a time.
     """
 
     def __init__(self) -> None:
         self.done, self.is_timed, self.has_rechecks = 0, False, False
+        self.processes = 1
         self.models: list[str] = []
         self._left: dict[Hashable, tuple[Trial, float]] = {}
         self._confirmation_seconds = self._done_seconds = 0.0
@@ -58,10 +61,13 @@ class Countdown:
     @property
     def seconds_left(self) -> float:
         """Planned time of the remaining trials, corrected by the pace so far."""
-        planned = sum(seconds for _, seconds in self._left.values())
+        planned = [seconds for _, seconds in self._left.values()]
+        shared = max([sum(planned) / self.processes, *planned])
         elapsed = time.monotonic() - self._began
-        pace = elapsed / self._done_seconds if self._done_seconds else 1.0
-        return pace * (planned + self._confirmation_seconds)
+        pace = 1.0
+        if self._done_seconds and self.done >= self.processes:
+            pace = elapsed * self.processes / self._done_seconds
+        return pace * (shared + self._confirmation_seconds)
 
     def expect(self, trials: Iterable[Trial], settled: Sequence[Trial] = ()) -> None:
         """Add `trials`, except those whose rival is among the `settled` ones."""

@@ -1,32 +1,39 @@
 """Helper processes that simulate trials or searches in parallel.
 
-For a study, each process picks trials that no other has locked. They coordinate
-through the same folder locks as separate commands that share a results folder.
+For a study, the main process plans each round of trials and offers it to its helpers.
+Every process then picks trials that no other has locked, through the same folder locks
+as separate commands that share a results folder.
 """
 
+import gc
 import multiprocessing
 import os
 import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ProcessPoolExecutor, as_completed
+from concurrent.futures import (
+    FIRST_COMPLETED,
+    ProcessPoolExecutor,
+    ThreadPoolExecutor,
+    as_completed,
+    wait,
+)
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import contextmanager, suppress
 from multiprocessing import resource_tracker
-from pathlib import Path
+from multiprocessing.connection import Connection
 from types import ModuleType
 from typing import Any, TypeAlias, TypeVar
 
-from threadpoolctl import threadpool_limits
+from threadpoolctl import ThreadpoolController, threadpool_limits
 
-from dsgd_bench.errors import DsgdError, LaunchError
+from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment
-from dsgd_bench.plugins import loader
-from dsgd_bench.spec.trial import Study
+from dsgd_bench.host.garbage import collection_paused
 
-SimulateFunction: TypeAlias = Callable[[Study, Path, "SilentDisplay"], object]
-"""A function that simulates all remaining trials of a study."""
+HelperSetup: TypeAlias = Callable[[], Callable[[Any], object]]
+"""A function that prepares a helper, and returns the function that does its tasks."""
 
 _SPAWN = multiprocessing.get_context("spawn")
 """A forked child would inherit locks held by this process's threads."""
@@ -53,30 +60,94 @@ class SilentDisplay:
         """Show nothing."""
 
 
-@contextmanager
-def helper_processes(
-    count: int, simulate: SimulateFunction, study: Study, results: Path
-) -> Iterator[Callable[[], bool]]:
-    """Run `simulate` in `count` helper processes for the duration of the block.
+class _Helper:
+    """A helper process, with a thread that waits for it in place of the caller."""
 
-    Yields a function that returns whether any helper is still alive. Helpers are
-    terminated when the block ends, and exit if this process is killed.
-    """
-    arguments = simulate, study, results
-    helpers = [
-        _SPAWN.Process(target=_run_helper, args=arguments, daemon=True)
-        for _ in range(count)
-    ]
+    def __init__(self, setup: HelperSetup, threads: int) -> None:
+        self._pipe, other_end = _SPAWN.Pipe()
+        # It is not a daemon, because a plug-in may start processes of its own.
+        self._process = _SPAWN.Process(target=_run_helper, args=(other_end, threads))
+        with other_end:
+            self._process.start()
+        self._task: object = None
+        self._messenger = ThreadPoolExecutor(1)
+        self.setup = self.latest = self._messenger.submit(self._call, setup)
+
+    def assign(self, task: object) -> None:
+        """Give the helper its next task, in place of one that it has not begun."""
+        self._task = task
+        if self.latest is self.setup or self.latest.running() or self.latest.done():
+            self.latest = self._messenger.submit(lambda: self._call(self._task))
+
+    def stop(self) -> None:
+        """End the process and its thread."""
+        self._process.kill()
+        self._process.join()
+        self._messenger.shutdown(cancel_futures=True)
+        self._pipe.close()
+
+    def _call(self, message: object) -> None:
+        with suppress(EOFError, OSError):  # the others take over from a dead helper
+            self._pipe.send(message)
+            self._pipe.recv()
+
+
+class HelperPool:
+    """Up to `limit` helper processes, which start when there is work for them."""
+
+    def __init__(self, limit: int, setup: HelperSetup) -> None:
+        self.limit, self._setup = limit, setup
+        self._helpers: list[_Helper] = []
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether any helper has yet to finish a task."""
+        return not all(helper.latest.done() for helper in self._helpers)
+
+    def offer(self, task: object, count: int) -> None:
+        """Give the same task to at most `count` helpers, without waiting for any."""
+        if (missing := min(count, self.limit) - len(self._helpers)) > 0:
+            threads = count_blas_threads()
+            try:
+                with _starting_helpers():
+                    for _ in range(missing):
+                        self._helpers.append(_Helper(self._setup, threads))
+            except OSError:  # the user's limit of processes or open files
+                self.limit = len(self._helpers)
+        idle_first = sorted(self._helpers, key=lambda helper: not helper.latest.done())
+        for helper in idle_first[:count]:
+            helper.assign(task)
+
+    def wait(self, seconds: float) -> None:
+        """Wait until a helper finishes its tasks, but for at most `seconds`."""
+        tasks = [helper.latest for helper in self._helpers if not helper.latest.done()]
+        wait(tasks, seconds, FIRST_COMPLETED)
+
+    def finish(self) -> None:
+        """Wait for the tasks of all helpers, except those that are still starting."""
+        wait([helper.latest for helper in self._helpers if helper.setup.done()])
+
+    def stop(self) -> None:
+        """End all helpers at once."""
+        for helper in self._helpers:
+            helper.stop()
+
+
+@contextmanager
+def helper_processes(limit: int, setup: HelperSetup) -> Iterator[HelperPool]:
+    """Yield a pool whose helpers end with the block, or if this process is killed."""
+    pool = HelperPool(limit, setup)
     try:
-        with _starting_helpers():
-            for helper in helpers:
-                helper.start()
-        yield lambda: any(helper.is_alive() for helper in helpers)
+        yield pool
+        pool.finish()  # so that they release their locks
     finally:
-        for helper in helpers:
-            if helper.pid is not None:
-                helper.terminate()
-                helper.join()
+        pool.stop()
+
+
+def count_blas_threads() -> int:
+    """Return the number of threads on which this process multiplies matrices."""
+    libraries = ThreadpoolController().select(user_api="blas").info()
+    return max((int(library["num_threads"] or 1) for library in libraries), default=1)
 
 
 def map_unordered(
@@ -146,13 +217,19 @@ def _hide_main_module() -> Iterator[None]:
         sys.modules["__main__"] = main
 
 
-def _run_helper(simulate: SimulateFunction, study: Study, results: Path) -> None:
-    """Simulate the remaining trials; each outcome is recorded in the trial's folder."""
+def _run_helper(pipe: Connection, threads: int) -> None:
+    """Receive a `HelperSetup` and then tasks, and acknowledge the end of each."""
     _prepare_helper()
-    for trial in study.trials:
-        loader.trust(trial.sources)
-    with suppress(DsgdError):  # the main process hits the same error and reports it
-        simulate(study, results, SilentDisplay())
+    with suppress(Exception):  # the main process does the work, and reports any error
+        with collection_paused():
+            setup = pipe.recv()  # imports its modules
+        work = setup()
+        threadpool_limits(threads, "blas")  # their number affects the rounding
+        gc.collect()
+        gc.freeze()
+        while True:
+            pipe.send(None)
+            work(pipe.recv())
 
 
 def _exit_with_parent() -> None:

@@ -282,7 +282,9 @@ def describe_round(countdown: Countdown) -> list[str]:
     sizes = f"{', '.join(smaller)} and {largest}" if smaller else largest
     ranks = "rank" if sizes == "1" else "ranks"
     if trials[0].network is not None:
-        ranks, duration = f"simulated {ranks}", f"{duration} of CPU time"
+        ranks = f"simulated {ranks}"
+        processes = min(countdown.processes, len(trials))
+        duration += f" in {processes} processes" if processes > 1 else ""
     text = f"Benchmark of {models} on {sizes} {ranks}: {count}; {duration}."
     if any(map(is_timed_by_ranks, trials)):
         text += " The first trial times your workload, and corrects this estimate."

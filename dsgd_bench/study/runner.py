@@ -13,12 +13,12 @@ ranks of that job.
 """
 
 import enum
-import time
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cache, partial
 from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from msgspec import structs
 
@@ -50,6 +50,9 @@ from dsgd_bench.study.standard import rounds, trial_order
 from dsgd_bench.study.standard.failed_forms import describe_left_out
 from dsgd_bench.study.submission import job_snapshot
 from dsgd_bench.trace import trials
+
+if TYPE_CHECKING:
+    from dsgd_bench.study.process_pool import HelperPool
 
 LOCKED_MESSAGE = "is being run by another dsgd-bench process"
 
@@ -83,13 +86,20 @@ class Decision(enum.Enum):
     """Another trial of the same form of a benchmark's algorithm has failed."""
 
 
+class SharedRound(NamedTuple):
+    """The open jobs that a run offers to its helpers, and its `StudyOutcome.since`."""
+
+    jobs: Sequence[Job]
+    since: float
+
+
 def run_study(
     study: Study,
     machine: Machine,
     results: Path,
     display: StudyDisplay,
     execute: TrialExecutor | None = None,
-    helpers_alive: Callable[[], bool] | None = None,
+    helpers: "HelperPool | None" = None,
 ) -> StudyOutcome:
     """Run every trial that is not finished.
 
@@ -103,9 +113,9 @@ def run_study(
         Progress display.
     execute : callable, optional
         Runs one trial. The default starts its ranks with the machine's launcher.
-    helpers_alive : callable, optional
-        Returns whether helper processes are still working on the study. Their trials
-        are waited for and count as part of this run.
+    helpers : HelperPool, optional
+        Processes that `join_study`. Their trials are waited for and count as part of
+        this run.
 
     Raises
     ------
@@ -117,48 +127,105 @@ def run_study(
         If the results folder cannot be written.
     """
     outcome = begin_study(study, results, machine)
-    outcome.has_helpers = helpers_alive is not None
+    outcome.has_helpers = helpers is not None
+    outcome.countdown.processes += helpers.limit if helpers else 0
     if execute is None:
         saved_models.set_aside_unsaved(study, results)
         shared_memory.remove_leftovers()  # segments left by a run that was killed
         stale_segments.remove(machine)
-    process = partial(
-        _process_trial,
-        outcome=outcome,
-        display=display,
-        training=SharedTraining(study.trials, outcome.places),
-        execute=execute or partial(launch_trial, display=display),
-        on_contention=cache(partial(_warn_of_second_command, outcome.folder)),
-    )
+    execute = execute or partial(launch_trial, display=display)
+    process = _create_processor(outcome, display, execute)
     jobs = build_jobs(study, machine)
     while jobs:
         outcome.count_open([job.trial for job in jobs])
         display.expecting(outcome.countdown)
-        _process_round(jobs, outcome, process, helpers_alive)
+        if helpers is None:
+            _process_round(jobs, outcome, process)
+        else:
+            _share_round(jobs, outcome, process, helpers)
         jobs = add_confirmations(study, outcome)
     return outcome
 
 
+def join_study(
+    study: Study, results: Path, display: StudyDisplay, execute: TrialExecutor
+) -> Callable[[SharedRound], None]:
+    """Return the function with which a helper takes part in a round of `run_study`.
+
+    A helper plans no confirmations, so they never depend on which trial ends first.
+    """
+    outcome = begin_study(study, results, Machine())
+    process = _create_processor(outcome, display, execute)
+
+    def take_part(shared: SharedRound) -> None:
+        outcome.since = shared.since  # a trial may have failed before this one started
+        _process_round(shared.jobs, outcome, process)
+
+    return take_part
+
+
+def _create_processor(
+    outcome: StudyOutcome, display: StudyDisplay, execute: TrialExecutor
+) -> Callable[[Job], bool]:
+    return partial(
+        _process_trial,
+        outcome=outcome,
+        display=display,
+        training=SharedTraining(outcome.planned, outcome.places),
+        execute=execute,
+        on_contention=cache(partial(_warn_of_second_command, outcome.folder)),
+    )
+
+
 def _process_round(
-    jobs: Sequence[Job],
-    outcome: StudyOutcome,
-    process: Callable[[Job], bool],
-    helpers_alive: Callable[[], bool] | None,
+    jobs: Sequence[Job], outcome: StudyOutcome, process: Callable[[Job], bool]
 ) -> None:
     """Call `process` for each job, and again for those that it finds locked."""
     planned = [job.trial for job in jobs]
     remaining, retry = list(range(len(jobs))), True
     while remaining and retry:
         finished_before = outcome.finished
-        # Checked before the trials, so that the last helper's results are not missed.
-        helpers_busy = helpers_alive is not None and helpers_alive()
         order = trial_order.postpone_weaker_forms(planned, remaining, outcome)
         remaining = [index for index in order if not process(jobs[index])]
         # Retry locked trials: if their owner has died, nobody else would run them.
-        retry = outcome.finished > finished_before or helpers_busy
-        if remaining and helpers_busy:
-            time.sleep(POLL_SECONDS)
+        retry = outcome.finished > finished_before
     outcome.locked += len(remaining)
+
+
+def _share_round(
+    jobs: Sequence[Job],
+    outcome: StudyOutcome,
+    process: Callable[[Job], bool],
+    helpers: "HelperPool",
+) -> None:
+    """Process the jobs together with helpers, and wait for the trials that they run."""
+    waiting: deque[Job] = deque()
+    for job in jobs:
+        if outcome.is_settled(job.trial):
+            process(job)  # no helper is started to skip a trial
+        else:
+            waiting.append(job)
+    locked: list[Job] = []
+    has_progressed, may_change = True, False
+    while waiting:
+        if has_progressed:  # the end of a pilot gives idle helpers new work
+            open_jobs = [*locked, *waiting]
+            helpers.offer(SharedRound(open_jobs, outcome.since), len(open_jobs) - 1)
+        # Checked before the trial, so that the last helper's results are not missed.
+        may_change |= helpers.is_busy
+        job = waiting.popleft()
+        if has_progressed := process(job):
+            may_change = True
+            # The display and the countdown keep up with the helpers.
+            for ended in [other for other in locked if outcome.is_settled(other.trial)]:
+                locked.remove(ended)
+                process(ended)
+        else:
+            locked.append(job)
+        if locked and may_change and not waiting:
+            helpers.wait(0.0 if has_progressed else POLL_SECONDS)
+            waiting, locked, may_change = deque(locked), [], False
+    outcome.locked += len(locked)
 
 
 def add_confirmations(study: Study, outcome: StudyOutcome) -> list[Job]:
@@ -246,12 +313,13 @@ def _process_trial(
     job = outcome.with_previous_trial(job)
     with lock_and_start(job, folder, outcome, training, execute) as result:
         is_locked = result is Decision.LOCKED
-        if is_locked and lock.is_held_by_sibling_command(folder.path):
-            on_contention()
         if isinstance(result, TrialResult):
             outcome.record(trial, result, display)
         elif not (is_locked and outcome.has_helpers):  # a helper will finish it in time
             record_not_run(result, folder, outcome, trial, display)
+    # Within the block, this process itself holds a trial that waits for its pilot.
+    if is_locked and lock.is_held_by_sibling_command(folder.path):
+        on_contention()
     return not is_locked
 
 

@@ -8,6 +8,7 @@ import gc
 import math
 import time
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -24,6 +25,7 @@ from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.host import provenance
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -37,7 +39,7 @@ from dsgd_bench.study.outcomes import (
     failed,
     omitted,
 )
-from dsgd_bench.study.process_pool import helper_processes
+from dsgd_bench.study.process_pool import SilentDisplay, helper_processes
 from dsgd_bench.study.reuse import saved_models
 from dsgd_bench.trace import trials
 from dsgd_bench.trial import gradient_batching
@@ -127,12 +129,26 @@ def simulate_study(
     try:
         if not helpers:
             return runner.run_study(study, Machine(), results, display, execute)
-        with helper_processes(helpers, simulate_study, study, results) as helpers_alive:
-            return runner.run_study(
-                study, Machine(), results, display, execute, helpers_alive
-            )
+        with helper_processes(helpers, partial(_join_study, study, results)) as pool:
+            return runner.run_study(study, Machine(), results, display, execute, pool)
     finally:
         gc.unfreeze()
+
+
+def _join_study(study: Study, results: Path) -> Callable[[runner.SharedRound], None]:
+    """Prepare a helper process, and return its function for a round of trials.
+
+    It loads the study's code before it locks a trial. A short study thus never waits
+    for a helper's imports, and code that only the main process has fails no trial.
+    """
+    for trial in study.trials:
+        loader.trust(trial.sources)
+        ALGORITHMS[trial.algorithm.kind].setup(trial.algorithm.settings, trial.ranks)
+    for trial in {trial.problem.kind: trial for trial in study.trials}.values():
+        problems.make_for(trial)
+    display = SilentDisplay()
+    execute = partial(_simulate_trial, display=display)
+    return runner.join_study(study, results, display, execute)
 
 
 def _simulate_trial(

@@ -12,6 +12,7 @@ VARIABLES = JobVariables(
     rank="SLURM_PROCID",
     tasks_per_node="SLURM_TASKS_PER_NODE",
     requested_tasks=("SLURM_NTASKS", "SLURM_NTASKS_PER_NODE"),
+    cpus="SLURM_CPUS_ON_NODE",
     prefix="SLURM_",
     launchers={
         "mpich": "srun --mpi=pmi2",

@@ -19,6 +19,7 @@ from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legac
 from dsgd_bench.cli.save_option import add_save_models_option
 from dsgd_bench.cli.study_outcome import report_outcome
 from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TRACE
@@ -61,7 +62,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_output_options(command)
     add_mllog_option(command)
     command.add_argument("--machine", help=argparse.SUPPRESS)  # rejected with a reason
-    add_benchmark_options(command)
+    add_benchmark_options(command, hidden=["--precision"])  # likewise
     command.set_defaults(handler=execute)
 
 
@@ -100,9 +101,9 @@ def _add_simulation_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "-j",
         type=argument_types.parse_count,
-        default=1,
         metavar="N",
-        help="number of trials to simulate in parallel (default: 1)",
+        help="number of trials to simulate in parallel; it does not affect the results "
+        "(default: as many as cores and memory allow, at most 4 outside a Slurm job)",
     )
     command.add_argument(
         "--dry-run", action="store_true", help="print the plan without simulating"
@@ -117,7 +118,7 @@ def execute(arguments: argparse.Namespace) -> int:
         print_data_assumptions,
         warn_about_short_budgets,
     )
-    from dsgd_bench.study import plan, simulation
+    from dsgd_bench.study import plan, process_count, simulation
     from dsgd_bench.study.progress import show_study_progress
     from dsgd_bench.study.reuse import adoption
     from dsgd_bench.trace import pending
@@ -127,7 +128,8 @@ def execute(arguments: argparse.Namespace) -> int:
     if arguments.dry_run:
         print_plan(study)
         return 0
-    plan.check_memory(costs, arguments.j)
+    processes = arguments.j or process_count.choose_processes(costs)
+    plan.check_memory(costs, processes)
     print_data_assumptions(study)
     warn_about_short_budgets(costs)
     study = adoption.adopt(study, arguments.results)
@@ -140,7 +142,7 @@ def execute(arguments: argparse.Namespace) -> int:
             show_study_progress() as display,
         ):
             return simulation.simulate_study(
-                study, arguments.results, display, arguments.j
+                study, arguments.results, display, processes
             )
 
     outcome, study = run_until_significant(study, run_all, arguments.until_significant)
@@ -152,13 +154,9 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
     """Read the study and apply the command-line overrides."""
     from dsgd_bench.cli.study_input import read_named_study
     from dsgd_bench.config import networks
-    from dsgd_bench.errors import ConfigError
+    from dsgd_bench.study import plan, process_count
 
-    if arguments.machine:
-        raise ConfigError(
-            "simulate starts no MPI library, so a machine file and its [env] settings "
-            "do not apply: use dsgd-bench run, or describe the machine with --profile"
-        )
+    _reject_options_of_run(arguments)
     try:
         seed = (
             None
@@ -180,10 +178,12 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
         study = read_named_study(arguments, overrides)
     if arguments.tune:
         # A study that cannot be simulated should fail before the search, not after it.
-        networks.with_simulated_network(study, arguments.profile, seed)
+        simulated = networks.with_simulated_network(study, arguments.profile, seed)
+        costs = plan.estimate_costs(simulated)
+        processes = arguments.j or process_count.choose_processes(costs)
         default = None if networks.has_network(study) else DEFAULT_PRESET
         profile = arguments.profile or default
-        if replace_with_tuned(arguments, overrides, profile, arguments.j):
+        if replace_with_tuned(arguments, overrides, profile, processes):
             study = read_named_study(arguments)
     if arguments.profile is None and not (
         node.bandwidth or networks.has_network(study)
@@ -199,10 +199,23 @@ def _read_study(arguments: argparse.Namespace) -> "Study":
     )
 
 
+def _reject_options_of_run(arguments: argparse.Namespace) -> None:
+    """Raise a `ConfigError` for an option that only a measurement can honor."""
+    if "--precision" in arguments.shorthands:
+        raise ConfigError(
+            "--precision has no effect on a simulation, which does not time gradients: "
+            "remove it, and give the --gradient-time of your precision"
+        )
+    if arguments.machine:
+        raise ConfigError(
+            "simulate starts no MPI library, so a machine file and its [env] settings "
+            "do not apply: use dsgd-bench run, or describe the machine with --profile"
+        )
+
+
 def _move_profile_into_overrides(arguments: argparse.Namespace) -> None:
     """Turn ``--profile`` into ``network.preset`` if ``--set`` changes that network."""
     from dsgd_bench.config import networks, shipped, sweep, tuned
-    from dsgd_bench.errors import ConfigError
 
     if not arguments.profile or arguments.study.name == TRACE:
         return

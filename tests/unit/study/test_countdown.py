@@ -17,3 +17,12 @@ def test_an_open_job_expects_all_its_confirmations(finished, conditions, monkeyp
     countdown = Countdown()
     countdown.expect(trials[finished:], trials[:finished])
     assert countdown.seconds_left // 1e6 == conditions
+
+
+@pytest.mark.parametrize(("processes", "turns"), [(1, 6), (2, 3), (3, 2), (64, 1)])
+def test_processes_share_the_trials_but_split_none(processes, turns, monkeypatch):
+    monkeypatch.setattr("dsgd_bench.study.countdown._estimate_seconds", lambda _: 10.0)
+    countdown = Countdown()
+    countdown.processes = processes
+    countdown.expect(read_study("smoke", ["study.repeats=6"]).trials[:6])
+    assert countdown.seconds_left == 10.0 * turns
