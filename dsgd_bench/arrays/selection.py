@@ -29,6 +29,7 @@ class ElementSelection:
 
     def __init__(self, positions: NDArray[np.int64], like: Array) -> None:
         self._positions = self._indices = positions
+        self._parts: dict[tuple[int, int], tuple[Array, NDArray[np.int64]]] = {}
         self._on_gpu = on_gpu(like)
         self._read = self._staged = np.empty(positions.size, like.dtype)
         if self._on_gpu:
@@ -52,5 +53,8 @@ class ElementSelection:
         if part is None:
             scatter(self._staged, self._indices, out)
             return
-        chosen = slice(*self._positions.searchsorted((part.start, part.stop)).tolist())
-        scatter(self._staged[chosen], self._indices[chosen], out)
+        bounds = part.start, part.stop
+        if bounds not in self._parts:  # every gradient has the same few parts
+            chosen = slice(*self._positions.searchsorted(bounds).tolist())
+            self._parts[bounds] = self._staged[chosen], self._indices[chosen]
+        scatter(*self._parts[bounds], out)

@@ -10,6 +10,7 @@ Results from before the first release have ids that hash all values; see
 
 import hashlib
 from collections.abc import Mapping
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -175,19 +176,18 @@ def non_default_values(value: Any) -> Any:
     Fields have the names under which they are stored. Algorithm and problem settings
     that are unknown to this version are always kept.
     """
+    if isinstance(value, str | int | float):
+        return value
     if isinstance(value, Struct):
-        fields = keys_of(type(value))
-        table = {name: getattr(value, name) for name in fields}
-        settings = table.pop("settings", {})
         tag = value.__struct_config__
-        values = {str(tag.tag_field): tag.tag} if tag.tag is not None else {}
-        stored = dict(
-            zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True)
+        values: dict[str, Any] = (
+            {} if tag.tag is None else {str(tag.tag_field): tag.tag}
         )
-        values |= {
-            stored[name]: item
-            for name, item in _non_default_entries(table, fields).items()
-        }
+        for name, stored_name, default in _list_fields(type(value)):
+            if default != (item := getattr(value, name)):
+                values[stored_name] = non_default_values(item)
+        if not (settings := getattr(value, "settings", None)):
+            return values
         keys = _builtin_settings(value)
         if isinstance(value, ProblemSpec):  # the user's code has its own defaults
             shared = shared_names(value)
@@ -198,6 +198,17 @@ def non_default_values(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [non_default_values(item) for item in value]
     return value
+
+
+@cache  # a benchmark computes thousands of ids
+def _list_fields(struct: type) -> list[tuple[str, str, Any]]:
+    """Return the name, stored name and default of each field but ``settings``."""
+    keys = keys_of(struct)
+    return [
+        (field.name, field.encode_name, keys[field.name][1])
+        for field in structs.fields(struct)
+        if field.name != "settings"
+    ]
 
 
 def _non_default_entries(table: Mapping[str, Any], keys: Keys) -> dict[str, Any]:

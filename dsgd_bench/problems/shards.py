@@ -139,7 +139,8 @@ class Batches:
         per_pass = self._rounds_per_pass * self._batches_per_round
         epoch, k = divmod(position, per_pass)
         if epoch != self._epoch:
-            self._order = self._shuffle(epoch)
+            if not (self._is_nominal and len(self._order)):  # all its epochs are alike
+                self._order = self._shuffle(epoch)
             self._epoch = epoch
         return self._order[k * self._batch : min(k + count, per_pass) * self._batch]
 

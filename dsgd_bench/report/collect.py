@@ -8,7 +8,13 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import legacy_runs, obsolete_runs, placements, size_sweeps
+from dsgd_bench.analysis import (
+    legacy_runs,
+    obsolete_runs,
+    placements,
+    run_cache,
+    size_sweeps,
+)
 from dsgd_bench.analysis.aggregation import row_without_trace, summarize
 from dsgd_bench.analysis.metrics import servers
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
@@ -283,7 +289,8 @@ def _add_finished(
         # A damaged trace can break summarizing, whether or not it passes verification.
         with translate_errors(path), np.errstate(all="ignore"):
             verified = verify_trace(trace)
-            run = summarize(trace)
+            cached = run_cache.find(path)
+            run = cached.metrics if cached else summarize(trace)
             load = None if run.failures else servers.server_load(trace)
     except DsgdError as error:
         problem = " ".join(str(error).split())
@@ -383,6 +390,8 @@ def _add_from_job_file(
 
 def _try_open_trace(folder: TrialFolder) -> Trace | DsgdError:
     """Return a trial's trace, or the error that prevented opening it."""
+    if cached := run_cache.find(folder.trace):
+        return cached.trace
     try:
         if not folder.trace.exists() and not user_loop.is_incomplete(folder):
             raise TraceError("the file does not exist")

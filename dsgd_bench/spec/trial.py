@@ -874,13 +874,16 @@ def _join(values: Iterable[object]) -> str:
     return ", ".join(map(str, values))
 
 
+_TABLE_TYPES = (Struct, dict)
+
+
 def _flatten(value: Any, name: str, into: dict[str, Any]) -> None:
     """Add a struct's leaves to `into`, placing `settings` on the level of `kind`."""
     if isinstance(value, Struct):
         value = msgspec.structs.asdict(value)
-    if not isinstance(value, dict):
-        into[name] = value
-        return
     for key, item in value.items():
         inner = name if key == "settings" else f"{name}.{key}" if name else key
-        _flatten(item, inner, into)
+        if isinstance(item, _TABLE_TYPES):
+            _flatten(item, inner, into)
+        else:
+            into[inner] = item

@@ -199,6 +199,15 @@ def _share_round(
     helpers: "HelperPool",
 ) -> None:
     """Process the jobs together with helpers, and wait for the trials that they run."""
+    from dsgd_bench.analysis import run_cache  # ranks do not need it
+
+    def process_and_read(job: Job) -> bool:
+        has_ended = process(job)
+        if has_ended and rounds.may_be_confirmed(job.trial):
+            # After the round, the helpers would be idle during the reading.
+            run_cache.preload(outcome.places.of(job.trial).trace)
+        return has_ended
+
     waiting: deque[Job] = deque()
     for job in jobs:
         if outcome.is_settled(job.trial):
@@ -214,12 +223,12 @@ def _share_round(
         # Checked before the trial, so that the last helper's results are not missed.
         may_change |= helpers.is_busy
         job = waiting.popleft()
-        if has_progressed := process(job):
+        if has_progressed := process_and_read(job):
             may_change = True
             # The display and the countdown keep up with the helpers.
             for ended in [other for other in locked if outcome.is_settled(other.trial)]:
                 locked.remove(ended)
-                process(ended)
+                process_and_read(ended)
         else:
             locked.append(job)
         if locked and may_change and not waiting:

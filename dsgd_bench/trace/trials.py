@@ -47,10 +47,14 @@ class TrialLocator:
 
     def __init__(self, study_folder: Path) -> None:
         self.study_folder = study_folder
+        # Trials are not hashable. Each is kept here, so that its address stays unique.
+        self._ids: dict[int, tuple[Trial, str]] = {}
 
     def of(self, trial: Trial) -> TrialFolder:
         """Return the folder of a trial, which may not exist yet."""
-        name = trial_id(trial)
+        if id(trial) not in self._ids:
+            self._ids[id(trial)] = trial, trial_id(trial)
+        _, name = self._ids[id(trial)]
         folder = self.study_folder / name
         started = any(os.path.lexists(folder / marker) for marker in STARTED_FILES)
         return TrialFolder(

@@ -9,10 +9,13 @@ Communication Systems*, 2010, chapter 2 (order statistics, bootstrap).
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from math import comb, inf
+from math import comb, inf, isfinite
 from typing import NamedTuple
 
 import numpy as np
+
+FEW_VALUES = 100
+"""Length up to which a median is computed without the overhead of a NumPy call."""
 
 CONFIDENCE = 0.95
 MIN_RUNS = 6
@@ -65,6 +68,10 @@ def median(values: Sequence[float]) -> float:
     ValueError
         If `values` is empty.
     """
+    if 0 < len(values) <= FEW_VALUES and all(map(isfinite, values)):
+        ordered = sorted(map(float, values))
+        low, high = ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2]
+        return high - (high - low) / 2  # rounds as NumPy does
     if inf not in values:
         return quantile(values, 0.5)
     with np.errstate(invalid="ignore"):  # interpolation next to infinity would give NaN

@@ -4,6 +4,7 @@ import argparse
 import json
 from typing import TYPE_CHECKING
 
+from dsgd_bench.analysis import run_cache
 from dsgd_bench.api.sequential_testing import run_until_significant
 from dsgd_bench.cli.arguments import (
     Subparsers,
@@ -110,6 +111,7 @@ def _add_simulation_options(command: argparse.ArgumentParser) -> None:
     )
 
 
+@run_cache.enabled()
 def execute(arguments: argparse.Namespace) -> int:
     """Simulate the unfinished trials of a study and print the report."""
     environment.limit_threads()

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from dsgd_bench.analysis import run_cache
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.report_settings import ReportSettings, read_known
 from dsgd_bench.config.standard.benchmark_forms import (
@@ -28,7 +29,6 @@ from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.study.standard.failed_forms import FailedForms
 from dsgd_bench.trace import benchmark_record, trials
-from dsgd_bench.trace.reader import open_trace
 from dsgd_bench.trace.trials import TrialLocator
 
 if TYPE_CHECKING:
@@ -131,7 +131,7 @@ class Pilot:
 
     def _predict_hours(self, pilot: Trial, slowdown: SlowdownSpec) -> float:
         # Only this choice needs the analysis, which ranks do not load otherwise.
-        from dsgd_bench.analysis.aggregation import RunGroup, summarize
+        from dsgd_bench.analysis.aggregation import RunGroup
         from dsgd_bench.analysis.standard.hours import (
             derivation,
             prediction,
@@ -139,7 +139,7 @@ class Pilot:
         )
 
         try:
-            run = summarize(open_trace(self._places.of(pilot).trace))
+            run = run_cache.read_run(self._places.of(pilot).trace)
         except TraceError:
             return math.inf
         group, target = RunGroup((run,)), self._find_target(pilot, run)

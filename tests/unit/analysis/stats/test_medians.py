@@ -98,3 +98,10 @@ def test_quantile_rejects_an_empty_sample():
     assert medians.quantile([1.0, 2.0, 3.0, 4.0, 5.0], 0.75) == 4.0
     with pytest.raises(ValueError, match="empty sequence"):
         medians.median([])
+
+
+def test_the_median_equals_numpys_bit_for_bit():
+    random = np.random.default_rng(0)
+    for count in range(1, medians.FEW_VALUES + 2):
+        values = random.normal(size=count).tolist()
+        assert medians.median(values) == np.quantile(values, 0.5)
