@@ -444,4 +444,3 @@ def _write(path: Path, arrays: Arrays, attributes: dict[str, Any]) -> None:
             variables.add(
                 name, arrays[name], dims, units=units, description=description
             )
-        variables.finish()

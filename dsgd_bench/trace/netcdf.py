@@ -5,13 +5,12 @@ written with h5py's low-level API, because the high-level API takes twice as lon
 matters for studies with hundreds of short trials, such as winner maps.
 """
 
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import h5py
 import numpy as np
-from h5py import h5a, h5d, h5ds, h5p, h5r, h5s, h5t
+from h5py import h5a, h5d, h5ds, h5p, h5s, h5t
 from numpy.typing import NDArray
 
 COMPRESSION = {"compression": "gzip", "shuffle": True}
@@ -20,12 +19,6 @@ MIN_COMPRESSED_BYTES = 4096
 """Minimum size in bytes for compression; below it, the chunk index exceeds the data."""
 
 STRING_DTYPE = h5py.string_dtype()
-
-REFERENCE_LIST = "REFERENCE_LIST"
-REFERENCE_DTYPE = np.dtype(
-    [("dataset", h5py.ref_dtype), ("dimension", "u4")], align=True
-)
-"""The attribute in which HDF5 lists the variables of a scale, and its type."""
 
 
 class NetcdfWriter:
@@ -49,7 +42,6 @@ class NetcdfWriter:
         self._layout.set_fill_value(np.array(np.nan))
         self._layout.set_obj_track_times(False)  # keep the files reproducible
         self._scales: dict[str, Any] = {}
-        self._references: dict[str, list[tuple[Any, int]]] = defaultdict(list)
         for name, size in sizes.items():
             scale = file.create_dataset(name, data=np.arange(size)).id
             h5ds.set_scale(scale, name.encode())
@@ -78,20 +70,8 @@ class NetcdfWriter:
                 name, data=values, fillvalue=np.nan, **COMPRESSION
             ).id
         self._describe(variable, units, description)
-        reference = h5r.create(variable, b".", h5r.OBJECT)
         for axis, dim in enumerate(dims):
             h5ds.attach_scale(variable, self._scales[dim], axis)
-            # HDF5 would rewrite the growing list for every variable, which takes as
-            # long as writing the rest of a short trace.
-            h5a.delete(self._scales[dim], REFERENCE_LIST.encode())
-            self._references[dim].append((reference, axis))
-
-    def finish(self) -> None:
-        """List in each dimension scale the variables that use it."""
-        for dim, references in self._references.items():
-            self._file[dim].attrs[REFERENCE_LIST] = np.array(
-                references, REFERENCE_DTYPE
-            )
 
     def _describe(self, variable: Any, units: str, description: str) -> None:
         for name, text in ((b"units", units), (b"long_name", description)):

@@ -19,15 +19,3 @@ def test_variable_has_dimensions_units_and_fill_value(tmp_path, steps, compressi
         assert (variable.attrs["units"], variable.attrs["long_name"]) == ("s", "a time")
         assert np.isnan(variable.fillvalue)
         assert variable.compression == compression
-
-
-def test_hdf5_finds_every_variable_attached_to_its_scales(tmp_path):
-    variables = {"a": ["rank"], "b": ["rank", "step"], "c": ["step"]}
-    with h5py.File(tmp_path / "scales.h5", "w") as file:
-        writer = NetcdfWriter(file, {"rank": 2, "step": 2, "unused": 0})
-        for name, dims in variables.items():
-            writer.add(name, np.ones([2] * len(dims)), dims, units="1", description="")
-        writer.finish()
-        for name, dims in variables.items():
-            for axis, dim in enumerate(dims):
-                assert h5py.h5ds.is_attached(file[name].id, file[dim].id, axis)
