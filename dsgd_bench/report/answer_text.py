@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import groupby
 
 from dsgd_bench.io.alignment import GAP, align_row
@@ -10,7 +11,7 @@ from dsgd_bench.report.overview import Note, Overview
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import verification
 from dsgd_bench.report.tables.renderers import table_width, wrap_cells, wrap_paragraph
-from dsgd_bench.report.tables.table import ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.report.warnings import FAILURE_KINDS, OMITTED_KINDS
 
 MAX_COLUMNS = 80
@@ -28,7 +29,7 @@ def format_answer(overview: Overview, width: int) -> list[str]:
         wrapped = wrap_cells(table, width)
         fits = not table.has_units and table_width(wrapped) <= width
         parts += _format_table(wrapped if fits else table, width)
-    return [*parts, *(_format_note(note, width) for note in overview.notes)]
+    return [*parts, "", *(_format_note(note, width) for note in overview.notes)]
 
 
 def format_warnings(study: StudyReport, width: int) -> list[str]:
@@ -67,18 +68,23 @@ def _format_table(table: ReportTable, width: int) -> Iterator[str]:
 
 def _format_block(table: ReportTable, chosen: Sequence[int]) -> list[str]:
     """Return the lines of some columns; neighbors share the header of a unit."""
-    names = [column.name for column in table.columns]
-    rows = [[printable(row[i]) for i in chosen] for row in (names, *table.cells)]
+    columns = [table.columns[index] for index in chosen]
+    if table.has_units:
+        columns[1:] = map(_fold_name, columns[1:])
+    rows = [[printable(column.name) for column in columns]]
+    rows += ([printable(row[index]) for index in chosen] for row in table.cells)
     widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
     units = []
-    for unit, group in groupby(
-        range(len(chosen)), lambda i: table.columns[chosen[i]].unit
-    ):
+    for unit, group in groupby(range(len(columns)), lambda i: columns[i].unit):
         members = list(group)
         span = sum(widths[i] + len(GAP) for i in members) - len(GAP)
         widths[members[-1]] += max(0, len(unit) - span)
-        units.append(unit.ljust(span))
-    lines = [
-        align_row(x, widths, [table.columns[i].left for i in chosen]) for x in rows
-    ]
+        units.append(unit.ljust(span) if columns[members[0]].left else unit.rjust(span))
+    lines = [align_row(row, widths, [x.left for x in columns]) for row in rows]
     return [GAP.join(units).rstrip(), *lines] if table.has_units else lines
+
+
+def _fold_name(column: ReportColumn) -> ReportColumn:
+    """Move the first words of a name up into the line of units, if that is free."""
+    above, _, below = column.name.rpartition(" ")
+    return column if column.unit else replace(column, name=below, unit=above)

@@ -21,7 +21,7 @@ MAX_RANKING_ROWS = 20
 
 
 class Note(NamedTuple):
-    """A paragraph of a benchmark's answer, or code; the tables' key has no label."""
+    """A paragraph of a benchmark's answer, or code."""
 
     label: str
     text: str

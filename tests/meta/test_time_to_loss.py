@@ -16,7 +16,7 @@ tuning = program.tuning
 @pytest.mark.parametrize("columns", [80, 200])
 def test_the_script_gets_the_call_and_the_factors_of_a_printed_answer(columns):
     runs = []
-    for run in marked_runs("allreduce", [600] * 3, nodes=16):
+    for run in marked_runs("adpsgd-shared", [600] * 3, nodes=16):
         factors = {**run.trial.factors, "benchmark.global_batch": 16 * BATCH}
         factors["benchmark.max_batch"] = None
         runs.append(replace(run, trial=replace(run.trial, factors=factors)))

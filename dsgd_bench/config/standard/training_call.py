@@ -76,7 +76,7 @@ def format_training_call(
     keywords = [f"{key}={_format_value(value)}" for key, value in settings.items()]
     arguments = ["model", "optimizer", name, *keywords, *options]
     lines += _wrap_call("with DistributedOptimizer", arguments, " as optimizer:")
-    loop = f"{INDENT}...  # step() every {_describe_batches(size, accumulation)}"
+    loop = f"{INDENT}...  # step() every {describe_batches(size, accumulation)}"
     if facts and facts.servers(settings, 2):
         notes.append("a server reads no data: divide it among optimizer.workers ranks")
         lines.append(f"{INDENT}if not optimizer.serves:")
@@ -93,7 +93,8 @@ def _format_loader(batch: str, accumulation: int, max_batch: int | None) -> list
     return [*sampler, "loader = DataLoader(dataset, batch_sampler=sampler)"]
 
 
-def _describe_batches(batch: str, accumulation: int) -> str:
+def describe_batches(batch: str, accumulation: int) -> str:
+    """Return the batches of one step, as the object of "every"."""
     if accumulation == 1:
         return f"batch of {batch}"
     return f"{accumulation} batches of {batch}, with loss / {accumulation}"

@@ -122,7 +122,7 @@ def _markdown_opening(study: StudyReport) -> list[str]:
 def _markdown_note(note: Note) -> str:
     if note.is_code:
         return "\n".join(f"    {printable(line)}" for line in note.text.split("\n"))
-    return f"**{note.label}:** {safe(note.text)}" if note.label else safe(note.text)
+    return f"**{note.label}:** {safe(note.text)}"
 
 
 def _markdown_section(section: TableSection) -> list[str]:

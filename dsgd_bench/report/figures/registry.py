@@ -36,6 +36,8 @@ from dsgd_bench.report.figures.drawing import (
     RenderedFigure,
     file_stem,
 )
+from dsgd_bench.report.figures.released_labels import restore_labels
+from dsgd_bench.report.standard.answer import BenchmarkReport
 from dsgd_bench.report.standard.hours import HoursReport
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.user_loop import LoopReport
@@ -50,11 +52,12 @@ SWEEP_FIGURES = (winners.FIGURE, node_scaling.FIGURE, failures.FIGURE)
 """Figures that follow a study's answer; without them, its first loss figure does."""
 
 BENCHMARK_FIGURES = (
+    hours.FIGURE,
     speedup.SIZE_FIGURE,
     speedup.SLOWDOWN_FIGURE,
-    hours.FIGURE,
     hours.BATCH_FIGURE,
 )
+"""Figures of a benchmark, of which the first follows the opening sentence."""
 
 STUDY_FIGURES: tuple[FigureKind[StudyReport], ...] = (
     *SWEEP_FIGURES,
@@ -147,10 +150,12 @@ def plan_figures(studies: Sequence[StudyReport], folder: Path) -> Iterator[Figur
     styles |= style.assign_styles(
         rows + [c.algorithm for c in configs if not c.is_control]
     )
+    has_benchmark = any(isinstance(study, BenchmarkReport) for study in studies)
     for plan in _plans(studies, folder):
-        for_phone = plan.draw_for_phone
+        for_phone, records = plan.draw_for_phone, plan.records
         yield plan._replace(
             draw=partial(_draw_with, styles, plan.draw),
+            records=partial(restore_labels, records) if has_benchmark else records,
             draw_for_phone=for_phone and partial(_draw_with, styles, for_phone),
         )
 
@@ -163,8 +168,6 @@ def _draw_with(styles: style.SeriesStyles, draw_figure: Callable[[], Figure]) ->
 def _plans(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]:
     for report_kind in REPORT_FIGURES:
         yield from report_kind.plan(studies, folder)
-    for plan in speedup.SETTING_FIGURE.plan(studies, folder):
-        yield plan._replace(leads_study=studies[0].name)
     for study in studies:
         has_lead = False
         study_kinds, case_kinds = _choose_kinds(study)
@@ -184,6 +187,8 @@ def _plans(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]
                     leads = case_kind is loss.FIGURE and not has_lead
                     has_lead |= leads
                     yield plan._replace(leads_study=study.name) if leads else plan
+    for plan in speedup.SETTING_FIGURE.plan(studies, folder):
+        yield plan._replace(leads_study=studies[0].name)
 
 
 def _choose_kinds(study: StudyReport) -> StudyAndCaseKinds:

@@ -28,6 +28,8 @@ def has_data(configs: Configs) -> bool:
 def plot_time_breakdown(configs: Configs) -> Figure:
     """Draw each configuration's time breakdown as a bar, and its steps per rank."""
     shown = [config for config in configs if config.group.shares]
+    slowdowns = [config.group.first.trial.slowdown for config in shown]
+    shown.sort(key=lambda config: slowdowns.index(config.group.first.trial.slowdown))
     positions, headings = _bar_positions(shown)
     height = 0.34 * (max(positions) + 2) + 1.3
     figure = Figure(figsize=(9.6, height), layout="constrained")

@@ -22,7 +22,7 @@ MIN_BALANCING_STEPS = 6
 MIN_STEPS = 3
 """Steps per worker below which the throughput rests on a single step or two."""
 
-UNRANKED = {DRIFTING: "Invalid", SHORT: "No hours", UNCOVERED: "No hours"}
+UNRANKED = {DRIFTING: "Invalid", SHORT: "No prediction", UNCOVERED: "No prediction"}
 """The words that introduce the reason for a status."""
 
 SHORT_REMEDY = "raise benchmark.config_seconds"
@@ -125,7 +125,7 @@ def describe_few_steps(grid: ResultGrid) -> Iterator[str]:
                 short[entry.row] = None
     if is_unbalanced:
         yield (
-            f"With the slow rank, allreduce had fewer than {MIN_BALANCING_STEPS} steps"
+            f"With one slow rank, all-reduce had fewer than {MIN_BALANCING_STEPS} steps"
             " to balance its work, so it may be underrated."
         )
     if short:

@@ -6,7 +6,12 @@ from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.analysis.standard.advice.grid import GridEntry
 from dsgd_bench.analysis.standard.hours.targets import Target
 from dsgd_bench.config.standard.learning_rate import scaling_rule
-from dsgd_bench.config.standard.training_call import format_training_call
+from dsgd_bench.config.standard.training_call import (
+    describe_batches,
+    format_training_call,
+)
+from dsgd_bench.report.overview import Note
+from dsgd_bench.report.tables.numbers import format_rounded
 
 OPTIMIZER_NAMES = {"adamw": "AdamW", "sgd": "SGD"}
 
@@ -18,6 +23,19 @@ class TrainingNotes:
     entry: GridEntry
     target: Target
     trial: TrialInfo
+
+    def build_train_note(self) -> Note:
+        """Return the call to train with, or how to keep the user's own script."""
+        entry = self.entry
+        if self._needs_call:
+            return Note("Train", self.format_call(), is_code=True)
+        unit = " tokens" if self.target.tokens_per_sample == 1 else ""
+        batches = describe_batches(f"{self._micro_batch}{unit}", entry.accumulation)
+        text = f"Keep your script, and call optimizer.step() every {batches}."
+        has_peers = entry.global_batch > self._micro_batch * entry.accumulation
+        if has_peers and entry.accumulation > 1:
+            text += " Run all but the last of them under DDP's no_sync()."
+        return Note("Train", text)
 
     def format_call(self) -> str:
         """Return the Python lines that train as advised; none for one node alone."""
@@ -42,7 +60,7 @@ class TrainingNotes:
         if not (target.has_samples and entry.factor):
             return f"{text}."
         steps = target.least_samples * entry.factor.value / entry.global_batch
-        return f"{text}, so schedule about {float(f'{steps:.2g}'):,.0f} steps."
+        return f"{text}, so schedule about {format_rounded(round(steps), 2)} steps."
 
     def describe_factors(self) -> str:
         """Return a clause on how to scale the settings of the user's DDP run."""
@@ -55,7 +73,8 @@ class TrainingNotes:
             settings=entry.form.settings,
             facts=entry.runs[0].trial.facts if entry.runs else None,
         )
-        rate = rule.rate_formula(self._shown_batch, "B")
+        # Without spaces, the formula stays on one line.
+        rate = rule.rate_formula(self._shown_batch, "B").replace(" ", "")
         if target.present_batch:
             rate = f"{rule.rate_factor(entry.global_batch, target.present_batch):.3g}"
         decay = "keep its weight decay"
@@ -73,9 +92,13 @@ class TrainingNotes:
         if not self.target.present_batch:
             sentences.append("B is that run's global batch (--global-batch).")
         sentences.append("The predicted time assumes a tuned rate.")
-        if not self.entry.is_alone:
+        if self._needs_call:
             sentences.append("To clip, pass max_grad_norm to the call.")
         return " ".join(sentences)
+
+    @property
+    def _needs_call(self) -> bool:
+        return not (self.entry.is_ddp or self.entry.is_alone)
 
     @property
     def _micro_batch(self) -> int:

@@ -23,6 +23,8 @@ SI_PREFIXES = (
 )
 """SI prefixes with their factors, largest first."""
 
+DURATION_UNITS = (("years", 365.25 * 86400), ("days", 86400), ("h", 3600), ("min", 60))
+
 
 def format_number(value: float | None) -> str:
     """Return three significant digits: "0.0412", "4.21", "1204", "3.1e-05"."""
@@ -34,6 +36,24 @@ def format_number(value: float | None) -> str:
     if size < 1e-3:
         return f"{value:.1e}"
     return f"{value:#.3g}".removesuffix(".")
+
+
+def format_rounded(value: float, digits: int = 3) -> str:
+    """Return significant digits without an exponent: "12,300", "73.7"."""
+    return f"{float(f'{value:.{digits}g}'):,.15g}"
+
+
+def choose_time_unit(seconds: float) -> tuple[str, float]:
+    """Return the largest unit of which a time has at least two, and its seconds."""
+    return next((unit for unit in DURATION_UNITS if seconds >= 2 * unit[1]), ("s", 1))
+
+
+def format_duration(seconds: float, like: float | None = None) -> str:
+    """Return "3.21 days", in the unit that suits the time, or another time `like`."""
+    if not math.isfinite(seconds):
+        return MISSING
+    unit, length = choose_time_unit(like or seconds)
+    return f"{format_number(seconds / length)} {unit}"
 
 
 def format_si(value: float, unit: str) -> str:

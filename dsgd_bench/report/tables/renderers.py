@@ -43,7 +43,7 @@ MIN_WRAPPED_COLUMNS = 20
 WrappedRow = list[tuple[str, ...]]
 """The lines of a row whose cells are wrapped."""
 
-_UNIT = re.compile(r"(?<=\d) (?=(?:s|%|\N{MULTIPLICATION SIGN})(?!\w))")
+_UNIT = re.compile(r"(?<=\d) (?=(?:s|min|h|%|\N{MULTIPLICATION SIGN})(?!\w))")
 """Matches the space between a number and its unit, where lines must not break."""
 
 

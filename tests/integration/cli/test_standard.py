@@ -19,8 +19,8 @@ def test_a_job_runs_the_benchmark_on_all_its_ranks(dsgd_bench):
         "2 ranks per node",
         "no GPUs",
         "transport:",
-        "stress test",
-        "data intact",
+        "random delays",
+        "No checked transfer was corrupted",
     ):
         assert words in answer
     assert "Not comparable with other results: compute.seconds = 0.01" in answer

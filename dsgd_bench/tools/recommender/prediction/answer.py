@@ -1,10 +1,14 @@
 """The verdict of a prediction: the plan, its gain and its price."""
 
 from dsgd_bench.io.phrases import inflect, pluralize
-from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
+from dsgd_bench.report.tables.numbers import (
+    TIMES,
+    format_duration,
+    format_number,
+    format_percent,
+)
 from dsgd_bench.spec.model_size import format_count
 from dsgd_bench.tools.recommender.prediction.formats import (
-    format_duration,
     format_hours,
     format_interval,
     format_ratio,

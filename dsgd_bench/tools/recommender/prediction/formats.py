@@ -1,24 +1,10 @@
 """Formats of the durations, ratios and intervals of a prediction."""
 
-import math
-
 from dsgd_bench.analysis.stats.medians import Interval
-from dsgd_bench.report.tables.numbers import MISSING, format_number
 from dsgd_bench.tools.sample_factors.factor import Factor
 from dsgd_bench.tools.sample_factors.interpolation import format_amount
 
 AT_MOST, AT_LEAST = "\N{LESS-THAN OR EQUAL TO}", "\N{GREATER-THAN OR EQUAL TO}"
-
-DURATION_UNITS = (("years", 365.25 * 86400), ("days", 86400), ("h", 3600), ("min", 60))
-
-
-def format_duration(seconds: float) -> str:
-    """Format a time in the largest unit of which it has at least two: "3.21 days"."""
-    if not math.isfinite(seconds):
-        return MISSING
-    units = (unit for unit in DURATION_UNITS if seconds >= 2 * unit[1])
-    unit, length = next(units, ("s", 1))
-    return f"{format_number(seconds / length)} {unit}"
 
 
 def format_ratio(value: float) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Container, Iterator, Sequence
 
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.report.tables.numbers import MISSING, format_number
+from dsgd_bench.report.tables.numbers import MISSING, format_duration, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, drop_columns
 from dsgd_bench.spec.model_size import format_count
 from dsgd_bench.tools.recommender.prediction.candidates import (
@@ -14,7 +14,6 @@ from dsgd_bench.tools.recommender.prediction.contenders import undecided
 from dsgd_bench.tools.recommender.prediction.formats import (
     AT_LEAST,
     AT_MOST,
-    format_duration,
     format_hours,
     format_interval,
     format_ratio,

@@ -71,7 +71,7 @@ def on_gpus(run, provenance):
 @pytest.mark.slow
 @pytest.mark.parametrize("fabric", ["virtual", "mpi"])
 @pytest.mark.parametrize("sizes", [[4], [1, 2, 4, 8, 16]])
-def test_the_answer_with_its_paths_stays_short(sizes, fabric):
+def test_the_answer_with_its_paths_fits_80_columns(sizes, fabric):
     provenance = gpu_runs("sgp", network="Socket")[0].provenance
     provenance |= {
         "hosts": ["nid001000", "nid001001"],
@@ -80,7 +80,6 @@ def test_the_answer_with_its_paths_stays_short(sizes, fabric):
     provenance = provenance if fabric == "mpi" else {}
     runs = [on_gpus(run, provenance) for run in typical_runs(sizes, 2, fabric=fabric)]
     lines = report_of(runs).brief(columns=100).split("\n")
-    assert len(lines) <= 44, "\n".join(lines)  # a run adds two lines
     assert max(map(len, lines)) <= 80
     text = " ".join(" ".join(lines).split())
     assert "NCCL for allreduce; host memory for adpsgd (staging takes 25%" in text

@@ -23,9 +23,9 @@ def ring_runs(gigabits, repeats=3, per_node=1, **provenance):
 @pytest.mark.parametrize(
     ("per_node", "fraction", "expected"),
     [
-        (1, 0.9, "good; all-reduce 9 Gbit/s (90 % of link); sampled data intact."),
-        (2, 0.9, "good; all-reduce 9 Gbit/s (90 % of link)"),
-        (1, 0.2, "poor; all-reduce 2 Gbit/s (20 % of link), so check"),
+        (1, 0.9, "good; all-reduce reaches 9 Gbit/s (90 % of the link rate). No check"),
+        (2, 0.9, "good; all-reduce reaches 9 Gbit/s (90 % of the link rate)"),
+        (1, 0.2, "poor; all-reduce reaches 2 Gbit/s (20 % of the link rate), so check"),
     ],
 )
 def test_the_bus_bandwidth_is_that_of_a_ring_of_the_nodes(per_node, fraction, expected):

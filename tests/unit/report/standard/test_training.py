@@ -41,7 +41,7 @@ def describe_tuning(kind, ranks_per_worker=1, **changes):
             "by 1, and its weight decay by 0.5.",
         ),
         ("adpsgd-shared", {"optimizer": "sgd"}, "by 0.25, and keep"),
-        ("adpsgd-shared", {"present_batch": None}, "by sqrt(16 * 1024 / B),"),
+        ("adpsgd-shared", {"present_batch": None}, "by sqrt(16*1024/B),"),
         ("odsgd-colocated", {}, "by 0.5, and keep"),
         (
             "sgp",

@@ -108,7 +108,7 @@ def test_no_leader_is_named_from_noise(rates, options, reason):
     report = report_of(marked_runs("allreduce", rates, **options), faster)
     assert report.studies[0].verdicts[0].record()["winner"] is None
     assert reason in report.studies[0].overview.lead
-    assert "*" not in str(report.studies[0].overview.answer_tables[0].cells)
+    assert "Train" not in report.brief()
 
 
 @pytest.mark.parametrize(("lost", "winner"), [(0.15, "sgp"), (0.4, None)])
@@ -148,13 +148,13 @@ def test_an_invalid_row_has_no_rank_however_fast_it_is(status):
     assert leaders(report.studies[0].verdicts[0].record()) == ["allreduce"]
     text = " ".join(report.brief().split())
     assert f"the trial was {status}" in text
-    assert " 9000" in text
+    assert "DASGD 9,000" in text
 
 
 def test_a_row_shows_its_form_with_the_fewest_hours():
     blocking = marked_runs('{kind="allreduce"}', [1200] * 3)
     report = report_of(marked_runs("allreduce", RATES), blocking)
-    assert "use allreduce (blocking)" in report.studies[0].overview.lead
+    assert report.studies[0].main_standing.leaders[0].form.name == "blocking"
     assert report.studies[0].grid.rows == ["allreduce"]
 
 

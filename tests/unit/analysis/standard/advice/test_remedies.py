@@ -62,6 +62,7 @@ def test_a_slow_host_has_a_cost_and_two_remedies(report_on):
         {k: x * RANK_RATE for k, x in ranks.items()}
     )
     assert launch_lines(report) == [["sbatch", "--exclude=node3", "--nodes=3", "..."]]
+    assert "1.73 times as fast as all-reduce on the cluster" in report.studies[0].lead
     assert "BalancedSampler" in report.brief()
     assert "# Not the advice" in report.brief()
 

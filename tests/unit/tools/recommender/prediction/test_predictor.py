@@ -7,11 +7,11 @@ from operator import truediv
 
 import pytest
 
+from dsgd_bench.report.tables.numbers import format_duration
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.tools.recommender.conditions import Conditions
 from dsgd_bench.tools.recommender.prediction.answer import describe_verdict
 from dsgd_bench.tools.recommender.prediction.cluster import Cluster
-from dsgd_bench.tools.recommender.prediction.formats import format_duration
 from dsgd_bench.tools.recommender.prediction.layout import WorkerLayout
 from dsgd_bench.tools.recommender.prediction.prediction import MARGIN
 from dsgd_bench.tools.recommender.prediction.predictor import Forecast, Predictor

@@ -1,0 +1,88 @@
+"""The answer in plain words: what to do, what it gains, and how certain that is."""
+
+import re
+
+import pytest
+
+from dsgd_bench.report.tables.numbers import TIMES
+from tests.support.marked_runs import marked_runs, report_of, typical_runs
+from tests.support.paths import ROOT
+from tests.support.uneven_runs import Cluster
+
+
+def lead_of(*configs):
+    return report_of(*configs).studies[0].lead
+
+
+@pytest.mark.parametrize(
+    ("rates", "phrases"),
+    [
+        (
+            [1200] * 3,
+            ["use SGP", "1.20 times as fast as the best all-reduce", "exceeds"],
+        ),
+        ([1200, 990, 1200], ["try SGP", "may be 1.20 times as fast", "is within"]),
+        ([1010] * 3, ["keep all-reduce (DDP)", "SGP", "about as long"]),
+        (
+            [800, 1010, 800],
+            ["keep all-reduce (DDP)", "1.25 times as long", "is within"],
+        ),
+        ([800] * 3, ["keep all-reduce (DDP)", "1.25 times as long", "exceeds"]),
+    ],
+)
+def test_the_first_sentence_has_the_action_the_gain_and_its_certainty(rates, phrases):
+    lead = lead_of(marked_runs("allreduce", [1000] * 3), marked_runs("sgp", rates))
+    assert ". " not in lead
+    assert [phrase for phrase in phrases if phrase not in lead] == []
+
+
+def test_a_tie_among_the_winners_leaves_their_gain_certain():
+    rivals = (marked_runs(name, [1200] * 3) for name in ("sgp", "adpsgd"))
+    assert "exceeds" in lead_of(marked_runs("allreduce", [1000] * 3), *rivals)
+
+
+def test_a_gain_is_uncertain_if_only_another_row_surely_beats_all_reduce():
+    lead = lead_of(
+        marked_runs("allreduce", [1000] * 3),
+        marked_runs("adpsgd", [1100] * 3),
+        marked_runs("sgp", [1300, 990, 1300]),
+    )
+    assert "try SGP" in lead
+
+
+def test_all_reduce_is_not_replaced_by_our_optimizer():
+    (study,) = report_of(marked_runs("allreduce", [600] * 3, max_batch=None)).studies
+    notes = {note.label: note.text for note in study.overview.notes}
+    assert "no_sync" in notes["Train"]
+    assert not re.search(
+        "DistributedOptimizer|max_grad_norm", notes["Train"] + notes["Tune"]
+    )
+
+
+@pytest.mark.parametrize(
+    ("rate", "time"), [(400, "30.9 h"), (40_000, "18.5 min"), (4e6, "11.1 s")]
+)
+def test_a_time_has_a_fitting_unit(rate, time):
+    (table,) = report_of(marked_runs("allreduce", [rate] * 3)).studies[0].main_tables
+    assert table.cells == (("all-reduce", "128", time, "1.00"),)
+
+
+@pytest.mark.parametrize(
+    "make_runs",
+    [
+        lambda: typical_runs([4], 1, fabric="virtual", max_batch=None),
+        lambda: Cluster(paces={2: 2}).run(),
+    ],
+    ids=["simulated", "slow host"],
+)
+def test_the_answer_has_no_marks_and_the_manual_has_its_labels(make_runs):
+    report = report_of(make_runs())
+    assert not re.findall(rf"~|{TIMES}\d|\*(?!\d)|derived", report.brief())
+    (study,) = report.studies
+    assert ("Health" in report.brief()) != study.simulated
+    page = (ROOT / "docs/how-to/standard.md").read_text()
+    assert all(f"`{note.label}`" in page for note in study.overview.notes)
+    glossary = (ROOT / "docs/reference/glossary.md").read_text()
+    assert all(
+        f"| {column.name} |" in glossary for column in study.main_tables[0].columns[1:]
+    )
