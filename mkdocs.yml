@@ -86,6 +86,7 @@ nav:
       - Network model: docs/explanation/network-model.md
   - Results:
       - Standard benchmark: docs/results/standard.md
+      - Time to a loss: docs/results/time-to-loss.md
       - The four papers: docs/results/papers.md
       - Which algorithm wins where: docs/results/leaderboard.md
       - When workers fail: docs/results/failures.md

@@ -1,4 +1,4 @@
-"""The tables of the page on the four papers, and their summary in the README."""
+"""The tables of the page on the four papers."""
 
 from result_files import Row, markdown, read_rows
 
@@ -6,15 +6,6 @@ from dsgd_bench.analysis.claims.catalog import read_catalog
 from dsgd_bench.analysis.claims.verdicts import NOT_JUDGED
 
 CLAIMS = "reference/papers-claims.csv"
-
-HEADLINES = (
-    ("adpsgd", "straggler, 16 workers", "100-fold straggler", "plain all-reduce"),
-    ("adpsgd", "shared network, 128 workers", "shared network", "plain all-reduce"),
-    ("dasgd", "straggler, 4 workers", "10-fold straggler", "plain all-reduce"),
-    ("sgp", "32 nodes", "32 Ethernet nodes", "recursive doubling"),
-    ("odsgd", "SSGD", "12 workers", "a synchronous server"),
-)
-"""The README's rows: a paper, words of its claims' titles, condition and baseline."""
 
 
 def claims_of(key: str) -> list[Row]:
@@ -33,32 +24,6 @@ def interval(row: Row, column: str) -> str:
     """Format a value, with its interval unless that rounds to a point."""
     value, low, high = (number(row, column + end) for end in ("", "_low", "_high"))
     return value if low == high else f"{value} [{low}, {high}]"
-
-
-def papers_table() -> str:
-    """Return each headline's speedups over both baselines, and its accuracy."""
-    lines = []
-    for key, words, condition, baseline in HEADLINES:
-        speed, accuracy, *_ = (row for row in claims_of(key) if words in row["claim"])
-        fitted = " (fitted)" if speed["fitted"] else ""
-        lines.append(
-            (
-                f"{speed['paper']}, {condition}",
-                f"{float(speed['here']):.2g} over {baseline}{fitted}",
-                number(speed, "over_strongest"),
-                speed["verdict"],
-                f"{accuracy['verdict']}: {float(accuracy['here']):+.1f} points "
-                f"(paper: {accuracy['published']})",
-            )
-        )
-    header = (
-        "paper and condition",
-        "speedup over the paper's baseline",
-        "over our strongest all-reduce",
-        "claimed speed",
-        "claimed accuracy",
-    )
-    return markdown(header, lines)
 
 
 def verdict_cell(row: Row) -> str:
@@ -100,4 +65,4 @@ def papers_hosts_table() -> str:
     return markdown(header, lines)
 
 
-TABLES = papers_table, claims_table, papers_hosts_table
+TABLES = claims_table, papers_hosts_table

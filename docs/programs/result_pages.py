@@ -29,6 +29,7 @@ import calibration
 import delivered
 import end_to_end
 import failures
+import link_rates
 import papers
 import planted_faults
 import sample_factors
@@ -170,7 +171,7 @@ def main() -> None:
             failed.append(name)
     for path, text in current_pages().items():
         path.write_text(text, encoding="utf-8")
-    for module in MODULES:
+    for module in (*MODULES, link_rates):
         module.draw()
     if failed:
         sys.exit(f"the commands of {', '.join(failed)} failed: see the output above")

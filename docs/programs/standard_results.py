@@ -1,8 +1,10 @@
 """The tables of the page on the standard benchmark's results."""
 
+import re
+
 from advised_loops import advised_loops_table
 from marker_cost import marker_cost_table
-from result_files import markdown, read_rows
+from result_files import markdown, read_lines, read_rows
 
 RATE = "samples_per_second [1/s]"
 
@@ -42,4 +44,11 @@ def standard_prediction_table() -> str:
     return markdown(("form", *conditions), rows)
 
 
-TABLES = standard_prediction_table, marker_cost_table, advised_loops_table
+def answer_notes(name: str, *labels: str) -> str:
+    """Quote the notes of a stored answer that have these labels."""
+    answer = "\n".join(read_lines(name))
+    notes = re.findall(rf"^(?:{'|'.join(labels)})  .*(?:\n  .*)*", answer, re.M)
+    return "\n".join(("```text", *notes, "```"))
+
+
+TABLES = answer_notes, standard_prediction_table, marker_cost_table, advised_loops_table

@@ -11,11 +11,6 @@ Every run completes its schedule, and is evaluated after its clock has stopped. 
 first seed takes the steps that the tuning or the answer expects, and later seeds take
 those that the earlier ones needed. The slope of DDP's final loss over its steps then
 corrects each time to the target.
-
-Publish the results with these limits. The models are tiny. The benchmark is given the
-samples and the critical batch that DDP's tuning has fitted, so its default is not
-tested. The links, batches and targets were chosen from runs of all-reduce alone, for a
-predicted speedup above 1.3. DDP's weight decay and betas are not tuned.
 """
 
 import argparse

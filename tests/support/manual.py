@@ -21,9 +21,13 @@ torch.manual_seed(0)
 inputs = torch.randn(1280, 10)
 targets = inputs.sum(1, keepdim=True)
 dataset, model = TensorDataset(inputs, targets), torch.nn.Linear(10, 1)
-sgd, loss_fn = torch.optim.SGD(model.parameters(), lr=0.1), torch.nn.MSELoss()
+optimizer, loss_fn = torch.optim.SGD(model.parameters(), lr=0.1), torch.nn.MSELoss()
 first = loss_fn(model(inputs), targets).item()
-{loop}
+{call}
+    for x, y in DataLoader(dataset, batch_size=32):
+        optimizer.zero_grad()
+        loss_fn(model(x), y).backward()
+        optimizer.step()
 if optimizer.rank == 0:
     print("loss", first, "loss", loss_fn(model(inputs), targets).item())
 """
@@ -46,9 +50,9 @@ def readme_block(words):
 
 
 def readme_training_script():
-    """Return the README's loop in a script that prints the first and the last loss."""
-    _, loop = code_blocks(README, "python")
-    return TRAINING_SCRIPT.format(loop=loop)
+    """Return the README's call in a script that prints the first and the last loss."""
+    call = import_script("loss_runs.arms").read_note(README.read_text(), "Train")
+    return TRAINING_SCRIPT.format(call=call)
 
 
 def commands(page):

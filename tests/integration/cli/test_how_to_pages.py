@@ -48,9 +48,10 @@ def sweep_of_the_readme(follow):
     follow(*algorithm)
     follow(*own_model, *one_row, "--set=slowdown.kind=none")
     assert "my_sgd" in Path("mine/standard/summary.csv").read_text()
-    trace = next(Path().glob("mine/standard/*/trace.h5"))
-    reading, _ = code_blocks(README, "python")
-    exec(reading.replace("ID/", f"{trace.parent.name}/"), {})
+    (reading,) = code_blocks(README, "python")
+    printed = []
+    exec(reading, {"print": lambda *words: printed.append(words)})
+    assert printed
     return "results/standard/figures/*-hours.png"
 
 
