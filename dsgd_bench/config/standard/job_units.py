@@ -58,6 +58,11 @@ def check_counts(given: Settings, trial: Settings, ranks: int, batch: int) -> No
     unit = "tokens" if counts_tokens(settings) else "samples"
     if counts_tokens(given) and not _stated_tokens(settings):
         _reject_sequences(settings, batch)
+    if given.get(SAMPLES) and counts_tokens(trial) and not _stated_tokens(trial):
+        raise ConfigError(
+            f"--samples does not suit these results, whose batch of {batch:,} counts "
+            "tokens: multiply the samples by their length, and give that as --tokens"
+        )
 
     micro_batch = batch * count_per_sample(settings)
     length = given.get(TOKENS) or given.get(SAMPLES)

@@ -7,7 +7,12 @@ from dsgd_bench.analysis.standard.advice import sensitivity
 from dsgd_bench.analysis.standard.advice.advisor import Advice
 from dsgd_bench.analysis.standard.advice.grid import Objection
 from dsgd_bench.analysis.standard.advice.ranking import Standing
-from dsgd_bench.analysis.standard.advice.rows import CONDITIONS, SLOW_RANK, Situation
+from dsgd_bench.analysis.standard.advice.rows import (
+    CONDITIONS,
+    SLOW_RANK,
+    split_condition,
+)
+from dsgd_bench.analysis.standard.hours.targets import Target
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.caveats import SHORT_REMEDY
@@ -20,6 +25,14 @@ NOMINAL_RATE = (
     " took up to four times as long as that implies."
 )
 
+GUESS_ERROR = 4
+"""Factor by which a guessed critical batch may easily be wrong."""
+
+GUESS_WARNING = (
+    "The advice depends on a guess of your model's critical batch, and a somewhat"
+    " different value would change it."
+)
+
 OBJECTIONS = {
     None: "only if stale gradients do little harm",
     Objection.NEEDS_SGD: "it cannot train with Adam",
@@ -29,23 +42,36 @@ OBJECTIONS = {
 """The reasons not to advise the row with the shortest time."""
 
 
-def describe_assumptions(advice: Advice, main: Standing) -> Iterator[str]:
-    """Yield sentences on the critical batch and on simulated links."""
+def rests_on_guess(target: Target, batches: tuple[float, float]) -> bool:
+    """Return whether the advice holds for few `batches` around a guessed one."""
+    (low, high), guess = batches, target.critical_batch
+    return (
+        target.assumes_critical_batch and min(guess / low, high / guess) < GUESS_ERROR
+    )
+
+
+def describe_assumptions(
+    advice: Advice, main: Standing, batches: tuple[float, float]
+) -> Iterator[str]:
+    """Yield sentences on the critical `batches` of the advice, and on the links."""
     target, situation = advice.target, main.situation
     if main.leaders:
         length = target.tokens_per_sample or 1
         unit = "tokens" if target.tokens_per_sample else "samples"
-        batches = sensitivity.find_critical_batch_range(advice, situation)
         low, high = (format_rounded(length * batch, 2) for batch in batches)
         hint = "a guess; give " if target.assumes_critical_batch else ""
         yield (
-            f"A global batch of {format_rounded(length * target.critical_batch)}"
-            f" doubles the {unit} that the model needs ({hint}--critical-batch)."
+            f"The critical batch, at which training needs twice the {unit}, is"
+            f" {format_rounded(length * target.critical_batch)}"
+            f" ({hint}--critical-batch)."
         )
         if low == high:
-            yield "At half or twice that batch, another algorithm wins."
+            yield "If it is half or twice that, another algorithm wins."
         else:
-            yield f"The choice of algorithm holds from {low} to {high}."
+            yield (
+                "The advised algorithm is the best, or close to it, for critical"
+                f" batches from {low} to {high}."
+            )
     network = advice.grid.find_trial(situation).factors.get("network.name")
     if network in PRESETS and situation.size.nodes > 1:
         yield NOMINAL_RATE
@@ -57,6 +83,8 @@ def describe_limits(advice: Advice, main: Standing) -> Iterator[str]:
     if main.ranked:
         yield f"The prediction was fitted to tiny networks with {optimizer}."
     yield from _describe_extrapolation(advice)
+    if main.ranked and not advice.target.has_samples:
+        yield "For times as well as speedups, give --samples or --tokens."
     yield from _describe_withheld(advice, main)
     if rival := sensitivity.find_gpu_update_winner(advice, main.situation):
         yield (
@@ -67,14 +95,26 @@ def describe_limits(advice: Advice, main: Standing) -> Iterator[str]:
 
 def describe_injected(advice: Advice, main: Standing) -> Iterator[str]:
     """Yield sentences on the benchmark's own slowdowns, which are no faults."""
-    size = main.situation.size
-    if slowed := advice.standings.get(Situation(SLOW_RANK, size)):
-        text = f"The slow rank takes {CONDITIONS[SLOW_RANK].factor:g} times as long"
-        if slowed.baseline and (remedy := describe_remedy(slowed.baseline, size)):
-            text += f", and all-reduce then runs {remedy}"
-        yield f"{text}."
-    if Situation(places.HEAVY_TAIL, size) in advice.standings:
-        yield "The random delays add 50 % on average, on all ranks."
+    size, slowdowns, delays = main.situation.size, [], []
+    for situation, standing in advice.standings.items():
+        family, factor = split_condition(situation.condition)
+        if situation.size != size or factor is None:
+            continue
+        if family == SLOW_RANK:
+            text = f"{factor:g} times as long"
+            if standing.baseline and (
+                remedy := describe_remedy(standing.baseline, size)
+            ):
+                text += f", and all-reduce then runs {remedy}"
+            slowdowns.append(text)
+        elif family == places.HEAVY_TAIL:
+            mean_delay = (factor - 1) / (CONDITIONS[family].alpha - 1)
+            delays.append(f"{100 * mean_delay:.0f} %")
+    if slowdowns:
+        yield f"The slow rank takes {'; or '.join(slowdowns)}."
+    if delays:
+        amounts = join_names(delays, "or")
+        yield f"The random delays add {amounts} on average, on all ranks."
 
 
 def _describe_extrapolation(advice: Advice) -> Iterator[str]:

@@ -73,17 +73,21 @@ def describe_unranked(grid: ResultGrid) -> Iterator[str]:
 def describe_omissions(grid: ResultGrid) -> Iterator[str]:
     """Yield one sentence per cause, with each row's smallest such size."""
     by_cause: dict[str, dict[str, str]] = defaultdict(dict)
+    ranked_causes = set()
     for situation, form, reason, _ in grid.omitted:
         if form.row not in grid.fixed_batch_cells(situation):
             cause, _, detail = reason.partition(": ")
             where = places.name_size(situation.size, grid.sizes)
             by_cause[cause].setdefault(form.row, f"on {where} {detail}")
+            if any(entry.row == form.row for entry in grid.list_ranked(situation)):
+                ranked_causes.add(cause)
     for cause, details in by_cause.items():
         parts = [f"{name} {text}".split("; ") for name, text in details.items()]
         remarks = dict.fromkeys(remark for each in parts for remark in each[1:])
         listed = "; ".join([*(each[0] for each in parts), *remarks])
         label = "Omitted" if cause == "size" else f"Omitted for {cause}"
-        yield f"{label}: {listed}."
+        scope = " Times with accumulation are predicted nonetheless."
+        yield f"{label}: {listed}.{scope if cause in ranked_causes else ''}"
 
 
 def describe_lost_repeats(grid: ResultGrid) -> Iterator[str]:

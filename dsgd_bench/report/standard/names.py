@@ -29,7 +29,9 @@ def name_row(row: str) -> str:
 def name_subject(entry: GridEntry) -> str:
     """Return an entry's row for the beginning of a sentence."""
     name = name_row(entry.row)
-    return name.capitalize() if entry.row == BASELINE or entry.is_alone else name
+    if entry.is_alone:
+        return f"A job on {name}"
+    return name.capitalize() if entry.row == BASELINE else name
 
 
 def name_choice(entry: GridEntry, size: JobSize) -> str:

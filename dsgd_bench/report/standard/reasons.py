@@ -6,7 +6,7 @@ from dsgd_bench.analysis.standard.advice.deployment import AS_MEASURED
 from dsgd_bench.analysis.standard.advice.grid import GridEntry, ResultGrid
 from dsgd_bench.analysis.standard.advice.ranking import MIN_LEAD, Standing
 from dsgd_bench.config.standard.benchmark_forms import BASELINE
-from dsgd_bench.report.standard.names import name_subject
+from dsgd_bench.report.standard.names import name_row, name_subject
 from dsgd_bench.report.tables.numbers import format_number, format_percent
 from dsgd_bench.report.verdict_reason import MIN_RATIO, find_cause
 
@@ -31,6 +31,10 @@ def explain_advice(standing: Standing, grid: ResultGrid) -> str:
             "Communication takes almost none of all-reduce's step, so there is little"
             " to gain."
         )
+    elif winner.row == BASELINE and winner.deployment.remedy:
+        sentences.append(
+            "Without the remedy, every step waits for the slowest rank or link."
+        )
     if rival and (gap := explain_gap(winner, rival)):
         sentences.append(f"{name_subject(rival)} {gap}.")
 
@@ -42,6 +46,14 @@ def explain_advice(standing: Standing, grid: ResultGrid) -> str:
                 "Without gradient accumulation, all-reduce would take"
                 f" {format_number(ratio)} times as long as in the table."
             )
+
+    fastest = standing.ranked[0]
+    is_preferred = fastest is not winner and fastest is not standing.withheld
+    if is_preferred and not (winner.row == BASELINE or winner.is_alone):
+        sentences.append(
+            f"{name_subject(fastest)} is about as fast as {name_row(winner.row)}, but"
+            " slower with a slow rank."
+        )
     return " ".join(sentences)
 
 

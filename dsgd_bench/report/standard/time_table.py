@@ -7,6 +7,7 @@ from dsgd_bench.analysis.standard.advice.grid import GridEntry
 from dsgd_bench.analysis.standard.advice.rows import Situation
 from dsgd_bench.analysis.standard.hours.prediction import SECONDS_PER_HOUR
 from dsgd_bench.analysis.standard.hours.targets import Target
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.report.standard.names import name_row
 from dsgd_bench.report.standard.table import (
     AnswerTables,
@@ -47,10 +48,11 @@ class TimeCells:
             name_rate(target): lambda entry, _: format_rounded(entry.rate),
             "rate is": lambda entry, _: "derived" if entry.is_derived else self.origin,
         }
+        best = "the best " if self.reference == BASELINE else ""
         return AnswerTables(
             self.advice.grid,
             self.advice.standings,
-            f"predicted speedup over {name_row(self.reference)}",
+            f"predicted speedup over {best}{name_row(self.reference)}",
             self._format_speedup,
             main,
             details,

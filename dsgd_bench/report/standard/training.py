@@ -50,6 +50,8 @@ class TrainingNotes:
             facts=entry.runs[0].trial.facts if entry.runs else None,
             counts_tokens=self.target.tokens_per_sample == 1,
         )
+        start = next(i for i, line in enumerate(lines) if line.startswith("with "))
+        lines.insert(start, "# Pass the model without a DDP wrapper.")
         return "\n".join(lines)
 
     def describe_length(self) -> str:
@@ -93,7 +95,9 @@ class TrainingNotes:
             sentences.append("B is that run's global batch (--global-batch).")
         sentences.append("The predicted time assumes a tuned rate.")
         if self._needs_call:
-            sentences.append("To clip, pass max_grad_norm to the call.")
+            sentences.append(
+                "Replace clip_grad_norm_ with DistributedOptimizer's max_grad_norm."
+            )
         return " ".join(sentences)
 
     @property

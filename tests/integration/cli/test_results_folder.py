@@ -219,6 +219,7 @@ def test_a_batch_in_sequences_never_gets_a_length_in_tokens():
     assert both[0] == first
     assert simulate(in_sequences) == both
     assert main(["report", str(FOLDER), "--tokens=2B"]) == 2
+    assert main(["report", str(FOLDER), "--samples=2M"]) == 2
 
 
 @pytest.mark.slow

@@ -32,8 +32,8 @@ def lead_of(*configs):
 )
 def test_the_first_sentence_has_the_action_the_gain_and_its_certainty(rates, phrases):
     lead = lead_of(marked_runs("allreduce", [1000] * 3), marked_runs("sgp", rates))
-    assert ". " not in lead
-    assert [phrase for phrase in phrases if phrase not in lead] == []
+    sentence, _, _ = lead.partition(". ")
+    assert [phrase for phrase in phrases if phrase not in sentence] == []
 
 
 def test_a_tie_among_the_winners_leaves_their_gain_certain():
@@ -86,3 +86,33 @@ def test_the_answer_has_no_marks_and_the_manual_has_its_labels(make_runs):
     assert all(
         f"| {column.name} |" in glossary for column in study.main_tables[0].columns[1:]
     )
+
+
+def test_the_opening_names_one_node_if_it_is_closer_than_all_reduce():
+    lead = lead_of(marked_runs("allreduce", [200] * 3), marked_runs("sgp", [400] * 3))
+    assert "A job on one node would take only 1.09 times as long." in lead
+
+
+@pytest.mark.parametrize(("rate", "is_named"), [(650, True), (1400, False)])
+def test_the_opening_says_if_ddp_with_16_bits_beats_the_advice(rate, is_named):
+    lead = lead_of(marked_runs("allreduce", [600] * 3), marked_runs("osgp", [rate] * 3))
+    assert "use SGP" in lead
+    assert ("DDP with 16-bit messages" in lead) == is_named
+
+
+def test_advice_that_does_not_head_the_table_has_its_reason():
+    report = report_of(
+        marked_runs("osgp", [1415] * 3), marked_runs("adpsgd", [1400] * 3)
+    )
+    assert "SGP is about as fast as AD-PSGD, but" in " ".join(report.brief().split())
+
+
+def test_every_swept_slowdown_is_described():
+    configs = [
+        marked_runs("sgp", [500] * 3, condition=f'{{{kind}, factor={x}, mode="added"}}')
+        for kind in ('kind="constant", ranks=[0]', 'kind="heavy-tailed", alpha=3.0')
+        for x in (2, 10)
+    ]
+    text = " ".join(report_of(*configs).brief().split())
+    assert "takes 2 times as long; or 10 times as long." in text
+    assert "add 50 % or 450 % on average" in text
