@@ -118,7 +118,7 @@ def test_report_and_run_print_the_same_study_hash(tmp_path, capsys):
 
 
 def test_no_ok_line_while_another_process_runs_trials(tmp_path, capsys):
-    folder = save_earlier_run(tmp_path / "toy", Machine())
+    folder = save_earlier_run(tmp_path / "toy", Machine(), repeats=3)  # of four
     outcome = make_outcome(folder, Machine(), (0, 1))
     outcome.locked = 1
     code, out = report_outcome(capsys, folder, outcome)
