@@ -14,10 +14,9 @@ from pathlib import Path
 
 from result_files import DATA, FIGURES, read_rows
 
-from dsgd_bench.config.standard.benchmark_forms import BASELINE
+from dsgd_bench.config.standard.benchmark_forms import BASELINE, ROW_NAMES
 from dsgd_bench.report.figures import output_file, style
 from dsgd_bench.report.figures.speedup import SpeedupPoint, plot_speedups
-from dsgd_bench.report.standard.names import ROW_NAMES
 
 FILE = "reference/link-rates.csv"
 

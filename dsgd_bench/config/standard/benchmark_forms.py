@@ -60,6 +60,15 @@ FORMS = (
 )
 """The forms of the benchmark, in the order of their rows."""
 
+ROW_NAMES = {
+    BASELINE: "all-reduce",
+    "adpsgd": "AD-PSGD",
+    "dasgd": "DASGD",
+    "sgp": "SGP",
+    "odsgd": "OD-SGD",
+}
+"""The rows as their papers spell them."""
+
 FIRST_VERSION_FORMS = (
     *FORMS[:2],
     AlgorithmForm(BASELINE, "balanced", BALANCED),

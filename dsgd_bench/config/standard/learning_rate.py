@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Facts
 
 OptimizerName = Literal["adamw", "sgd"]
@@ -82,7 +83,7 @@ def scaling_rule(
     return ScalingRule(
         optimizer,
         local_adams=workers if has_local_adams else 1,
-        applied_decay=0.5 if _steps_half_the_model(kind, settings or {}) else 1.0,
+        applied_decay=0.5 if _steps_half_the_model(facts, settings or {}) else 1.0,
     )
 
 
@@ -97,9 +98,14 @@ def _averages_local_updates(facts: Facts) -> bool:
     return gossips or "per-gradient-lr" in facts.traits
 
 
-def _steps_half_the_model(kind: str, settings: Mapping[str, Any]) -> bool:
-    """Return whether it is the default OSGP; with other settings the share varies."""
-    if kind != "osgp":
+def _steps_half_the_model(facts: Facts, settings: Mapping[str, Any]) -> bool:
+    """Return whether it is overlapped push-sum with its default settings.
+
+    With other settings, the share of the model that is in flight varies.
+    """
+    if not (
+        isinstance(facts, Algorithm) and facts.traits >= {"push-sum", "asynchronous"}
+    ):
         return False
-    declared = ALGORITHMS[kind].settings.items()
-    return all(settings.get(key, default) == default for key, (_, default) in declared)
+    defaults = {key: default for key, (_, default) in facts.settings.items()}
+    return {**defaults, **settings} == defaults

@@ -5,17 +5,9 @@ from collections.abc import Collection
 from dsgd_bench.analysis.standard.advice.deployment import Scope
 from dsgd_bench.analysis.standard.advice.grid import GridEntry
 from dsgd_bench.analysis.standard.advice.rows import JobSize, is_added
-from dsgd_bench.config.standard.benchmark_forms import BALANCED, BASELINE
+from dsgd_bench.config.standard.benchmark_forms import BALANCED, BASELINE, ROW_NAMES
 from dsgd_bench.io.hostlist import format_hostlist
 from dsgd_bench.io.phrases import inflect, join_first, join_names
-
-ROW_NAMES = {
-    BASELINE: "all-reduce",
-    "adpsgd": "AD-PSGD",
-    "dasgd": "DASGD",
-    "sgp": "SGP",
-    "odsgd": "OD-SGD",
-}
 
 MAX_LIST_CHARACTERS, MAX_NAMED_RANKS = 40, 4
 """Lengths above which a sentence counts hosts or ranks; the options list them all."""

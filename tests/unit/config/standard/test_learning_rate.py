@@ -5,6 +5,7 @@ import math
 import numpy as np
 import pytest
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.config.standard.learning_rate import ScalingRule, scaling_rule
@@ -32,6 +33,12 @@ def test_factors_for_nine_workers_and_a_quarter_of_the_batch(form):
 @pytest.mark.parametrize("kind", ["diloco", "noloco", "localsgd", "sparta", "own@01"])
 def test_local_steps_and_unknown_plugins_scale_with_the_batch_alone(kind):
     assert scaling_rule(kind, "adamw", 9) == ScalingRule("adamw")
+
+
+@for_each_form
+def test_a_copy_under_another_name_has_the_same_rule(form):
+    copied = scaling_rule("own@01", "adamw", 9, facts=ALGORITHMS[form.kind])
+    assert copied == scaling_rule(form.kind, "adamw", 9)
 
 
 def test_a_plugin_is_judged_by_its_facts():
