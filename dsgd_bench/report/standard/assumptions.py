@@ -13,10 +13,12 @@ from dsgd_bench.analysis.standard.advice.rows import (
     split_condition,
 )
 from dsgd_bench.analysis.standard.hours.targets import Target
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.standard import places
 from dsgd_bench.report.standard.caveats import SHORT_REMEDY
 from dsgd_bench.report.standard.names import describe_remedy, name_row
+from dsgd_bench.report.standard.table import format_speedup
 from dsgd_bench.report.tables.numbers import format_rounded
 from dsgd_bench.spec.network import PRESETS
 
@@ -85,6 +87,7 @@ def describe_limits(advice: Advice, main: Standing) -> Iterator[str]:
     yield from _describe_extrapolation(advice)
     if main.ranked and not advice.target.has_samples:
         yield "For times as well as speedups, give --samples or --tokens."
+    yield from _compare_with_sixteen_bits(advice, main)
     yield from _describe_withheld(advice, main)
     if rival := sensitivity.find_gpu_update_winner(advice, main.situation):
         yield (
@@ -128,6 +131,15 @@ def _describe_extrapolation(advice: Advice) -> Iterator[str]:
         smallest = places.name_size(min(sizes), advice.grid.sizes)
         where = f" from {smallest} on" if len(advice.grid.sizes) > 1 else ""
         yield f"It is extrapolated for {join_names(sorted(names))}{where}."
+
+
+def _compare_with_sixteen_bits(advice: Advice, main: Standing) -> Iterator[str]:
+    """Yield what remains of the gain if all-reduce merely halves its messages."""
+    if not main.leaders or main.winner == BASELINE:
+        return
+    if rival := advice.find_sixteen_bit_baseline(main.situation):
+        speedup = format_speedup(rival.cost.value / main.leaders[0].cost.value)
+        yield f"If all-reduce sends 16 bits, the advice's speedup falls to {speedup}."
 
 
 def _describe_withheld(advice: Advice, main: Standing) -> Iterator[str]:

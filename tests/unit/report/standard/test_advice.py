@@ -5,7 +5,7 @@ import re
 import pytest
 
 from dsgd_bench.report.tables.numbers import TIMES
-from tests.support.marked_runs import marked_runs, report_of, typical_runs
+from tests.support.marked_runs import RANK_RATE, marked_runs, report_of, typical_runs
 from tests.support.paths import ROOT
 from tests.support.uneven_runs import Cluster
 
@@ -98,6 +98,20 @@ def test_the_opening_says_if_ddp_with_16_bits_beats_the_advice(rate, is_named):
     lead = lead_of(marked_runs("allreduce", [600] * 3), marked_runs("osgp", [rate] * 3))
     assert "use SGP" in lead
     assert ("DDP with 16-bit messages" in lead) == is_named
+
+
+@pytest.mark.parametrize(
+    ("all_reduce", "gossip", "expected"),
+    [(4 / 3, 3, ["1.50"]), (4 / 3, 1.5, ["0.75"]), (4 / 3, 1, []), (3.96, 4.4, [])],
+    ids=["gain shrinks", "gain is lost", "all-reduce wins", "no transfer to halve"],
+)
+def test_a_gain_is_also_stated_over_16_bit_all_reduce(all_reduce, gossip, expected):
+    """The rates are in ranks; half the transfer raises all-reduce's from 4/3 to 2."""
+    answer = report_of(
+        marked_runs('{kind="allreduce"}', [all_reduce * RANK_RATE] * 3),
+        marked_runs("osgp", [gossip * RANK_RATE] * 3),
+    ).brief()
+    assert re.findall(r"falls\s+to\s+(\d\.\d+)", answer) == expected
 
 
 def test_advice_that_does_not_head_the_table_has_its_reason():
