@@ -5,6 +5,7 @@ import platform
 import re
 import signal
 import sys
+from functools import partial
 
 import pytest
 
@@ -137,14 +138,17 @@ def test_a_failed_confirmation_keeps_the_answer(dsgd_bench):
     changes = "problem.dimension=2000000", "compute.seconds=0.01", "compute.device=cpu"
     words = "run", "standard", *select("allreduce-bucketed", repeats=1)
     words += *as_options([*changes, "slowdown.kind=none"]), "--transport=mpi"
-    first = dsgd_bench.in_job(2, *words, **inject("allreduce.*:raise:confirming:1"))
+    run = partial(
+        dsgd_bench.in_job, 2, *words, **inject(), DSGD_TEST_ALWAYS_CONFIRM="1"
+    )
+    first = run(**inject("allreduce.*:raise:confirming:1"))
     assert CONTINUATION in first.stderr
-    second = dsgd_bench.in_job(2, *words)
+    second = run()
     assert "FOM trials_failed 1 count" in second.stdout, second.stderr
     assert "The ranking lacks" not in unwrap(second.stdout)
-    retried = dsgd_bench.in_job(2, *words, "--retry-failed")
+    retried = run("--retry-failed")
     assert retried.returncode == 0, retried.stderr
-    assert ": finished" not in dsgd_bench.in_job(2, *words).stderr
+    assert ": finished" not in run().stderr
 
 
 def test_an_ordinary_study_repeats_its_failed_algorithm_last(dsgd_bench):

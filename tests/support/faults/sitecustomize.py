@@ -12,6 +12,7 @@ has words ``KINDS:HOW:WHEN:RANK``, where KINDS is a regular expression and RANK 
 - ``split`` or ``finalize`` of the fabric, before a job's first trial and at its end.
 
 A fault first appends its algorithm and word to ``faults-RANK.txt`` in the work folder.
+With DSGD_TEST_ALWAYS_CONFIRM, a busy or slow machine skips no confirming trial.
 """
 
 import ctypes
@@ -19,6 +20,7 @@ import errno
 import importlib.machinery
 import io
 import itertools
+import math
 import os
 import re
 import resource
@@ -156,7 +158,15 @@ def patch_fabric(module):
     module.MpiFabric.finalize = make_faulty(module.MpiFabric.finalize)
 
 
+def patch_confirmation(module):
+    from dsgd_bench.analysis.metrics import disturbance
+
+    if "DSGD_TEST_ALWAYS_CONFIRM" in os.environ:
+        module.MAX_OVERRUN = disturbance.MIN_LOST_FRACTION = math.inf
+
+
 PATCHES = {
+    "dsgd_bench.study.standard.confirmation": patch_confirmation,
     "dsgd_bench.study.ranks.rank_process": patch_trial,
     "dsgd_bench.problems.classifier": patch_classifier,
     "dsgd_bench.fabric.mpi.fabric": patch_fabric,
