@@ -12,8 +12,9 @@ REMEDIES = {
     r"MaxMemPerLimit|\w+MaxMem\w*Per(Job|Node)": "request less memory in slurm.options",
     r"PartitionTimeLimit|\w+MaxWallDurationPerJobLimit": "lower slurm.time",
     r"PartitionNodeLimit": f"unless its nodes are only down, {BY_SIZE}",
+    # Until the scheduler's next pass, PartitionConfig also stands for the time limit.
     r"BadConstraints|PartitionConfig": (
-        "request no more nodes, cores, memory and GPUs than the partition allows"
+        "request no more time, nodes, cores, memory and GPUs than the partition allows"
     ),
     r"InvalidAccount|AccountNotAllowed": "check slurm.account",
     r"InvalidQOS|QOSNotAllowed": "check slurm.qos",

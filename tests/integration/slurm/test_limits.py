@@ -39,5 +39,8 @@ def test_a_job_runs_under_a_memory_limit_and_without_gres(slurm, submit_under, l
 def test_status_names_the_limit_that_holds_a_job(slurm, submit_under):
     job = submit_under("MaxTime=1", 'qos = "normal"')  # which might lift the limit
     wait_until(lambda: slurm.show(job)["Reason"] != "None", 60)
+    early = slurm.dsgd_bench("status", "results/tiny").stdout  # maybe PartitionConfig
+    assert "no more time" in early or "lower slurm.time" in early
+    wait_until(lambda: slurm.show(job)["Reason"] == "PartitionTimeLimit", 60)
     printed = slurm.dsgd_bench("status", "results/tiny").stdout
     assert "PartitionTimeLimit; lower slurm.time" in printed
