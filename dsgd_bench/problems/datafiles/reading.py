@@ -56,6 +56,12 @@ def list_assumptions(table: Table, settings: FileSettings) -> tuple[str, ...]:
             f"{number} is read as {float(number.replace(',', '.')):g}; set "
             f'problem.decimal = "{other}" if the {MARK_NAMES[mark]} separates thousands'
         )
+    for column in table.features:
+        if isinstance(column, NumberColumn) and counts_rows(column):
+            assumptions.append(
+                f"column {column.name!r} numbers the rows, but is used as a feature; "
+                "add it to problem.drop if it is an identifier"
+            )
     return (*assumptions, *table.origin.assumptions)
 
 

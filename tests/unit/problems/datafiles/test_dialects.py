@@ -285,6 +285,15 @@ def test_commands_state_the_assumed_label_and_mark(tmp_path, monkeypatch, capsys
     assert plan.data_assumptions(settled) == []
 
 
+@pytest.mark.parametrize("first", [0, 1])
+def test_row_numbers_among_the_features_get_a_note(read, first):
+    rows = [f"{first + k},{k % 7},{'ab'[k % 2]}" for k in range(30)]
+    text = "\n".join(["id,x,y", *rows])
+    (note,) = read(text, label="y").reading.assumptions
+    assert note.startswith("column 'id' numbers the rows, but is used as a feature")
+    assert read(text, label="y", drop=("id",)).reading.assumptions == ()
+
+
 def test_samples_that_equal_the_header_are_kept(read):
     assert len(recover_columns(read(WEATHER, header=True))["yes"]) == 11
 
