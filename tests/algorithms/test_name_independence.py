@@ -78,13 +78,15 @@ NAME_TABLES = {
     "compat/released_settings.py",
     "pytorch/elastic/restarts.py",
     "config/standard/benchmark_forms.py",
+    "report/display_names.py",
     "report/export/records.py",
     "report/standard/failed_rows.py",
     "report/tables/losers.py",
+    "tools/papers/convergence_runs.py",
     "tools/sample_factors/published_gossip.py",
 }
-"""Files that list built-in algorithms: the core ones, those with known settings, or
-those whose state is known to survive an elastic restart."""
+"""Files that list built-in algorithms: the core ones, those with known settings or
+display names, or those whose state is known to survive an elastic restart."""
 
 
 @pytest.fixture

@@ -33,5 +33,5 @@ def test_odsgd_has_not_reached_the_target_after_twice_its_warm_up(tables, tmp_pa
     study["compute"] = {"mode": "emulated", "seconds": 0.01}
     study["network"] = {"preset": "infiniband-100"}
     found = db.simulate(study, results=tmp_path, progress=False)
-    (line,) = found.report.studies[0].configs
-    assert line.group.first.target.seconds is None
+    sizes = found.report.studies[0].configs
+    assert {size.group.first.target.seconds for size in sizes} == {None}

@@ -22,6 +22,9 @@ BASELINE = "allreduce"
 BALANCED = "allreduce-balanced"
 """The kind of all-reduce that gives a slow rank less work."""
 
+DELAYED_ROW = "odsgd"
+"""The row whose forms apply every update one step late."""
+
 SIXTEEN_BITS = {communication.KEY: "bfloat16"}
 """The setting that halves the messages."""
 

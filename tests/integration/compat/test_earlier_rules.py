@@ -29,7 +29,8 @@ def stored(tmp_path, monkeypatch):
 
 def labels(folder):
     """Return the algorithms that each table of a report names."""
-    paths = [*Path(folder).rglob("*.csv")]
+    captions = Path(folder).rglob("*-overview.csv")
+    paths = {*Path(folder).rglob("*.csv")} - {*captions}
     found = {path: {row["algorithm"] for row in csv_rows(path)} for path in paths}
     (study,) = json.loads(Path(folder, "summary.json").read_text())["studies"]
     return found | {"json": {point["algorithm"] for point in study["points"]}}
@@ -43,7 +44,9 @@ def warnings(folder):
 def test_results_keep_their_labels_and_both_fom_names(capsys):
     before = labels("results/rules")
     assert dispatch.main(["report", "results/rules"]) == 0
-    assert labels("results/rules") == before
+    after = labels("results/rules")
+    assert {table: after[table] for table in before} == before
+    assert all(names <= before["json"] for names in after.values())
     assert before["json"] == {"allreduce", *RAISED}
     printed = figures_of_merit(capsys.readouterr().out)
     assert figures_of_merit(Path("rules.fom").read_text()).items() <= printed.items()

@@ -189,7 +189,7 @@ def test_job_with_a_lost_id_is_found_by_name(slurm):
     done = slurm.dsgd_bench("submit", study, "--machine", path, **first)
     assert done.returncode == 0, done.stdout + done.stderr
     (job,) = slurm.jobs()
-    assert f"job {job}: 1 trials" in done.stdout
+    assert f"job {job}: 1 trial on" in done.stdout
     assert "SBATCH_WAIT is not passed to sbatch" in done.stderr
     assert re.fullmatch(r"long-4-[0-9a-f]{12}", slurm.show(job)["JobName"])
     assert submit(slurm, study, path) == [], "it is in the hands of that job"

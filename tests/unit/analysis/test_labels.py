@@ -81,13 +81,13 @@ def test_close_learning_rates_are_distinct_in_every_output(tmp_path, monkeypatch
     with (tmp_path / "toy" / "summary.csv").open() as file:
         points = [record["algorithm"] for record in csv.DictReader(file)]
     assert sorted(points) == ["adpsgd, lr 0.1234567", "adpsgd, lr 0.1234568"]
-    naming = [texts for texts in drawn if any("adpsgd" in text for text in texts)]
+    naming = [texts for texts in drawn if any("AD-PSGD" in text for text in texts)]
     assert len(naming) >= 2, "the losses and the times, at least"
     merits = "\n".join(result.status().fom_lines())
     for point in points:
         assert f"{point} " in result.terminal(columns=200)
-        assert all(point in texts for texts in naming)
         rate = point.removeprefix("adpsgd, lr ")
+        assert all(f"AD-PSGD (lr {rate})" in texts for texts in naming)
         called = f"adpsgd,ranks=4,slowdown=none,optimizer.lr={rate},seed=0"
         assert merits.count(f"FOM loss[{called}]") == 1
 

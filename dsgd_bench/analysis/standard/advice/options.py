@@ -14,7 +14,7 @@ from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve, CurvePoin
 from dsgd_bench.analysis.standard.hours.prediction import compute_hours
 from dsgd_bench.analysis.standard.hours.targets import Target
 from dsgd_bench.analysis.stats.medians import Interval
-from dsgd_bench.config.standard.benchmark_forms import FORMS, AlgorithmForm
+from dsgd_bench.config.standard.benchmark_forms import DELAYED_ROW, FORMS, AlgorithmForm
 from dsgd_bench.config.standard.training_call import can_shift_work
 
 REMEDY_ERROR = 1.1
@@ -136,7 +136,7 @@ def has_late_momentum(form: AlgorithmForm, target: Target) -> bool:
 
     Marked gradients have no momentum, so their statistics do not show that delay.
     """
-    is_odsgd = any(own.kind == form.kind for own in FORMS if own.row == "odsgd")
+    is_odsgd = any(own.kind == form.kind for own in FORMS if own.row == DELAYED_ROW)
     return is_odsgd and not target.uses_adam
 
 

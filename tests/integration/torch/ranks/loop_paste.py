@@ -8,13 +8,17 @@ from unittest import mock
 
 import pytest
 import torch
-from mpi4py import MPI
 from torch import distributed
 
 from dsgd_bench.analysis.standard.advice.plan import Change
 from dsgd_bench.analysis.standard.diagnosis.findings import Diagnosis, Fault, Finding
 from dsgd_bench.pytorch import BalancedSampler
-from tests.integration.torch.ranks.loop_cases import RANK, SIZE, gloo_process_group
+from tests.integration.torch.ranks.loop_cases import (
+    RANK,
+    SIZE,
+    gather,
+    gloo_process_group,
+)
 from tests.support.manual import import_script
 from tests.support.runs.marked_runs import (
     BATCH,
@@ -26,7 +30,7 @@ from tests.support.runs.marked_runs import (
     report_with,
 )
 
-STEPS, DDP_RATE, WORLD = 8, 0.01, MPI.COMM_WORLD
+STEPS, DDP_RATE = 8, 0.01
 
 JOBS = (
     ("allreduce", (1, 1), 3, "width accumulation"),
@@ -66,6 +70,8 @@ def run_script(notes, samples, *, stalls):
 
     If rank 0 `stalls`, it waits until rank 1 has done more than half of the work.
     """
+    from mpi4py import MPI  # spawned loaders import this module, and cannot start MPI
+
     lines = import_script("pasted_lines").PastedLines(notes["Train"])
     accumulation = lines.accumulation
     rate = DDP_RATE * float(re.search(r"rate by ([\d.]*\d)", notes["Tune"])[1])
@@ -76,9 +82,9 @@ def run_script(notes, samples, *, stalls):
         taken = 0
         for number, batch in enumerate(loader, 1):
             if stalls and (RANK, number) == (0, 1):
-                WORLD.recv(source=1)
+                MPI.COMM_WORLD.recv(source=1)
             if stalls and (RANK, number) == (1, STEPS * accumulation + 1):
-                WORLD.send(None, 0)
+                MPI.COMM_WORLD.send(None, 0)
             with lines.accumulating(model, number):
                 (model(batch).square().mean() / accumulation).backward()
             taken += len(batch)
@@ -110,8 +116,8 @@ def check_plans():
         ) as all_reduce:
             names, steps = run_script(notes, samples, stalls=stalls)
 
-        shares = WORLD.allgather(sum(steps))
-        assert (sum(shares), WORLD.allreduce(len(steps))) == (samples, SIZE * STEPS)
+        shares = gather(sum(steps))
+        assert (sum(shares), sum(gather(len(steps)))) == (samples, SIZE * STEPS)
         assert shares[0] < shares[1] or not stalls
         is_balanced = isinstance(names["loader"].batch_sampler, BalancedSampler)
         assert is_balanced == ("sampler" in changes)

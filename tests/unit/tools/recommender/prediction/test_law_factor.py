@@ -24,6 +24,7 @@ LARGE = {"parameters": 1_312_804_864, "gradient_time": 0.1567, "precision": "fp3
 )
 def test_both_commands_give_each_row_the_same_hours(tmp_path, nodes, profile):
     command = f"simulate standard --size large --nodes {nodes} --profile {profile}"
+    command += " --set benchmark.min_message_bits=32"  # the width of the plans below
     command += " --set slowdown.kind=none --set study.repeats=1 --results"
     assert not main([*command.split(), str(tmp_path)])
     summary = json.loads(next(tmp_path.glob("*/summary.json")).read_text())
