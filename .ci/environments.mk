@@ -64,7 +64,7 @@ packages: $(VENV)/pyvenv.cfg
 	@DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(PIP) install --quiet \
 	    --no-warn-script-location $(PIP_COPY) $(PACKAGES) --editable ".$(EXTRAS:%=[%])"
 	@$(ENSURE_PIP)
-	@$(BIN)/python -m compileall -q dsgd_bench
+	@$(BIN)/python -m compileall -q -j 2 dsgd_bench
 
 # The build may fail, for example without a compiler, so an outdated binary is removed first.
 # The compilers yield to pip, which can use only one core and would otherwise finish last.
