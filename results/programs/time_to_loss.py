@@ -31,6 +31,7 @@ from loss_runs.arms import (
     DDP,
     FEWER_HOSTS,
     INFORMED_ADVICE,
+    UNCLIPPED_ADVICE,
     Arm,
     ClockRun,
     apply_plan,
@@ -155,7 +156,10 @@ def measure(workload: Workload) -> None:
         ddp = tune_rival(workload, DDP)
         rivals = [FEWER_HOSTS, BALANCED] if workload.pace > 1 else [DDP]
         arms = [tune_rival(workload, name) for name in rivals]
-        for name, verdict in collect_verdicts(workload, ddp).items():
+        verdicts = collect_verdicts(workload, ddp)
+        if workload.pace == 1:
+            verdicts[UNCLIPPED_ADVICE] = verdicts[ADVICE]
+        for name, verdict in verdicts.items():
             arm, prediction = follow_advice(workload, name, verdict, ddp)
             arms.append(arm)
             predictions.append(prediction)

@@ -25,6 +25,9 @@ from dsgd_bench.algorithms.facts import Facts
 
 OptimizerName = Literal["adamw", "sgd"]
 
+LOCAL_CLIPPING = "Clipping is per worker, and can undo the gain: also try without it."
+"""The warning for a plan in which each worker has its own Adam."""
+
 
 @dataclass(frozen=True)
 class ScalingRule:

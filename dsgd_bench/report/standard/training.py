@@ -4,6 +4,7 @@ import textwrap
 from typing import Any
 
 from dsgd_bench.analysis.standard.advice.plan import Change, Plan
+from dsgd_bench.config.standard.learning_rate import LOCAL_CLIPPING
 from dsgd_bench.config.standard.training_call import (
     DDP_HOOK,
     LINE_WIDTH,
@@ -68,6 +69,8 @@ def describe_tuning(plan: Plan) -> str:
             scaled.append(f"weight decay by {plan.rule.decay_factor:.3g}")
             closing = "Then tune the rate."
     sentences += [f"Multiply {join_names(scaled)}.", closing]
+    if plan.rule.local_adams > 1:
+        sentences.append(LOCAL_CLIPPING)
     return " ".join(sentences)
 
 

@@ -14,6 +14,7 @@ DDP = "DDP, 16-bit hook"
 FEWER_HOSTS = "DDP, 16-bit hook, without the slow host"
 BALANCED = "balanced all-reduce, 16 bits"
 ADVICE, INFORMED_ADVICE = "advice", "advice, given the critical batch"
+UNCLIPPED_ADVICE = "advice, without clipping"
 
 
 class Arm(NamedTuple):

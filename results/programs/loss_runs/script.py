@@ -9,7 +9,7 @@ from advised_cluster import read_own_pace
 from pasted_lines import PastedLines
 
 from loss_runs import recipe
-from loss_runs.arms import Arm, ClockRun, add_argument
+from loss_runs.arms import UNCLIPPED_ADVICE, Arm, ClockRun, add_argument
 from loss_runs.workloads import Workload
 
 BACKWARD_SHARE = 2 / 3
@@ -43,8 +43,10 @@ class Script:
         self.optimizer, self.scheduler = recipe.create_optimizer(
             self.model, arm.steps, arm.rate, arm.decay_factor
         )
-        clipping = f"max_grad_norm={recipe.MAX_GRAD_NORM}"  # as the lines advise
-        self.lines = PastedLines(add_argument(arm.code, clipping))
+        code = arm.code
+        if arm.name != UNCLIPPED_ADVICE:
+            code = add_argument(code, f"max_grad_norm={recipe.MAX_GRAD_NORM}")
+        self.lines = PastedLines(code)
         self.dataset = recipe.draw_samples(self.model, seed, arm.steps * arm.batch)
         self.step_times: list[float] = []  # the start, and the end of each step
 

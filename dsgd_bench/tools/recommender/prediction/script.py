@@ -9,7 +9,7 @@ from pathlib import Path
 
 from jinja2 import StrictUndefined, Template
 
-from dsgd_bench.config.standard.learning_rate import scaling_rule
+from dsgd_bench.config.standard.learning_rate import LOCAL_CLIPPING, scaling_rule
 from dsgd_bench.config.standard.training_call import (
     can_shift_work,
     format_keywords,
@@ -172,6 +172,7 @@ def render(
         ddp_batch=ddp_batch or plan.global_batch,
         rate_formula=rule.rate_formula(plan.global_batch, "DDP_BATCH"),
         decay_factor=f"{rule.decay_factor:.3g}",
+        clipping_warning=LOCAL_CLIPPING if rule.local_adams > 1 else "",
         optimizer_clips=_optimizer_clips(method),
         model_lines=_model_lines(method),
         optimizer_lines=[*_sampler_lines(plan), *call],

@@ -23,6 +23,7 @@ def test_a_script_scales_the_settings_of_a_ddp_run(kind, rate, decay):
     exec(text[text.index("DDP_BATCH =") : text.index("# ---- Replace")], names)
     assert names["LEARNING_RATE"] == pytest.approx(rate * names["DDP_LEARNING_RATE"])
     assert names["WEIGHT_DECAY"] == pytest.approx(decay)
+    assert ("# Clipping is per worker" in text) == (kind == "sgp")
 
 
 def test_only_an_unedited_script_is_replaced(tmp_path):
