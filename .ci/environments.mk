@@ -56,6 +56,7 @@ $(VENV)/pyvenv.cfg: setup.cfg
 	@$(HAS_RECENT_PIP) 2>/dev/null || $(PYTHON) -m venv $(VENV)
 
 # Most modules of the dependencies are never imported, so each is compiled at its first use.
+# So are the subpackages that the ranks of a first run do not need.
 packages extension: export PIP_COMPILE := 0
 packages extension: export PYTHONDONTWRITEBYTECODE :=
 
@@ -64,7 +65,7 @@ packages: $(VENV)/pyvenv.cfg
 	@DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(PIP) install --quiet \
 	    --no-warn-script-location $(PIP_COPY) $(PACKAGES) --editable ".$(EXTRAS:%=[%])"
 	@$(ENSURE_PIP)
-	@$(BIN)/python -m compileall -q -j 2 dsgd_bench
+	@$(BIN)/python -m compileall -q -x '/(pytorch|testing|tools)/' dsgd_bench
 
 # The build may fail, for example without a compiler, so an outdated binary is removed first.
 # The compilers yield to pip, which can use only one core and would otherwise finish last.
