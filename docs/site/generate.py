@@ -29,9 +29,9 @@ from dsgd_bench.config import shipped, study_keys, tuned
 from dsgd_bench.config.standard import benchmark
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.problems import PROBLEMS, catalog
-from dsgd_bench.report import warnings
 from dsgd_bench.report.export.metrics import COLUMN_DESCRIPTIONS
 from dsgd_bench.report.tables import servers
+from dsgd_bench.report.warnings import checks as warnings
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.benchmark import BenchmarkSpec
 from dsgd_bench.spec.machine import Machine

@@ -10,9 +10,9 @@ from dsgd_bench.api.columns import ResultTable
 from dsgd_bench.config.report_settings import ReportSettings
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import Report, read_report
+from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.export import records
 from dsgd_bench.report.html import page
-from dsgd_bench.report.verdict import Verdict
 from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.trace import trials, user_loop
 from dsgd_bench.trace.reader import Trace

@@ -25,7 +25,7 @@ from dsgd_bench.io.escape import printable, token
 from dsgd_bench.io.files import remove_stale_scratch, write_text
 from dsgd_bench.io.fom_line import format_fom
 from dsgd_bench.io.trial_folder import TrialOutcome
-from dsgd_bench.report import brief, verdict
+from dsgd_bench.report.answer import brief, verdict
 from dsgd_bench.report.collect import CollectedTrials, collect
 from dsgd_bench.report.export import fom, mllog, summary_files
 from dsgd_bench.report.export.fom import sentinel

@@ -18,18 +18,20 @@ from dsgd_bench.analysis.standard.diagnosis.findings import Diagnosis
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
-from dsgd_bench.report import paper_claims, provenance, verdict, warnings
+from dsgd_bench.report import paper_claims, provenance
+from dsgd_bench.report.answer import verdict
+from dsgd_bench.report.answer.answer import add_answer
+from dsgd_bench.report.answer.overview import Overview, build_overview
+from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.conditions import format_ranks
 from dsgd_bench.report.export.fields import FigureOfMerit
-from dsgd_bench.report.overview import Overview, build_overview
 from dsgd_bench.report.platform import describe_platform
 from dsgd_bench.report.tables import env_ranking
 from dsgd_bench.report.tables import results as tables
 from dsgd_bench.report.tables.table import ReportTable
-from dsgd_bench.report.target_answer.answer import add_answer
-from dsgd_bench.report.verdict import Verdict
-from dsgd_bench.report.warnings import ReportWarning, WarningContext
+from dsgd_bench.report.warnings import checks as warnings
+from dsgd_bench.report.warnings.checks import ReportWarning, WarningContext
 
 
 @dataclass(frozen=True)

@@ -9,16 +9,16 @@ from statistics import median
 
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
-from dsgd_bench.report import warnings
+from dsgd_bench.report.answer.overview import Overview
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.conditions import format_ranks
-from dsgd_bench.report.overview import Overview
 from dsgd_bench.report.platform import describe_platform
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import user_loop as tables
 from dsgd_bench.report.tables.numbers import format_number, format_percent
 from dsgd_bench.report.tables.table import TableSection
-from dsgd_bench.report.warnings import ReportWarning, WarningContext
+from dsgd_bench.report.warnings import checks as warnings
+from dsgd_bench.report.warnings.checks import ReportWarning, WarningContext
 
 MIN_WAITING_FRACTION = 0.05
 """Fraction of the ranks' time in waiting above which its cause is reported."""

@@ -15,7 +15,7 @@ from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.sixteen_bit.fabric import SixteenBitFabric
 from dsgd_bench.exchanges.sixteen_bit.model_average import model_average
-from dsgd_bench.report.warnings import divergence_advice
+from dsgd_bench.report.warnings.checks import divergence_advice
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.harness import (
     final_global_model,

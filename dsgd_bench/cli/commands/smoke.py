@@ -38,7 +38,7 @@ def execute(_: argparse.Namespace) -> int:
     from dsgd_bench import config, report
     from dsgd_bench.cli.study_outcome import print_machine_readable
     from dsgd_bench.config.identity import trial_id
-    from dsgd_bench.report.first_result import format_first_result
+    from dsgd_bench.report.answer.first_result import format_first_result
     from dsgd_bench.study.ranks.rank_process import launch_subcommand
 
     output: list[str] = []

@@ -20,7 +20,9 @@ from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.config import former_settings
 from dsgd_bench.io.escape import markdown as safe
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report import former_names, verdict
+from dsgd_bench.report import former_names
+from dsgd_bench.report.answer import verdict
+from dsgd_bench.report.answer.overview import Note
 from dsgd_bench.report.export import records
 from dsgd_bench.report.export.metrics import (
     FAILURE_METRICS,
@@ -33,7 +35,6 @@ from dsgd_bench.report.export.metrics import (
     RUN_METRICS,
     THROUGHPUT,
 )
-from dsgd_bench.report.overview import Note
 from dsgd_bench.report.standard.faults import build_record
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (

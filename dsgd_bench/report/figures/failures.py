@@ -14,6 +14,7 @@ from matplotlib.ticker import MaxNLocator
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.goodput import GOODPUT, PARTS
 from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.display_names import name_label
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
@@ -21,7 +22,6 @@ from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind, add_legend
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import format_number
-from dsgd_bench.report.verdict import Verdict
 
 CAPTION = (
     "median time under modeled failures, split by the mean use of the workers' time;"

@@ -7,7 +7,7 @@ import base64
 from collections.abc import Sequence
 from typing import Protocol
 
-from dsgd_bench.report import verdict
+from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.html import results_table, trial_cards
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
@@ -16,7 +16,7 @@ from dsgd_bench.report.tables import (
     supplementary,
     verification,
 )
-from dsgd_bench.report.warnings import FAILURE_KINDS
+from dsgd_bench.report.warnings.checks import FAILURE_KINDS
 
 ALERT_KINDS = (
     "missing",

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.report.answer.verdict import Certainty, Verdict
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables import table as tables_table
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
-from dsgd_bench.report.verdict import Certainty, Verdict
 
 
 @dataclass(frozen=True)

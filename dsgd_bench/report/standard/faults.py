@@ -16,7 +16,7 @@ from dsgd_bench.io.hostlist import (
 from dsgd_bench.io.phrases import join_first, pluralize
 from dsgd_bench.report.standard.places import name_size
 from dsgd_bench.report.tables.numbers import format_number, format_si
-from dsgd_bench.report.warnings import PROBE_FAILED, ReportWarning
+from dsgd_bench.report.warnings.checks import PROBE_FAILED, ReportWarning
 
 MAX_NAMED = 4
 """Number of links or racks that a sentence names; the rest are counted."""

@@ -8,10 +8,10 @@ from dsgd_bench.analysis.standard.advice.grid import GridEntry, ResultGrid
 from dsgd_bench.analysis.standard.advice.ranking import MIN_LEAD, Standing
 from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.io.phrases import join_names
+from dsgd_bench.report.answer.verdict_reason import MIN_RATIO, find_cause
 from dsgd_bench.report.standard.gpu_paths import find_staging_fraction
 from dsgd_bench.report.standard.names import name_row, name_subject
 from dsgd_bench.report.tables.numbers import format_number, format_percent
-from dsgd_bench.report.verdict_reason import MIN_RATIO, find_cause
 
 MIN_COMMUNICATION_SHARE = 0.1
 """Fraction of the time from which communication explains a defeat by one node."""

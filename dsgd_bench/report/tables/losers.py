@@ -6,11 +6,11 @@ from typing import NamedTuple
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.report.answer.verdict import Verdict, paired_speedup
+from dsgd_bench.report.answer.verdict_reason import Cause, find_cause
 from dsgd_bench.report.conditions import describe_conditions
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number, format_range
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
-from dsgd_bench.report.verdict import Verdict, paired_speedup
-from dsgd_bench.report.verdict_reason import Cause, find_cause
 
 TITLE = "Why the other algorithms lost"
 

@@ -5,10 +5,7 @@ from math import inf
 
 from dsgd_bench.analysis.winners import median_seconds, speedup_bound
 from dsgd_bench.io.phrases import join_first
-from dsgd_bench.report.conditions import count_config_nodes
-from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number
-from dsgd_bench.report.tables.table import ReportColumn, TableSection, tabulate
-from dsgd_bench.report.verdict import (
+from dsgd_bench.report.answer.verdict import (
     NO_WINNER,
     TO_TARGET,
     Certainty,
@@ -16,7 +13,10 @@ from dsgd_bench.report.verdict import (
     no_winner_reason,
     paired_speedup,
 )
-from dsgd_bench.report.verdict_reason import find_cause
+from dsgd_bench.report.answer.verdict_reason import find_cause
+from dsgd_bench.report.conditions import count_config_nodes
+from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number
+from dsgd_bench.report.tables.table import ReportColumn, TableSection, tabulate
 
 DOUBT_MARK = " (!)"
 """Suffix of a winner that a caveat says not to rely on."""

@@ -13,6 +13,7 @@ from dsgd_bench.analysis.winners import (
     winner_map,
 )
 from dsgd_bench.compat.renamed_settings import current_key
+from dsgd_bench.report.answer.verdict import paired_speedup
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes, format_ranks
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number, format_si
@@ -22,7 +23,6 @@ from dsgd_bench.report.tables.table import (
     TableSection,
     tabulate,
 )
-from dsgd_bench.report.verdict import paired_speedup
 
 TITLE = "Map of winners"
 

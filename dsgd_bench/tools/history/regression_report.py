@@ -24,12 +24,12 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.fom_line import format_fom
 from dsgd_bench.io.phrases import join_first, pluralize
-from dsgd_bench.report import warnings
-from dsgd_bench.report.disturbance import check_disturbed
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.standard.faults import describe_faults
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.table import TableSection
+from dsgd_bench.report.warnings import checks as warnings
+from dsgd_bench.report.warnings.disturbance import check_disturbed
 from dsgd_bench.tools.history import provenance_diff, regression_table
 from dsgd_bench.tools.history.methods import METHODS, method_of
 from dsgd_bench.tools.history.regression_table import ChangeRow

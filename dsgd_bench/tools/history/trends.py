@@ -19,10 +19,11 @@ from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import token
 from dsgd_bench.io.phrases import join_first
-from dsgd_bench.report import former_names, warnings
+from dsgd_bench.report import former_names
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
+from dsgd_bench.report.warnings import checks as warnings
 from dsgd_bench.tools.history import provenance_diff
 from dsgd_bench.tools.history.archive import commit_hash
 from dsgd_bench.tools.history.methods import METHODS, method_of

@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from dsgd_bench.api.results import Results
-from dsgd_bench.report import verdict, warnings
+from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.tables import renderers
+from dsgd_bench.report.warnings import checks as warnings
 from dsgd_bench.tools.recommender.conditions import Conditions
 from dsgd_bench.tools.recommender.description import describe_conditions
 from dsgd_bench.tools.recommender.short_runs import confirmation, ranking

@@ -15,7 +15,7 @@ from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import inflect, join_first
 from dsgd_bench.io.table_layout import quote
-from dsgd_bench.report.short_runs import MIN_PERIODS, MIN_STEPS
+from dsgd_bench.report.warnings.short_runs import MIN_PERIODS, MIN_STEPS
 from dsgd_bench.tools.sample_factors import published
 from dsgd_bench.tools.sample_factors.efficiency_file import (
     RowScope,

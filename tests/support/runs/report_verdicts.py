@@ -11,7 +11,7 @@ from dsgd_bench.analysis.metrics.run_record import (
     TargetMetrics,
     TimingMetrics,
 )
-from dsgd_bench.report import verdict
+from dsgd_bench.report.answer import verdict
 from tests.support.runs import synthetic
 
 

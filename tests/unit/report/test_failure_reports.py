@@ -10,7 +10,7 @@ import dsgd_bench as db
 from dsgd_bench.analysis.metrics.goodput import PARTS
 from dsgd_bench.config import to_toml
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.report.verdict_reason import find_cause
+from dsgd_bench.report.answer.verdict_reason import find_cause
 from dsgd_bench.study import simulation
 from dsgd_bench.tools.history import archive, run_set
 from dsgd_bench.tools.recommender import condition_studies, conditions

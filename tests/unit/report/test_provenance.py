@@ -1,7 +1,7 @@
 """Flattening of provenance for comparison."""
 
 from dsgd_bench.report import provenance
-from dsgd_bench.report.warnings import CHECKS
+from dsgd_bench.report.warnings.checks import CHECKS
 from tests.support.runs import synthetic
 
 

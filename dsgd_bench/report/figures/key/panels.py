@@ -9,10 +9,10 @@ from matplotlib.axes import Axes
 from matplotlib.lines import Line2D
 from matplotlib.ticker import NullLocator
 
+from dsgd_bench.report.answer.table import MISSED
 from dsgd_bench.report.export.fields import Record
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.key.cells import Cells, split_algorithms
-from dsgd_bench.report.target_answer.table import MISSED
 
 Panels: TypeAlias = Sequence[Cells]
 """The cells of each panel of a figure."""

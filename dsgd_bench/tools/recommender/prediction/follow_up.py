@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dsgd_bench.config import to_toml
 from dsgd_bench.config.sweep import Table
-from dsgd_bench.report.short_runs import MIN_PERIODS
+from dsgd_bench.report.warnings.short_runs import MIN_PERIODS
 from dsgd_bench.spec.model_size import PRECISION_BYTES
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.tools.recommender import condition_studies

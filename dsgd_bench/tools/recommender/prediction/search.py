@@ -14,7 +14,7 @@ from dataclasses import replace
 import numpy as np
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.report.short_runs import MIN_PERIODS
+from dsgd_bench.report.warnings.short_runs import MIN_PERIODS
 from dsgd_bench.tools.recommender.prediction.cluster import Cluster
 from dsgd_bench.tools.recommender.prediction.estimate import Estimator, StepTimeEstimate
 from dsgd_bench.tools.recommender.prediction.law_factor import predict_factor

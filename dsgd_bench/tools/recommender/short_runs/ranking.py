@@ -9,11 +9,11 @@ from dsgd_bench.algorithms import OVERLAPPED_BASELINE
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import median_seconds, sort_by_time
 from dsgd_bench.io.phrases import join_names
-from dsgd_bench.report import verdict
-from dsgd_bench.report.short_runs import short_run_caveat
+from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
+from dsgd_bench.report.warnings.short_runs import short_run_caveat
 from dsgd_bench.spec.tuning import format_chosen
 
 COST_DESCRIPTIONS = {

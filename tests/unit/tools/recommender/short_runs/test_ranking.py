@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd_bench.report import verdict
+from dsgd_bench.report.answer import verdict
 from dsgd_bench.tools.recommender.short_runs import ranking
 from tests.support.runs.winner_grid import grid_summaries
 

@@ -36,15 +36,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.hostlist import locate_hosts
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import JOB, LOG
-from dsgd_bench.report import (
-    disturbance,
-    failure_warnings,
-    gpu_warnings,
-    job_warnings,
-    resource_warnings,
-    tuning_warnings,
-    verdict,
-)
+from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.conditions import describe_configs
 from dsgd_bench.report.provenance import (
@@ -53,6 +45,8 @@ from dsgd_bench.report.provenance import (
     mixed_variables,
 )
 from dsgd_bench.report.tables.numbers import format_number
+from dsgd_bench.report.warnings import disturbance, failures, jobs, resources, tuning
+from dsgd_bench.report.warnings import gpus as gpu_warnings
 from dsgd_bench.trace import pending
 
 PASSIVE = "passive"
@@ -392,7 +386,7 @@ def _share_of_runs(
 
 def check_unlike_jobs(context: WarningContext) -> Iterator[str]:
     """Name the hosts of jobs whose gradients or links were slower than another's."""
-    return job_warnings.describe_unlike_jobs(context.configs, context.collected.traces)
+    return jobs.describe_unlike_jobs(context.configs, context.collected.traces)
 
 
 def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
@@ -716,7 +710,7 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
         for run in context.rows
         if run.target.resolution
         and run.target.seconds
-        and not resource_warnings.is_limited(run)
+        and not resources.is_limited(run)
     }
     if gaps and max(gaps) > MAX_RELATIVE_RESOLUTION:
         run = gaps[max(gaps)]
@@ -789,7 +783,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "missing": check_missing,
     "unfinished": check_unfinished,
     "unlike-jobs": check_unlike_jobs,
-    "uncompared-jobs": _adapt_check(job_warnings.check_uncompared_jobs, "configs"),
+    "uncompared-jobs": _adapt_check(jobs.check_uncompared_jobs, "configs"),
     LEGACY_DEFINITION: check_legacy_definition,
     "replaced-plugin": check_replaced,
     "repeated-workload": check_repeated_workload,
@@ -797,25 +791,25 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "obsolete-rule": check_obsolete_rule,
     "workload": check_workload,
     "diverged": check_diverged,
-    "loading": _adapt_check(resource_warnings.check_loading, "rows"),
+    "loading": _adapt_check(resources.check_loading, "rows"),
     "not-exercised": check_not_exercised,
     NO_TRAFFIC: check_no_traffic,
     "unreached": check_target_never_reached,
     "flatters": check_target_partly_missed,
     "not-sustained": check_target_not_sustained,
     "no-balanced-baseline": check_balanced_baseline,
-    "no-failure": _adapt_check(failure_warnings.check_no_failure, "configs"),
-    "recovering": _adapt_check(failure_warnings.check_constant_recovery, "configs"),
-    "one-policy": _adapt_check(failure_warnings.check_both_policies, "configs"),
-    "partly-tuned": _adapt_check(tuning_warnings.check_partly_tuned, "configs"),
-    "unequal-tuning": _adapt_check(tuning_warnings.check_unequal_effort, "configs"),
-    "range-edge": _adapt_check(tuning_warnings.check_range_edges, "configs"),
-    "shared-seeds": _adapt_check(tuning_warnings.check_shared_seeds, "configs"),
-    "unscaled-rate": _adapt_check(tuning_warnings.check_unscaled_rate, "configs"),
+    "no-failure": _adapt_check(failures.check_no_failure, "configs"),
+    "recovering": _adapt_check(failures.check_constant_recovery, "configs"),
+    "one-policy": _adapt_check(failures.check_both_policies, "configs"),
+    "partly-tuned": _adapt_check(tuning.check_partly_tuned, "configs"),
+    "unequal-tuning": _adapt_check(tuning.check_unequal_effort, "configs"),
+    "range-edge": _adapt_check(tuning.check_range_edges, "configs"),
+    "shared-seeds": _adapt_check(tuning.check_shared_seeds, "configs"),
+    "unscaled-rate": _adapt_check(tuning.check_unscaled_rate, "configs"),
     "mixed-provenance": check_mixed_provenance,
     "mixed-machines": check_mixed_machines,
     "known-bugs": check_known_mpi_bugs,
-    "excess-traffic": _adapt_check(resource_warnings.check_excess_traffic, "rows"),
+    "excess-traffic": _adapt_check(resources.check_excess_traffic, "rows"),
     "strange-links": check_unknown_link_hosts,
     SHORT_RECORDINGS: check_recording_coverage,
     "unsaid": check_incomplete_facts,
@@ -833,7 +827,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "progress": check_rma_progress,
     "interrupted": check_interrupted,
     "pauses": check_pauses,
-    "snapshot-memory": _adapt_check(resource_warnings.check_snapshot_budget, "rows"),
+    "snapshot-memory": _adapt_check(resources.check_snapshot_budget, "rows"),
     "coarse-copies": check_time_resolution,
     "doubtful-target": check_target_within_sampling_error,
     "mixed-evaluation": check_mixed_evaluation,

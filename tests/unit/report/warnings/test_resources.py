@@ -8,8 +8,8 @@ import pytest
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
-from dsgd_bench.report.resource_warnings import check_loading, check_snapshot_budget
 from dsgd_bench.report.tables.results import time_fractions
+from dsgd_bench.report.warnings.resources import check_loading, check_snapshot_budget
 from dsgd_bench.spec.memory import SnapshotBudget
 from tests.support.runs import synthetic
 from tests.support.runs.marked_runs import RANK_RATE, marked_runs, report_of

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from dsgd_bench.analysis.metrics.disturbance import CAUSES, Disturbance
-from dsgd_bench.report.disturbance import check_disturbed
-from dsgd_bench.report.verdict import Certainty
+from dsgd_bench.report.answer.verdict import Certainty
+from dsgd_bench.report.warnings.disturbance import check_disturbed
 from tests.support.runs.report_verdicts import make_runs, single_verdict
 
 LOAD = Disturbance(worst_rank=0.3, any_rank=0.75, cause=CAUSES[0])

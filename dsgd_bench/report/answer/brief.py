@@ -8,10 +8,10 @@ from dataclasses import replace
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report import answer_text, verdict
+from dsgd_bench.report.answer import answer_text, verdict
+from dsgd_bench.report.answer.overview import Note, Overview
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes
 from dsgd_bench.report.display_names import with_display_names
-from dsgd_bench.report.overview import Note, Overview
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     goodput,
@@ -23,7 +23,7 @@ from dsgd_bench.report.tables import (
 from dsgd_bench.report.tables.numbers import format_percent
 from dsgd_bench.report.tables.renderers import wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
-from dsgd_bench.report.warnings import FAILURE_KINDS, OMITTED_KINDS
+from dsgd_bench.report.warnings.checks import FAILURE_KINDS, OMITTED_KINDS
 
 MAX_WARNINGS_PER_KIND = 2
 """Number of warnings of one kind that are printed; the rest are counted."""

@@ -7,13 +7,13 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.leader import Lead, find_leader
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names
-from dsgd_bench.report.tables.numbers import format_duration, format_number
-from dsgd_bench.report.target_answer.standings import (
+from dsgd_bench.report.answer.standings import (
     Standing,
     find_undisturbed,
     is_all_reduce,
 )
-from dsgd_bench.report.verdict import Certainty, paired_speedup
+from dsgd_bench.report.answer.verdict import Certainty, paired_speedup
+from dsgd_bench.report.tables.numbers import format_duration, format_number
 
 MAX_NAMES = 5
 """Number of algorithms that a sentence lists before it counts the rest."""

@@ -8,8 +8,9 @@ from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import trial_folder
-from dsgd_bench.report import read_report, warnings
+from dsgd_bench.report import read_report
 from dsgd_bench.report.tables import numbers
+from dsgd_bench.report.warnings import checks as warnings
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from tests.support.runs import synthetic

@@ -9,12 +9,12 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.report import verdict
+from dsgd_bench.report.answer import verdict
+from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.conditions import describe_conditions
 from dsgd_bench.report.tables import goodput, losers, sweep_results, throughput, winners
 from dsgd_bench.report.tables.grouped import GroupedTable
 from dsgd_bench.report.tables.table import ReportTable, TableSection
-from dsgd_bench.report.verdict import Verdict
 
 MAX_RANKING_ROWS = 20
 """Number of configurations that a short report lists in addition to `sections`."""

@@ -7,13 +7,13 @@ from itertools import groupby
 
 from dsgd_bench.io.alignment import GAP, align_row
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report.overview import Note, Overview
+from dsgd_bench.report.answer import table as times_table
+from dsgd_bench.report.answer.overview import Note, Overview
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import verification
 from dsgd_bench.report.tables.renderers import table_width, wrap_cells, wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
-from dsgd_bench.report.target_answer import table as times_table
-from dsgd_bench.report.warnings import FAILURE_KINDS, OMITTED_KINDS
+from dsgd_bench.report.warnings.checks import FAILURE_KINDS, OMITTED_KINDS
 
 MAX_COLUMNS = 80
 

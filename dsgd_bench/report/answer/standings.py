@@ -11,8 +11,8 @@ from dsgd_bench.analysis.size_sweeps import name_conditions
 from dsgd_bench.analysis.winners import median_seconds, speedup_bound
 from dsgd_bench.config.naming import failures_label
 from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.report.answer.verdict import Verdict, paired_speedup
 from dsgd_bench.report.conditions import count_config_nodes
-from dsgd_bench.report.verdict import Verdict, paired_speedup
 
 NO_SLOWDOWN = "no slowdown"
 

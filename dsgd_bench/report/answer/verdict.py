@@ -15,14 +15,14 @@ from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.metrics.disturbance import DISTURBED
 from dsgd_bench.analysis.unlike_jobs import UNLIKE_JOBS, find_slower_jobs
 from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.report.answer.verdict_reason import explain_difference
 from dsgd_bench.report.conditions import describe_configs
-from dsgd_bench.report.disturbance import ranking_caveat
 from dsgd_bench.report.export.fields import FigureOfMerit
-from dsgd_bench.report.job_warnings import describe_slower_hosts
-from dsgd_bench.report.short_runs import short_run_caveat
 from dsgd_bench.report.tables.numbers import TIMES, format_number
 from dsgd_bench.report.tables.results import PAIRED_NOTE, pairing_matters
-from dsgd_bench.report.verdict_reason import explain_difference
+from dsgd_bench.report.warnings.disturbance import ranking_caveat
+from dsgd_bench.report.warnings.jobs import describe_slower_hosts
+from dsgd_bench.report.warnings.short_runs import short_run_caveat
 from dsgd_bench.spec.tuning import TOLERANCE
 
 NO_COMMUNICATION = "no-communication"

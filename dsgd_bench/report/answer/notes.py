@@ -8,17 +8,17 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import inflect, pluralize
+from dsgd_bench.report.answer.lead import join_algorithms
+from dsgd_bench.report.answer.standings import Standing, find_undisturbed
+from dsgd_bench.report.answer.table import MISSED, describe_miss
+from dsgd_bench.report.answer.verdict import Certainty
+from dsgd_bench.report.answer.verdict_reason import MIN_RATIO, find_cause
 from dsgd_bench.report.tables.numbers import (
     TIMES,
     format_duration,
     format_number,
     format_range,
 )
-from dsgd_bench.report.target_answer.lead import join_algorithms
-from dsgd_bench.report.target_answer.standings import Standing, find_undisturbed
-from dsgd_bench.report.target_answer.table import MISSED, describe_miss
-from dsgd_bench.report.verdict import Certainty
-from dsgd_bench.report.verdict_reason import MIN_RATIO, find_cause
 
 MAX_EXPLAINED = 4
 """Number of conditions whose causes are given; the full report has all of them."""

@@ -6,10 +6,10 @@ import pytest
 
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.report.answer_text import format_answer
-from dsgd_bench.report.overview import Overview
-from dsgd_bench.report.target_answer.answer import add_answer
-from dsgd_bench.report.tuning_warnings import check_unscaled_rate
+from dsgd_bench.report.answer.answer import add_answer
+from dsgd_bench.report.answer.answer_text import format_answer
+from dsgd_bench.report.answer.overview import Overview
+from dsgd_bench.report.warnings.tuning import check_unscaled_rate
 from tests.support.runs.report_verdicts import make_runs
 
 

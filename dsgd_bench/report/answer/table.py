@@ -9,11 +9,11 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.alignment import GAP
 from dsgd_bench.io.escape import printable
+from dsgd_bench.report.answer.standings import Standing, is_all_reduce
+from dsgd_bench.report.answer.verdict import SEARCH_PRECISION
 from dsgd_bench.report.tables.numbers import MISSING, choose_time_unit, format_number
 from dsgd_bench.report.tables.renderers import wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
-from dsgd_bench.report.target_answer.standings import Standing, is_all_reduce
-from dsgd_bench.report.verdict import SEARCH_PRECISION
 
 FASTEST_MARK = "*"
 

@@ -1,1 +1,0 @@
-"""The answer in plain words for a study that trains to a target."""

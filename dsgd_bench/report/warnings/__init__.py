@@ -1,0 +1,1 @@
+"""Warnings about conditions that make the results of a study unreliable."""
