@@ -43,6 +43,26 @@ def apply(trials: Sequence[Trial], tables: Table, folder: Path) -> list[Trial]:
     return [_with_searched_settings(trial, records) for trial in trials]
 
 
+def read_defaults(tables: Table, folder: Path) -> Table:
+    """Return the values for `open_settings`; empty unless the problem was searched."""
+    name = tuned.tune_options(tables).reuse
+    try:
+        searched = tuned.load_study_file(shipped.studies().get(name, folder / name))
+        first = searched["algorithm"][0]["optimizer"]
+        default = tuned.list_records(searched)[0].default
+        values = {
+            "measure.target": searched["measure"]["target"],
+            "study.budget": searched["study"]["budget"],
+            "optimizer.lr": default["optimizer.lr"],
+            "optimizer.momentum": first.get("momentum", 0.0),
+        }
+    except (ConfigError, LookupError):  # `apply` reports an unusable file
+        return {}
+    kind = dict(leaves(tables)).get(("optimizer", "kind"), "sgd")
+    is_same_problem = searched.get("problem") == tables.get("problem")
+    return values if is_same_problem and kind == first.get("kind", "sgd") else {}
+
+
 def _read_unhashed(tables: Table) -> dict[KeyPath, object]:
     """Return the settings that affect the best rate, but are not in a fingerprint."""
     settings = {("compute", "accumulation"): 1} | dict(leaves(tables))

@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 from msgspec import structs
 
+from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm, Steps, from_plugin
 from dsgd_bench.algorithms.support import LoopLayout, runs_in_lockstep, why_unsupported
@@ -246,9 +247,10 @@ def optimizer_settings(
         If the study is invalid, or does not have exactly one such configuration.
     """
     trial = _trial_in(study, algorithm, ranks)
-    spec, method = trial.optimizer, trial.algorithm
-    servers = ALGORITHMS[method.kind].servers(method.settings, trial.ranks)
-    lr = spec.scaled_lr(trial.problem.batch * (trial.ranks - servers))
+    facts = ALGORITHMS[trial.algorithm.kind]
+    workers = trial.ranks - facts.servers(trial.algorithm.settings, trial.ranks)
+    spec = scale_optimizer(trial, workers, facts)
+    lr = spec.lr
     if spec.uses_torch:
         return {"lr": lr, **spec.options}
     arguments: dict[str, Any] = {"lr": lr, "weight_decay": spec.weight_decay}

@@ -79,6 +79,10 @@ class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
     reuse : str
         A tuned study, shipped or in a file. Trials that it has searched take its
         settings, under other slowdowns those of its undisturbed search.
+    pilot : bool
+        Whether a target, learning rate or budget that the study omits is chosen for
+        it: by `reuse` for the problem that was searched, and otherwise by a short
+        pilot with all-reduce.
     """
 
     trials: Annotated[int, Meta(ge=4, le=1000)] = 20
@@ -90,6 +94,7 @@ class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
     fixed: tuple[str, ...] = ()
     algorithms: dict[str, AlgorithmTuneSpec] = {}
     reuse: str = ""
+    pilot: bool = False
 
 
 class LrPoint(Struct, frozen=True, array_like=True):

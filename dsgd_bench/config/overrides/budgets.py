@@ -60,9 +60,14 @@ def _needed_limits(tables: Table, given: Table) -> set[str]:
     failures = sweep.alternatives(tables.get("failures", {}))
     if any(map(_reforms_at_random, failures)):
         return {"seconds"}
+    return set(given_limits(tables)) if lacks_steps(tables, given) else set()
+
+
+def lacks_steps(tables: Table, limits: Table | None = None) -> bool:
+    """Return whether a budget has only seconds, although a schedule needs its steps."""
     sections = {name: tables.get(name, {}) for name in ("optimizer", "algorithm")}
-    is_timed = given.keys() == {"seconds"}
-    return set(given_limits(tables)) if is_timed and _needs_steps(sections) else set()
+    is_timed = (limits or given_limits(tables)).keys() == {"seconds"}
+    return is_timed and _needs_steps(sections)
 
 
 def _reforms_at_random(table: Any) -> bool:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.analysis import labels, rollback
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.trace_metrics import (
@@ -107,7 +108,7 @@ def _init_events(log: _LogFormatter, trace: "Trace") -> Iterator[str]:
         "seed": trial.seed,
         "global_batch_size": global_batch,
         "opt_name": trial.optimizer.kind,
-        "opt_base_learning_rate": trial.optimizer.scaled_lr(global_batch),
+        "opt_base_learning_rate": scale_optimizer(trial, workers).lr,
         "train_samples": trace.epoch_samples,
         "eval_samples": held_out if isinstance(held_out, int) else None,
         "dsgd_trial": trial_id(trial),

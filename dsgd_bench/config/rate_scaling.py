@@ -1,0 +1,40 @@
+"""The learning rate and weight decay that ``optimizer.scaling`` gives a trial."""
+
+from msgspec import structs
+
+from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.spec.trial import OptimizerSpec, Trial
+
+ADAMW_KINDS = ("adamw", "torch.optim.AdamW")
+ADAM_KINDS = ("adam", "torch.optim.Adam", *ADAMW_KINDS)
+
+TORCH_ADAMW_DECAY = 0.01
+"""Default weight decay of ``torch.optim.AdamW``."""
+
+
+def scale_optimizer(
+    trial: Trial, workers: int, facts: Facts | None = None
+) -> OptimizerSpec:
+    """Return the optimizer as the workers apply it; `facts` are a plug-in's."""
+    spec, batch = trial.optimizer, trial.step_batch * workers
+    if spec.scaling == "linear":
+        return structs.replace(spec, lr=spec.scaled_lr(batch), reference_batch=0)
+    # Most ranks do not need this module.
+    from dsgd_bench.config.standard.learning_rate import scaling_rule
+
+    rule = scaling_rule(
+        trial.algorithm.kind,
+        "adamw" if spec.kind in ADAM_KINDS else "sgd",
+        workers,
+        settings=trial.algorithm.settings,
+        facts=facts,
+    )
+    reference = spec.reference_batch or batch
+    lr = spec.lr * rule.rate_factor(min(batch, reference), reference)
+    spec = structs.replace(spec, lr=lr, reference_batch=0, scaling="linear")
+    if spec.kind not in ADAMW_KINDS:  # the decay is then a part of the gradient
+        return spec
+    if not spec.uses_torch:
+        return structs.replace(spec, weight_decay=spec.weight_decay * rule.decay_factor)
+    decay = spec.options.get("weight_decay", TORCH_ADAMW_DECAY) * rule.decay_factor
+    return structs.replace(spec, options=spec.options | {"weight_decay": decay})
