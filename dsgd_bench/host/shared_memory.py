@@ -26,9 +26,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any
 
-from dsgd_bench.host import identity
+from dsgd_bench.host import identity, open_files
 
 SHM = Path("/dev/shm")
 
@@ -68,6 +67,12 @@ INIT_SECONDS = 10.0
 ORPHAN_SECONDS = 15.0
 """Seconds to wait for the forked children of a dead rank, which map its files. The
 workers of a ``DataLoader`` look for their parent only every 5 s."""
+
+CLEANUP_SECONDS = 5.0
+"""Time limit of `remove_leftovers`, including the wait for another process's."""
+
+RETRY_SECONDS = 60.0
+"""Seconds for which starting ranks do not repeat a cleanup that left files behind."""
 
 PF_EXITING = 0x4
 """Kernel flag of a process that is exiting but may still hold its memory."""
@@ -134,7 +139,7 @@ def is_still_short(message: str) -> bool:
 
 def register_rank(folder: Path = SHM) -> None:
     """Clean up after dead ranks, and write the initial record of this rank."""
-    remove_leftovers(folder)
+    remove_leftovers(folder, retry_seconds=RETRY_SECONDS)
     _write_record(None, folder)
     atexit.register(
         _unregister_rank, os.getpid(), folder, os.environ.get(LAUNCH_VARIABLE, "")
@@ -197,7 +202,7 @@ def _unregister_rank(pid: int, folder: Path, launch: str) -> None:
             _record_path(pid, folder).unlink()
 
 
-def remove_leftovers(folder: Path = SHM) -> list[str]:
+def remove_leftovers(folder: Path = SHM, *, retry_seconds: float = 0.0) -> list[str]:
     """Remove the leftover files and records of this user's dead ranks on this host.
 
     A file is removed if a record lists it and no process has it mapped or open. If a
@@ -207,20 +212,52 @@ def remove_leftovers(folder: Path = SHM) -> list[str]:
     apply only if all processes of the machine are visible, and therefore not in a
     container. A record stays for as long as one of its `INIT_FILES` is in use.
 
+    One process of a host cleans up at a time. Nothing is removed if `CLEANUP_SECONDS`
+    do not suffice, or if the same records were tried in the last `retry_seconds`.
+
     Returns
     -------
     list of str
         The removed paths, excluding the records.
     """
-    dead = [
+    marker = open_files.SearchMarker(folder, "ranks")
+    if not _list_dead_ranks(folder):
+        marker.update(has_left_files=False)
+        return []
+    deadline = time.monotonic() + CLEANUP_SECONDS
+    with open_files.lock_folder(folder, CLEANUP_SECONDS) as is_locked:
+        if not is_locked:
+            return []
+        dead = _list_dead_ranks(folder)  # the lock's last holder may have removed some
+        since = time.time() - retry_seconds
+        for record_path, _ in dead:
+            with suppress(OSError):
+                since = max(since, record_path.stat().st_mtime)
+        if retry_seconds and marker.is_newer(since):
+            return []
+        removed = _remove_files(dead, folder, deadline - time.monotonic())
+        marker.update(has_left_files=any(path.exists() for path, _ in dead))
+    return removed
+
+
+def _list_dead_ranks(folder: Path) -> list[tuple[Path, SegmentOwner]]:
+    return [
         (record_path, owner)
         for record_path, owner in _read_records(folder)
         if not _is_rank_running(owner)
     ]
+
+
+def _remove_files(
+    dead: list[tuple[Path, SegmentOwner]], folder: Path, seconds: float
+) -> list[str]:
     leftovers = set().union(
         *(_leftover_files(record_path, owner, folder) for record_path, owner in dead)
     )
-    used = set().union(*map(_files_in_use, _running_pids())) if leftovers else set()
+    file_ids = {(device, inode) for _, device, inode in leftovers}
+    used = open_files.find_used(file_ids, is_running, seconds)
+    if used is None:
+        return []
     removed = []
     for path, device, inode in leftovers:
         if (device, inode) not in used and _file_id(path) == (device, inode):
@@ -290,17 +327,26 @@ def _read_records(folder: Path) -> Iterator[tuple[Path, SegmentOwner]]:
                 yield record_path, owner
 
 
-def remove_unused(pattern: str, before: float, folder: Path = SHM) -> None:
-    """Remove matching files that were last modified `before` a time and are unused."""
+def remove_unused(
+    pattern: str, before: float, folder: Path = SHM, seconds: float = CLEANUP_SECONDS
+) -> bool:
+    """Remove this user's unused matching files that were last modified `before` a time.
+
+    Return whether all were found to be unused within `seconds`.
+    """
     old = {}
     for path in folder.glob(pattern):
         with suppress(OSError):
-            if (status := path.lstat()).st_mtime < before:
+            status = path.lstat()
+            if status.st_mtime < before and status.st_uid == os.getuid():
                 old[status.st_dev, status.st_ino] = path
-    in_use = set().union(*map(_files_in_use, _running_pids())) if old else set()
-    for file_id in old.keys() - in_use:
-        with suppress(OSError):  # it belongs to another user
+    used = open_files.find_used(set(old), is_running, seconds)
+    if used is None:
+        return False
+    for file_id in old.keys() - used:
+        with suppress(OSError):
             old[file_id].unlink()
+    return not used
 
 
 def start_time(pid: int) -> float | None:
@@ -408,10 +454,6 @@ def _file_id(path: str) -> tuple[int, int] | None:
     return None
 
 
-def _running_pids() -> Iterable[int]:
-    return filter(is_running, [int(path.name) for path in Path("/proc").glob("[0-9]*")])
-
-
 def _mapped_files(pid: int, folder: Path) -> set[tuple[str, int, int]]:
     """Return (path, device, inode) of each file in `folder` that a process maps."""
     files = set()
@@ -422,24 +464,4 @@ def _mapped_files(pid: int, folder: Path) -> set[tuple[str, int, int]]:
                 major, _, minor = fields[3].partition(":")
                 device = os.makedev(int(major, 16), int(minor, 16))
                 files.add((fields[5], device, int(fields[4])))
-    return files
-
-
-def _files_in_use(pid: int) -> set[tuple[int, int]]:
-    """Return (device, inode) of every file that a process has open or mapped.
-
-    Open files are read first: a file is closed only after it is mapped, so this order
-    cannot miss one.
-    """
-    files: set[Any] = set()
-    with suppress(OSError):
-        for path in Path(f"/proc/{pid}/fd").iterdir():
-            with suppress(OSError):
-                status = path.stat()
-                files.add((status.st_dev, status.st_ino))
-    with suppress(OSError):
-        for line in Path(f"/proc/{pid}/maps").read_text(encoding="utf-8").splitlines():
-            fields = line.split(None, 5)
-            major, _, minor = fields[3].partition(":")
-            files.add((os.makedev(int(major, 16), int(minor, 16)), int(fields[4])))
     return files

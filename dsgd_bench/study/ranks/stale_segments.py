@@ -5,16 +5,14 @@ MPICH derives its segment names from that name, so new ranks attach to segments 
 killed ranks, and fail or hang in ``MPI_Init`` (MPICH 5.0.2, Slurm 22.05).
 """
 
-import fcntl
 import os
 import subprocess
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
 from dsgd_bench.batch import job_env
 from dsgd_bench.batch.slurm import step
-from dsgd_bench.host import environment, shared_memory
+from dsgd_bench.host import environment, open_files, shared_memory
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 
@@ -60,14 +58,14 @@ def remove_on_this_node(folder: Path = shared_memory.SHM) -> None:
     if not environment.read_integer(job_env.job_variables().restarts):
         return
     task = environment.read_integer(step.TASK_PID_VARIABLE) or os.getpid()
-    with suppress(OSError):
-        descriptor = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
-            started = shared_memory.start_time(task) or 0.0
-            shared_memory.remove_unused("mpich_shm_*", started - 1.0, folder)
-        finally:
-            os.close(descriptor)
+    started = shared_memory.start_time(task) or 0.0
+    marker = open_files.SearchMarker(folder, "segments")
+    with open_files.lock_folder(folder, TIMEOUT_SECONDS) as is_locked:
+        if is_locked and not marker.is_newer(started):
+            is_clean = shared_memory.remove_unused(
+                "mpich_shm_*", started - 1.0, folder, TIMEOUT_SECONDS
+            )
+            marker.update(has_left_files=not is_clean)
 
 
 def remove(machine: Machine) -> None:

@@ -5,12 +5,15 @@ import os
 import signal
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from dsgd_bench.host import shared_memory
+from dsgd_bench.host import open_files, shared_memory
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux", reason="only Linux tells in /proc who uses a file"
@@ -267,4 +270,43 @@ def test_launch_cleans_up_after_its_killed_command(shm, tmp_path_factory, monkey
 
     command = [sys.executable, "-c", RANK, str(shm), "recorded"]
     assert processes.run(command, dict(os.environ), log, kill) == -signal.SIGKILL
+    assert names(shm) == {"mpich_shm_another_0"}
+
+
+@pytest.mark.parametrize("outcome", ["unused", "in use", "out of time"])
+def test_the_starting_ranks_of_a_host_search_once_per_crash(shm, monkeypatch, outcome):
+    searches = []
+
+    def find_used(files, *_):
+        if files:
+            searches.append(files)
+        return {"unused": set(), "in use": files, "out of time": None}[outcome]
+
+    monkeypatch.setattr(open_files, "find_used", find_used)
+    monkeypatch.setattr(shared_memory, "atexit", Mock())
+    code = RANK.replace("register_rank(folder)", "_write_record(None, folder)")
+    for crashes in (1, 2):
+        stop_rank(start_rank(shm, "recorded", code=code))
+        with ThreadPoolExecutor(4) as ranks:
+            list(ranks.map(shared_memory.register_rank, [shm] * 8))
+        assert len(searches) == crashes
+        assert ("mpich_shm_ours_0" in names(shm)) == (outcome != "unused")
+
+
+def test_a_blocked_cleanup_ends_and_leaves_its_files_to_a_later_one(shm, monkeypatch):
+    stop_rank(start_rank(shm, "recorded"))
+    released = threading.Event()
+
+    def block(_):
+        released.wait(60)
+        return set()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(shared_memory, "CLEANUP_SECONDS", 0.05)
+        with open_files.lock_folder(shm, 60):
+            assert shared_memory.remove_leftovers(shm) == []
+        patch.setattr(open_files, "_list_files", block)
+        assert shared_memory.remove_leftovers(shm) == []
+        released.set()
+    assert shared_memory.remove_leftovers(shm) == [str(shm / "mpich_shm_ours_0")]
     assert names(shm) == {"mpich_shm_another_0"}
