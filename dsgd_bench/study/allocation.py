@@ -1,5 +1,6 @@
 """The nodes on which a study runs: those of the enclosing job, or else this host."""
 
+import math
 import os
 import re
 import sys
@@ -22,6 +23,12 @@ ALL_RANKS_OPTION = f"--set study.ranks={nodes.ALL}"
 
 PLACEMENT_OPTIONS = ("-N", "--nodes", "-ppn", "-perhost", "-npernode", "--map-by")
 """Prefixes of launcher options with which a machine file places the ranks itself."""
+
+SRUN_LAYOUT_OPTIONS = (
+    "--ntasks-per-", "--tasks-per-node", "--dist", "-m", "--nodelist", "-w",
+    "--nodefile", "-F",
+)  # fmt: skip
+"""Prefixes of further options with which ``srun`` is told where its tasks go."""
 
 _TASK_COUNT = re.compile(r"([1-9][0-9]{0,5})(?:\(x([1-9][0-9]{0,5})\))?")
 """An item of Slurm's list of tasks per node, such as "4" or "4(x16)"."""
@@ -141,17 +148,18 @@ def check_ranks_per_node(study: Study, machine: Machine) -> None:
 
 
 def placement_options(trial: Trial, machine: Machine) -> list[str]:
-    """Return the launcher options that put the ranks of a trial on its `nodes`.
+    """Return the launcher options that put the ranks of a trial on its nodes.
 
+    These are its `nodes`, or else the fewest of the batch job that hold its ranks.
     ``srun`` would spread them over the whole job. ``mpiexec`` fills one node after
     another, but with a rank per core unless the job has asked for tasks.
     """
     program, *options = machine.launcher
-    if not trial.nodes or any(each.startswith(PLACEMENT_OPTIONS) for each in options):
+    if any(option.startswith(PLACEMENT_OPTIONS) for option in options):
         return []
     if Path(program).name == "srun":
-        return [f"--nodes={trial.nodes}"]
-    if trial.nodes == 1 or requested_tasks():
+        return _srun_options(trial, machine)
+    if trial.nodes <= 1 or requested_tasks():
         return []
     family = launch.mpi_family(launch.find_launcher(program, sys.executable))
     if family in ("mpich", "intel"):
@@ -161,6 +169,30 @@ def placement_options(trial: Trial, machine: Machine) -> list[str]:
         trial.mpi_ranks, machine
     ):
         return ["--map-by", f"ppr:{trial.ranks_per_node}:node"]
+    return []
+
+
+def _srun_options(trial: Trial, machine: Machine) -> list[str]:
+    """Return the options of ``srun`` for the first nodes that hold whole workers."""
+    if trial.nodes:
+        return [f"--nodes={trial.nodes}"]
+    if any(option.startswith(SRUN_LAYOUT_OPTIONS) for option in machine.launcher):
+        return []
+    unit, node_sizes = trial.ranks_per_worker, batch_allocation(machine)
+    if trial.mpi_ranks == sum(node_sizes):
+        return []  # the job's own layout applies
+    if unit > max(node_sizes, default=0):
+        unit = 1  # a worker spans nodes anyway
+    capacity = 0
+    for count, size in enumerate(node_sizes, start=1):
+        capacity += size - size % unit
+        if capacity < trial.mpi_ranks:
+            continue
+        options = [f"--nodes={count}"]
+        per_node = unit * math.ceil(trial.mpi_ranks / count / unit)
+        if unit > 1 and count > 1 and per_node <= min(node_sizes[:count]):
+            options.append(f"--distribution=plane={per_node}")  # splits no worker
+        return options
     return []
 
 

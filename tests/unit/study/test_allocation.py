@@ -1,9 +1,11 @@
 """The nodes of the enclosing job, and the sizes that a machine cannot give."""
 
 import os
+from unittest.mock import Mock
 
 import pytest
 
+from dsgd_bench.batch.groups import TrialGroup
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import LaunchError
@@ -133,3 +135,36 @@ def test_each_node_count_is_one_job(capsys):
     output = capsys.readouterr().out
     asked = [line.split("=")[1] for line in output.splitlines() if "--ntasks=" in line]
     assert (code, asked) == (0, ["2", "4", "16"])
+
+
+def place(ranks, *options, ranks_per_worker=1, ranks_per_node=0):
+    trial = Mock(nodes=0, mpi_ranks=ranks, ranks_per_worker=ranks_per_worker)
+    machine = Machine(launcher=(*SRUN, *options), ranks_per_node=ranks_per_node)
+    return trial, allocation.placement_options(trial, machine)
+
+
+@pytest.mark.parametrize("asks_for_tasks", [False, True])
+@pytest.mark.parametrize(("per_node", "unit"), [(1, 1), (2, 1), (3, 1), (4, 2), (5, 2)])
+def test_a_small_trial_gets_the_nodes_that_submit_gives_it(
+    slurm_job, per_node, unit, asks_for_tasks
+):
+    slurm_job(JOB_NUM_NODES=4, TASKS_PER_NODE="64(x4)")
+    if asks_for_tasks:
+        slurm_job(NTASKS=4 * per_node, TASKS_PER_NODE=f"{per_node}(x4)")
+    declared = 0 if asks_for_tasks else per_node
+    for workers in range(1, 4 * (per_node // unit)):
+        trial, options = place(
+            workers * unit, ranks_per_worker=unit, ranks_per_node=declared
+        )
+        job = TrialGroup((trial,), None, Mock(ranks_per_node=per_node), 1)
+        assert options[0] == f"--nodes={job.nodes}"
+        if job.needs_full_nodes:
+            assert options[1] == f"--distribution=plane={job.ranks_per_node}"
+
+
+def test_uneven_nodes_fill_in_order_unless_the_launcher_places_the_ranks(slurm_job):
+    slurm_job(JOB_NUM_NODES=3, NTASKS=7, TASKS_PER_NODE="3,2(x2)")
+    placed = [place(ranks)[1] for ranks in (3, 4, 6, 7, 8)]
+    assert placed == [["--nodes=1"], ["--nodes=2"], ["--nodes=3"], [], []]
+    for option in "-N2", "--ntasks-per-node=1", "--distribution=cyclic", "-wa,b":
+        assert place(2, option)[1] == []
