@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.report.figures import style
@@ -34,7 +34,10 @@ class LazyFigure:
     def figure(self) -> "Figure":
         """The matplotlib figure, which can be modified before it is shown or saved."""
         with style.figure_style():
-            return self._draw()
+            figure = self._draw()
+        # matplotlib chooses the type of the fonts when it saves, not when it draws.
+        figure.savefig = partial(_save_with_fonts, figure)  # type: ignore[method-assign]
+        return figure
 
     def save(self, path: str | Path, **options: object) -> None:
         """Save the figure as .png, .svg or .pdf; `options` is passed to ``savefig``."""
@@ -53,6 +56,19 @@ class LazyFigure:
 
 NOTEBOOK_DPI = 90
 """Resolution of figures displayed in a notebook, in dots per inch."""
+
+
+def _save_with_fonts(figure: "Figure", fname: Any, **options: Any) -> None:
+    """Call ``savefig`` with the report's fonts, and the user's other ``rcParams``."""
+    import matplotlib as mpl
+    from matplotlib.backends.backend_pdf import PdfPages
+
+    with style.figure_style():
+        fonts = dict(mpl.rcParams.find_all(r"^font\.|^(pdf|ps|pgf)\..*font"))
+    if isinstance(fname, PdfPages):
+        fonts = {}  # the text must match the fonts that it embeds when it closes
+    with mpl.rc_context(fonts):
+        type(figure).savefig(figure, fname, **options)
 
 
 def figure_factories(

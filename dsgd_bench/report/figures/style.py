@@ -70,6 +70,7 @@ _COMMON_PARAMS: dict[str, Any] = {
     "savefig.dpi": 160,
     "svg.hashsalt": "dsgd-bench",
     "pdf.fonttype": 42,  # journals reject the default Type 3 fonts
+    "ps.fonttype": 42,
     "pgf.rcfonts": False,  # use the LaTeX document's font
 }
 
