@@ -38,8 +38,15 @@ def test_tokens_get_the_critical_batch_of_recommend(batch, length):
     assert target.assumes_critical_batch
 
 
-@pytest.mark.parametrize("samples", [100, 11_000, 1e7])
-def test_the_assumed_steps_have_no_unit(samples):
+@pytest.mark.parametrize("samples", [4, 100, 2684, 27_700, 1e6])
+def test_a_short_run_gets_at_least_the_root_of_its_samples(samples):
+    expected = max(samples**0.5, 4)
+    assert target_of({"samples": samples}).critical_batch == pytest.approx(expected)
+    assert target_of({"tokens": 128 * samples}, length=128).critical_batch >= expected
+
+
+@pytest.mark.parametrize("samples", [1e6, 1e7])
+def test_the_assumed_steps_of_a_long_run_have_no_unit(samples):
     coarse = target_of({"samples": samples})
     fine = target_of({"samples": 2048 * samples}, batch=4 * 2048)
     assert fine.critical_batch == pytest.approx(2048 * coarse.critical_batch)
