@@ -75,7 +75,7 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
     not loaded. If a loop cannot run the form, the nearest one that it can run is used,
     and a comment says so.
     """
-    lines, notes, options = [], [], []
+    lines, notes = [], []
     imports = ["from dsgd_bench.pytorch import DistributedOptimizer"]
     kind, settings = form.kind, dict(form.settings)
     has_sampler = has_sampler or kind == BALANCED
@@ -88,7 +88,6 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
         max_batch = settings.pop("max_batch", None) if kind == BALANCED else None
         lines += format_sampler("dataset", samples, accumulation, max_batch)
         lines.append("loader = DataLoader(dataset, batch_sampler=sampler)")
-        options.append("sampler=sampler")
         notes.append("Replace scheduler.step() with sampler.step_scheduler(scheduler).")
     if kind == BALANCED:
         kind, settings = _choose_all_reduce(settings)
@@ -99,21 +98,22 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
             facts, settings = refusal.nearest.algorithm, dict(refusal.nearest.settings)
         defaults = [(key, default) for key, (_, default) in facts.settings.items()]
         settings = dict(item for item in settings.items() if item not in defaults)
-        if facts.reference or facts.name == OVERLAPPED_BASELINE:
-            options.append(f"overlap_backward={not facts.reference}")
-        if not has_sampler and any(settings.get(key) for key in facts.epoch_settings):
-            options.append(f"steps_per_epoch=len(loader) // {accumulation}")
         name = _format_value(facts.name)
     else:
         name = kind.partition("@")[0]
         notes.append(f"import {name} from your plug-in")
-    if ranks_per_worker > 1:
-        options.append(f"ranks_per_worker={ranks_per_worker}")
 
     if has_sampler and facts and not _is_in_lockstep(facts):
         notes.append(UNEQUAL_STEPS)
 
-    arguments = ["model", "optimizer", name, *format_keywords(settings), *options]
+    arguments = list_arguments(
+        name,
+        facts,
+        settings,
+        ranks_per_worker=ranks_per_worker,
+        has_sampler=has_sampler,
+        steps_per_epoch=f"len(loader) // {accumulation}",
+    )
     lines += DIFFERENCES_FROM_DDP
     lines += _wrap_call("with DistributedOptimizer", arguments, " as optimizer:")
     loop = INDENT + _format_loop(batch, accumulation, counts_tokens=counts_tokens)
@@ -123,6 +123,34 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
         loop = INDENT + loop
     comments = (line for note in notes for line in textwrap.wrap(note, LINE_WIDTH - 2))
     return [*imports, *(f"# {comment}" for comment in comments), *lines, loop]
+
+
+def list_arguments(  # noqa: PLR0913 (the options are keyword-only)
+    algorithm: str,
+    facts: Algorithm | None,
+    settings: Mapping[str, object],
+    *,
+    ranks_per_worker: int,
+    has_sampler: bool,
+    steps_per_epoch: str,
+    max_grad_norm: str = "",
+) -> list[str]:
+    """Return the arguments of `DistributedOptimizer`; the strings are Python code."""
+    arguments = ["model", "optimizer", algorithm]
+    arguments += [f"{key}={_format_value(value)}" for key, value in settings.items()]
+    if has_sampler:
+        arguments.append("sampler=sampler")
+    if facts and facts.name in (BASELINE, OVERLAPPED_BASELINE):
+        arguments.append(f"overlap_backward={facts.name == OVERLAPPED_BASELINE}")
+    if facts and not has_sampler:
+        defaults = {key: default for key, (_, default) in facts.settings.items()}
+        if any(settings.get(key, defaults.get(key)) for key in facts.epoch_settings):
+            arguments.append(f"steps_per_epoch={steps_per_epoch}")
+    if ranks_per_worker > 1:
+        arguments.append(f"ranks_per_worker={ranks_per_worker}")
+    if max_grad_norm:
+        arguments.append(f"max_grad_norm={max_grad_norm}")
+    return arguments
 
 
 def format_sampler(
@@ -137,11 +165,6 @@ def format_sampler(
     if max_batch:
         arguments.append(f"max_batch_size={max_batch}")
     return _wrap_call("sampler = BalancedSampler", arguments, width=width)
-
-
-def format_keywords(values: Mapping[str, object]) -> list[str]:
-    """Return keyword arguments as Python code."""
-    return [f"{name}={_format_value(value)}" for name, value in values.items()]
 
 
 def _choose_all_reduce(settings: dict[str, Any]) -> tuple[str, dict[str, Any]]:

@@ -4,7 +4,6 @@ import textwrap
 from typing import Any
 
 from dsgd_bench.analysis.standard.advice.plan import Change, Plan
-from dsgd_bench.config.standard.learning_rate import LOCAL_CLIPPING
 from dsgd_bench.config.standard.training_call import (
     DDP_HOOK,
     LINE_WIDTH,
@@ -69,8 +68,17 @@ def describe_tuning(plan: Plan) -> str:
             scaled.append(f"weight decay by {plan.rule.decay_factor:.3g}")
             closing = "Then tune the rate."
     sentences += [f"Multiply {join_names(scaled)}.", closing]
-    if plan.rule.local_adams > 1:
-        sentences.append(LOCAL_CLIPPING)
+    if plan.rule.scales_clipping:
+        formula = plan.rule.clip_formula(per_sample * entry.global_batch, "B")
+        clip = formula.replace(" ", "")
+        if plan.clip_factor:
+            clip = f"{plan.clip_factor:.3g}"
+        sentences.append(
+            f"To fine-tune, clip at {clip} times DDP's threshold (or its usual gradient"
+            " norm, if larger); to pretrain, keep the threshold."
+        )
+    elif plan.rule.clipping_warning:
+        sentences.append(plan.rule.clipping_warning)
     return " ".join(sentences)
 
 
@@ -94,6 +102,7 @@ def build_record(plan: Plan) -> dict[str, Any]:
         "host_order": list(entry.deployment.host_order),
         "rate_factor": plan.rate_factor,
         "decay_factor": plan.rule.decay_factor,
+        "fine_tuning_clip_factor": plan.clip_factor,
         "length_factor": plan.length_factor,
         "train": format_code(plan),
     }

@@ -66,7 +66,7 @@ class Plan:
 
     @cached_property
     def rule(self) -> ScalingRule:
-        """The rule for the learning rate and the weight decay."""
+        """The rule for the learning rate, the weight decay and the clipping."""
         entry = self.entry
         return scaling_rule(
             entry.form.kind,
@@ -83,6 +83,14 @@ class Plan:
         if not present_batch:
             return None
         return self.rule.rate_factor(self.entry.global_batch, present_batch)
+
+    @property
+    def clip_factor(self) -> float | None:
+        """The clipping threshold in fine-tuning over DDP's, if it is known."""
+        present_batch = self.entry.target.present_batch
+        if not present_batch:
+            return None if self.rule.scales_clipping else 1.0
+        return self.rule.clip_factor(self.entry.global_batch, present_batch)
 
     @property
     def length_factor(self) -> float | None:

@@ -9,11 +9,11 @@ from pathlib import Path
 
 from jinja2 import StrictUndefined, Template
 
-from dsgd_bench.config.standard.learning_rate import LOCAL_CLIPPING, scaling_rule
+from dsgd_bench.config.standard.learning_rate import ScalingRule, scaling_rule
 from dsgd_bench.config.standard.training_call import (
     can_shift_work,
-    format_keywords,
     format_sampler,
+    list_arguments,
 )
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
@@ -39,12 +39,30 @@ TRIAL_STEPS = 10
 DEFAULT_STEPS = 1000
 """Steps of a script for a run of unknown length."""
 
+DDP_MAX_GRAD_NORM = 1.0
+"""The clipping threshold that the user's DDP run is assumed to have."""
 
-def key_lines(plan: Plan, width: int = sys.maxsize) -> list[str]:
-    """Return the lines of a plan's script that distribute the training."""
+
+def key_lines(plan: Plan, width: int = sys.maxsize, ddp_batch: int = 0) -> list[str]:
+    """Return the lines of a plan's script that distribute the training.
+
+    Its clipping threshold is shown as a number; `ddp_batch` is as in `render`.
+    """
     if plan.method.is_baseline:
         return _model_lines(plan.method)
-    call = f"optimizer = DistributedOptimizer({', '.join(_arguments(plan))})"
+    rule = _find_rule(plan.method)
+    factor = rule.clip_factor(plan.global_batch, ddp_batch or plan.global_batch)
+    factor = float(f"{factor:.3g}")
+    threshold = DDP_MAX_GRAD_NORM * (factor if _has_frozen(plan.method) else 1)
+    note = rule.clipping_warning
+    if rule.scales_clipping:
+        note = f"Clip at DDP's threshold to pretrain, and at {factor:g} times that"
+        note += " to fine-tune."
+    comments = textwrap.wrap(
+        note, max(width, MIN_CODE_WIDTH), initial_indent="# ", subsequent_indent="# "
+    )
+    arguments = _arguments(plan, str(threshold))
+    call = f"optimizer = DistributedOptimizer({', '.join(arguments)})"
     wrapped = textwrap.wrap(
         call,
         max(width, MIN_CODE_WIDTH),
@@ -52,7 +70,21 @@ def key_lines(plan: Plan, width: int = sys.maxsize) -> list[str]:
         break_long_words=False,
         break_on_hyphens=False,
     )
-    return [*_model_lines(plan.method), *_sampler_lines(plan), *wrapped]
+    return [*_model_lines(plan.method), *_sampler_lines(plan), *comments, *wrapped]
+
+
+def _find_rule(method: PlanMethod) -> ScalingRule:
+    return scaling_rule(
+        method.exchange.kind,
+        "adamw" if method.algorithm.optimizers == "any" else "sgd",
+        method.setup.workers,
+        settings=method.exchange.settings,
+    )
+
+
+def _has_frozen(method: PlanMethod) -> bool:
+    """Return whether some parameters are frozen, which implies fine-tuning."""
+    return method.model.trainable < method.model.parameters
 
 
 def _model_lines(method: PlanMethod) -> list[str]:
@@ -86,23 +118,18 @@ def _optimizer_clips(method: PlanMethod) -> bool:
     return not method.is_baseline and not method.why_unsupported(clips=True)
 
 
-def _arguments(plan: Plan) -> list[str]:
-    """Return the arguments of `DistributedOptimizer`."""
-    method = plan.method
-    values = {"algorithm": method.exchange.kind, **method.loop_settings}
-    if plan.layout.is_replicated:
-        values["ranks_per_worker"] = plan.layout.ranks_per_worker
-    if method.is_all_reduce:
-        values["overlap_backward"] = method.overlaps
-    if _optimizer_clips(method):
-        values["max_grad_norm"] = 1.0
-    arguments = format_keywords(values)
-    if _sampler_lines(plan):
-        arguments.append("sampler=sampler")
-    elif any(method.setup.settings[key] for key in method.algorithm.epoch_settings):
-        sequences = plan.global_batch // plan.batch.sequence_tokens
-        arguments.append(f"steps_per_epoch=len(data) // {sequences}")
-    return ["model", "optimizer", *arguments]
+def _arguments(plan: Plan, max_grad_norm: str) -> list[str]:
+    method, layout = plan.method, plan.layout
+    sequences = plan.global_batch // plan.batch.sequence_tokens
+    return list_arguments(
+        f'algorithm="{method.exchange.kind}"',
+        method.algorithm,
+        method.loop_settings,
+        ranks_per_worker=layout.ranks_per_worker if layout.is_replicated else 1,
+        has_sampler=bool(_sampler_lines(plan)),
+        steps_per_epoch=f"len(data) // {sequences}",
+        max_grad_norm=max_grad_norm if _optimizer_clips(method) else "",
+    )
 
 
 def _has_sharded_workers(plan: Plan) -> bool:
@@ -138,24 +165,18 @@ def render(
 ) -> str:
     """Return the script that runs a plan, headed by its `description`.
 
-    Its learning rate is scaled from a run with `ddp_batch` tokens per step, by default
-    as many as in the plan.
+    Its learning rate and clipping are scaled from a run with `ddp_batch` tokens per
+    step, by default as many as in the plan.
     """
     method = plan.method
-    uses_adam = method.algorithm.optimizers == "any"
-    rule = scaling_rule(
-        method.exchange.kind,
-        "adamw" if uses_adam else "sgd",
-        method.setup.workers,
-        settings=method.exchange.settings,
-    )
+    rule = _find_rule(method)
     template = Template(
         TEMPLATE.read_text(encoding="utf-8"),
         trim_blocks=True,
         keep_trailing_newline=True,
         undefined=StrictUndefined,
     )
-    arguments = (f"    {argument}," for argument in _arguments(plan))
+    arguments = (f"    {argument}," for argument in _arguments(plan, "MAX_GRAD_NORM"))
     call = "optimizer = DistributedOptimizer(", *arguments, ")"
     text: str = template.render(
         header=[*textwrap.wrap(description, 86), "", *_launch_lines(cluster, plan)],
@@ -167,12 +188,15 @@ def render(
         grouped=_has_sharded_workers(plan),
         balanced=bool(_sampler_lines(plan)),
         dtype=TORCH_DTYPES[method.precision],
-        has_frozen=method.model.trainable < method.model.parameters,
-        inner_optimizer="AdamW" if uses_adam else "SGD",
+        has_frozen=_has_frozen(method),
+        inner_optimizer="SGD" if rule.optimizer == "sgd" else "AdamW",
         ddp_batch=ddp_batch or plan.global_batch,
         rate_formula=rule.rate_formula(plan.global_batch, "DDP_BATCH"),
         decay_factor=f"{rule.decay_factor:.3g}",
-        clipping_warning=LOCAL_CLIPPING if rule.local_adams > 1 else "",
+        ddp_max_grad_norm=DDP_MAX_GRAD_NORM,
+        scales_clipping=rule.scales_clipping,
+        clip_formula=rule.clip_formula(plan.global_batch, "DDP_BATCH"),
+        clipping_warning=rule.clipping_warning,
         optimizer_clips=_optimizer_clips(method),
         model_lines=_model_lines(method),
         optimizer_lines=[*_sampler_lines(plan), *call],

@@ -32,7 +32,8 @@ def test_factors_for_nine_workers_and_a_quarter_of_the_batch(form):
 
 @pytest.mark.parametrize("kind", ["diloco", "noloco", "localsgd", "sparta", "own@01"])
 def test_local_steps_and_unknown_plugins_scale_with_the_batch_alone(kind):
-    assert scaling_rule(kind, "adamw", 9) == ScalingRule("adamw")
+    rule = scaling_rule(kind, "adamw", 9)
+    assert (rule.rate_factor(4, 1), rule.decay_factor) == (2, 1)
 
 
 @for_each_form
@@ -60,3 +61,13 @@ def test_scaled_decay_shrinks_the_model_as_under_ddp(kind, settings, workers):
     }
     record, *_ = World(workers).run(lambda fabric: run_rank(fabric, kind, **options))
     np.testing.assert_allclose(record.models[5], 0.99 * record.models[4], rtol=1e-4)
+
+
+def test_only_the_algorithms_that_clip_a_mean_keep_the_threshold():
+    means = "allreduce", "ef21", "powersgd", "ssgd", "odsgd"
+    means += "rennala", "malenia", "ringleader"
+    for kind in ALGORITHMS:
+        expected = 1 if kind.startswith(means) else 6
+        assert scaling_rule(kind, "adamw", 9).clip_factor(90, 90) == expected, kind
+        assert scaling_rule(kind, "adamw", 1).clip_factor(10, 90) == 1
+        assert scaling_rule(kind, "sgd", 9).clip_factor(90, 90) == 1

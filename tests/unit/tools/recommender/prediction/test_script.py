@@ -23,7 +23,27 @@ def test_a_script_scales_the_settings_of_a_ddp_run(kind, rate, decay):
     exec(text[text.index("DDP_BATCH =") : text.index("# ---- Replace")], names)
     assert names["LEARNING_RATE"] == pytest.approx(rate * names["DDP_LEARNING_RATE"])
     assert names["WEIGHT_DECAY"] == pytest.approx(decay)
-    assert ("# Clipping is per worker" in text) == (kind == "sgp")
+    assert ("# Clipping is per worker" in text) == (kind == "qgm")
+
+
+@pytest.mark.parametrize("frozen", [{}, {"trainable_parameters": "100K"}])
+@pytest.mark.parametrize(
+    ("kind", "factor"), [("allreduce", 1), ("sgp", 12), ("diloco", 12), ("qgm", 1)]
+)
+def test_only_fine_tuning_with_local_adams_raises_the_threshold(kind, factor, frozen):
+    given = Conditions(4, parameters="1M", **frozen)
+    plan = predict(given, kind).plan
+    ddp_batch = 9 * plan.global_batch  # 36 times a worker's
+    text = script.render(Cluster(given), plan, 1, "", ddp_batch)
+    settings, _, loop = text[text.index("DDP_BATCH =") :].partition("# ---- Replace")
+    names = {"math": math}
+    exec(settings, names)
+    assert names["MAX_GRAD_NORM"] == (factor if frozen else 1)
+    assert loop.count("MAX_GRAD_NORM") == 1
+    if factor > 1:
+        shown = " ".join(script.key_lines(plan, ddp_batch=ddp_batch))
+        assert f"max_grad_norm={names['MAX_GRAD_NORM']})" in shown
+        assert "12 times that to fine-tune" in shown
 
 
 def test_only_an_unedited_script_is_replaced(tmp_path):
