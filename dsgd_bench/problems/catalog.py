@@ -42,6 +42,12 @@ CIFAR_NAMES = (*(f"data_batch_{k}.bin" for k in range(1, 6)), "test_batch.bin")
 CIFAR_FOLDER = "cifar-10-batches-bin"
 """Folder created by extracting the CIFAR-10 archive."""
 
+CIFAR_PYTHON_NAMES = tuple(name.removesuffix(".bin") for name in CIFAR_NAMES)
+"""File names of CIFAR-10's Python version, which torchvision downloads."""
+
+EXTRACTED_FOLDERS = ("", CIFAR_FOLDER, "cifar-10-batches-py")
+"""Subfolders in which the files of a data set are searched."""
+
 LabeledImages: TypeAlias = list[tuple[Bytes, Bytes]]
 """One (pixels, labels) pair per file."""
 
@@ -73,6 +79,8 @@ class DataSet:
     parse : callable
         Converts the extracted contents, keyed by file name, to training and held-out
         parts.
+    other_format : DataSet, optional
+        The same samples in files that are read if these are absent, but never fetched.
     """
 
     name: str
@@ -80,6 +88,7 @@ class DataSet:
     archives: tuple[PublishedFile, ...]
     files: tuple[PublishedFile, ...]
     parse: Callable[[Mapping[str, bytes]], tuple[LabeledImages, LabeledImages]]
+    other_format: "DataSet | None" = None
 
     @property
     def nbytes(self) -> int:
@@ -95,12 +104,20 @@ class DataSet:
 
         If neither has any of the files, return the subfolder of `folder`.
         """
-        candidates = (self.subfolder(folder), self.subfolder(SYSTEM_FOLDER))
+        candidates = [self.subfolder(folder), self.subfolder(SYSTEM_FOLDER)]
+        if self.other_format:  # torchvision creates no subfolder of this name
+            candidates.append(folder)
         return next(filter(self.has_files_in, candidates), candidates[0])
 
     def has_files_in(self, directory: Path) -> bool:
         """Return whether `directory` has at least one file of this data set."""
-        return any(_locate(directory, file) for file in (*self.archives, *self.files))
+        return self.find_format(directory) is not None
+
+    def find_format(self, directory: Path) -> "DataSet | None":
+        """Return the first format of which `directory` has at least one file."""
+        if any(_locate(directory, file) for file in (*self.archives, *self.files)):
+            return self
+        return self.other_format.find_format(directory) if self.other_format else None
 
     def manual_instructions(self, folder: Path) -> str:
         """Return instructions for downloading the data set manually."""
@@ -132,8 +149,10 @@ def read(data_set: DataSet, folder: Path) -> tuple[LabeledImages, LabeledImages]
     ConfigError
         If a file is missing, differs from the published file, or cannot be read.
     """
+    directory = data_set.locate(folder)
+    found = data_set.find_format(directory) or data_set
     try:
-        return data_set.parse(_read_contents(data_set, data_set.locate(folder)))
+        return found.parse(_read_contents(found, directory))
     except FormatError as error:
         raise ConfigError(
             f"{error}; run `dsgd-bench data fetch {data_set.name} --folder {folder}`, "
@@ -193,8 +212,8 @@ def _check_extracted(
 
 
 def _locate(directory: Path, file: PublishedFile) -> Path | None:
-    """Return the path of a file in `directory` or its `CIFAR_FOLDER`, or None."""
-    paths = (directory / file.name, directory / CIFAR_FOLDER / file.name)
+    """Return the path of a file in the `EXTRACTED_FOLDERS` of `directory`, or None."""
+    paths = (directory / folder / file.name for folder in EXTRACTED_FOLDERS)
     return next(filter(user_text.exists, paths), None)
 
 
@@ -236,6 +255,15 @@ def _cifar_parts(contents: Mapping[str, bytes]) -> tuple[LabeledImages, LabeledI
     return parts[:-1], parts[-1:]
 
 
+def _pickled_parts(
+    contents: Mapping[str, bytes],
+) -> tuple[LabeledImages, LabeledImages]:
+    from dsgd_bench.problems.cifar_pickle import parse_batch  # rarely needed
+
+    parts = [parse_batch(contents[name], name) for name in CIFAR_PYTHON_NAMES]
+    return parts[:-1], parts[-1:]
+
+
 def _idx_set(
     name: str, url: str, packed: tuple[tuple[str, int], ...], files: tuple[str, ...]
 ) -> DataSet:
@@ -254,7 +282,7 @@ def _idx_set(
 
 
 # Checksums of the extracted files. The Fashion-MNIST checksums were computed from the
-# Debian package dataset-fashion-mnist 0.0~git20200523.55506a9-1. The MNIST and binary
+# Debian package dataset-fashion-mnist 0.0~git20200523.55506a9-1. The MNIST and
 # CIFAR-10 checksums come from several independent public projects that verify these
 # files. They are not consulted if the archive itself has its published checksum.
 _CIFAR_MD5 = (
@@ -264,6 +292,25 @@ _CIFAR_MD5 = (
     "ae636b3ba5c66a11e91e8cb52e771fcb",
     "53f37980c15c3d472c316c40844f3f0d",
     "803d5f7f4d78ea53de84dbe85f74fb6d",
+)
+
+_CIFAR_PYTHON = DataSet(
+    name="cifar-10",
+    url="https://www.cs.toronto.edu/~kriz/",
+    archives=(
+        PublishedFile(
+            "cifar-10-python.tar.gz", "c58f30108f718f92721af3b95e74349a", 170498071
+        ),
+    ),
+    files=(
+        PublishedFile("data_batch_1", "c99cafc152244af753f735de768cd75f", 31035704),
+        PublishedFile("data_batch_2", "d4bba439e000b95fd0a9bffe97cbabec", 31035320),
+        PublishedFile("data_batch_3", "54ebc095f3ab1f0389bbae665268c751", 31035999),
+        PublishedFile("data_batch_4", "634d18415352ddfa80567beed471001a", 31035696),
+        PublishedFile("data_batch_5", "482c414d41f54cd18b22e5b47cb7c3cb", 31035623),
+        PublishedFile("test_batch", "40351d587109b95175f43aff81a1287e", 31035526),
+    ),
+    parse=_pickled_parts,
 )
 
 _ALL = (
@@ -312,6 +359,7 @@ _ALL = (
             for name, md5 in zip(CIFAR_NAMES, _CIFAR_MD5, strict=True)
         ),
         parse=_cifar_parts,
+        other_format=_CIFAR_PYTHON,
     ),
 )
 

@@ -9,10 +9,10 @@ replayed (`dsgd_bench.arrays.cuda_graphs`), because most kernels take less time 
 than to launch individually.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import cast
+from typing import NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -47,6 +47,16 @@ EVALUATION_SAMPLES = 512
 
 STATISTICS_BATCHES = 16
 """Training batches used to estimate batch normalization statistics for evaluation."""
+
+
+class Selection(NamedTuple):
+    """Samples to evaluate; `read` returns a chunk's inputs and labels on the device.
+
+    A rank therefore uploads only the chunks that it evaluates.
+    """
+
+    size: int
+    read: Callable[[slice], tuple[Array, NDArray[np.int64]]]
 
 
 class BatchNetwork:
@@ -251,7 +261,7 @@ class Classifier(ProblemExtras):
         self, models: Sequence[Array], sample: int
     ) -> list[Evaluation]:
         networks, training = dict[int, SequentialNetwork](), self._subsample(sample)
-        losses = np.empty((len(models), len(training[0])))
+        losses = np.empty((len(models), training.size))
         for k, part, network in self._forward_in_chunks(models, training, networks):
             losses[k, part] = _sample_losses(network, part)
         sums = np.zeros((len(models), 2))
@@ -277,15 +287,25 @@ class Classifier(ProblemExtras):
         all_losses = np.concatenate(losses, dtype=float)[None]
         return self._summarize([x], all_losses, np.sum(sums, axis=0)[None])[0]
 
-    def _subsample(self, sample: int) -> tuple[Array, NDArray[np.int64]]:
-        """Return the training samples on which losses are estimated, on the device."""
-        data, indices = self._data, draw_subsample(self.samples, sample, self._seed)
-        if indices is None:
-            return self._inputs, self._labels
-        return _to_device(data.inputs[indices], data.labels[indices], self._device)
+    def _subsample(self, sample: int) -> Selection:
+        """Return the training samples on which losses are estimated."""
+        indices = draw_subsample(self.samples, sample, self._seed)
 
-    def _held_out(self) -> tuple[Array, NDArray[np.int64]]:
-        return _to_device(self._data.held_inputs, self._data.held_labels, self._device)
+        def read(part: slice) -> tuple[Array, NDArray[np.int64]]:
+            if indices is None:
+                return self._inputs[part], self._labels[part]
+            rows, data = indices[part], self._data
+            return _to_device(data.inputs[rows], data.labels[rows], self._device)
+
+        return Selection(self.samples if indices is None else len(indices), read)
+
+    def _held_out(self) -> Selection:
+        inputs, labels = self._data.held_inputs, self._data.held_labels
+
+        def read(part: slice) -> tuple[Array, NDArray[np.int64]]:
+            return _to_device(inputs[part], labels[part], self._device)
+
+        return Selection(len(inputs), read)
 
     def _held_out_sums(self, network: SequentialNetwork) -> tuple[float, float]:
         """Return a chunk's correct labels and total loss; NaN where there is none."""
@@ -306,7 +326,7 @@ class Classifier(ProblemExtras):
     def _forward_in_chunks(
         self,
         models: Sequence[Array],
-        samples: tuple[Array, NDArray[np.int64]],
+        samples: Selection,
         networks: dict[int, SequentialNetwork],
         share: slice = EVERY_BATCH,
     ) -> Iterator[tuple[int, slice, SequentialNetwork]]:
@@ -314,15 +334,15 @@ class Classifier(ProblemExtras):
 
         `networks` caches the networks by batch size, and `share` selects the chunks.
         """
-        inputs, labels = samples
-        for start in range(0, len(inputs), self.chunk)[share]:
-            part = slice(start, min(start + self.chunk, len(inputs)))
+        for start in range(0, samples.size, self.chunk)[share]:
+            part = slice(start, min(start + self.chunk, samples.size))
             count = part.stop - start
             if count not in networks:
                 networks[count] = self._evaluation_network(count)
             network = networks[count]
-            self._set_inputs(network, inputs[part])
-            network.labels[...] = labels[part].reshape(-1)
+            inputs, labels = samples.read(part)
+            self._set_inputs(network, inputs)
+            network.labels[...] = labels.reshape(-1)
             for k, x in enumerate(models):
                 network.forward(x)
                 yield k, part, network

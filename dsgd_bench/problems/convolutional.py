@@ -59,6 +59,8 @@ class ConvClassifier(Classifier):
         the unmodified images.
     setup : ClassifierSettings
         Common classifier settings.
+    normalization : bool
+        Whether each channel is standardized.
 
     Raises
     ------
@@ -75,9 +77,16 @@ class ConvClassifier(Classifier):
         size: GeneratedSize,
         augmentation: bool,
         setup: ClassifierSettings,
+        *,
+        normalization: bool = False,
     ) -> None:
         dataset, self._shape = images.load(
-            data, size, seed=setup.seed, dtype=parse_dtype(setup.dtype), folder=folder
+            data,
+            size,
+            seed=setup.seed,
+            dtype=parse_dtype(setup.dtype),
+            folder=folder,
+            normalization=normalization,
         )
         self._classes = dataset.classes
         self._augmented = augmentation

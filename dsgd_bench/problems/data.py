@@ -188,8 +188,12 @@ def reject_unused_settings(
 
 
 @lru_cache(maxsize=1)  # a study rebuilds its problem for every seed
-def load_published(name: str, folder: Path, dtype: np.dtype[Any]) -> LabeledData:
+def load_published(
+    name: str, folder: Path, dtype: np.dtype[Any], normalized_channels: int = 0
+) -> LabeledData:
     """Return a published data set, scaled to [0, 1]; its test set is held out.
+
+    With `normalized_channels`, `normalize_channels` is applied too.
 
     Raises
     ------
@@ -197,17 +201,33 @@ def load_published(name: str, folder: Path, dtype: np.dtype[Any]) -> LabeledData
         If a file is missing, differs from the published file, or cannot be read.
     """
     training, held_out = catalog.read(catalog.find(name), folder)
-    return LabeledData(
+    images = LabeledData(
         *_scale_pixels(training, dtype),
         *_scale_pixels(held_out, dtype),
         formats.CLASSES,
     )
+    if normalized_channels:
+        normalize_channels(images, normalized_channels)
+    images.inputs.setflags(write=False)
+    images.held_inputs.setflags(write=False)
+    return images
+
+
+def normalize_channels(images: LabeledData, channels: int) -> None:
+    """Standardize each channel in place, with the statistics of the training set."""
+    training_planes = np.split(images.inputs, channels, axis=1)
+    held_out_planes = np.split(images.held_inputs, channels, axis=1)
+    for training, held_out in zip(training_planes, held_out_planes, strict=True):
+        mean, deviation = training.mean(), training.std() or 1.0
+        for pixels in (training, held_out):
+            np.subtract(pixels, mean, out=pixels)
+            np.divide(pixels, deviation, out=pixels)
 
 
 def _scale_pixels(
     parts: catalog.LabeledImages, dtype: np.dtype[Any]
 ) -> tuple[Array, NDArray[np.int64]]:
-    """Concatenate the parts into read-only pixels, divided by 255, and labels."""
+    """Concatenate the parts into pixels, divided by 255, and labels."""
     labels = np.concatenate([part_labels for _, part_labels in parts]).astype(np.int64)
     inputs: Array = np.empty((len(labels), parts[0][0].shape[1]), dtype)
     start = 0
@@ -215,7 +235,6 @@ def _scale_pixels(
         end = start + len(pixels)
         np.divide(pixels, dtype.type(255), out=inputs[start:end], dtype=dtype)
         start = end
-    inputs.setflags(write=False)
     return inputs, labels
 
 

@@ -2,6 +2,7 @@
 
 import math
 import zlib
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -11,7 +12,7 @@ from dsgd_bench.arrays import Array, rng
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import data
 from dsgd_bench.problems.base import check_at_least, check_data_size
-from dsgd_bench.problems.catalog import DEFAULT_FOLDER
+from dsgd_bench.problems.catalog import DATA_SETS, DEFAULT_FOLDER
 from dsgd_bench.problems.data import GeneratedSize, LabeledData
 
 IMAGE_SHAPES = {
@@ -41,6 +42,7 @@ def load(
     seed: int,
     dtype: np.dtype[Any],
     folder: str = DEFAULT_FOLDER,
+    normalization: bool = False,
 ) -> tuple[LabeledData, tuple[int, int, int]]:
     """Return the images as flat rows in CHW order, and the shape of one image.
 
@@ -57,6 +59,8 @@ def load(
         Element type of the pixels.
     folder : str
         Folder of the published data sets.
+    normalization : bool
+        Whether to apply `data.normalize_channels`.
 
     Raises
     ------
@@ -67,12 +71,17 @@ def load(
         raise ConfigError(
             f"problem setting data is {name!r}; use one of: {', '.join(IMAGE_SHAPES)}"
         )
+    shape = IMAGE_SHAPES[name]
+    if normalization and name in DATA_SETS:  # they are cached, and read-only
+        data.reject_unused_settings(name, size, folder, "")
+        return data.load_published(name, Path(folder), dtype, shape[0]), shape
     if name == "generated":
-        return generate_images(
-            size, IMAGE_SHAPES[name], seed=seed, dtype=dtype
-        ), IMAGE_SHAPES[name]
-    images = data.load(name, size, seed=seed, dtype=dtype, folder=folder)
-    return images, IMAGE_SHAPES[name]
+        images = generate_images(size, shape, seed=seed, dtype=dtype)
+    else:
+        images = data.load(name, size, seed=seed, dtype=dtype, folder=folder)
+    if normalization:
+        data.normalize_channels(images, shape[0])
+    return images, shape
 
 
 def generate_images(

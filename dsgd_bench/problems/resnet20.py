@@ -59,6 +59,9 @@ class ResNet20(ConvClassifier):
         L2 regularization coefficient c, applied to all parameters.
     augmentation : bool
         Whether training images are randomly shifted by up to 4 pixels and flipped.
+    normalization : bool
+        Whether each channel is standardized with the mean and the standard deviation
+        of the training images. A shift then fills the border with the mean.
     samples : int
         Number of generated samples, which are 32 x 32 images with three channels.
     classes : int
@@ -78,6 +81,9 @@ class ResNet20(ConvClassifier):
         If a setting is invalid, or the data are missing or corrupt.
     """
 
+    stage_channels = STAGE_CHANNELS
+    blocks_per_stage = BLOCKS_PER_STAGE
+
     def __init__(  # noqa: PLR0913 (every setting is an argument)
         self,
         *,
@@ -85,6 +91,7 @@ class ResNet20(ConvClassifier):
         folder: str = DEFAULT_FOLDER,
         regularization: NonNegativeFloat = 1e-4,
         augmentation: bool = False,
+        normalization: bool = False,
         samples: PositiveInt = GeneratedSize.samples,
         classes: ClassCount = GeneratedSize.classes,
         recorded: bool = True,
@@ -94,17 +101,19 @@ class ResNet20(ConvClassifier):
     ) -> None:
         setup = ClassifierSettings(regularization, seed, dtype, device, recorded)
         size = GeneratedSize(samples, classes=classes)
-        super().__init__(data, folder, size, augmentation, setup)
+        super().__init__(
+            data, folder, size, augmentation, setup, normalization=normalization
+        )
 
     def build(self, builder: NetworkBuilder) -> SequentialNetwork:
         """Build the network for one batch size."""
         inputs = builder.maps(MapShape(*self._shape))
-        first = MapShape(STAGE_CHANNELS[0], *self._shape[1:])
+        first = MapShape(self.stage_channels[0], *self._shape[1:])
         stage = _StageBuilder(builder, first)
         out = stage.add_layer(inputs, grad_in=None, grad_out=stage.grad_output)
-        for channels in STAGE_CHANNELS:
-            for index in range(BLOCKS_PER_STAGE):
-                if index == 0 and channels != STAGE_CHANNELS[0]:
+        for channels in self.stage_channels:
+            for index in range(self.blocks_per_stage):
+                if index == 0 and channels != first.channels:
                     stage = stage.next(channels)
                     out = stage.add_block(out, 2)
                 else:

@@ -1,26 +1,23 @@
 """CIFAR-10 in its binary or Python version, extracted or as the published archive."""
 
-import io
 import os
-import pickle
 import tarfile
 import zlib
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
-from typing import Any
 
 import numpy as np
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files
-from dsgd_bench.problems import catalog, formats
-from dsgd_bench.problems.formats import CIFAR_PIXELS, CLASSES, Bytes, FormatError
+from dsgd_bench.problems import catalog, cifar_pickle, formats
+from dsgd_bench.problems.formats import CLASSES, Bytes, FormatError
 from dsgd_bench.problems.recipes.image_sets import ImageArray, ImageData
 
 BINARY_NAMES = catalog.CIFAR_NAMES
-PYTHON_NAMES = tuple(name.removesuffix(".bin") for name in BINARY_NAMES)
+PYTHON_NAMES = catalog.CIFAR_PYTHON_NAMES
 
-FOLDERS = ("", catalog.CIFAR_FOLDER, "cifar-10-batches-py")
+FOLDERS = catalog.EXTRACTED_FOLDERS
 ARCHIVES = ("cifar-10-binary.tar.gz", "cifar-10-python.tar.gz")
 
 PACKED_IMAGE_SUFFIXES = (".tar", ".jpeg")
@@ -28,13 +25,6 @@ PACKED_IMAGE_SUFFIXES = (".tar", ".jpeg")
 
 MAX_FILE_BYTES = 64 * 2**20
 """Limit on one batch file, which is published with 31 MB."""
-
-ARRAY_NAMES = {
-    *(f"numpy.{core}.multiarray._reconstruct" for core in ("core", "_core")),
-    *(f"numpy.{core}.numeric._frombuffer" for core in ("core", "_core")),
-    *("numpy.ndarray", "numpy.dtype", "_codecs.encode"),
-}
-"""Everything that a pickled NumPy array refers to."""
 
 REMEDY = "download CIFAR-10 again, for example with `dsgd-bench data fetch cifar-10`"
 
@@ -72,7 +62,9 @@ def read(location: Path, classes: int = 0) -> ImageData:
         for name in names:
             if name not in contents:
                 raise FormatError(f"{location} has no {name}")
-        parse = formats.parse_cifar if names is BINARY_NAMES else _parse_pickle
+        parse = (
+            formats.parse_cifar if names is BINARY_NAMES else cifar_pickle.parse_batch
+        )
         parts = [parse(contents.pop(name), f"{name} in {location}") for name in names]
     except FormatError as error:
         raise ConfigError(f"{error}: {REMEDY}") from None
@@ -112,29 +104,6 @@ def _unpack(path: Path) -> dict[str, bytes]:
             "to the folder that holds train and val"
         )
     return contents
-
-
-class _ArrayUnpickler(pickle.Unpickler):
-    """Loads only plain data and NumPy arrays, so that a file cannot run code."""
-
-    def find_class(self, module: str, name: str) -> Any:
-        if f"{module}.{name}" not in ARRAY_NAMES:
-            raise pickle.UnpicklingError(f"it refers to {module}.{name}")
-        return super().find_class(module.replace("numpy.core", "numpy._core"), name)
-
-
-def _parse_pickle(content: bytes, name: str) -> tuple[Bytes, Bytes]:
-    """Return pixels and labels of one file of the Python version."""
-    try:
-        table = _ArrayUnpickler(io.BytesIO(content), encoding="latin1").load()
-        table = {os.fsdecode(key): value for key, value in table.items()}
-        labels = np.array(table["labels"], np.uint8)
-        pixels = np.asarray(table["data"], np.uint8).reshape(len(labels), CIFAR_PIXELS)
-        if labels.max() >= CLASSES:
-            raise FormatError(f"it has the label {labels.max()}")
-    except Exception as error:  # noqa: BLE001 (a damaged pickle can raise anything)
-        raise FormatError(f"{name} is not a batch of CIFAR-10 ({error})") from None
-    return pixels, labels
 
 
 def _join(parts: list[tuple[Bytes, Bytes]], classes: int) -> ImageArray:

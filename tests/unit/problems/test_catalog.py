@@ -2,6 +2,8 @@
 
 import gzip
 import hashlib
+import pickle
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import catalog, data, foldoc
 from dsgd_bench.problems.catalog import CIFAR_FOLDER, IDX_NAMES
 from dsgd_bench.problems.mlp import MLP
+from dsgd_bench.problems.resnet20 import ResNet20
 from dsgd_bench.problems.softmax import Softmax
 from tests.support.paths import ROOT
 from tests.support.workloads.data_sets import (
@@ -24,6 +27,7 @@ from tests.support.workloads.data_sets import (
     flip_last_bit,
     make_archives,
     make_tar,
+    published_files,
     small_cifar,
     small_mnist,
     truncate,
@@ -241,3 +245,49 @@ def test_study_with_missing_data_is_rejected_before_launch(
     assert dispatch.main([command, "study.toml"]) == cli.USAGE_ERROR
     assert "dsgd-bench data fetch mnist --folder data" in capsys.readouterr().err
     assert not Path("results").exists()
+
+
+@pytest.mark.parametrize("subfolder", ["cifar-10", ""])
+@pytest.mark.parametrize("packed", [True, False])
+def test_reads_and_checks_the_python_version_of_cifar(
+    packed: bool, subfolder: str, tmp_path: Path, publish: Publish
+) -> None:
+    _, arrays = small_cifar()
+    pixels, labels = arrays[::2], arrays[1::2]
+    contents = {
+        name: pickle.dumps({b"data": pixels[k], b"labels": labels[k].tolist()}, 2)
+        for k, name in enumerate(catalog.CIFAR_PYTHON_NAMES)
+    }
+    python = replace(catalog._CIFAR_PYTHON, files=published_files(contents))
+    publish("cifar-10", {}, {}, other_format=python)
+
+    def write_and_load() -> Softmax:
+        folder = tmp_path / subfolder
+        if packed:
+            write_files(folder, {"cifar-10-python.tar.gz": make_tar(contents)})
+        else:
+            write_files(folder / "cifar-10-batches-py", contents)
+        data.load_published.cache_clear()
+        return Softmax(data="cifar-10", folder=str(tmp_path))
+
+    training = [np.vstack(pixels[:-1]), np.hstack(labels[:-1])]
+    assert_holds_images(write_and_load(), training, arrays[-2:])
+    contents["test_batch"] = flip_last_bit(contents["test_batch"])
+    with pytest.raises(ConfigError, match=r"test_batch.* MD5"):
+        write_and_load()
+
+
+def test_normalization_uses_the_channels_of_the_training_images(
+    tmp_path: Path, publish: Publish
+) -> None:
+    contents, _ = small_cifar()
+    publish("cifar-10", contents, {})
+    write_files(tmp_path / "cifar-10", contents)
+    plain = ResNet20(data="cifar-10", folder=str(tmp_path))._data
+    found = ResNet20(data="cifar-10", folder=str(tmp_path), normalization=True)._data
+    planes = plain.inputs.reshape(-1, 3, 1024)
+    mean, deviation = planes.mean((0, 2)).repeat(1024), planes.std((0, 2)).repeat(1024)
+    assert planes.min() == 0
+    for name in ("inputs", "held_inputs"):
+        expected = (getattr(plain, name) - mean) / deviation
+        np.testing.assert_allclose(getattr(found, name), expected, atol=1e-5)

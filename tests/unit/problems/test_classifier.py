@@ -1,10 +1,12 @@
 """The classifier base class: chunked evaluation and training."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 import pytest
 
+from dsgd_bench.problems import classifier
 from dsgd_bench.problems.classifier import EVALUATION_SAMPLES
 from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.mlp import MLP
@@ -44,3 +46,21 @@ def test_gradient_descent_learns_the_digits(
         problem.gradient(x, all_indices, g)
         x -= lr * g
     assert problem.evaluate([x])[0].accuracy > accuracy
+
+
+@pytest.mark.parametrize("ranks", [1, 2, 3])
+def test_the_ranks_together_upload_each_evaluated_sample_once(
+    ranks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    problem = MLP(data="generated", samples=10_000, features=3, hidden=(4,))
+    uploaded = []
+
+    def upload(inputs: Any, labels: Any, _device: Any) -> tuple[Any, Any]:
+        uploaded.append(len(inputs))
+        return inputs, labels
+
+    monkeypatch.setattr(classifier, "_to_device", upload)
+    for rank in range(ranks):
+        team = SimpleNamespace(share=slice(rank, None, ranks), collect=list)
+        problem.evaluate_shared(problem.initial(), 3000, team)
+    assert sum(uploaded) == 3000 + 2000
