@@ -8,7 +8,9 @@ import math
 from dataclasses import dataclass
 from pathlib import Path
 
+from dsgd_bench.batch.slurm.gpus import count_per_node
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.batch import LocalSpec, SlurmSpec
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
@@ -88,6 +90,10 @@ class TrialGroup:
         Number of cores per rank.
     may_add_memory : bool
         Whether the job may request memory that the machine file does not ask for.
+    result_bytes : float or None
+        Estimated size of all results; None if any trial has no estimate.
+    checkpoint_bytes : float
+        Estimated peak size of one job's checkpoints.
     """
 
     trials: tuple[Trial, ...]
@@ -95,6 +101,8 @@ class TrialGroup:
     batch: SlurmSpec | LocalSpec
     cores_per_rank: int
     may_add_memory: bool = True
+    result_bytes: float | None = None
+    checkpoint_bytes: float = 0.0
 
     @property
     def ranks(self) -> int:
@@ -147,21 +155,48 @@ class TrialGroup:
         return None if self.seconds is None else self.seconds * self.cores / 3600
 
     @property
+    def gpus(self) -> int:
+        """Number of GPUs billed per job; without a request, one per rank on GPUs."""
+        if isinstance(self.batch, SlurmSpec) and count_per_node(self.batch):
+            return self.nodes * count_per_node(self.batch)
+        uses_gpus = any(trial.compute.device == "cuda" for trial in self.trials)
+        return self.ranks if uses_gpus else 0
+
+    @property
+    def max_starts(self) -> int:
+        """Number of times that the jobs may start, including their restarts."""
+        return self.jobs * (1 + self.batch.restarts)
+
+    @property
+    def max_hours(self) -> float:
+        """Hours of all jobs if every start reaches the time limit."""
+        return self.max_starts * self.batch.seconds / 3600
+
+    @property
     def max_core_hours(self) -> float:
-        """Core-hours if every job reaches its time limit, not counting restarts."""
-        return self.jobs * self.batch.seconds * self.cores / 3600
+        """Core-hours if every start reaches the time limit."""
+        return self.max_hours * self.cores
 
     def time_limit_warning(self, stop_margin: float) -> str:
         """Return a warning if the trials will exceed the time limit, else ""."""
-        starts = self.jobs * (1 + self.batch.restarts)
-        if self.seconds is None or self.seconds <= starts * (
-            self.batch.seconds - stop_margin
-        ):
+        usable_seconds = self.batch.seconds - stop_margin
+        if self.seconds is None or self.seconds <= self.jobs * usable_seconds:
             return ""
+        if self.seconds <= self.max_starts * usable_seconds:
+            starts = self.jobs
+            restarts = math.ceil(self.seconds / self.jobs / usable_seconds) - 1
+            remedy = (
+                f"expect {pluralize(restarts, 'restart')} per job, or increase "
+                f"{self.batch.system}.time"
+            )
+        else:
+            starts = self.max_starts
+            remedy = (
+                f"increase {self.batch.limit_keys}, or submit again for the remaining "
+                "trials"
+            )
         return (
             f"the {len(self.trials)} trials on {self.ranks} ranks take about "
-            f"{self.seconds:.0f} s in total, more than {starts} x "
-            f"({self.batch.seconds} s time limit - {stop_margin:g} s stop margin): "
-            f"increase {self.batch.limit_keys}, "
-            "or submit again for the remaining trials"
+            f"{self.seconds:.0f} s in total, more than {starts} x ({self.batch.seconds}"
+            f" s time limit - {stop_margin:g} s stop margin): {remedy}"
         )

@@ -5,12 +5,11 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
-from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
+from dsgd_bench.batch.groups import JOBS_FOLDER, Submission
 from dsgd_bench.cli.arguments import (
     MACHINE_HELP,
     Subparsers,
@@ -19,7 +18,7 @@ from dsgd_bench.cli.arguments import (
     add_study_arguments,
 )
 from dsgd_bench.cli.benchmark_options import add_benchmark_options
-from dsgd_bench.cli.console import create_console, create_table, format_duration
+from dsgd_bench.cli.job_costs import print_job_table
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option
 from dsgd_bench.cli.save_option import add_save_models_option
 from dsgd_bench.cli.study_input import (
@@ -96,6 +95,7 @@ def execute(arguments: argparse.Namespace) -> int:
     warn_about_mpi_bugs(study, machine, submission.max_nodes)
     _warn_about_shadowed_mpi(machine)
     _warn_about_unrequested_gpus(submission)
+    _warn_about_missing_cupy(submission)
     if not arguments.dry_run:
         pending.record(study, results, is_part=bool(arguments.nodes))
     action = print_dry_run if arguments.dry_run else submit_jobs
@@ -239,6 +239,20 @@ def _warn_about_unrequested_gpus(submission: Submission) -> None:
         )
 
 
+def _warn_about_missing_cupy(submission: Submission) -> None:
+    """Warn if trials need CuPy and it is missing; the compute nodes may have it."""
+    from dsgd_bench.arrays.cuda_environment import format_install_command
+    from dsgd_bench.config.standard.benchmark import has_cupy
+
+    uses_gpus = any(trial.compute.device == "cuda" for trial in submission.study.trials)
+    if uses_gpus and not has_cupy():
+        printing.print_stderr(
+            "dsgd-bench: warning: the study needs CuPy, which this Python does not "
+            "have, so the jobs will fail unless their nodes, modules or preamble "
+            f"provide it: {format_install_command()}"
+        )
+
+
 def _warn_about_withheld_variables(
     submission: Submission, plan: submit.SubmissionPlan
 ) -> None:
@@ -264,46 +278,3 @@ def _print_overview(submission: Submission, plan: submit.SubmissionPlan) -> None
     else:
         printing.print_line(f"nothing to submit: {plan.skipped_summary}")
     printing.print_lines(plan.notes)
-
-
-def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
-    """Print the jobs, their cost, and warnings about their time limits."""
-    from rich.text import Text
-
-    table = create_table()
-    headings = (
-        "ranks,nodes,trials,jobs,time limit\nper job,estimated\ntotal time,"
-        "estimated\ncore-hours,maximum\ncore-hours"
-    )
-    for heading in headings.split(","):
-        table.add_column(Text(heading), justify="right")
-    for group in groups:
-        hours = group.core_hours
-        table.add_row(
-            str(group.ranks),
-            str(group.nodes),
-            str(len(group.trials)),
-            str(group.jobs),
-            format_duration(group.batch.seconds),
-            "unknown" if group.seconds is None else format_duration(group.seconds),
-            "unknown" if hours is None else f"{hours:.3g}",
-            f"{group.max_core_hours:.3g}",
-        )
-    console = create_console()
-    console.print(table)
-    known = [group.core_hours for group in groups if group.core_hours is not None]
-    total = f"{sum(known):.3g}" if len(known) == len(groups) else "unknown"
-    console.print(
-        f"{sum(len(group.trials) for group in groups)} trials, {total} core-hours "
-        f"estimated, {sum(group.max_core_hours for group in groups):.3g} at most"
-    )
-    if any(group.batch.exclusive for group in groups):
-        seconds = sum(each.jobs * each.nodes * each.batch.seconds for each in groups)
-        console.print(
-            "the nodes are exclusive, so your site may bill their unused cores too: "
-            f"{seconds / 3600:.3g} node-hours at most",
-            soft_wrap=True,
-        )
-    for group in groups:
-        if warning := group.time_limit_warning(stop_margin):
-            console.print(f"warning: {warning}", soft_wrap=True)

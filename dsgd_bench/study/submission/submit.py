@@ -32,7 +32,7 @@ from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.standard.failed_forms import identify_form
 from dsgd_bench.study.standard.omission_forecast import forecast_omissions
 from dsgd_bench.study.standard.stale_omissions import did_not_fit
-from dsgd_bench.study.submission import job_snapshot
+from dsgd_bench.study.submission import disk_use, gpu_estimate, job_snapshot
 from dsgd_bench.trace import trials
 
 UNFIT_NOTE = (
@@ -263,27 +263,35 @@ def _group_by_size(
     batch = submission.batch
     by_size: dict[tuple[int, int], list[plan.TrialCost]] = {}
     study = structs.replace(submission.study, trials=tuple(to_group))
-    for cost in plan.estimate_costs(study):
+    for cost in map(gpu_estimate.add_duration, plan.estimate_costs(study)):
         by_size.setdefault((cost.trial.mpi_ranks, cost.trial.nodes), []).append(cost)
     groups = []
     for _, members in sorted(by_size.items()):
         main, pilots = split_alternatives([cost.trial for cost in members])
         running = set(map(id, main + pilots))
-        times = [cost.seconds for cost in members if id(cost.trial) in running]
-        estimates = [seconds for seconds in times if seconds is not None]
+        costs = [cost for cost in members if id(cost.trial) in running]
+        seconds = _sum_if_known([cost.seconds for cost in costs])
+        results = [disk_use.estimate_result_bytes(cost) for cost in costs]
+        checkpoints = [disk_use.estimate_checkpoint_bytes(cost) for cost in members]
+        resumes = submission.machine.when_stopped != "rerun"
         added = _estimate_confirmations(submission.study, members)
         groups.append(
             TrialGroup(
                 trials=tuple(cost.trial for cost in members),
-                seconds=sum(estimates) + added
-                if len(estimates) == len(times)
-                else None,
+                seconds=None if seconds is None else seconds + added,
                 batch=batch,
                 cores_per_rank=batch.cores_per_rank
                 or submission.machine.threads_per_rank,
+                result_bytes=_sum_if_known(results),
+                checkpoint_bytes=max(checkpoints) if resumes else 0.0,
             )
         )
     return groups
+
+
+def _sum_if_known(values: Sequence[float | None]) -> float | None:
+    known = [value for value in values if value is not None]
+    return sum(known) if len(known) == len(values) else None
 
 
 def _estimate_confirmations(study: Study, members: Sequence[plan.TrialCost]) -> float:
