@@ -31,6 +31,8 @@ class TerminationCounters(CollectiveResource):
     ----------
     has_reached_limit : bool
         Whether it was this rank's report that took the total to the limit of `count`.
+    latest_count : tuple of float and int
+        The time of this rank's latest answered report, and the total at that time.
     """
 
     def __init__(self, fabric: Fabric, counted: int = 0) -> None:
@@ -43,6 +45,7 @@ class TerminationCounters(CollectiveResource):
         self._words.sync()
         self._known_total, self._reported, self._unreported = counted, 0, 0
         self._limit, self.has_reached_limit = math.inf, False
+        self._reported_at, self.latest_count = 0.0, (0.0, counted)
         self._poll_total: Callable[[], int | None] | None = None
         fabric.barrier()
 
@@ -75,6 +78,7 @@ class TerminationCounters(CollectiveResource):
     def _report(self) -> None:
         """Report new gradients, unless the previous update is still in flight."""
         if self._collect_total():
+            self._reported_at = self._fabric.ledger.elapsed()
             self._poll_total = self._words.adding(self._unreported, 0, COUNT)
             self._reported, self._unreported = self._unreported, 0
             self._collect_total()
@@ -84,6 +88,7 @@ class TerminationCounters(CollectiveResource):
         if self._poll_total is not None and (total := self._poll_total()) is not None:
             self.has_reached_limit |= total - self._reported < self._limit <= total
             self._known_total, self._reported, self._poll_total = total, 0, None
+            self.latest_count = self._reported_at, total
         return self._poll_total is None
 
     def announce(self, last_step: int) -> None:

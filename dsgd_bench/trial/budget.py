@@ -14,6 +14,8 @@ from dsgd_bench.spec.trial import BudgetSpec, Trial
 COUNT_PERIOD_SECONDS = 0.01
 """Seconds after which an asynchronous rank adds its steps to the shared counter."""
 
+STRAGGLER_FACTOR = 1.5
+"""Ratio of a worker's step time to the workers' mean from which it may pause early."""
 
 LONG_ENOUGH = 1
 """The last step that an asynchronous rank announces to end a `LengthenedBudget`. A
@@ -69,6 +71,7 @@ class Budget:
     announces_end : bool
         Whether the asynchronous rank that completes the last gradient tells the others.
         A slow rank otherwise learns of the end one step late, while the others wait.
+        A straggler then also begins no step that would outlast the budget.
 
     Attributes
     ----------
@@ -107,6 +110,7 @@ class Budget:
         steps_per_report = REPORT_FRACTION * self._gradients / size
         self._report_every = max(1.0, steps_per_report)
         self._counted_steps, self._counted_at = step, -math.inf
+        self._first_step, self._started_at = step, 0.0
         self.epochs = counters.counted * self._epochs_per_gradient
         self._stop, self._expired = stop, expired
         self.stopped = False
@@ -130,7 +134,11 @@ class Budget:
             self._seconds = 0.0
         if self._synchronous:
             return self._allows_synchronous_step(steps, elapsed)
-        return self._allows_asynchronous_step(steps, elapsed)
+        if steps == self._first_step:
+            self._started_at = elapsed
+        if not self._allows_asynchronous_step(steps, elapsed):
+            return False
+        return not (self._announces_end and self._would_delay_pause(steps, elapsed))
 
     def allows_step_until(self, steps: int, elapsed: float, *, is_enough: bool) -> bool:
         """Like `allows_step`, but end the run once it `is_enough` for one worker.
@@ -181,6 +189,22 @@ class Budget:
         if self._announces_end and self._counters.has_reached_limit:
             self._counters.announce(0)
         return total < self._gradients
+
+    def _would_delay_pause(self, steps: int, elapsed: float) -> bool:
+        """Return whether this rank is a straggler whose next step would end too late.
+
+        All workers would wait for that step. The fastest worker is never a straggler,
+        so the budget is still used up.
+        """
+        counted_at, total = self._counters.latest_count
+        own_gradients = steps - self._first_step
+        all_gradients = total - self._counters.counted
+        if not 0 < STRAGGLER_FACTOR * own_gradients * self._size < all_gradients:
+            return False
+        seconds_per_gradient = (counted_at - self._started_at) / all_gradients
+        pause_at = counted_at + (self._gradients - total) * seconds_per_gradient
+        step_seconds = (elapsed - self._started_at) / own_gradients
+        return elapsed + step_seconds > pause_at
 
     def announce_stop(self) -> None:
         """On rank 0, announce a requested stop in the middle of an asynchronous step.

@@ -117,6 +117,19 @@ def test_a_pause_costs_at_most_one_step_of_the_straggler(tmp_path):
     assert trace_metrics.pause_fraction(whole) == 0
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["adpsgd", "adpsgd-shared", "dasgd", "asgd"])
+@pytest.mark.parametrize(("ranks", "slow"), [(3, (0,)), (5, (1, 2))])
+def test_no_worker_waits_for_a_straggler_before_a_pause(kind, ranks, slow, tmp_path):
+    slowdown = SlowdownSpec("constant", ranks=slow, factor=11.3)
+    trial = make_trial(kind, ranks, slowdown=slowdown, budget=BudgetSpec(epochs=12))
+    paused = run_uninterrupted(measured(trial, evaluate_every=4), tmp_path)
+    fast_rank = min(set(range(ranks)) - set(slow))
+    busy_seconds = np.nansum(paused["duration"][fast_rank])
+    assert paused["moment_time"][-1] < 1.02 * busy_seconds
+    assert verify_trace(paused).failed == ()
+
+
 @pytest.mark.parametrize(
     ("kind", "rule"),
     [("allreduce", "all-workers"), ("dpsgd", "all-reduce"), ("asgd", "server")],
@@ -159,6 +172,15 @@ def test_a_stop_anywhere_gives_the_same_epochs(query, tmp_path):
     parts = resume(per_epoch(), tmp_path / "parts")
     assert_same_training(parts, whole)
     assert len(parts.interruptions) == 1
+
+
+@pytest.mark.parametrize("query", [10, 27, 40])
+def test_a_resumed_trial_stops_at_its_target(query, tmp_path):
+    trial = per_epoch(epochs=30, target_loss=0.9, stop_at_target=True)
+    whole = run_uninterrupted(trial, tmp_path / "whole")
+    assert whole["moment_samples"][-1] <= 2 * whole.time_to_target.samples < 30 * EPOCH
+    assert not run(trial, tmp_path / "parts", StopAt(query))
+    assert_same_training(resume(trial, tmp_path / "parts"), whole)
 
 
 @pytest.mark.parametrize("epoch", [1, 3])

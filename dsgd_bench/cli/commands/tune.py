@@ -51,8 +51,8 @@ def execute(arguments: argparse.Namespace) -> int:
     tuned, path = tune_option.tune_and_print(
         study, arguments, arguments.profile, arguments.j, arguments.out
     )
-    stops_early = any(trial.measure.stop_at_target for trial in study.trials)
-    command = "simulate" if stops_early or networks.has_network(study) else "run"
+    is_simulated = any(trial.measure.needs_simulator for trial in study.trials)
+    command = "simulate" if is_simulated or networks.has_network(study) else "run"
     printing.print_line(f"next: dsgd-bench {command} {shlex.quote(str(path))}")
     if any(outcome.error for outcome in tuned.outcomes):
         return exit_codes.FAILED

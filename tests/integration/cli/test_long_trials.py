@@ -93,6 +93,23 @@ def test_all_ranks_together_find_the_simulators_accuracies(dsgd_bench, kind, gro
         np.testing.assert_allclose(measured[name], simulated[name], rtol=1e-9)
 
 
+@pytest.mark.slow
+@pytest.mark.library
+@pytest.mark.parametrize(
+    ("kind", "ranks"), [("allreduce", 1), ("adpsgd", 3), ("ssgd", 3)]
+)
+def test_a_trial_on_mpi_stops_at_its_target(dsgd_bench, kind, ranks):
+    measure = "[measure]\nstop_at_target = true\ntarget = { accuracy = 0.3 }"
+    text = STUDY.replace("sgp", kind).replace("[measure]", measure)
+    options = "--set", f"study.ranks={ranks}", "--set", "study.budget.epochs=200"
+    process = dsgd_bench("run", dsgd_bench.study(text=text), *options)
+    assert process.returncode == 0, process.stderr
+    trace = only_trace(dsgd_bench.folder / "results")
+    assert trace.time_to_target.seconds is not None
+    assert trace["moment_samples"][-1] < 200 * trace.epoch_samples
+    assert verify_trace(trace).failed == ()
+
+
 @pytest.mark.exhaustive
 def test_the_report_has_the_curve_and_the_cost_of_the_pauses(dsgd_bench):
     straggler = '[slowdown]\nkind = "constant"\nranks = [1]\nfactor = 10\n'
