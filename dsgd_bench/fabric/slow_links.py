@@ -11,9 +11,11 @@ serializes bytes at the bandwidth `rate`. A message then arrives after the laten
 once, as with cut-through switching. An RMA operation is a request and a reply, one of
 which has no payload, so the request of a get queues behind a put as on a real link.
 
-Each rank knows only its own traffic through a port. Two-sided messages carry their
-departure time, so their port contention is exact. RMA operations from different origins
-to one slow target do not contend with each other.
+Two-sided messages carry their departure time, so the receiver can queue them at its
+port. The RMA transfers of a window queue in `PortQueues`, whatever their origin. A
+block that is put back after `getting` streams: it returns while it still arrives.
+
+Vectors count with the `scale` of the traffic counters, and control words as they are.
 
 RMA operations are delayed in `flush`, messages in `arrive` and `wait`, and collectives
 before they return. For a collective, every rank adds the time of a ring all-reduce over
@@ -24,8 +26,9 @@ time for an all-gather or an all-to-all. Concurrent collectives are serialized.
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -40,8 +43,12 @@ from dsgd_bench.fabric.base import (
     Window,
     WordWindow,
 )
+from dsgd_bench.fabric.port_queues import IN, OUT, PortQueues
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.spec.trial import SlowLinksSpec
+
+if TYPE_CHECKING:
+    from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
 
 
 def with_slow_links(fabric: Fabric, settings: SlowLinksSpec) -> Fabric:
@@ -80,6 +87,7 @@ class SlowLinkFabric(WrappedFabric):
         # Shared-memory reads would bypass the delay. Disable them even on ranks without
         # a slow link, because all ranks must use the same variant of an exchange.
         self.reach = frozenset({fabric.rank})
+        self.near = frozenset(k for k in fabric.near if not self._ports.is_slow(k))
         self._ring_busy_until = -np.inf  # when the pending collectives finish sending
 
     def average(self, x: Array) -> None:
@@ -88,14 +96,34 @@ class SlowLinkFabric(WrappedFabric):
         done = self._fabric.now()
         self._extend_collective(done, done + self._ring_seconds(x.nbytes))
 
-    @contextmanager
-    def averaging(self, x: Array) -> Iterator[None]:
+    def averaging(self, x: Array) -> AbstractContextManager[None]:
         """Average `x` during a ``with`` block, which must not touch `x`."""
+        return self._averaging(x, x.nbytes)
+
+    def sixteen_bit_averaging(
+        self, form: "SixteenBitFormat"
+    ) -> Callable[[Array], AbstractContextManager[None]] | None:
+        """Return `averaging` in 16 bits if the bytes are scaled, and otherwise None.
+
+        Scaled bytes do not travel, so packing them into messages would only cost time.
+        """
+        return partial(self._rounded_averaging, form) if self._ports.scale > 1 else None
+
+    @contextmanager
+    def _rounded_averaging(self, form: "SixteenBitFormat", x: Array) -> Iterator[None]:
+        nbytes = 2 * x.size
+        form.round(x)
+        with self._averaging(x, nbytes):
+            yield
+        form.round(x)
+        self.ledger.traffic.swapped(nbytes - x.nbytes, messages=0)
+
+    @contextmanager
+    def _averaging(self, x: Array, nbytes: int) -> Iterator[None]:
         n = self._fabric.size
         entered = max(self._fabric.now(), self._ring_busy_until)
-        self._ring_busy_until = (
-            entered + 2 * (n - 1) / n * x.nbytes * self._ports.per_byte
-        )
+        sent = 2 * (n - 1) / n * nbytes * self._ports.scale
+        self._ring_busy_until = entered + sent * self._ports.per_byte
         completes_at = self._ring_busy_until + 2 * (n - 1) * self._ports.seconds
         with self._fabric.averaging(x):
             yield
@@ -117,7 +145,8 @@ class SlowLinkFabric(WrappedFabric):
 
     def _ring_seconds(self, nbytes: int) -> float:
         n = self._fabric.size
-        return 2 * (n - 1) * (self._ports.seconds + nbytes / n * self._ports.per_byte)
+        chunk_seconds = nbytes * self._ports.scale / n * self._ports.per_byte
+        return 2 * (n - 1) * (self._ports.seconds + chunk_seconds)
 
     def _extend_collective(self, since: float, until: float) -> None:
         """Extend a collective from `since` to `until`; count the delay as transfer."""
@@ -127,7 +156,8 @@ class SlowLinkFabric(WrappedFabric):
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
         """Create a window with a zero vector of `length` on each rank; collective."""
-        return SlowVectorWindow(self._ports, self._fabric.vectors(length, like))
+        window = self._fabric.vectors(length, like)
+        return SlowVectorWindow(self._ports, window, PortQueues(self._fabric))
 
     def words(self, count: int) -> WordWindow:
         """Create a window with `count` control words per rank; collective."""
@@ -136,9 +166,6 @@ class SlowLinkFabric(WrappedFabric):
     def messages(self) -> Messages:
         """Open a channel for two-sided messages; collective."""
         return SlowMessages(self._ports, self._fabric)
-
-
-OUT, IN = "out", "in"
 
 
 class SlowPorts:
@@ -150,12 +177,14 @@ class SlowPorts:
         Added latency per message.
     per_byte : float
         Serialization time in seconds per byte.
+    scale : float
+        Bytes on the link per byte of a vector.
     """
 
     def __init__(self, fabric: Fabric, settings: SlowLinksSpec) -> None:
-        self._fabric, self._rank = fabric, fabric.rank
+        self._fabric, self.rank = fabric, fabric.rank
         self.now = fabric.now
-        self.seconds = settings.seconds
+        self.seconds, self.scale = settings.seconds, fabric.ledger.traffic.scale
         self.per_byte = (
             BITS_PER_BYTE / settings.bandwidth if settings.bandwidth else 0.0
         )
@@ -169,23 +198,27 @@ class SlowPorts:
 
     def is_slow(self, rank: int) -> bool:
         """Return whether the path between this rank and `rank` is slow."""
-        return bool(self._slow_ports_between(self._rank, rank))
+        return bool(self._slow_ports_between(self.rank, rank))
+
+    def has_slow_ports(self, rank: int) -> bool:
+        """Return whether all links of `rank` are slow, and share its two ports."""
+        return self._all_slow or rank in self._ranks
 
     def _slow_ports_between(self, source: int, target: int) -> list[Hashable]:
         """Return the slow ports and links on the path from `source` to `target`."""
         if source == target:
             return []
         ports: list[Hashable] = []
-        if self._all_slow or source in self._ranks:
+        if self.has_slow_ports(source):
             ports.append((OUT, source))
-        if self._all_slow or target in self._ranks:
+        if self.has_slow_ports(target):
             ports.append((IN, target))
         if frozenset((source, target)) in self._pairs:
-            ports.append((source, target))
+            ports.append(f"{source}-{target}")
         return ports
 
     def reserve(
-        self, source: int, target: int, nbytes: int, start: float | None = None
+        self, source: int, target: int, nbytes: float, start: float | None = None
     ) -> float:
         """Reserve the slow ports for a message and return when its last byte leaves.
 
@@ -193,7 +226,7 @@ class SlowPorts:
         ----------
         source, target : int
             Sending and receiving rank; one of them is this rank.
-        nbytes : int
+        nbytes : float
             Size of the message.
         start : float, optional
             Earliest start time; by default the current time.
@@ -202,26 +235,26 @@ class SlowPorts:
             self._slow_ports_between(source, target), nbytes, start
         )
 
-    def receive(self, source: int, nbytes: int, sent: float) -> float:
+    def receive(self, source: int, nbytes: float, sent: float) -> float:
         """Return the arrival time of a message whose last byte left at `sent`.
 
         The sender has already accounted for all ports except this rank's incoming one.
         """
-        incoming_port = (IN, self._rank)
+        incoming_port = (IN, self.rank)
         ports = [
             port
-            for port in self._slow_ports_between(source, self._rank)
+            for port in self._slow_ports_between(source, self.rank)
             if port == incoming_port
         ]
         start = sent - nbytes * self.per_byte
         return self._reserve_ports(ports, nbytes, start) + self.seconds
 
-    def round_trip(self, rank: int, request_bytes: int, reply_bytes: int) -> float:
+    def round_trip(self, rank: int, request_bytes: float, reply_bytes: float) -> float:
         """Return the completion time of an RMA operation on `rank`.
 
         The request carries `request_bytes` bytes and the reply `reply_bytes` bytes.
         """
-        origin = self._rank
+        origin = self.rank
         request_arrival = (
             self.reserve(origin, rank, request_bytes or WORD_BYTES) + self.seconds
         )
@@ -232,7 +265,7 @@ class SlowPorts:
         ) + self.seconds
 
     def _reserve_ports(
-        self, ports: Sequence[Hashable], nbytes: int, start: float | None
+        self, ports: Sequence[Hashable], nbytes: float, start: float | None
     ) -> float:
         duration = nbytes * self.per_byte
         start = self._fabric.now() if start is None else start
@@ -289,9 +322,10 @@ class SlowWindow:
     ) -> None:
         if self._ports.is_slow(rank):
             completes_at = self._ports.round_trip(rank, request_bytes, reply_bytes)
-            self._completes_at[rank] = max(
-                completes_at, self._completes_at.get(rank, completes_at)
-            )
+            self._delay_flush(rank, completes_at)
+
+    def _delay_flush(self, rank: int, until: float) -> None:
+        self._completes_at[rank] = max(until, self._completes_at.get(rank, until))
 
     def flush(self, rank: int) -> None:
         self._window.flush(rank)
@@ -306,11 +340,15 @@ class SlowWindow:
 
 
 class SlowVectorWindow(SlowWindow):
-    """`base.VectorWindow` over slow links, parameters as for `SlowWindow`."""
+    """`base.VectorWindow` over slow links, which owns its `queues`."""
 
-    def __init__(self, ports: SlowPorts, window: VectorWindow) -> None:
+    def __init__(
+        self, ports: SlowPorts, window: VectorWindow, queues: PortQueues
+    ) -> None:
         super().__init__(ports, window)
-        self._vectors = window
+        self._vectors, self._queues = window, queues
+        # by rank and offset, when each block since the last flush began to arrive
+        self._arriving_since: dict[int, dict[int, float]] = defaultdict(dict)
 
     @property
     def local(self) -> NDArray[Any]:
@@ -321,16 +359,66 @@ class SlowVectorWindow(SlowWindow):
         return None if self._ports.is_slow(rank) else self._vectors.within_reach(rank)
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
-        self._reserve_round_trip(rank, reply_bytes=out.nbytes)
-        completes_at = self._completes_at.get(rank)
+        if not self._ports.is_slow(rank):
+            return self._vectors.getting(rank, part, out)
+        arrival = self._reserve_get(rank, out.nbytes)
+        self._arriving_since[rank][part.start] = arrival - self._seconds_for(out.nbytes)
         wait = self._vectors.getting(rank, part, out)
 
         def wait_for_link() -> None:
             wait()
-            if completes_at is not None:
-                self._ports.pause_until(completes_at)
+            self._ports.pause_until(arrival)
 
         return wait_for_link
+
+    def put(self, values: NDArray[Any], rank: int, part: slice) -> None:
+        if self._ports.is_slow(rank):
+            start = self._arriving_since[rank].pop(part.start, self._ports.now())
+            self._reserve_put(rank, values.nbytes, start)
+        self._window.put(values, rank, part)
+
+    def flush(self, rank: int) -> None:
+        self._arriving_since.pop(rank, None)
+        super().flush(rank)
+
+    def free(self) -> None:
+        super().free()
+        self._queues.free()
+
+    def _reserve_round_trip(
+        self, rank: int, request_bytes: int = 0, reply_bytes: int = 0
+    ) -> None:
+        if not self._ports.is_slow(rank):
+            return
+        if reply_bytes:
+            self._reserve_get(rank, reply_bytes)
+        else:
+            self._reserve_put(rank, request_bytes, self._ports.now())
+
+    def _reserve_get(self, rank: int, nbytes: int) -> float:
+        """Queue a request and its reply, and return the arrival time of the reply."""
+        ports = self._ports
+        requested = ports.reserve(ports.rank, rank, WORD_BYTES) + ports.seconds
+        arrival = self._queue(rank, ports.rank, nbytes, requested) + ports.seconds
+        self._delay_flush(rank, arrival)
+        return arrival
+
+    def _reserve_put(self, rank: int, nbytes: int, start: float) -> None:
+        ports = self._ports
+        departure = max(ports.now(), self._queue(ports.rank, rank, nbytes, start))
+        self._delay_flush(rank, departure + 2 * ports.seconds)
+
+    def _queue(self, source: int, target: int, nbytes: int, start: float) -> float:
+        """Queue a payload at every port on its path; return when it has passed all."""
+        ports, seconds = self._ports, self._seconds_for(nbytes)
+        end = ports.reserve(source, target, nbytes * ports.scale, start)
+        for rank, direction in ((source, OUT), (target, IN)):
+            if seconds and ports.has_slow_ports(rank):
+                end = max(end, self._queues.reserve(rank, direction, start, seconds))
+        return end
+
+    def _seconds_for(self, nbytes: int) -> float:
+        return nbytes * self._ports.scale * self._ports.per_byte
 
 
 class SlowWordWindow(SlowWindow):
@@ -378,7 +466,8 @@ class SlowMessages:
     """`base.Messages` that delays delivery over slow links.
 
     Each message over a slow link is preceded by a timestamp on a separate channel. It
-    gives the time, on rank 0's clock, at which the last byte leaves the sender.
+    gives the time, on rank 0's clock, at which the last byte leaves the sender, and the
+    message's size on the link.
     """
 
     def __init__(self, ports: SlowPorts, fabric: Fabric) -> None:
@@ -387,22 +476,25 @@ class SlowMessages:
         self._messages, self._stamps = fabric.messages(), fabric.messages()
         self._departure_stamps: list[NDArray[Any]] = []
         self._sent_until = -np.inf
-        self._expected: list[tuple[NDArray[Any], int, int]] = []
+        self._expected: list[tuple[NDArray[Any], int]] = []
 
     def send(self, values: NDArray[Any], rank: int) -> None:
+        self._send(values, rank, values.nbytes * self._ports.scale)
+
+    def send_words(self, words: NDArray[Any], rank: int) -> None:
+        self._send(words, rank, words.nbytes)
+
+    def _send(self, values: NDArray[Any], rank: int, nbytes: float) -> None:
         if self._ports.is_slow(rank):
-            departure = self._ports.reserve(self._rank, rank, values.nbytes)
+            departure = self._ports.reserve(self._rank, rank, nbytes)
             self._sent_until = max(self._sent_until, departure)
-            self._departure_stamps.append(np.array([departure - self._offset]))
+            self._departure_stamps.append(np.array([departure - self._offset, nbytes]))
             self._stamps.send_words(self._departure_stamps[-1], rank)
         self._messages.send(values, rank)
 
-    def send_words(self, words: NDArray[Any], rank: int) -> None:
-        self.send(words, rank)
-
     def receive(self, out: NDArray[Any], rank: int) -> None:
         if self._ports.is_slow(rank):
-            self._expected.append((np.zeros(1), rank, out.nbytes))
+            self._expected.append((np.zeros(2), rank))
             self._stamps.receive(self._expected[-1][0], rank)
         self._messages.receive(out, rank)
 
@@ -418,13 +510,14 @@ class SlowMessages:
         at this rank's incoming port.
         """
         latest = -np.inf
-        for stamp, rank, nbytes in sorted(
-            self._expected, key=lambda entry: entry[0].item()
-        ):
-            sent = stamp.item() + self._offset
-            latest = max(latest, self._ports.receive(rank, nbytes, sent))
+        for stamp, rank in sorted(self._expected, key=lambda entry: entry[0].item(0)):
+            latest = max(latest, self._arrival(stamp, rank))
         self._expected.clear()
         return latest
+
+    def _arrival(self, stamp: NDArray[Any], rank: int) -> float:
+        departure, nbytes = stamp.tolist()
+        return self._ports.receive(rank, nbytes, departure + self._offset)
 
     def wait(self) -> None:
         self.arrive()
@@ -436,12 +529,10 @@ class SlowMessages:
     def take(self, out: NDArray[Any]) -> tuple[int, int]:
         rank, count = self._messages.take(out)
         if self._ports.is_slow(rank):
-            stamp = np.zeros(1)
+            stamp = np.zeros(2)
             self._stamps.receive(stamp, rank)
             self._stamps.arrive()
-            nbytes = count * out.itemsize
-            sent = stamp.item() + self._offset
-            self._ports.pause_until(self._ports.receive(rank, nbytes, sent))
+            self._ports.pause_until(self._arrival(stamp, rank))
         return rank, count
 
     def close(self) -> None:

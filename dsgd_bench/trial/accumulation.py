@@ -7,9 +7,12 @@ That index selects its samples, its random numbers, its time and its slowdown.
 from collections.abc import Callable
 from typing import cast
 
+import numpy as np
+
 from dsgd_bench.arrays import Array, finish
 from dsgd_bench.problems.base import Problem, ReadyCallback
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trial.ballast import BallastedProblem
 
 MicroBatchGradient = Callable[[int, Array, Array, ReadyCallback | None], float]
 """Takes a micro-batch's index, the model, `out` and `ready`; returns the loss."""
@@ -62,3 +65,30 @@ class Accumulator:
         values = out[part]
         values += self._sum[part]
         values *= 1 / self._count
+
+
+class BallastedAccumulator(Accumulator):
+    """Sums the trained model's gradients, and adds the ballast once in a step."""
+
+    def __init__(self, problem: BallastedProblem, micro_batches: int) -> None:
+        super().__init__(problem.trained, micro_batches)
+        self._problem, self._mean = problem, np.zeros_like(self._sum)
+
+    def gradient(
+        self,
+        compute: MicroBatchGradient,
+        step: int,
+        x: Array,
+        out: Array,
+        ready: ReadyCallback | None = None,
+    ) -> float:
+        loss = super().gradient(compute, step, self._problem.extract(x), self._mean)
+        self._problem.spread(self._mean, out, ready)
+        return loss
+
+
+def create_accumulator(problem: Problem, micro_batches: int) -> Accumulator:
+    """Return the accumulator of a rank that computes its own gradients."""
+    if isinstance(problem, BallastedProblem):
+        return BallastedAccumulator(problem, micro_batches)
+    return Accumulator(problem, micro_batches)

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, finish
+from dsgd_bench.arrays import Array, finish, on_gpu
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.collective.bucketed_allreduce import split_evenly
 from dsgd_bench.problems.base import (
@@ -30,7 +30,21 @@ LAYERS = 32
 """Equal parts in which a gradient becomes ready, as in the standard benchmark."""
 
 MIN_SCALED_LENGTH = 2048
-"""Fewest elements of a scaled vector, so that its buckets and shards are about equal."""
+"""Fewest elements of a scaled vector, for buckets and shards of about equal size."""
+
+
+def scales_bytes(trial: Trial, *, one_host: bool) -> bool:
+    """Return whether the bytes of a short vector are scaled to the emulated size.
+
+    This suits a simulation, and one host whose links are all throttled in software.
+    Long vectors would there only make the ranks compete for the host's memory bus.
+    """
+    if trial.network is not None:
+        return True
+    links = trial.slowdown.links
+    throttles_all = links.bandwidth > 0 and not (links.ranks or links.pairs)
+    has_real_transfers = trial.ranks_per_worker > 1 or trial.compute.device != "cpu"
+    return one_host and throttles_all and not has_real_transfers
 
 
 def vector_length(trial: Trial, problem: Problem, *, is_scaled: bool) -> int:
@@ -58,6 +72,27 @@ def with_ballast(trial: Trial, problem: Problem, *, is_scaled: bool) -> Problem:
     if not trial.compute.parameters:
         return problem
     return BallastedProblem(problem, vector_length(trial, problem, is_scaled=is_scaled))
+
+
+def trained_problem(problem: Problem) -> Problem:
+    """Return a problem without its ballast, if it has any."""
+    return problem.trained if isinstance(problem, BallastedProblem) else problem
+
+
+def strip_ballast(problem: Problem, x: Array) -> Array:
+    """Return a copy of the trained model in `x`, or `x` itself if it has no ballast."""
+    if isinstance(problem, BallastedProblem) and x.size > problem.trained.dimension:
+        return x[problem.positions].copy()
+    return x
+
+
+def add_ballast(problem: Problem, model: Array) -> Array:
+    """Return the trained `model` as a vector of `problem`, on the model's device."""
+    if not isinstance(problem, BallastedProblem):
+        return model
+    x = np.zeros_like(model, shape=problem.dimension)
+    x[problem.positions] = model
+    return x
 
 
 class BallastedProblem(ProblemExtras):
@@ -88,9 +123,11 @@ class BallastedProblem(ProblemExtras):
 
     def initial(self) -> Array:
         """Return the initial model among zeros."""
-        x = np.zeros_like(self._model, shape=self.dimension)
-        x[self.positions] = self.trained.initial()
-        return x
+        return add_ballast(self, self.trained.initial())
+
+    def view(self, x: Array) -> Array:
+        """Return the trained model in `x` as a source for `arrays.copy`."""
+        return self.extract(x) if on_gpu(x) else x[self.positions]
 
     def extract(self, x: Array) -> Array:
         """Return the trained model in `x`; the next call overwrites the result."""
@@ -106,16 +143,22 @@ class BallastedProblem(ProblemExtras):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
-        """Write all of `out`, because an algorithm may have used it as scratch."""
+        """Compute the gradient; `x` and `out` may both lack the ballast."""
+        if out.size == self._gradient.size and ready is None:
+            return self.trained.gradient(x, indices, out)
         loss = self.trained.gradient(self.extract(x), indices, self._gradient)
-        out.fill(0.0)
-        out[self.positions] = self._gradient
+        self.spread(self._gradient, out, ready)
+        return loss
+
+    def spread(self, gradient: Array, out: Array, ready: ReadyCallback | None) -> None:
+        """Write the trained model's `gradient` to `out`, and report its layers."""
+        out.fill(0.0)  # an algorithm may have used it as scratch
+        out[self.positions] = gradient
         finish(out)
         if ready is not None:
             for layer in self._layers:
                 ready(layer)
-        return loss
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Evaluate the trained models within `models`."""
-        return self.trained.evaluate([x[self.positions].copy() for x in models], sample)
+        return self.trained.evaluate([strip_ballast(self, x) for x in models], sample)

@@ -9,6 +9,7 @@ from dsgd_bench.problems import Batches, Problem
 from dsgd_bench.problems.base import BatchSequence, Loading
 from dsgd_bench.problems.registry import reads_datasets
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trial.ballast import trained_problem
 
 
 def loader_processes(
@@ -64,7 +65,7 @@ class BatchLoader:
         """
         if fabric.kind != "mpi" or not reads_datasets(trial.problem):
             return None
-        loading = cast(Loading, problem)
+        loading = cast(Loading, trained_problem(problem))
         is_timed = loading.has_loaders or trial.compute.mode == "measured"
         return cls(loading, fabric, mpi_rank) if is_timed else None
 

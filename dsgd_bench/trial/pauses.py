@@ -34,7 +34,7 @@ from dsgd_bench.trial.scoring.evaluation import TimedModel
 from dsgd_bench.trial.segments import SegmentResult
 
 EVALUATED_MODEL = "evaluated model"
-"""Name of the saved model of a plug-in, which may yield another than it was given."""
+"""Name of the saved model if the state's has ballast, or a plug-in yields another."""
 
 ROUNDING_DIGITS = 9
 """Decimals to which multiples of ``measure.evaluate_every`` are rounded."""
@@ -167,7 +167,10 @@ class PausedTraining(SegmentPlan):
                 f"optimizer {self._trial.optimizer.kind} would lose state at every "
                 f"pause: {OPTIMIZER_REMEDY}, or {PAUSE_REMEDY}"
             )
-        if loader.is_pinned(self._trial.algorithm.kind):
+        if (
+            loader.is_pinned(self._trial.algorithm.kind)
+            or self._trial.compute.parameters
+        ):
             state[EVALUATED_MODEL] = self.result.final.x
         return {name: np.array(arrays.to_host(array)) for name, array in state.items()}
 

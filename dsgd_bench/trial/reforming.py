@@ -29,6 +29,7 @@ from dsgd_bench.fabric import slow_links
 from dsgd_bench.fabric.base import DivisibleFabric, Fabric
 from dsgd_bench.slowdowns.failures import Change
 from dsgd_bench.trace.segments import SegmentRow, Segments
+from dsgd_bench.trial.ballast import add_ballast
 from dsgd_bench.trial.budget import Budget, StepBudget, gradient_limit
 from dsgd_bench.trial.plan import SegmentPlan
 from dsgd_bench.trial.resuming import OPTIMIZER_REMEDY
@@ -279,7 +280,8 @@ class Reforming(SegmentPlan):
         arrays = state.export() if self.report.stopped else state.export_portable()
         saved = {name: array.copy() for name, array in arrays.items()}
         if not self.report.stopped:
-            saved["model"] = cast(Array, self._model)  # a plug-in's may be elsewhere
+            model = cast(Array, self._model)  # a plug-in's may be elsewhere
+            saved["model"] = add_ballast(self.runtime.exchanged, model)
         row = self.rows[-1]
         steps = self._world.ledger.steps - sum(past.steps for past in self.rows[:-1])
         self.state = CheckpointState(row.first_step + steps, saved=saved)

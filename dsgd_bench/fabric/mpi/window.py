@@ -26,6 +26,9 @@ the size adapts. Shorter chunks cost more in calls than they save in queueing de
 MAX_CHUNK_BYTES = 64 * 2**20
 """Largest chunk of a put. Open MPI's osc/rdma over TCP copies all data in flight."""
 
+MAX_CACHED_WORDS = 1024
+"""Operands whose buffers a window keeps. Locks take few distinct values, times many."""
+
 WindowFactory: TypeAlias = Callable[[Communicator, int, int], MPI.Win]
 """Collective window factory, given the bytes per rank and the displacement unit."""
 
@@ -302,20 +305,18 @@ class MpiWordWindow(MpiWindow):
 
     def compare_and_swap(self, old: int, new: int, rank: int, index: int) -> int:
         buffers, result = self._buffers, self._own.result
-        if old not in buffers or new not in buffers:
-            self._cache_buffers(old, new)
-        self._swap(buffers[new], buffers[old], (result, 1, self._type), rank, index)
+        expected = buffers.get(old) or self._create_buffer(old)
+        desired = buffers.get(new) or self._create_buffer(new)
+        self._swap(desired, expected, (result, 1, self._type), rank, index)
         self.flush(rank)
         return result.item()
 
-    def _cache_buffers(self, *values: int) -> None:
-        """Cache a buffer for each value; lock words take few distinct values.
-
-        Threads share these buffers, so none is ever written or replaced.
-        """
-        for value in values:
-            buffer = (np.full(1, value, np.int64), 1, self._type)
-            self._buffers.setdefault(value, buffer)
+    def _create_buffer(self, value: int) -> tuple[NDArray[Any], int, MPI.Datatype]:
+        """Return a buffer that holds `value`; threads share it, so it is read-only."""
+        buffer = (np.full(1, value, np.int64), 1, self._type)
+        if len(self._buffers) < MAX_CACHED_WORDS:
+            self._buffers[value] = buffer
+        return buffer
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
         del rank, index, seen  # only another attempt can detect a change

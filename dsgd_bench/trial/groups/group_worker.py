@@ -27,6 +27,7 @@ from dsgd_bench.problems.base import BatchSequence, ReadyCallback, step_setter
 from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial.accumulation import Accumulator, needs_accumulator
+from dsgd_bench.trial.ballast import strip_ballast, trained_problem
 from dsgd_bench.trial.groups.group_buckets import (
     GroupBuckets,
     GroupLeader,
@@ -145,7 +146,10 @@ class GroupGradient:
             group.exchange(Command.EVALUATE)
         group.vectors.broadcast(x)
         team = RankTeam(group.world_rank, trial.mpi_ranks, group.gather_world, stop)
-        return sharing.evaluate(problem, x, trial.measure.sample, team)
+        model = strip_ballast(problem, x)
+        return sharing.evaluate(
+            trained_problem(problem), model, trial.measure.sample, team
+        )
 
     def dismiss(self, *, finished: bool) -> None:
         """On the leader, end the members' `follow`."""

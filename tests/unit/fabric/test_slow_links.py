@@ -245,7 +245,8 @@ def test_no_delay_is_added_on_slower_network() -> None:
         return spent
 
     assert World(2, network).run(work)[0] == pytest.approx(
-        3 * VECTOR_SECONDS, abs=TOLERANCE
+        3 * (VECTOR_SECONDS + 2 * WORD_SECONDS),  # with a reservation at each port
+        abs=TOLERANCE,
     )
 
 

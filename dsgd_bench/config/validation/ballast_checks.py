@@ -1,0 +1,60 @@
+"""Validation of ``compute.parameters``: the settings that ballast would falsify."""
+
+from collections.abc import Iterable, Iterator
+
+from dsgd_bench.plugins import loader
+from dsgd_bench.spec.trial import Trial
+
+COMPRESSION_SETTINGS = ("density", "r", "word")
+"""Settings that mark a built-in algorithm as compressing although it has no codec."""
+
+ELEMENTWISE_CODECS = ("none", "fp16", "bfloat16")
+"""Codecs whose result for one element does not depend on the others."""
+
+
+def rules(trial: Trial) -> Iterator[tuple[object, str]]:
+    """Yield (violated, error message) pairs."""
+    if not trial.compute.parameters:
+        return
+    yield (
+        trial.compute.mode == "measured",
+        "compute.parameters (--parameters) needs the gradient time of the emulated "
+        "model: add --gradient-time, or set compute.mode to emulated with "
+        "compute.seconds",
+    )
+    yield (
+        _compresses(trial),
+        "compute.parameters (--parameters) pads the model with zeros, which would "
+        f"falsify the compression of {trial.algorithm.kind}: remove one of them, or "
+        'send 16 bits with algorithm.communication_dtype = "bfloat16"',
+    )
+    yield (
+        trial.network and trial.network.wire_bytes,
+        "compute.parameters (--parameters) and network.wire_bytes both give the size "
+        "of the messages: remove one of them",
+    )
+    yield (
+        trial.benchmark,
+        "compute.parameters does not apply to the standard benchmark, which trains no "
+        "model: use --parameters",
+    )
+
+
+def _compresses(trial: Trial) -> bool:
+    settings = trial.algorithm.settings
+    if loader.is_pinned(trial.algorithm.kind):  # its settings may mean anything
+        return False
+    if "codec" in settings:
+        return settings["codec"] not in ELEMENTWISE_CODECS
+    return any(name in settings for name in COMPRESSION_SETTINGS)
+
+
+def plugin_warnings(trials: Iterable[Trial]) -> list[str]:
+    """Return a warning for each algorithm plug-in that runs with ballast."""
+    kinds = {trial.algorithm.kind for trial in trials if trial.compute.parameters}
+    return [
+        f"compute.parameters gives {kind} a flat vector that may be padded with zeros: "
+        "its results are wrong if it compresses, or uses the vector's length or layers"
+        for kind in sorted(kinds)
+        if loader.is_pinned(kind)
+    ]
