@@ -63,7 +63,7 @@ def _label_without_rule(trial: TrialInfo) -> str:
 
 def is_obsolete(row: RunMetrics) -> bool:
     """Return whether `separate_obsolete_runs` found a rerun of a run."""
-    return OBSOLETE_KEY in row.trial.factors
+    return row.trial.factors.get(OBSOLETE_KEY) == OBSOLETE
 
 
 def without_tag(trial: TrialInfo) -> TrialInfo:

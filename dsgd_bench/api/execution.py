@@ -1,5 +1,6 @@
 """Steps shared by the API and the recommender: argument checks, simulation, results."""
 
+from contextlib import nullcontext
 from pathlib import Path
 
 from dsgd_bench.api.results import Results
@@ -9,12 +10,20 @@ from dsgd_bench.spec.ranges import SmallPositiveInt
 from dsgd_bench.spec.schema import read_value
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.outcomes import StudyOutcome
+from dsgd_bench.trace import pending
 
 
 def simulate_with_progress(
-    study: Study, results: Path, jobs: int, *, silent: bool = False
+    study: Study,
+    results: Path,
+    jobs: int,
+    *,
+    silent: bool = False,
+    is_command: bool = False,
 ) -> StudyOutcome:
     """Simulate the unfinished trials, `jobs` at a time, with a progress display.
+
+    With `is_command`, the folder records the study as its latest settings.
 
     Raises
     ------
@@ -29,7 +38,10 @@ def simulate_with_progress(
 
     plan.check_memory(plan.estimate_costs(study), jobs)
     study = adoption.adopt(study, results)
-    with show_study_progress(silent=silent) as display:
+    with (
+        pending.recorded(study, results) if is_command else nullcontext(),
+        show_study_progress(silent=silent) as display,
+    ):
         return simulation.simulate_study(study, results, display, jobs)
 
 

@@ -24,6 +24,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.loader import AnyStudy, read_study
 from dsgd_bench.study.reuse import legacy_trials
+from dsgd_bench.trace import pending
 from dsgd_bench.trace.reader import open_trace
 
 __all__ = [
@@ -106,7 +107,10 @@ def run(
     resolved = adoption.adopt(resolved, Path(results))
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))
-    with show_study_progress(silent=not progress) as display:
+    with (
+        pending.recorded(resolved, Path(results)),
+        show_study_progress(silent=not progress) as display,
+    ):
         outcome = runner.run_study(resolved, machine_spec, Path(results), display)
     return results_of(outcome, resolved)
 
@@ -181,7 +185,7 @@ def simulate(  # noqa: PLR0913 (mirrors the command-line options)
         legacy_trials.move_to_superseded(resolved, Path(results))
     with threadpool_limits(1):  # as on MPI ranks; see `limit_threads`
         outcome = simulate_with_progress(
-            resolved, Path(results), jobs, silent=not progress
+            resolved, Path(results), jobs, silent=not progress, is_command=True
         )
     return results_of(outcome, resolved)
 

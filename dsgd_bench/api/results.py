@@ -13,6 +13,7 @@ from dsgd_bench.report import Report, read_report
 from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.export import records
 from dsgd_bench.report.html import page
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.trace import trials, user_loop
 from dsgd_bench.trace.reader import Trace
@@ -91,7 +92,7 @@ class Results:
         former_names: bool | None = None,
         settings: ReportSettings | None = None,
     ) -> None:
-        self._settings = settings
+        self._settings, self._is_whole = settings, ids is None
         self._folders, self._former_names = folders, former_names
         listed = [
             (trials.stored_trial_id(trial), trial)
@@ -113,6 +114,7 @@ class Results:
             ids=self._trials,
             former_names=self._former_names,
             settings=self._settings,
+            is_whole=self._is_whole,
         )
 
     @cached_property
@@ -164,16 +166,18 @@ class Results:
         return LazyMapping("figure", figures.figure_factories(self.report.studies))
 
     @property
+    def _selected(self) -> list[StudyReport]:
+        return [study.selected for study in self.report.studies]
+
+    @property
     def verdicts(self) -> list[Verdict]:
         """The winner of each condition, with its time and a one-sentence summary."""
-        return [verdict for study in self.report.studies for verdict in study.verdicts]
+        return [verdict for study in self._selected for verdict in study.verdicts]
 
     @property
     def warnings(self) -> list[str]:
         """The warnings of all studies, which should be read before using the data."""
-        return [
-            warning.text for study in self.report.studies for warning in study.warnings
-        ]
+        return [warning.text for study in self._selected for warning in study.warnings]
 
     @property
     def findings(self) -> list[Finding]:

@@ -1,6 +1,5 @@
 """Final output and exit code of the commands that run a study."""
 
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -58,8 +57,6 @@ def report_outcome(
         if has_results
         else report.Report((), "")
     )
-    studies = [replace(x, requested=frozenset(ids)) for x in study_report.studies]
-    study_report = replace(study_report, studies=tuple(studies))
     failed = {trial_id(trial) for trial, _ in outcome.failed}
     study_status = study_report.status(ids, failed, outcome.folder)
     _print_study_figures(study, study_status, mllog=mllog, output=output)

@@ -19,6 +19,12 @@ from dsgd_bench.analysis.aggregation import row_without_trace, summarize
 from dsgd_bench.analysis.metrics import servers
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
+from dsgd_bench.analysis.selection.folder import (
+    AbsentTrial,
+    list_unusable,
+    select_in_folder,
+    separate_repeated_seeds,
+)
 from dsgd_bench.analysis.standard.advice.rows import confirms_advice
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.results import TrialVerification
@@ -100,6 +106,10 @@ class CollectedTrials:
         Trial id of each of the `loads`.
     repeated : int
         Number of the folder's trials that `replaced_workloads` leaves out.
+    without_run : tuple of AbsentTrial
+        The requested trials that have no entry in `rows`.
+    selection : CollectedTrials or None
+        The trials of the latest settings, if there are others too.
     """
 
     folder: Path
@@ -126,6 +136,13 @@ class CollectedTrials:
     replaced: tuple[str, ...] = ()
     load_ids: list[str] = field(default_factory=list)
     repeated: int = 0
+    without_run: tuple[AbsentTrial, ...] = ()
+    selection: "CollectedTrials | None" = None
+
+    @property
+    def absent(self) -> list[AbsentTrial]:
+        """The trials that were requested, but have no usable run."""
+        return [*list_unusable(self.rows), *self.without_run]
 
     @property
     def name(self) -> str:
@@ -157,7 +174,9 @@ class CollectedTrials:
         return self.older_by, replace(self, variant="").name, values
 
 
-def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedTrials]:
+def collect(
+    folder: Path, ids: Collection[str] | None = None, *, is_whole: bool = False
+) -> list[CollectedTrials]:
     """Read every trial under `folder` and group the results by study and fabric.
 
     Parameters
@@ -166,6 +185,8 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
         A folder containing one trial, one study, or several studies.
     ids : collection of str, optional
         Read only the trials with these ids.
+    is_whole : bool
+        See `read_report`.
 
     Raises
     ------
@@ -176,8 +197,9 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
     examples: dict[tuple[object, ...], Trial] = {}
     found = {trial: trials.stored_trial_id(trial) for trial in trials.find(folder)}
     selected = [trial for trial, name in found.items() if ids is None or name in ids]
-    is_whole = len(selected) == len(found) and TrialFolder(folder) not in found
-    latest = LatestDescriptions(selected, omits_replaced=is_whole)
+    is_whole = (is_whole or ids is None) and TrialFolder(folder) not in found
+    has_all = len(selected) == len(found) and TrialFolder(folder) not in found
+    latest = LatestDescriptions(selected, omits_replaced=has_all)
     answers = AnswerKeys(latest.trials.values())
     for trial in latest.current:
         state = trial.outcome
@@ -206,8 +228,8 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
             collected.omitted.append((settings, trial.omission))
         else:
             _add_unfinished(collected, trial, settings)
-    if ids is None:
-        _add_missing_trials(folder, list(studies.values()))
+    if is_whole:
+        _add_missing_trials(list(studies.values()))
     ended = {TrialOutcome.FINISHED, TrialOutcome.FAILED, TrialOutcome.UNREADABLE}
     if not any(ended & set(study.states.values()) for study in studies.values()):
         raise TraceError(_no_results_message(folder, list(studies.values())))
@@ -216,17 +238,49 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
         collected.missing = latest.without_replaced(collected.folder, collected.missing)
         collected.replaced = latest.list_replaced(collected.folder)
         collected.repeated = latest.count_repeated(collected.folder)
-        rows = [latest.describe(collected.folder, run) for run in collected.rows]
-        rows = placements.separate_placements(rows)
-        rows = legacy_runs.with_common_crossing(rows)
-        rows = legacy_runs.separate_legacy_runs(rows)
-        collected.rows = obsolete_runs.separate_obsolete_runs(rows)
-        _name_load_conditions(collected)
+        collected.rows = [latest.describe(collected.folder, x) for x in collected.rows]
+        is_study = not (collected.benchmark_size or collected.user_loop)
+        left_out = _select(collected) if is_whole and is_study else ()
+        _separate_cases(collected, left_out)
     return list(studies.values())
 
 
-def _name_load_conditions(collected: CollectedTrials) -> None:
-    """Give the server loads their conditions, if these differ."""
+def _select(study: CollectedTrials) -> Collection[str]:
+    """Set the `selection` of a study, and return the ids of its other trials."""
+    ids = {folder: study.ids[folder] for folder in study.states}
+    left_out, study.without_run, missing = select_in_folder(
+        study.folder, ids, study.rows, is_simulated=study.fabric == VIRTUAL
+    )
+    study.missing = {k: v for k, v in study.missing.items() if k not in left_out}
+    study.missing |= missing
+    others = {folder for folder, name in ids.items() if name in left_out}
+    if not others:
+        return ()
+    traces = {folder.trace for folder in others}
+    loads = dict(zip(study.load_ids, study.loads, strict=True))
+    study.selection = replace(
+        study,
+        rows=[run for run in study.rows if run.trial.id not in left_out],
+        loads=[load for name, load in loads.items() if name not in left_out],
+        load_ids=[name for name in loads if name not in left_out],
+        verified=[x for x in study.verified if x.trial_id not in left_out],
+        unreadable=[x for x in study.unreadable if x[0] not in traces],
+        unfinished=[x for x in study.unfinished if x not in others],
+        unidentified=[x for x in study.unidentified if x[0] not in others],
+        states={x: state for x, state in study.states.items() if x not in others},
+        traces={name: x for name, x in study.traces.items() if x not in traces},
+    )
+    _separate_cases(study.selection, ())
+    return left_out
+
+
+def _separate_cases(collected: CollectedTrials, left_out: Collection[str]) -> None:
+    """Keep apart the runs and the server loads that must not be pooled."""
+    rows = placements.separate_placements(collected.rows)
+    rows = legacy_runs.with_common_crossing(rows)
+    rows = legacy_runs.separate_legacy_runs(rows)
+    rows = obsolete_runs.separate_obsolete_runs(rows)
+    collected.rows = separate_repeated_seeds(rows, left_out)
     by_id = {run.trial.id: run.trial for run in collected.rows}
     loaded = [by_id[name] for name in collected.load_ids]
     # Algorithms with their own learning rates still share a condition.
@@ -262,11 +316,11 @@ def _name_answers(
             study.variant = ", ".join(words)
 
 
-def _add_missing_trials(folder: Path, studies: list[CollectedTrials]) -> None:
+def _add_missing_trials(studies: list[CollectedTrials]) -> None:
     """Add the trials that have not started to the first study of their folder."""
     known = {name for study in studies for name in study.ids.values()}
     for study in studies:
-        if study.folder != folder.parent and not study.user_loop:  # not one trial
+        if not study.user_loop:
             with suppress(TraceError):  # the results do not depend on these lists
                 listed = pending.read(study.folder).items()
                 study.missing = {name: x for name, x in listed if name not in known}

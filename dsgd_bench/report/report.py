@@ -24,11 +24,13 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.io.escape import printable, token
 from dsgd_bench.io.files import remove_stale_scratch, write_text
 from dsgd_bench.io.fom_line import format_fom
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import TrialOutcome
-from dsgd_bench.report.answer import brief, verdict
+from dsgd_bench.report.answer import brief
+from dsgd_bench.report.answer.verdict import NO_COMMUNICATION
 from dsgd_bench.report.collect import CollectedTrials, collect
 from dsgd_bench.report.export import fom, mllog, summary_files
-from dsgd_bench.report.export.fom import sentinel
+from dsgd_bench.report.export.fom import COUNTED_OUTCOMES, sentinel
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.file_names import (
     CSV,
@@ -55,6 +57,7 @@ from dsgd_bench.report.tables import (
     verification,
 )
 from dsgd_bench.report.user_loop import LoopReport
+from dsgd_bench.report.warnings.checks import FAILURE_KINDS, ReportWarning
 from dsgd_bench.trace.reader import open_trace
 
 if TYPE_CHECKING:
@@ -105,7 +108,7 @@ class Report:
     def format_body(self, width: int, *, is_full: bool) -> list[str]:
         """Return the part of `terminal` or `brief` that depends on no written file."""
         if not is_full:
-            return list(brief.render(self.studies, width))
+            return list(brief.render([x.selected for x in self.studies], width))
         parts = []
         for study in self._for_readers:
             parts += [*_format_results(study, width), ""]
@@ -298,6 +301,12 @@ class StudyStatus:
         return unreadable or any(trial.failed for trial in self.verified)
 
     @property
+    def incomplete(self) -> bool:
+        """Whether a trial is missing or unfinished, other than one that is left out."""
+        awaited = {name for name, x in self.states if x in COUNTED_OUTCOMES["missing"]}
+        return bool(awaited.difference(*(x.left_out_ids for x in self.report.studies)))
+
+    @property
     def missed(self) -> bool:
         """Whether any trial other than a control did not reach its target."""
         return any(
@@ -348,9 +357,10 @@ class StudyStatus:
                     yield from mllog.mllog_lines(open_trace(study.traces[run.trial.id]))
 
     def sentinel(self, *, is_written: bool = True) -> str:
-        """Return the last line: FAIL for a crashed or invalid trial, or no report."""
+        """Return the last line: OK if all trials have ended, and none is faulty."""
         ids = self.without_confirmations([trial for trial, _ in self.states])
-        return sentinel(is_written and not (self.crashed or self.invalid), ids)
+        is_valid = not (self.crashed or self.invalid or self.incomplete)
+        return sentinel(is_written and is_valid, ids)
 
     def without_confirmations(self, ids: Collection[str]) -> list[str]:
         """Return the ids without the confirming trials beside a benchmark's own."""
@@ -365,6 +375,7 @@ def read_report(
     ids: Collection[str] | None = None,
     former_names: bool | None = None,
     settings: ReportSettings | None = None,
+    is_whole: bool = False,
 ) -> Report:
     """Read every finished or failed trial under `folders`, without writing files.
 
@@ -379,6 +390,8 @@ def read_report(
         they are used if the last report in each study folder used them.
     settings : mapping, optional
         Values that replace the stored ones; see `config.report_settings`.
+    is_whole : bool
+        Whether `ids` only list the folders. Otherwise they replace the selection.
 
     Raises
     ------
@@ -388,13 +401,13 @@ def read_report(
         If a folder has no finished or failed trial.
     """
     outermost = _outermost_folders(folders)
-    collected = [each for folder in outermost for each in collect(folder, ids)]
+    collected = [x for top in outermost for x in collect(top, ids, is_whole=is_whole)]
     if former_names is None:
         former_names = all(were_used(each.folder) for each in collected)
     settings = settings or {}
     runs = [row for each in collected for row in each.rows]
     check_applicable(settings, runs)
-    for each in collected:
+    for each in (*collected, *(x.selection for x in collected if x.selection)):
         rows = with_critical_batch(each.rows, settings)
         rows = [respell(row, former=former_names) for row in rows]
         each.rows = with_original_labels(rows)
@@ -417,7 +430,14 @@ def _format_options(settings: ReportSettings, runs: Sequence[RunMetrics]) -> lis
 def _analyze(collected: CollectedTrials) -> StudyReport:
     if collected.benchmark_size:
         return analyze_benchmark(collected)
-    return (LoopReport if collected.user_loop else StudyReport).of(collected)
+    study = (LoopReport if collected.user_loop else StudyReport).of(collected)
+    if collected.selection is None:
+        return study
+    selected = StudyReport.of(collected.selection)
+    others = pluralize(len(study.states) - len(selected.states), "trial")
+    text = f"The answer leaves out {others} of earlier commands; see --verbose."
+    warnings = (*selected.warnings, ReportWarning("left-out", text))
+    return replace(study, selection=replace(selected, warnings=warnings))
 
 
 def _outermost_folders(folders: Sequence[Path]) -> list[Path]:
@@ -431,18 +451,17 @@ def _outermost_folders(folders: Sequence[Path]) -> list[Path]:
 
 def _format_results(study: StudyReport, width: int) -> list[str]:
     """Return a study's opening and results table as text, with notes and caveats."""
-    overview = study.overview
-    warnings = [
-        each for each in study.warnings if each.kind != verdict.NO_COMMUNICATION
-    ]
+    overview = study.selected.overview
+    failures = [each for each in study.warnings if each.kind in FAILURE_KINDS]
+    warnings = dict.fromkeys([*study.selected.warnings, *failures])
     return [
-        *brief.format_opening(study, overview, width),
+        *brief.format_opening(study.selected, overview, width),
         renderers.render_text(study.results, width),
         *(
             printable(n) if len(n) <= width else _wrap_warning(n, width, "")
             for n in study.notes
         ),
-        *(_wrap_warning(warning.text, width) for warning in warnings),
+        *(_wrap_warning(x.text, width) for x in warnings if x.kind != NO_COMMUNICATION),
         *(_wrap_warning(caveat, width) for caveat in overview.caveats),
     ]
 
@@ -454,8 +473,9 @@ def _disambiguate_names(studies: Sequence[StudyReport]) -> Iterator[StudyReport]
         if names.count(study.name) == 1:
             yield study
         else:
-            parent = study.folder.resolve().parent.name
-            yield replace(study, name=f"{study.name} in {parent}")
+            name = f"{study.name} in {study.folder.resolve().parent.name}"
+            selection = study.selection and replace(study.selection, name=name)
+            yield replace(study, name=name, selection=selection)
 
 
 def write_report(*folders: Path, out: Path | None = None) -> Report:

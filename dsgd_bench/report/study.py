@@ -70,6 +70,8 @@ class StudyReport:
         Ids of the trials that were requested, but have not started.
     diagnoses : dict
         The faults of the cluster at each size; only a benchmark looks for them.
+    selection : StudyReport or None
+        The report of the latest settings, if the folder has other trials too.
     requested : frozenset of str
         Ids of the trials of the command that has just run; empty for stored results.
     """
@@ -89,6 +91,7 @@ class StudyReport:
     verdicts: tuple[Verdict, ...] = ()
     missing: tuple[str, ...] = ()
     diagnoses: Mapping[JobSize, Diagnosis] = field(default_factory=dict, kw_only=True)
+    selection: "StudyReport | None" = field(default=None, kw_only=True)
     requested: frozenset[str] = field(default=frozenset(), kw_only=True)
 
     SUPPLEMENTS: ClassVar[Collection[str]] = (
@@ -141,6 +144,21 @@ class StudyReport:
             verdicts,
             tuple(collected.missing),
         )
+
+    @property
+    def selected(self) -> "StudyReport":
+        """The report of the trials with the latest settings, which gives the answer."""
+        return self.selection or self
+
+    @property
+    def left_out_ids(self) -> set[str]:
+        """The ids of the trials that are not in `selected`."""
+        return {self.ids[x] for x in self.states if x not in self.selected.states}
+
+    @property
+    def left_out(self) -> int:
+        """The number of trials that are not in `selected`."""
+        return len(self.left_out_ids)
 
     @property
     def is_user_loop(self) -> bool:

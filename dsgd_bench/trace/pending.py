@@ -21,7 +21,8 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.phrases import join_first, join_names, pluralize
 from dsgd_bench.io.trial_folder import STARTED_FILES
 from dsgd_bench.io.update_lock import lock_records
-from dsgd_bench.spec.trial import Study
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.trace import command_record
 from dsgd_bench.trace.trials import TrialLocator
 
 PENDING_FILE = "pending.txt"
@@ -35,10 +36,15 @@ _DESCRIPTION = re.compile(r"(?P<algorithm>.*?) on (?P<ranks>\d{1,9}) ranks?\b")
 
 
 def record(study: Study, results: Path, *, is_part: bool = False) -> None:
-    """Record the trials of a study that have not started.
+    """Record a study as the latest command, and list its trials that have not started.
 
-    They replace the earlier record, so that trials that were edited out of the study do
-    not stay missing. If the study `is_part` of a larger one, they extend the record.
+    They replace the earlier list, so that trials that were edited out of the study do
+    not stay missing. If the study `is_part` of a larger one, they extend the list.
+
+    Raises
+    ------
+    TraceError
+        If the record of commands is damaged.
     """
     folder = results / study.name
     places = TrialLocator(folder)
@@ -59,6 +65,27 @@ def record(study: Study, results: Path, *, is_part: bool = False) -> None:
             files.write_text(folder / PENDING_FILE, "".join(lines))
         else:
             (folder / PENDING_FILE).unlink(missing_ok=True)
+    adds_repeats = all(trial.repeat for trial in study.trials)
+    record_command(study, results, is_subset=adds_repeats)
+
+
+def record_command(study: Study, results: Path, *, is_subset: bool) -> None:
+    """Add a study to its folder's `command_record`, unless it is a benchmark."""
+    folder = results / study.name
+    places = TrialLocator(folder)
+    if not study.trials or study.trials[0].benchmark:
+        return
+    if not study.tables and _has_started(places.of(study.trials[0]).path):
+        return  # a trace that is run again in its own folder changes no setting
+    listed: dict[str, str] = {}
+
+    def is_expected(trial: Trial) -> bool:
+        return trial_id(trial) in listed or _has_started(places.of(trial).path)
+
+    with suppress(OSError), lock_records(folder):
+        with suppress(TraceError):
+            listed = read(folder)
+        command_record.add(study, folder, is_expected, is_subset=is_subset)
 
 
 @contextmanager

@@ -89,8 +89,8 @@ def _warn_about_missing_trials(folders: Sequence[Path]) -> None:
         with suppress(TraceError):
             if missing := pending.read(study):
                 printing.print_stderr(
-                    f"dsgd-bench: warning: {study} is incomplete, and its bundle does "
-                    f"not say so: {pending.describe(missing)}"
+                    f"dsgd-bench: warning: {study} is incomplete, and so is its "
+                    f"bundle: {pending.describe(missing)}"
                 )
 
 

@@ -161,9 +161,12 @@ def _record_pending(
     from dsgd_bench.study.ranks import stopping
     from dsgd_bench.trace import pending
 
-    if arguments.trials:
+    if arguments.trials and not study.tables:  # a job's snapshot
         return nullcontext()
     stopping.check_job_not_ended()  # before anything is written
+    if arguments.trials:
+        pending.record_command(study, arguments.results, is_subset=True)
+        return nullcontext()
     is_part = bool(arguments.ranks or arguments.nodes) or nodes.takes_all_ranks(study)
     return pending.recorded(study, arguments.results, is_part=is_part)
 

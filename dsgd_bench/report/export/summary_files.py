@@ -47,12 +47,12 @@ from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.spec.tuning import SearchRecord
 from dsgd_bench.trace.variables import RENAMED_VARIABLES
 
-JSON_SCHEMA_VERSION = 6
+JSON_SCHEMA_VERSION = 7
 """From version 2 on, a configuration names the crossing by which it is compared.
 Version 3 adds the standard benchmark's figures, whose `winners` no longer go by
 throughput, and its roll-back lets spares fail. In version 4 they go by the best
 accumulation, and the benchmark's `shares` omit the steps that its throughput omits.
-Version 5 adds `diagnoses`."""
+Version 5 adds `diagnoses`. From 7 on, `winners` and `warnings` omit `left_out`."""
 JSON_VERDICTS = {
     INCONCLUSIVE: "cannot be told with so few runs",
     NOT_CHECKED: "cannot be decided here",
@@ -75,7 +75,7 @@ def to_markdown(
     """
     parts = ["# dsgd-bench report"]
     for study in studies:
-        parts += _markdown_opening(study)
+        parts += _markdown_opening(study.selected)
         parts += ["### Results", renderers.render_markdown(study.results)]
         parts += [_markdown_list(study.notes)]
         parts += [verification.render_markdown(study.verified)]
@@ -160,9 +160,10 @@ def to_json(studies: Sequence[StudyReport], command: str) -> str:
             {
                 "name": study.name,
                 "heading": study.heading,
-                "winners": [item.record() for item in study.verdicts],
+                "winners": [item.record() for item in study.selected.verdicts],
                 "points": [_config_json(study, each) for each in study.configs],
-                "warnings": [asdict(warning) for warning in study.warnings],
+                "warnings": [asdict(warning) for warning in study.selected.warnings],
+                "left_out": sorted(study.left_out_ids),
                 "diagnoses": [build_record(*x) for x in study.diagnoses.items()],
                 "expectations": [_expectation_json(result) for result in study.answers],
                 "verification": [asdict(trial) for trial in study.verified],

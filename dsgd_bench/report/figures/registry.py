@@ -175,7 +175,9 @@ def _plans(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]
         yield from report_kind.plan(studies, folder)
     for study in studies:
         is_ordinary = type(study) is StudyReport
-        key_plans = list(plan_key_figures(study, folder)) if is_ordinary else []
+        key_plans = (
+            list(plan_key_figures(study.selected, folder)) if is_ordinary else []
+        )
         yield from key_plans
         has_lead = any(plan.leads_study is not None for plan in key_plans)
         leading = (failures.FIGURE,) if has_lead else SWEEP_FIGURES

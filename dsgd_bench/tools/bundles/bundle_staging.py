@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec import structs
 
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.standard import own_model
@@ -20,7 +21,7 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.tools.bundles.publishing import PublishingPolicy
-from dsgd_bench.trace import benchmark_record, rewriting, trials
+from dsgd_bench.trace import benchmark_record, command_record, rewriting, trials
 
 DAMAGED_JSON = (
     OSError,
@@ -75,6 +76,28 @@ class StagingFolder:
             for trial_folder in study.states:
                 self._add_trial(trial_folder, self._root / paths[study.folder])
             self._add_record(study, self._root / paths[study.folder])
+        for folder, relative in paths.items():
+            members = [study for study in studies if study.folder == folder]
+            self._add_commands(members, self._root / relative)
+
+    def _add_commands(self, studies: Sequence[StudyReport], target: Path) -> None:
+        """Copy the `command_record` of a folder, so that the selection is the same."""
+        ids = {name for x in studies for name in (*x.ids.values(), *x.missing)}
+        numbers = {"": ""}  # a hash would confirm a guess of a withheld setting
+        published = []
+        for command in command_record.read(studies[0].folder):
+            entries = tuple(
+                structs.replace(entry, trial=self._publish(entry.trial))
+                for entry in command.restrict(ids).configurations
+            )
+            number = numbers.setdefault(command.settings, str(len(numbers)))
+            if entries:
+                published.append(
+                    command_record.Command(entries, number, command.zipped)
+                )
+        if published:
+            target.mkdir(parents=True, exist_ok=True)
+            command_record.write(target, published)
 
     def _add_record(self, study: StudyReport, target: Path) -> None:
         """Copy the entries of the `benchmark_record` that a study's trials have."""

@@ -76,6 +76,7 @@ def write_results():
     return {
         "trace": [*files("finished/*/*/trace.h5"), variables, Job, Provenance],
         "summary": files("finished/*/summary.json"),
+        "record of commands": files("finished/saving/commands.json"),
         "saved model": files("finished/saving/*/model-*"),
         "archive": files("archive.db"),
         "bundle": files("bundle.tar.gz"),

@@ -61,8 +61,9 @@ OTHER_FORMATS = {
         4: ("archive-4", "archive.db"),
         5: ("diagnosis-5", "archive.db"),
         6: ("archive-6", "archive.db"),
+        7: ("commands-1", "archive.db"),
     },
-    "bundle": {1: ("a1bab741", "additions.tar.gz")},
+    "bundle": {1: ("a1bab741", "additions.tar.gz"), 2: ("commands-1", "bundle.tar.gz")},
     "efficiency file": {1: ("efficiency-1", "tiny-efficiency.csv")},
     "gathered training-loop state": {
         1: ("gathered-states-1", "gathered.pt"),
@@ -77,6 +78,7 @@ OTHER_FORMATS = {
     "record of a benchmark": {
         1: ("benchmark-record-1", "results/standard/benchmark.json")
     },
+    "record of commands": {1: ("commands-1", "results/corrected/commands.json")},
     "record of images": {
         1: ("15304ff8-standard", "results/images/images.json"),
         2: ("data-records-2", "results/images/images.json"),
@@ -96,6 +98,7 @@ OTHER_FORMATS = {
         4: ("formats-0.6.0", "results/failures/summary.json"),
         5: ("diagnosis-5", "summary.json"),
         6: ("diagnosis-6", "summary.json"),
+        7: ("commands-1", "results/corrected/summary.json"),
     },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),

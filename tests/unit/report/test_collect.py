@@ -123,7 +123,7 @@ def test_stopped_and_interrupted_trials_count_as_missing(tmp_path):
     (begun / trial_folder.TRACE).unlink()
     standing = read_report(tmp_path / "toy").status()
     assert counts(standing) == {"trials": 3, "finished": 1, "missing": 2}
-    assert final_status(standing) == "OK"
+    assert final_status(standing) == "FAIL"
     assert count_by_status(tmp_path / "toy") == {
         "finished": 1,
         "stopped": 1,

@@ -104,9 +104,9 @@ def test_rejects_other_files_and_newer_schemas(two_commit_archive, tmp_path):
     assert "is damaged or truncated" in message(other, result)
     assert "it is a folder, not a file" in message(tmp_path, result)
     with sqlite3.connect(two_commit_archive) as base:
-        base.execute("PRAGMA user_version = 7")
+        base.execute("PRAGMA user_version = 8")
     base.close()
-    assert "has schema 7, and this version of dsgd-bench reads up to 6" in message(
+    assert "has schema 8, and this version of dsgd-bench reads up to 7" in message(
         two_commit_archive, result
     )
 

@@ -1,0 +1,1 @@
+"""Selection of the trials that belong to the latest settings of a results folder."""

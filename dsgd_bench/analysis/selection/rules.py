@@ -1,0 +1,184 @@
+"""The rules by which the trials of earlier commands join those of the latest one.
+
+The latest command defines the experiment. Earlier ones add sizes, repeats and
+algorithms to it, but no other settings, and no code that has been edited since.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.config import problem_rule
+from dsgd_bench.spec.own_batch import list_replaced_keys
+
+CELL_KEYS = ("algorithm.", "ranks", "network.allreduce.", labels.RECOVERY_KEY)
+"""Prefixes of the settings that belong to an algorithm or a size. A machine profile has
+separate all-reduce parameters for each size."""
+
+UNWRITTEN_KEYS = (
+    "problem.inputs",
+    "compute.inputs",
+    "measure.target.",
+    "network.",
+    labels.ENV_PREFIX,
+    problem_rule.KEYS[0],
+)
+"""Prefixes of the settings that can change although the study's tables do not."""
+
+SCALED_KEYS = (
+    "optimizer.lr",
+    "optimizer.momentum",
+    "optimizer.nesterov",
+    "optimizer.reference_batch",
+    "budget.",
+)
+"""Prefixes of the settings that an unknown study may have derived from the size."""
+
+SLOWDOWN_KEYS = ("slowdown.", labels.FAILURES_PREFIX)
+
+
+@dataclass(frozen=True)
+class Candidate:
+    """A requested trial.
+
+    Attributes
+    ----------
+    trial : TrialInfo
+        Its settings, with the nodes that it ran on, if they are known.
+    plugins : mapping of str to str
+        The file or module of each of its plug-ins, by the hash of the code.
+    is_largest_only : bool
+        Whether its study has such trials only at the largest size.
+    """
+
+    trial: TrialInfo
+    plugins: Mapping[str, str]
+    is_largest_only: bool = False
+
+    @property
+    def algorithm(self) -> tuple[str, str]:
+        """The algorithm's name and file, which all its forms and versions share."""
+        name, _, digest = self.trial.algorithm.partition("@")
+        return name, self.plugins.get(digest, "")
+
+    @cached_property
+    def configuration(self) -> Hashable:
+        """All settings but the seed."""
+        return frozenset(self.trial.factors.items())
+
+    def repeats(self, other: "Candidate") -> bool:
+        """Return whether both trials would be pooled as runs of one configuration."""
+        known_nodes = {self.trial.nodes, other.trial.nodes} - {0}
+        return self.configuration == other.configuration and len(known_nodes) <= 1
+
+
+@dataclass(frozen=True)
+class Request:
+    """The trials of one command; see `command_record.Command`."""
+
+    candidates: Sequence[Candidate]
+    settings: str = ""
+    zipped: tuple[str, ...] = ()
+
+
+def select_trials(requests: Sequence[Request]) -> list[TrialInfo]:
+    """Return the trials of the first request, and the older ones that join them."""
+    latest, *earlier = requests
+    matching = [_list_matching(request, latest) for request in earlier]
+    largest = max(x.trial.ranks for xs in (latest.candidates, *matching) for x in xs)
+
+    selected = list(latest.candidates)
+    for candidates in matching:
+        kept = [
+            candidate
+            for candidate in candidates
+            if candidate.trial.ranks == largest or not candidate.is_largest_only
+        ]
+        selected += _list_additions(_without_edited_code(kept, selected), selected)
+    return [candidate.trial for candidate in selected]
+
+
+def _list_matching(request: Request, latest: Request) -> list[Candidate]:
+    """Return the trials whose settings the latest command has, in any of its cells."""
+    is_same_study = bool(request.settings) and request.settings == latest.settings
+    ignored: tuple[str, ...] = CELL_KEYS
+    if is_same_study:
+        ignored += latest.zipped
+    elif not request.settings:
+        # Without any record, an added slowdown looks like a corrected one.
+        ignored += SCALED_KEYS if latest.settings else SCALED_KEYS + SLOWDOWN_KEYS
+
+    def describe(trial: TrialInfo, own_keys: tuple[str, ...]) -> Hashable:
+        return frozenset(
+            (key, value)
+            for key, value in trial.fixed_factors.items()
+            if not key.startswith(ignored + own_keys)
+            and (key.startswith(UNWRITTEN_KEYS) or not is_same_study)
+        )
+
+    current: dict[tuple[str, ...], set[Hashable]] = {}
+    matching = []
+    for candidate in request.candidates:
+        own_keys = list_replaced_keys(candidate.trial.factors)
+        if own_keys not in current:
+            current[own_keys] = {describe(x.trial, own_keys) for x in latest.candidates}
+        if describe(candidate.trial, own_keys) in current[own_keys]:
+            matching.append(candidate)
+    return matching
+
+
+def _without_edited_code(
+    candidates: Sequence[Candidate], selected: Sequence[Candidate]
+) -> list[Candidate]:
+    """Drop the trials that use another version of a selected trial's plug-in file."""
+    current: dict[str, str] = {}
+    for candidate in selected:
+        current.update(candidate.plugins)
+    kept = []
+    for candidate in candidates:
+        plugins = candidate.plugins
+        other_files = {plugins[digest] for digest in plugins.keys() - current.keys()}
+        if other_files.isdisjoint(current.values()):
+            kept.append(candidate)
+    return kept
+
+
+def _list_additions(
+    candidates: Sequence[Candidate], selected: Sequence[Candidate]
+) -> list[Candidate]:
+    """Return the trials of an earlier command that add a seed, size or algorithm."""
+    by_algorithm = _group(selected, lambda x: x.algorithm)
+    by_configuration = _group(selected, lambda x: x.configuration)
+    additions = []
+    for algorithm, earlier in _group(candidates, lambda x: x.algorithm).items():
+        is_revised = _is_revised(earlier, by_algorithm[algorithm])
+        for candidate in earlier:
+            runs = filter(candidate.repeats, by_configuration[candidate.configuration])
+            seeds = {run.trial.seed for run in runs}
+            if candidate.trial.seed not in seeds and (seeds or not is_revised):
+                additions.append(candidate)
+    return additions
+
+
+def _is_revised(earlier: Sequence[Candidate], later: Sequence[Candidate]) -> bool:
+    """Return whether later commands have changed the settings of one algorithm."""
+    cells = _group(later, lambda x: (x.trial.ranks, x.trial.slowdown))
+    for candidate in earlier:
+        runs = cells[candidate.trial.ranks, candidate.trial.slowdown]
+        if runs and not any(map(candidate.repeats, runs)):
+            return True
+    earlier_forms = {candidate.trial.label for candidate in earlier}
+    later_forms = {candidate.trial.label for candidate in later}
+    return bool(earlier_forms - later_forms and later_forms - earlier_forms)
+
+
+def _group(
+    candidates: Sequence[Candidate], key: Callable[[Candidate], Hashable]
+) -> defaultdict[Hashable, list[Candidate]]:
+    groups = defaultdict(list)
+    for candidate in candidates:
+        groups[key(candidate)].append(candidate)
+    return groups
