@@ -34,6 +34,7 @@ from dsgd_bench.report.tables import servers
 from dsgd_bench.report.warnings import checks as warnings
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.benchmark import BenchmarkSpec
+from dsgd_bench.spec.forms import FormsSpec, LargeMessagesSpec
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import PRESET_SOURCES, NetworkSpec
 from dsgd_bench.spec.ranges import RankCount
@@ -270,6 +271,11 @@ def study_key_page() -> Iterator[str]:
         yield SECTION_NOTES[section]
         rows = list(key_rows(keys, descriptions, section))
         yield table(KEY_HEADER, rows + SCOPE_ROWS if section == "algorithm" else rows)
+    for name, spec in (("forms", FormsSpec), ("large_messages", LargeMessagesSpec)):
+        yield f"## `[{name}]`"
+        yield "See [the sweep](../how-to/sweep.md#forms)."
+        keys = schema.keys_of(spec)
+        yield table(KEY_HEADER, key_rows(keys, documented_fields(spec), name))
     yield "## `[tune]`"
     yield SECTION_NOTES["tune"]
     options = schema.keys_of(TuneSpec)

@@ -55,6 +55,7 @@ def allreduce_balanced(
     *,
     max_batch: PositiveInt | None = None,
     buckets: NonNegativeInt = 0,
+    drop_stragglers: bool = False,
 ) -> Steps:
     """Yield the model before the first step and after every step.
 
@@ -69,6 +70,9 @@ def allreduce_balanced(
     buckets : int
         If positive, the all-reduce overlaps with the backward pass in up to this many
         buckets, as in `allreduce-bucketed`.
+    drop_stragglers : bool
+        Whether the workers in ``slowdown.ranks`` get no samples, and the others equal
+        shares. They still take part in the all-reduce.
     """
     g = worker.fabric.zeros_like(x)
     measured = MeasuredShares(
@@ -77,11 +81,13 @@ def allreduce_balanced(
     averaging = create_buckets(worker, g, buckets) if buckets else None
     while True:
         yield x
+        shares = None if drop_stragglers else measured.shares
         if averaging is None:
-            seconds = worker.weighted_gradient(x, out=g, shares=measured.shares)
+            seconds = worker.weighted_gradient(x, out=g, shares=shares)
             worker.fabric.average(g)
         else:
             with averaging as ready:
-                seconds = worker.weighted_gradient(x, g, measured.shares, ready)
-        measured.record(seconds)
+                seconds = worker.weighted_gradient(x, g, shares, ready)
+        if not drop_stragglers:
+            measured.record(seconds)
         apply_mean(worker, x, g, averaging.scale if averaging else 1.0)

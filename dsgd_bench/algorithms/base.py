@@ -168,14 +168,14 @@ class BalancingWorker(Worker, Protocol):
         self,
         x: Array,
         out: Array,
-        shares: Sequence[int],
+        shares: Sequence[int] | None,
         ready: Callable[[slice], None] | None = None,
     ) -> float:
         """Compute the gradient of this worker's share; return its measured seconds.
 
         `shares` holds each worker's number of samples. `out` is weighted such that its
         mean over the workers is the mean gradient of the next global batch. `ready` is
-        as in `gradient`.
+        as in `gradient`. With None, the workers that are not slowed share the batch.
         """
 
 

@@ -42,6 +42,7 @@ from dsgd_bench.analysis.stats.paired import (
     compare_pairs,
     estimate_difference,
 )
+from dsgd_bench.config import search_fit
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host.provenance_lookup import count_nodes
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
@@ -83,8 +84,9 @@ class RunGroup:
 
     @property
     def tuning(self) -> "SearchRecord | None":
-        """The search that chose the settings; None if they are untuned."""
-        return self.first.trial.tuning
+        """The search that chose the settings; None if they are untuned here."""
+        trial = self.first.trial
+        return trial.tuning if trial.is_near_search else None
 
     @property
     def reached(self) -> int:
@@ -251,6 +253,11 @@ def summarize(trace: "Trace") -> RunMetrics:
             loop=LoopMetrics.of(trace) if trace.trial.is_user_loop else None,
             marked=marker_metrics(trace),
         )
+        if not search_fit.is_near_search(
+            trace.trial, row.traffic.model_bytes or 0, row.target.all_reduce
+        ):
+            info = dataclasses.replace(row.trial, is_near_search=False)
+            row = dataclasses.replace(row, trial=info)
         return with_failures(row, trace)
 
 

@@ -15,7 +15,14 @@ from threadpoolctl import threadpool_limits
 from dsgd_bench import config
 from dsgd_bench.api.execution import positive_int, results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
-from dsgd_bench.config import env_sweep, groups, networks, nodes, report_settings
+from dsgd_bench.config import (
+    env_sweep,
+    groups,
+    networks,
+    nodes,
+    one_host,
+    report_settings,
+)
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
@@ -99,6 +106,7 @@ def run(
     machine_spec = Machine() if machine is None else config.read_machine(machine)
     job = allocation.find_allocation(machine_spec)
     resolved = _resolve_study(study, ranks, machine_spec.node_sizes, job)
+    resolved = one_host.with_throttle(resolved, machine_spec)
     resolved = benchmark_targets.for_machine(resolved, machine_spec)
     resolved = env_sweep.expand(resolved, machine_spec)
     plan.check(resolved, machine_spec)

@@ -82,7 +82,7 @@ def read_named_study(
     These are the nodes of the enclosing MPI job if `node_sizes` gives their ranks, and
     otherwise those of the simulated network, the batch job or the machine file.
     """
-    from dsgd_bench.config import networks
+    from dsgd_bench.config import networks, one_host
     from dsgd_bench.config.standard import benchmark_targets
     from dsgd_bench.study import allocation, loader
 
@@ -104,6 +104,8 @@ def read_named_study(
     except ConfigError:  # its message blames the study file
         benchmark_options.check_plugin_options(arguments)
         raise
+    if arguments.nodes_of != "network":
+        study = one_host.with_throttle(study, machine)
     return benchmark_targets.for_machine(study, machine)
 
 

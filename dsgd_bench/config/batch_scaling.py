@@ -10,6 +10,7 @@ from msgspec import structs
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.own_batch import ACCUMULATION, BATCH
+from dsgd_bench.spec.trial import BudgetSpec
 
 
 def apply_reference_ranks(values: dict[str, Table], written: Table) -> None:
@@ -28,13 +29,17 @@ def apply_reference_ranks(values: dict[str, Table], written: Table) -> None:
         values["optimizer"]["reference_batch"] = step_batch * ranks
     growth = study["ranks"] / reference_ranks
     if growth > 1:
-        budget = study["budget"]
-        study["budget"] = structs.replace(
-            budget,
-            epochs=budget.epochs and budget.epochs * growth,
-            samples=budget.samples and math.ceil(budget.samples * growth),
-            tokens=budget.tokens and math.ceil(budget.tokens * growth),
-        )
+        study["budget"] = scale_budget(study["budget"], growth)
+
+
+def scale_budget(budget: BudgetSpec, growth: float) -> BudgetSpec:
+    """Return a budget with `growth` times the epochs, samples and tokens."""
+    return structs.replace(
+        budget,
+        epochs=budget.epochs and budget.epochs * growth,
+        samples=budget.samples and math.ceil(budget.samples * growth),
+        tokens=budget.tokens and math.ceil(budget.tokens * growth),
+    )
 
 
 def apply_own_batch(values: dict[str, Table]) -> None:

@@ -4,16 +4,22 @@ The study itself stays short. A trial that differs from every searched one, as a
 change of the problem or the rate, keeps the study's settings and is untuned.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import cache
 from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config import shipped, tuned
-from dsgd_bench.config.sweep import KeyPath, Table, leaves
+from dsgd_bench.config import search_table, shipped, shipped_searches, tuned
+from dsgd_bench.config.sweep import KeyPath, Table, alternatives, leaves
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.host import environment
+from dsgd_bench.io import printing, user_text
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.spec.tuning import SearchRecord
+
+FORMER_SEARCHES = "sweep-searches"
+"""The searches that copies of the sweep of 0.8.0 name; they had small messages."""
 
 
 def apply(trials: Sequence[Trial], tables: Table, folder: Path) -> list[Trial]:
@@ -25,8 +31,77 @@ def apply(trials: Sequence[Trial], tables: Table, folder: Path) -> list[Trial]:
         If ``tune.reuse`` does not name a tuned study.
     """
     name = tuned.tune_options(tables).reuse
-    if not name:
+    if name in ("", search_table.NAME):
         return list(trials)
+    searched, records = _load(name, folder)
+    if name == FORMER_SEARCHES:
+        records = [
+            structs.replace(r, transfer_ratio=search_table.SMALL_RATIO) for r in records
+        ]
+    swept = {key for key, value in _list_settings(tables) if isinstance(value, list)}
+    records = [record for record in records if swept.isdisjoint(record.chosen)]
+    if _read_unhashed(searched) == _read_unhashed(tables):
+        trials = [_with_searched_settings(trial, records) for trial in trials]
+    if name != FORMER_SEARCHES and not any(trial.tuning for trial in trials):
+        _warn_of_unused(name)
+    return list(trials)
+
+
+def follow_overrides(tables: Table, overrides: Table, folder: Path) -> Table:
+    """Return overridden tables that reuse nothing if a searched setting was given.
+
+    A file that an override names may be in the working directory.
+    """
+    options = tables.get(tuned.TUNE)
+    name = options.get("reuse") if isinstance(options, dict) else None
+    if not isinstance(name, str) or name in ("", search_table.NAME):
+        return tables
+    is_override = (tuned.TUNE, "reuse") in dict(leaves(overrides))
+    if is_override and name not in shipped.studies() and user_text.exists(Path(name)):
+        name = str(Path(name).absolute())
+    if given := {key for key, _ in _list_settings(overrides)}:
+        _, records = _load(name, folder)
+        if any(given & record.chosen.keys() for record in records):
+            name = ""
+    return tables | {tuned.TUNE: tables[tuned.TUNE] | {"reuse": name}}
+
+
+def with_searched_target(tables: Table, folder: Path) -> Table:
+    """Return a study without a target with the one that its searches derived."""
+    if tuned.TUNE not in tables or tuned.SEARCH in tables:
+        return tables
+    name, measure = tuned.tune_options(tables).reuse, tables.get("measure", {})
+    if name in ("", search_table.NAME, FORMER_SEARCHES):
+        return tables
+    searched, _ = _load(name, folder)
+    derived = searched.get("measure")
+    if not (isinstance(measure, dict) and isinstance(derived, dict)):
+        return tables
+    if "target" not in derived or searched.get("problem") != tables.get("problem"):
+        return tables
+    return tables | {"measure": {"target": derived["target"]} | measure}
+
+
+def _list_settings(tables: Table) -> Iterator[tuple[str, object]]:
+    """Yield the optimizer's and the algorithms' values under their keys in a search."""
+    for section in ("optimizer", "algorithm"):
+        for table in alternatives(tables.get(section)):
+            for path, value in leaves(table) if isinstance(table, dict) else ():
+                yield ".".join((section, *path)[-2:]), value
+
+
+@cache  # once, although a study is read several times
+def _warn_of_unused(name: str) -> None:
+    if not environment.launcher_rank():
+        printing.print_stderr(
+            f"dsgd-bench: warning: tune.reuse = {name!r} applies to no trial, because "
+            "its searches had another problem, optimizer, budget, target or size: "
+            "tune this study, or remove the key"
+        )
+
+
+def _load(name: str, folder: Path) -> tuple[Table, list[SearchRecord]]:
+    """Return the tables and the records of a tuned study."""
     try:
         path = shipped.studies().get(name, folder / name)
         searched = tuned.load_study_file(path)
@@ -38,14 +113,14 @@ def apply(trials: Sequence[Trial], tables: Table, folder: Path) -> list[Trial]:
             f"tune.reuse = {name!r:.80} has no searches: name a file that dsgd-bench "
             "tune has written"
         )
-    if _read_unhashed(searched) != _read_unhashed(tables):
-        return list(trials)
-    return [_with_searched_settings(trial, records) for trial in trials]
+    return searched, records
 
 
 def read_defaults(tables: Table, folder: Path) -> Table:
     """Return the values for `open_settings`; empty unless the problem was searched."""
     name = tuned.tune_options(tables).reuse
+    if name == search_table.NAME:
+        return shipped_searches.read_defaults(tables)
     try:
         searched = tuned.load_study_file(shipped.studies().get(name, folder / name))
         first = searched["algorithm"][0]["optimizer"]

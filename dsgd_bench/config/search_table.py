@@ -25,6 +25,9 @@ SCHEDULE = ScheduleSpec("wsd", warmup_fraction=0.1)
 SETTINGS: dict[str, Table] = {"odsgd-colocated": {"warmup": 5}}
 """The algorithms' settings that differ from their defaults."""
 
+MODEL_BYTES, SMALL_RATIO = 9640, 0.002
+"""The size of the model, and its transfer ratio at 10 Gbit/s and 4 ms per gradient."""
+
 FIRST_SEED = 2**62
 
 

@@ -7,6 +7,7 @@ from msgspec import Meta, Struct, structs
 
 from dsgd_bench.spec.ranges import (
     FiniteFloat,
+    NonNegativeFloat,
     NonNegativeInt,
     PositiveFloat,
     PositiveSeconds,
@@ -79,6 +80,7 @@ class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
     reuse : str
         A tuned study, shipped or in a file. Trials that it has searched take its
         settings, under other slowdowns those of its undisturbed search.
+        ``sweep-settings`` names the searches of the sweep, which need `pilot`.
     pilot : bool
         Whether a target, learning rate or budget that the study omits is chosen for
         it: by `reuse` for the problem that was searched, and otherwise by a short
@@ -150,6 +152,11 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
         The crossing of the target by which the search chose, and to which its times
         refer: ``sustained`` or ``first``. None in a tuned study of format 1, which has
         either.
+    spread : float or None
+        Standard deviation of the logarithm of the time to target between seeds.
+    transfer_ratio : float or None
+        The search's ratio of transfer to gradient time (`config.search_fit`); None if
+        it is unknown, or cannot change the best settings.
     """
 
     fingerprint: str
@@ -169,6 +176,8 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
     compared: bool = True
     inputs: tuple[str, ...] = ()
     crossing: Crossing | None = None
+    spread: PositiveFloat | None = None
+    transfer_ratio: NonNegativeFloat | None = None
 
     def for_other_slowdown(self) -> "SearchRecord":
         """Return the choice without the runs and times, which held undisturbed."""

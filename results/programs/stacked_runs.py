@@ -26,7 +26,7 @@ FIRST_EPOCHS, GRID_RATIO = 1.5, 1.03
 """The first evaluation, and the ratio of the epochs of successive ones."""
 
 FAR_FACTOR, FAR_STRIDE = 1.8, 5
-"""A model whose loss is this many times the target is evaluated at every fifth point."""
+"""A model at this multiple of the target loss is evaluated at every fifth point."""
 
 
 class Run(NamedTuple):
@@ -135,8 +135,8 @@ def train(
 ) -> Curves:
     """Simulate the runs until `is_done`, or to the end of the trial's budget.
 
-    The trial must set ``network.wire_bytes``, and must not accumulate. If the runs share
-    their momentum, the optimizer applies it. OD-SGD needs that, because its local
+    The trial must set ``network.wire_bytes``, and must not accumulate. If the runs
+    share their momentum, the optimizer applies it. OD-SGD needs that, because its local
     update reads the plain gradient.
     """
     momentum = 0.0

@@ -167,7 +167,7 @@ def limit_budget(task: Task, done: Sequence[Search]) -> float:
 
 def search(task: Task, done: Sequence[Search]) -> Search:
     """Run one search."""
-    grid_seeds, final_seeds = (2, 10) if task.ranks <= 8 else (1, 5)
+    grid_seeds, final_seeds = (2, 10) if task.ranks == 8 else (1, 5)
     center, budget = guess(task, done)
     limit = limit_budget(task, done)
 
@@ -220,15 +220,15 @@ def main() -> None:
     parser.add_argument("--messages", nargs="+", choices=names, default=names)
     parser.add_argument("--kinds", nargs="+", default=PLAIN + OVERLAPPED)
     arguments = parser.parse_args()
-    done = list(search_table.read_searches())
     for messages, ranks in product(arguments.messages, arguments.ranks):
         for task in list_tasks(ranks, messages):
+            search_table.read_searches.cache_clear()  # other processes may add rows
+            done = search_table.read_searches()
             is_done = any(structs.astuple(other)[:4] == task for other in done)
             if is_done or task.kind not in arguments.kinds:
                 continue
             started = time.process_time()
-            done.append(search(task, done))
-            row = structs.astuple(done[-1])
+            row = structs.astuple(search(task, done))
             with search_table.PATH.open("a") as file:
                 csv.writer(file, lineterminator="\n").writerow(row)
             print(*row, f"({time.process_time() - started:.0f} s)", flush=True)

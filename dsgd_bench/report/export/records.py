@@ -225,7 +225,7 @@ def _run_record(
         }
         | {FieldHeading("valid"): row.trial.id in valid_ids}
         | setting_fields(row, names["0.3.0"])
-        | {TUNED: row.trial.tuning is not None}
+        | {TUNED: row.trial.tuning is not None and row.trial.is_near_search}
         | _group_fields(group)
         | {FieldHeading(SUSTAINED_TIME.name, "s"): SUSTAINED_TIME.of(row)}
         | _median_fields(group, LOADING)

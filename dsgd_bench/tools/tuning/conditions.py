@@ -8,7 +8,13 @@ from dsgd_bench.config import naming
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.trial import Trial
 
-PREFERRED_KEYS = ("ranks", "network.name", "problem.kind", "slowdown.factor")
+PREFERRED_KEYS = (
+    "ranks",
+    "network.name",
+    "problem.kind",
+    "slowdown.factor",
+    "compute.parameters",
+)
 """The keys by which `when` tells conditions apart, if they suffice."""
 
 MAX_LABEL_CHARACTERS = 60

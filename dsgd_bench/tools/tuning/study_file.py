@@ -8,7 +8,15 @@ from typing import Any
 import msgspec
 
 from dsgd_bench.compat import formats
-from dsgd_bench.config import exclusions, identity, sweep, table_files, to_toml, tuned
+from dsgd_bench.config import (
+    exclusions,
+    identity,
+    large_messages,
+    sweep,
+    table_files,
+    to_toml,
+    tuned,
+)
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.config.tuned import CHECKSUM
 from dsgd_bench.io import user_text
@@ -40,6 +48,8 @@ def tuned_tables(
     conditions = [condition_of(outcome.trial) for outcome in outcomes]
     excluded = [condition_of(trial) for trial, _ in study.excluded]
     keys = distinguishing_keys(conditions + excluded)
+    if large_messages.read_options(tables):
+        keys.append("compute.parameters")
     # Conditions for which the study has no algorithm must not come back.
     keys += tuned.condition_keys(study.tables)
     algorithms, records = [], {}
@@ -74,6 +84,12 @@ def kept_tables(original: Table, repeats: int) -> Table:
     ]
     zipped = [keys for keys in zipped if len(keys) > 1]
     tables["study"] = head | {"repeats": repeats} | ({"zip": zipped} if zipped else {})
+    if large := tables.get("large_messages"):  # the next machine decides again
+        tables["large_messages"] = {
+            key: value
+            for key, value in large.items()
+            if (key, value) != ("throttled", True)
+        }
     rules = exclusions.list_rules(original.get("exclude", []))
     tables["exclude"] = list(filter(_outlives_tuning, rules))
     options = original.get(tuned.TUNE, {})

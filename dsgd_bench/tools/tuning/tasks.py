@@ -9,7 +9,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import renamed_settings
-from dsgd_bench.config import naming, sweep
+from dsgd_bench.config import naming, shipped_searches, sweep
 from dsgd_bench.config.failures import undisturbed
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.tuned import with_settings
@@ -125,6 +125,7 @@ def _of(table: str, keys: Iterable[str]) -> set[str]:
 
 def _untuned(trial: Trial) -> Trial:
     """Return a trial as it was before tuning, so that its defaults stay the same."""
+    trial = shipped_searches.without_search(trial)
     if (record := trial.tuning) is None:
         return trial
     trial = structs.replace(trial, tuning=None)

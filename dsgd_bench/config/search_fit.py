@@ -1,0 +1,81 @@
+"""Whether a search holds on a trial's network.
+
+A synchronous algorithm computes the same models on any network. An asynchronous one's
+staleness, and thus its best rate, depends on the *transfer ratio*: the time in which a
+link carries one message, divided by the time of one gradient.
+"""
+
+import math
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.base import Algorithm
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.trial import Trial
+
+MAX_DELAY_FACTOR = 2.0
+"""A search holds while the delay of an update is within this factor of the search's."""
+
+
+def find_transfer_ratio(trial: Trial, model_bytes: float = 0) -> float | None:
+    """Return the ratio on the slowest link; None if only a run can tell.
+
+    `model_bytes` is the size of the problem's own model.
+    """
+    rates = [trial.slowdown.links.bandwidth]
+    if network := trial.network:
+        link = network.inter_node if trial.planned_nodes > 1 else network.intra_node
+        rates.append(link.bandwidth or math.inf)
+        model_bytes = network.wire_bytes or model_bytes
+    if not (any(rates) and trial.compute.seconds):
+        return None
+    itemsize = 8 if trial.problem.dtype == "float64" else 4
+    nbytes = trial.compute.parameters * itemsize or model_bytes
+    nbytes *= communication.sent_fraction(trial.algorithm.settings, trial.problem.dtype)
+    seconds = 8 * nbytes / min(filter(None, rates)) + trial.slowdown.links.seconds
+    return seconds / trial.compute.seconds
+
+
+def infer_transfer_ratio(trial: Trial, all_reduce_seconds: float) -> float:
+    """Return the ratio that a measured all-reduce of the whole model implies."""
+    fraction = communication.sent_fraction(
+        trial.algorithm.settings, trial.problem.dtype
+    )
+    transfers = max(1.0, 2 * (trial.ranks - 1) / trial.ranks)
+    return fraction * all_reduce_seconds / transfers / trial.compute.seconds
+
+
+def compare_delays(trial: Trial, ratio: float, other_ratio: float) -> float:
+    """Return the factor, at least 1, between an update's delays at two ratios."""
+    facts = _find_built_in(trial)
+    broadcasts = facts and facts.loses_messages
+    messages = (trial.ranks - 1 if broadcasts else 1) / trial.compute.accumulation
+    delays = 1 + messages * ratio, 1 + messages * other_ratio
+    return max(delays) / min(delays)
+
+
+def is_near_search(
+    trial: Trial, model_bytes: float = 0, all_reduce_seconds: float | None = None
+) -> bool:
+    """Return False if a trial's ratio is known to be far from that of its search.
+
+    The measured all-reduce counts only for an emulated model: that of a small one shows
+    how the ranks were scheduled, and not the links.
+    """
+    if trial.tuning is None or trial.tuning.transfer_ratio is None:
+        return True
+    facts = _find_built_in(trial)
+    if facts and facts.synchronous:
+        return True
+    ratio = find_transfer_ratio(trial, model_bytes)
+    is_emulated = trial.compute.parameters and trial.compute.seconds
+    if ratio is None and is_emulated and all_reduce_seconds:
+        ratio = infer_transfer_ratio(trial, all_reduce_seconds)
+    if ratio is None:
+        return True
+    return compare_delays(trial, ratio, trial.tuning.transfer_ratio) <= MAX_DELAY_FACTOR
+
+
+def _find_built_in(trial: Trial) -> Algorithm | None:
+    """Return a trial's algorithm, unless that would load a plug-in."""
+    kind = trial.algorithm.kind
+    return ALGORITHMS[kind] if kind in list(ALGORITHMS) else None
