@@ -3,6 +3,7 @@
 import math
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 
 from msgspec import structs
 
@@ -97,11 +98,12 @@ def keep_best_accumulation(trials: Sequence[Trial], tables: Table) -> list[Trial
     for trial in trials:
         if trial.compute.parameters and search_fit.find_transfer_ratio(trial):
             rivals[_identify_row(trial)].append(trial)
-    slower: set[str] = set()
+    slower: set[int] = set()
     for row in rivals.values():
-        row.sort(key=_predict_cost)
-        slower.update(map(trial_id, row[1:]))
-    return [trial for trial in trials if trial_id(trial) not in slower]
+        is_searched = all(map(shipped_searches.has_search, row))
+        row.sort(key=partial(_predict_cost, is_searched=is_searched))
+        slower.update(map(id, row[1:]))
+    return [trial for trial in trials if id(trial) not in slower]
 
 
 def _identify_row(trial: Trial) -> str:
@@ -119,10 +121,10 @@ def _identify_row(trial: Trial) -> str:
     )
 
 
-def _predict_cost(trial: Trial) -> tuple[float, int]:
+def _predict_cost(trial: Trial, *, is_searched: bool) -> tuple[float, int]:
     """Return a multiple of the time to target; of two misses, the less stale wins."""
     facts, count = ALGORITHMS[trial.algorithm.kind], trial.compute.accumulation
-    search = shipped_searches.find_search(trial) if trial.tuning else None
+    search = shipped_searches.find_search(trial) if is_searched else None
     transfer = search_fit.find_transfer_ratio(trial) or 0.0
     if facts.traffic == "all-reduce":
         transfer *= 2 * (trial.ranks - 1) / trial.ranks

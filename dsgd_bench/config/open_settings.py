@@ -59,8 +59,6 @@ def fill(tables: Table, folder: Path) -> Table:
         return tables
     if not tuned.tune_options(tables).pilot:
         return tables
-    if "forms" in tables and BUDGET in list_open(tables):
-        tables = with_values(tables, {"forms.grow_budget": True})
     if defaults := reused_searches.read_defaults(tables, folder):
         return with_values(tables, defaults)
     if any("reference_ranks" not in table for table in _list_tables(tables, BUDGET)):

@@ -68,15 +68,19 @@ def apply(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     ]
 
 
+def has_search(trial: Trial) -> bool:
+    """Return whether a trial has its settings from `apply`."""
+    return trial.tuning is not None and EPOCHS in trial.tuning.chosen
+
+
 def follow_network(trial: Trial) -> Trial:
     """Return a trial with the search that is nearest to its new network."""
-    is_searched = trial.tuning and EPOCHS in trial.tuning.chosen
-    return _with_search(without_search(trial)) if is_searched else trial
+    return _with_search(without_search(trial)) if has_search(trial) else trial
 
 
 def without_search(trial: Trial) -> Trial:
     """Return a trial as it was before `apply`."""
-    if trial.tuning is None or EPOCHS not in trial.tuning.chosen:
+    if trial.tuning is None or not has_search(trial):
         return trial
     return _with_values(trial, trial.tuning.default, None)
 

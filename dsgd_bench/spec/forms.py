@@ -26,7 +26,7 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
         ``compute.parameters`` do. The algorithms then overlap and send 16 bits.
     grow_budget : bool
         Whether an algorithm that accumulates k gradients gets √k times the epochs,
-        samples or tokens. It is on if ``tune.pilot`` chooses the budget.
+        samples or tokens. A searched budget does not grow.
     """
 
     accumulation: Annotated[
