@@ -277,7 +277,10 @@ def _rank_inconsistencies(
     lacks_snapshot = np.isnan(trace["copy_time"]) & ~failed.any(axis=1, keepdims=True)
     yield "copy_time", lacks_snapshot, "a value for every rank that has not failed"
     total_samples = trace["samples_done"].sum()
-    too_many = trace["moment_samples"] > total_samples
+    rounding = 0
+    if trace.trial.algorithm.settings.get("drop_stragglers"):  # whole, equal shares
+        rounding = ranks * trace.trial.compute.accumulation
+    too_many = trace["moment_samples"] > total_samples + rounding
     yield (
         "moment_samples",
         too_many,
