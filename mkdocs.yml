@@ -19,6 +19,7 @@ nav:
       - Changelog: CHANGES.md
   - How-to:
       - The sweep: docs/how-to/sweep.md
+      - The sweep on your own problem: docs/how-to/own-problem.md
       - The sweep on GPUs: docs/how-to/sweep-large.md
       - Study files and sweeps: configs/README.md
       - The standard benchmark: docs/how-to/standard.md

@@ -27,6 +27,7 @@ from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment
+from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.loader import AnyStudy, read_study
@@ -106,6 +107,7 @@ def run(
     machine_spec = Machine() if machine is None else config.read_machine(machine)
     job = allocation.find_allocation(machine_spec)
     resolved = _resolve_study(study, ranks, machine_spec.node_sizes, job)
+    resolved = _calibrate(resolved, Path(results), machine_spec, progress=progress)
     resolved = one_host.with_throttle(resolved, machine_spec)
     resolved = benchmark_targets.for_machine(resolved, machine_spec)
     resolved = env_sweep.expand(resolved, machine_spec)
@@ -185,9 +187,9 @@ def simulate(  # noqa: PLR0913 (mirrors the command-line options)
     """
     environment.check_working_directory()
     network = None if profile is None else str(profile)
-    resolved = networks.with_simulated_network(
-        _resolve_study(study, ranks), network, seed
-    )
+    resolved = _resolve_study(study, ranks)
+    resolved = _calibrate(resolved, Path(results), None, progress=progress)
+    resolved = networks.with_simulated_network(resolved, network, seed)
     jobs = positive_int(jobs, "jobs")
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))
@@ -236,6 +238,16 @@ def load(
     if settings:
         _ = loaded.report  # raises here if they do not apply
     return loaded
+
+
+def _calibrate(
+    study: Study, results: Path, machine: Machine | None, *, progress: bool
+) -> Study:
+    """Return the study with its pilot's choices for the settings that it omits."""
+    from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
+
+    announce = printing.print_stderr if progress else lambda _: None
+    return calibrate(study, PilotSetup(results, machine, announce))
 
 
 def _resolve_study(

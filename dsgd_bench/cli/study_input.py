@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from dsgd_bench.cli import benchmark_options, node_options, size_option
 from dsgd_bench.cli.job_fit import skip_oversized
 from dsgd_bench.errors import ConfigError, LaunchError
+from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.spec.machine import Machine
@@ -81,10 +82,11 @@ def read_named_study(
 
     These are the nodes of the enclosing MPI job if `node_sizes` gives their ranks, and
     otherwise those of the simulated network, the batch job or the machine file.
+    A pilot chooses the settings that the study leaves open.
     """
-    from dsgd_bench.config import networks, one_host
+    from dsgd_bench.config import networks, one_host, open_settings
     from dsgd_bench.config.standard import benchmark_targets
-    from dsgd_bench.study import allocation, loader
+    from dsgd_bench.study import allocation, loader, message_fit
 
     size_option.select_sweep_size(arguments)
     benchmark_options.check_benchmark_options(arguments)
@@ -104,6 +106,14 @@ def read_named_study(
     except ConfigError:  # its message blames the study file
         benchmark_options.check_plugin_options(arguments)
         raise
+    fitted = message_fit.without_smaller_messages(study)
+    if fitted is not study and not environment.launcher_rank():
+        printing.print_stderr(f"dsgd-bench: {message_fit.NOTE}")
+    study = fitted
+    if open_settings.list_for_pilot(study):
+        from dsgd_bench.cli import command_pilot
+
+        study = command_pilot.calibrate(study, arguments, machine)
     if arguments.nodes_of != "network":
         study = one_host.with_throttle(study, machine)
     return benchmark_targets.for_machine(study, machine)

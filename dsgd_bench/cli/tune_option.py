@@ -2,6 +2,7 @@
 
 import argparse
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -54,16 +55,19 @@ def search_setup(
     study: "Study", arguments: argparse.Namespace, profile: str | None, jobs: int | None
 ) -> "TuningSetup":
     """Return the setup of a command's searches."""
+    from dsgd_bench.cli import login_node
     from dsgd_bench.host import provenance
     from dsgd_bench.tools.api.tuning import search_profile
     from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 
+    machine = read_machine(arguments)
     return TuningSetup(
         arguments.results,
         search_profile(study, profile),
-        read_machine(arguments),
+        machine,
         jobs or max(1, int(provenance.usable_cores())),
         announce=printing.print_stderr,
+        admit=partial(login_node.check_duration, arguments, machine, "the search"),
     )
 
 

@@ -1,5 +1,6 @@
-"""Plurals and lists of names for messages and reports."""
+"""Plurals, lists of names and durations for messages and reports."""
 
+import math
 from collections.abc import Sequence
 
 
@@ -24,3 +25,10 @@ def join_first(
     """Return "a, b, and 3 more"; `last` replaces the separator before "and"."""
     listed, rest = separator.join(map(str, items[:limit])), len(items) - limit
     return f"{listed}{last or separator}and {rest} more" if rest > 0 else listed
+
+
+def format_roughly(seconds: float) -> str:
+    """Format an estimated duration in a single unit."""
+    if seconds < 90:
+        return f"{math.ceil(seconds)} s"
+    return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"

@@ -26,6 +26,9 @@ SettingValue = (
     FiniteFloat | Annotated[int, Meta(ge=-(10**18), le=10**18)] | bool | Choice
 )
 
+MAX_CHECKED_SEEDS = 5
+"""Number of the study's seeds on which tuned and default settings are compared."""
+
 TOLERANCE = 0.1
 """Learning rates count as near the best if they are at most this much slower."""
 

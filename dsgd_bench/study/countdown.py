@@ -28,7 +28,7 @@ class Countdown:
     done : int
         Number of trials that have run.
     is_timed : bool
-        Whether they are a benchmark's, so that their duration is known.
+        Whether their duration can be estimated yet.
     has_rechecks : bool
         Whether some were omitted earlier, and run only if they fit now.
     models : list of str
@@ -42,6 +42,7 @@ class Countdown:
         self.processes = 1
         self.models: list[str] = []
         self._left: dict[Hashable, tuple[Trial, float]] = {}
+        self._training_seconds: dict[str, float] = {}
         self._confirmation_seconds = self._done_seconds = 0.0
         self._began = time.monotonic()
 
@@ -85,6 +86,24 @@ class Countdown:
                 durations.append((trial, _estimate_seconds(trial)))
         self._confirmation_seconds = rounds.estimate_seconds(durations)
 
+    def estimate_training(self) -> None:
+        """Estimate the trials that train, which takes a gradient of each problem.
+
+        If any is unknown, all count equally, and the first to finish sets the pace.
+        """
+        from dsgd_bench.study import durations  # only a display needs it
+
+        trials = [trial for trial in self.left if trial.trains]
+        if not trials:
+            return
+        estimates = durations.estimate_trials(trials)
+        self.is_timed = None not in estimates
+        for trial, estimate in zip(trials, estimates, strict=True):
+            seconds = estimate if estimate and self.is_timed else 1.0
+            self._training_seconds[trial_id(trial)] = seconds
+            self._left[_identify_turn(trial)] = trial, seconds
+        self._began = time.monotonic()
+
     def locate(self, trial: Trial) -> tuple[int, int]:
         """Return the number of a trial that starts now, and the total with it."""
         return self.done + 1, self.total + (trial not in self)
@@ -94,7 +113,9 @@ class Countdown:
         self.discard(trial)
         self.done += 1
         if has_finished:
-            self._done_seconds += _estimate_seconds(trial)
+            seconds = self._training_seconds.get(trial_id(trial))
+            self._done_seconds += seconds or _estimate_seconds(trial)
+            self.is_timed |= seconds is not None and self.done >= self.processes
 
     def discard(self, trial: Trial) -> None:
         """Stop expecting a trial."""

@@ -1,6 +1,7 @@
 """Outcomes of a trial and of a run of a study, and the display that shows them."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 from msgspec import structs
 
 from dsgd_bench.config.standard import own_model
+from dsgd_bench.errors import TraceError
 from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
@@ -64,7 +66,7 @@ class StudyDisplay(Protocol):
         """Show how many of its evaluation points the trial has evaluated."""
 
     def ended(self, trial: Trial, outcome: str, /) -> None:
-        """Show the outcome: ``finished``, ``skipped``, ``stopped`` or an error."""
+        """Show the outcome: finished, diverged, skipped, stopped, or an error."""
 
 
 @dataclass
@@ -175,16 +177,25 @@ class StudyOutcome:
         elif result == FINISHED:
             self.finished += 1
             self.latest[_launch_key(trial)] = self.places.of(trial).name
-            display.ended(trial, "finished")
+            display.ended(trial, self._describe_finished(trial))
         elif result == REUSED:
             self.finished += 1
-            display.ended(trial, "finished")
+            display.ended(trial, self._describe_finished(trial))
         elif result.outcome == TrialOutcome.OMITTED:
             self.finished += 1
             display.ended(trial, f"omitted ({result.reason})")
         else:
             self.failed.append((trial, result.reason))
             display.ended(trial, result.reason)
+
+    def _describe_finished(self, trial: Trial) -> str:
+        from dsgd_bench.trace.reader import open_trace  # loads HDF5
+
+        path = self.places.of(trial).trace
+        with suppress(TraceError):  # the report names an unreadable trace
+            if trial.trains and open_trace(path).status == "diverged":
+                return "diverged"
+        return "finished"
 
     @cached_property
     def places(self) -> TrialLocator:

@@ -1,7 +1,6 @@
 """Progress display: a progress bar on a terminal, plain log lines otherwise."""
 
 import itertools
-import math
 import textwrap
 import threading
 import time
@@ -28,7 +27,7 @@ from dsgd_bench.config.standard.confirming_trials import is_confirming
 from dsgd_bench.io import printing
 from dsgd_bench.io.console import PlainConsole
 from dsgd_bench.io.escape import printable
-from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.process_pool import SilentDisplay
@@ -82,7 +81,8 @@ class LogProgress:
         self._countdown: Countdown | None = None
 
     def expecting(self, countdown: Countdown) -> None:
-        """Announce a benchmark's trials, whose lines will give the time left."""
+        """Announce the trials, whose lines will give the time left."""
+        countdown.estimate_training()
         for line in describe_round(countdown):
             self._countdown = countdown
             printing.print_stderr(line)
@@ -118,7 +118,8 @@ class LogProgress:
         details = [f"{seconds:.1f} s"] if seconds >= MIN_PRINTED_SECONDS else []
         if self._simulated is not None:
             details += [format_speed(self._simulated)]
-        if self._countdown and (left := self._countdown.seconds_left):
+        countdown = self._countdown
+        if countdown and countdown.is_timed and (left := countdown.seconds_left):
             details += [f"about {format_roughly(left)} left"]
         suffix = f" ({', '.join(details)})" if details else ""
         printing.print_stderr(
@@ -146,6 +147,7 @@ class BarProgress:
 
     def expecting(self, countdown: Countdown) -> None:
         """Announce a round of trials, and size the bar for them."""
+        countdown.estimate_training()
         self._countdown = countdown
         for line in describe_round(countdown):
             self._bar.console.print(Text(line))
@@ -266,11 +268,13 @@ def show_task_progress(count: int, *, silent: bool) -> Iterator[Callable[[str], 
 
 
 def describe_round(countdown: Countdown) -> list[str]:
-    """Return lines on the model, ranks, trials and duration of a benchmark's round."""
+    """Return lines on the model, ranks, trials and duration of a round."""
     trials = countdown.left
-    if not (trials and countdown.is_timed):
+    if not trials:
         return []
     count = pluralize(len(trials), "trial")
+    if not countdown.is_timed:
+        return [f"{count}; the duration is estimated once the first has finished."]
     duration = f"about {format_roughly(countdown.seconds_left)}"
     if any(map(rounds.may_be_confirmed, trials)):
         is_planned = not all(map(is_confirming, trials))
@@ -286,19 +290,14 @@ def describe_round(countdown: Countdown) -> list[str]:
         ranks = f"simulated {ranks}"
         processes = min(countdown.processes, len(trials))
         duration += f" in {processes} processes" if processes > 1 else ""
+    if trials[0].trains:
+        return [f"{count} on {sizes} {ranks}; {duration}."]
     text = f"Benchmark of {models} on {sizes} {ranks}: {count}; {duration}."
     if any(map(is_timed_by_ranks, trials)):
         text += " The first trial times your workload, and corrects this estimate."
     if countdown.has_rechecks:
         text += " Trials that an earlier job has omitted run only if they fit now."
     return textwrap.wrap(printable(text), HEADING_WIDTH)
-
-
-def format_roughly(seconds: float) -> str:
-    """Format an estimated duration in a single unit."""
-    if seconds < 90:
-        return f"{math.ceil(seconds)} s"
-    return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"
 
 
 def format_evaluation(done: int, total: int) -> str:

@@ -4,7 +4,9 @@ Notation: n workers, m of which are s times slower.
 """
 
 from collections.abc import Iterator, Sequence
-from math import ceil, inf
+from math import ceil, inf, sqrt
+
+import numpy as np
 
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.comparison import ConfigSummary
@@ -150,19 +152,19 @@ def check_equal_replicas(
             continue
         if trial.servers and communication.sixteen_bit_dtype(trial.settings):
             continue  # the workers hold a rounded copy of the servers' model
-        if trial.factors.get("problem.kind") == "message":
+        rounding = group.maximum(_rounding_distance) or 0.0
+        if any(row.status == "diverged" for row in group.rows):
+            yield not_checked(summary, "the training diverged")
+        elif trial.factors.get("problem.kind") == "message":
             yield not_checked(summary, "the gradients of this problem are zero")
         elif "identical" in traits:
             distance = group.maximum(_distance_after_steps)
-            yield check_range(summary, distance, high=DISTANCE_TOLERANCE)
+            yield check_range(summary, distance, high=max(DISTANCE_TOLERANCE, rounding))
         else:
             max_distance = group.maximum(lambda row: row.quality.max_distance) or 0.0
             final_distance = group.maximum(lambda row: row.quality.distance)
-            yield check_range(
-                summary,
-                final_distance,
-                high=DISTANCE_TOLERANCE * max(max_distance, DISTANCE_TOLERANCE),
-            )
+            tolerance = DISTANCE_TOLERANCE * max(max_distance, DISTANCE_TOLERANCE)
+            yield check_range(summary, final_distance, high=max(tolerance, rounding))
 
 
 def check_push_sum_weights(
@@ -190,6 +192,17 @@ def check_push_sum_weights(
                 finding, f"the sum of the weights is off by {sum_error:.2g} n"
             )
         yield finding
+
+
+def _rounding_distance(row: RunMetrics) -> float:
+    """Return the consensus distance that rounding the parameters can explain.
+
+    Each update and each term of the average adds an error in proportion to the model,
+    however short the step is. These errors add up like a random walk.
+    """
+    epsilon = float(np.finfo(row.trial.factors.get("problem.dtype", "float32")).eps)
+    roundings = sqrt(row.times.gradients) + row.trial.ranks
+    return epsilon * roundings * (row.quality.max_norm or 0.0)
 
 
 def _distance_after_steps(row: RunMetrics) -> float | None:

@@ -329,6 +329,7 @@ def quality_metrics(trace: "Trace") -> QualityMetrics:
         higher_is_better=_last_finite(trace["metric_sign"]) != -1,
         epoch_curve=epoch_curve,
         epoch_quantity=epoch_quantity,
+        max_norm=_mean_and_max(trace["norm_of_mean"])[1],
     )
 
 

@@ -4,6 +4,7 @@ import argparse
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -120,6 +121,8 @@ def execute(arguments: argparse.Namespace) -> int:
         # A study that cannot run should fail before the search, not after it.
         untuned = argparse.Namespace(**vars(arguments) | {"trials": None})
         allocation.check_launchable(*read_study_for_mpi(untuned))
+        if "pilot_record" in untuned:
+            arguments.pilot_record = untuned.pilot_record
         replace_with_tuned(arguments)
     study, machine = _read_inputs(arguments)
     allocation.check_launchable(study, machine)
@@ -196,8 +199,10 @@ def _read_inputs_in_job(
     """Read study and machine for the ranks of the enclosing MPI job. Collective."""
     from dsgd_bench.problems import first_rank
     from dsgd_bench.study import allocation, plan
+    from dsgd_bench.study.ranks import rank_process
     from dsgd_bench.trial.scoring.snapshot_budget import tightest_node
 
+    arguments.long_wait = partial(rank_process.heartbeat_only_watchdog, fabric)
     node_sizes = [*Counter(fabric.nodes()).values()]
     with first_rank.shared_with(fabric.rank, fabric.gather):
         study, machine = _read_inputs(arguments, node_sizes, fabric.rank)

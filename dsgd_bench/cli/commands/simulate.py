@@ -24,6 +24,7 @@ from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import format_roughly
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.network import DEFAULT_PRESET, PRESETS
@@ -131,6 +132,7 @@ def execute(arguments: argparse.Namespace) -> int:
     costs = plan.estimate_costs(study)  # also rejects invalid trials
     if arguments.dry_run:
         print_plan(study)
+        _print_duration(study)
         return 0
     processes = arguments.j or process_count.choose_processes(costs)
     plan.check_memory(costs, processes)
@@ -153,6 +155,16 @@ def execute(arguments: argparse.Namespace) -> int:
     outcome, study = run_until_significant(study, run_all, arguments.until_significant)
     output = OutputMode.choose(arguments)
     return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
+
+
+def _print_duration(study: "Study") -> None:
+    """Print the CPU time that simulating a study's training would take, if known."""
+    from dsgd_bench.study import durations
+
+    estimates = durations.estimate_trials([t for t in study.trials if t.trains])
+    if estimates and None not in estimates:
+        total = format_roughly(sum(filter(None, estimates)))
+        printing.print_stderr(f"these trials need about {total} of CPU time")
 
 
 def _read_study(arguments: argparse.Namespace) -> "Study":

@@ -37,7 +37,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_machine_option(command)
     add_results_option(command)
     add_benchmark_options(command)
-    command.set_defaults(handler=execute)
+    command.set_defaults(handler=execute, dry_run=True)
 
 
 def execute(arguments: argparse.Namespace) -> int:

@@ -2,6 +2,7 @@
 
 import inspect
 import random
+import weakref
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -11,6 +12,9 @@ import torch
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.torch_models import MODELS
+
+_trained_parameters = weakref.WeakValueDictionary[int, torch.Tensor]()
+"""Parameters of earlier trials in this process by id, which have lost their values."""
 
 
 def build_module(
@@ -140,3 +144,18 @@ def check_module(module: Any, name: str, setting: str = "module") -> None:
                 f"{subject} has parameters of more than one "
                 f"{attribute}: {', '.join(distinct)}; use the same {attribute} for all"
             )
+    _claim_parameters(module, subject)
+
+
+def _claim_parameters(module: torch.nn.Module, subject: str) -> None:
+    """Reject weights that an earlier trial has trained; frozen ones may be shared."""
+    for key, parameter in module.named_parameters():
+        if id(parameter) in _trained_parameters:
+            raise ConfigError(
+                f"{subject} returns the same parameter {key} as for an earlier trial, "
+                "so a trial would start from trained weights: create the model inside "
+                "the function, take a copy.deepcopy of a cached part, or freeze it"
+            )
+    for parameter in module.parameters():
+        if parameter.requires_grad:
+            _trained_parameters[id(parameter)] = parameter

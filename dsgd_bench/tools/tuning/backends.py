@@ -1,11 +1,10 @@
 """Execution of search runs: short trials that yield one `RunResult` and no trace."""
 
 import math
-import shutil
 import statistics
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -16,17 +15,13 @@ from numpy.typing import NDArray
 
 from dsgd_bench import problems
 from dsgd_bench.analysis.mechanism import phase_after
-from dsgd_bench.config.identity import trial_id
-from dsgd_bench.errors import LaunchError, StoppedError
-from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.target_margins import average_margins
-from dsgd_bench.spec.trial import ComputeSpec, Study, Trial
+from dsgd_bench.spec.trial import ComputeSpec, Trial
 from dsgd_bench.spec.tuning import Backend
-from dsgd_bench.study import runner, simulation
-from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.study import search_runs, simulation
 from dsgd_bench.tools.tuning.search import RunResult
-from dsgd_bench.trace import Trace, merging, open_trace, time_to_target
+from dsgd_bench.trace import Trace, merging, time_to_target
 from dsgd_bench.trace.variables import VALIDATION_VARIABLES
 
 VARIABLES = (
@@ -94,33 +89,9 @@ class MpiBackend:
             variables = {name: trace[name] for name in VARIABLES}
             return _result(trial, variables, trace.time_to_target, trace.epoch_samples)
 
-    @contextmanager
-    def launch(self, trial: Trial) -> Iterator[Trace]:
-        """Run a trial and yield its trace, which is deleted after the block.
-
-        Raises
-        ------
-        LaunchError
-            If the run fails or is stopped.
-        """
-        study = Study("run", self.folder, (trial,))
-        outcome = runner.run_study(study, self.machine, self.folder, SilentDisplay())
-        if outcome.failed:
-            reason = outcome.failed[0][1]
-            raise LaunchError(f"a run of the search did not finish: {reason}")
-        if outcome.locked:
-            raise StoppedError(
-                f"another process is running the same search in {self.folder}: repeat "
-                "the command when it has ended"
-            )
-        if not outcome.finished and not outcome.skipped:
-            raise StoppedError(
-                "the search was stopped because the batch job is ending, and its "
-                "finished runs are kept: repeat the command to resume it"
-            )
-        folder = TrialFolder(outcome.folder / trial_id(trial))
-        yield open_trace(folder.trace)
-        shutil.rmtree(folder.path)
+    def launch(self, trial: Trial) -> AbstractContextManager[Trace]:
+        """Run a trial; see `search_runs.launch`."""
+        return search_runs.launch(trial, self.machine, self.folder)
 
 
 def _result(

@@ -63,6 +63,7 @@ class RunLog(Generic[Result]):
         self._path = path
         self._results: dict[RunKey, Result] = {}
         self._first_crossings: dict[RunKey, Result] = {}
+        self.seeds: set[int] = set()
         content = files.read_bytes(path) if path.exists() else b""
         # The last line is incomplete if the process was killed while writing it.
         self._separator = b"" if content.endswith(b"\n") or not content else b"\n"
@@ -74,6 +75,12 @@ class RunLog(Generic[Result]):
                 is_first = version == 1 and _has_first_crossing(line)
                 results = self._first_crossings if is_first else self._results
                 results[run.trial, run.limit] = run.result
+                self.seeds.add(run.seed)
+
+    @property
+    def runs(self) -> int:
+        """The number of runs that a search can take from the log."""
+        return len(self._results)
 
     @property
     def has_only_first_crossings(self) -> bool:

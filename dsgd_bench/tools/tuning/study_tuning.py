@@ -12,18 +12,20 @@ from pathlib import Path
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config import networks, read_study, sweep, tuned
+from dsgd_bench.config import networks, open_settings, read_study, sweep, tuned
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
+from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.search_space import DIGITS
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, SlowdownSpec, Study, Trial
-from dsgd_bench.spec.tuning import TuneSpec
+from dsgd_bench.spec.tuning import MAX_CHECKED_SEEDS, TuneSpec
 from dsgd_bench.study import plan, process_pool
+from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
 from dsgd_bench.study.progress import show_task_progress
-from dsgd_bench.tools.tuning import backends, study_file
+from dsgd_bench.tools.tuning import backends, search_plan, study_file
 from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend
 from dsgd_bench.tools.tuning.run_log import MissingRunError
 from dsgd_bench.tools.tuning.tasks import SearchTask, search_task, search_tasks
@@ -37,9 +39,6 @@ SUFFIX = "-tuned"
 
 REPEATS = 6
 """Repeats if the study does not set them: the fewest that can be significant."""
-
-MAX_CHECKED_SEEDS = 5
-"""Number of the study's seeds on which tuned and default settings are compared."""
 
 TARGET_AT = 0.5
 """Default of ``tune.target_at`` for a study without a target."""
@@ -72,6 +71,9 @@ class TuningSetup:
         Whether to suppress the progress display.
     announce : callable
         Receives notes on the choices made, such as the backend and the target.
+    admit : callable
+        Receives the estimated seconds of the searches in one process, or None, before
+        they start. It may raise an error.
     """
 
     results: Path
@@ -80,6 +82,7 @@ class TuningSetup:
     jobs: int = 1
     silent: bool = False
     announce: Callable[[str], None] = lambda _: None
+    admit: Callable[[float | None], None] = lambda _: None
 
 
 @dataclass(frozen=True)
@@ -138,22 +141,24 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
             f"{study.path}: a benchmark measures only throughput, so it has nothing to "
             "tune: run it as it is, or tune another study"
         )
-    study = networks.with_nodes_of(study, setup.profile)
+    study = calibrate(study, PilotSetup(setup.results, setup.machine, setup.announce))
+    study = open_settings.close(networks.with_nodes_of(study, setup.profile))
     try:
         options = tuned.tune_options(study.tables)
-        search_tasks(study, options)  # reports invalid ranges before any run
+        tasks = search_tasks(study, options)  # reports invalid ranges before any run
     except ConfigError as error:
         raise ConfigError(f"{study.path}: {error}") from None
     repeats = study.tables["study"].get("repeats", REPEATS)
     tuner = make_tuner(study, options, setup, repeats)
     for note in plan.data_assumptions(study):
         setup.announce(note)
+    _announce_searches(tasks, tuner, setup, repeats)
     if options.target_at or not all(t.measure.has_target for t in study.trials):
         study = _with_relative_target(study, tuner, setup)
     tasks = search_tasks(study, options)
     _check_tuned_file(study, tasks, repeats, options.trials)
     earlier = _read_earlier_searches(tasks, tuner, setup)
-    outcomes = earlier or run_searches(tasks, tuner, setup)
+    outcomes = earlier or _run_shared_searches(tasks, tuner, setup)
     text = study_file.text(
         study.name, study_file.tuned_tables(study, outcomes, repeats)
     )
@@ -215,6 +220,43 @@ def _read_earlier_searches(
             "of them, and an earlier version timed their runs at the first crossing"
         )
     return []
+
+
+def _announce_searches(
+    tasks: Sequence[SearchTask], tuner: Tuner, setup: TuningSetup, repeats: int
+) -> None:
+    """Give the number and the duration of the searches that have yet to run."""
+    stand_ins = [stand_in_for(task.trial, tuner, setup) for task in tasks]
+    sources = search_plan.find_sources(tasks, stand_ins, tuner)
+    seconds = search_plan.estimate_seconds(stand_ins, sources, tuner)
+    setup.admit(seconds)
+    count = len(set(sources))
+    jobs = min(setup.jobs, count) if tuner.backend.name == "simulator" else 1
+    duration = "the duration is estimated once the first has finished"
+    if seconds is not None:
+        duration = f"about {format_roughly(seconds / jobs)}"
+    setup.announce(
+        f"{count} {'search' if count == 1 else 'searches'} of {tuner.options.trials} "
+        f"candidates; {duration}. The tuned study has "
+        f"{pluralize(len(tasks) * repeats, 'trial')}."
+    )
+
+
+def _run_shared_searches(
+    tasks: Sequence[SearchTask], tuner: Tuner, setup: TuningSetup
+) -> list[SearchOutcome]:
+    """Run one search for all conditions that cannot change its result."""
+    stand_ins = [stand_in_for(task.trial, tuner, setup) for task in tasks]
+    sources = search_plan.find_sources(tasks, stand_ins, tuner)
+    searched = sorted(set(sources))
+    found = run_searches([tasks[index] for index in searched], tuner, setup)
+    outcomes = dict(zip(searched, found, strict=True))
+    others = [index for index in range(len(tasks)) if index not in outcomes]
+    calls = [(tasks[i], stand_ins[i], outcomes[sources[i]]) for i in others]
+    jobs = setup.jobs if tuner.backend.name == "simulator" else 1
+    for number, outcome in process_pool.map_unordered(tuner.adopt, calls, jobs):
+        outcomes[others[number]] = outcome
+    return [outcomes[index] for index in range(len(tasks))]
 
 
 def run_searches(

@@ -3,7 +3,7 @@
 import math
 import statistics
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from msgspec import structs
@@ -23,16 +23,17 @@ from dsgd_bench.errors import (
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.spec.tuning import Crossing, LrPoint, SearchRecord, TuneSpec
+from dsgd_bench.study.search_runs import FIRST_SEARCH_SEED
 from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend
 from dsgd_bench.tools.tuning.run_log import RunLog
 from dsgd_bench.tools.tuning.search import LR, Candidate, RunResult, Search, Settings
 from dsgd_bench.tools.tuning.tasks import SearchTask
 
-FIRST_SEARCH_SEED = 2**62 + 10**6
-"""Seeds of searches start here, above the largest seed that a study can have."""
-
 SEEDS_PER_SEARCH = 1000
 """Distance between the first seeds of consecutive values of ``tune.seed``."""
+
+SHARED_SUFFIX = "-shared"
+"""Marks the log of a condition that only times the choice of another one."""
 
 FAILED_RUN = RunResult(None, None, diverged=True)
 
@@ -124,6 +125,8 @@ class Tuner:
         Seeds on which the chosen and the default settings are compared afterwards.
     crossing : str
         With ``first``, nothing is run: a search of version 0.2.0 is read from its log.
+    log_suffix : str
+        End of the names of the logs.
     """
 
     options: TuneSpec
@@ -131,6 +134,7 @@ class Tuner:
     folder: Path
     study_seeds: Sequence[int] = ()
     crossing: Crossing = "sustained"
+    log_suffix: str = ""
 
     @property
     def first_seed(self) -> int:
@@ -139,7 +143,7 @@ class Tuner:
 
     def open_log(self, stand_in: Trial) -> RunLog[RunResult]:
         """Return the log of the search for a trial."""
-        return RunLog(self.folder / f"{trial_id(stand_in)}.jsonl")
+        return RunLog(self.folder / f"{trial_id(stand_in)}{self.log_suffix}.jsonl")
 
     def tune(self, task: SearchTask, stand_in: Trial) -> SearchOutcome:
         """Run a search; `stand_in` is the task's trial as the backend can run it.
@@ -190,6 +194,38 @@ class Tuner:
         raised = loader.describe_failure(runs.error) if runs.error else ""
         reached = bool(best.times)
         return SearchOutcome(task, trial, record, "", gap, seconds, reached, raised)
+
+    def adopt(
+        self, task: SearchTask, stand_in: Trial, searched: SearchOutcome
+    ) -> SearchOutcome:
+        """Take the choice of a search under another slowdown, and time it under this.
+
+        Raises
+        ------
+        TraceError, StoppedError
+            As `tune` does.
+        """
+        record = searched.record
+        if record is None:
+            return SearchOutcome(task, task.trial, error=searched.error)
+        loader.trust(stand_in.sources)
+        runs = _Runs(replace(self, log_suffix=SHARED_SUFFIX), stand_in, task.starts)
+        trial = with_settings(task.trial, record.chosen)
+        seconds = runs.median_seconds(record.chosen)
+        curve = []
+        if seconds and record.tuned_seconds:
+            ratio = seconds / record.tuned_seconds
+            for point in record.curve:
+                scaled = _rounded(ratio * point.seconds)
+                curve.append(structs.replace(point, seconds=scaled))
+        record = structs.replace(
+            record,
+            fingerprint=tuned.fingerprint(trial),
+            tuned_seconds=seconds,
+            default_seconds=runs.median_seconds(task.starts[0]),
+            curve=tuple(curve),
+        )
+        return replace(searched, task=task, trial=trial, record=record, seconds=None)
 
     def lowest_losses(self, trial: Trial, settings: Settings) -> list[float | None]:
         """Return the lowest loss of a trial without a target, on every seed.

@@ -156,6 +156,11 @@ def write_fingerprints():
     return {"record of input fingerprints": files(input_fingerprints.RECORD_FILE)}
 
 
+def write_pilot_record():
+    standard_results.record_pilot()
+    return {"record of a pilot": files("results/study/pilot/*.json")}
+
+
 def write_benchmark_record():
     standard_results.record_benchmark_record()
     return {"record of a benchmark": files("results/standard/benchmark.json")}
@@ -168,5 +173,6 @@ WITHOUT_TORCH = (
     write_machine_files,
     write_fingerprints,
     write_benchmark_record,
+    write_pilot_record,
 )
 WITH_TORCH = (write_loop_states, write_images)

@@ -75,6 +75,7 @@ OTHER_FORMATS = {
         3: ("formats-0.6.0", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
+    "record of a pilot": {1: ("pilot-1", "results/study/pilot/154afaa2bf27f217.json")},
     "record of a benchmark": {
         1: ("benchmark-record-1", "results/standard/benchmark.json")
     },

@@ -198,6 +198,22 @@ def record_benchmark_record():
     adoption.adopt(db.read_study("standard", changes), Path("results"))
 
 
+PILOT_STUDY = {
+    "problem": {"kind": "softmax", "data": "digits"},
+    "study": {"ranks": 2, "reference_ranks": 2},
+    "algorithm": {"kind": "allreduce"},
+    "tune": {"pilot": True},
+}
+
+
+def record_pilot():
+    """Record the choices of a pilot, and return the study that has them."""
+    from dsgd_bench.config import read_study
+    from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
+
+    return calibrate(read_study(PILOT_STUDY), PilotSetup(Path("results")))
+
+
 def record_release():
     """Record all that the module's docstring names."""
     record_standard()
@@ -215,6 +231,7 @@ if __name__ == "__main__":
         "diagnosis": record_diagnosis,
         "own-job": record_own_job,
         "own-model": record_own_model,
+        "pilot": record_pilot,
         "standard": lambda: record_standard(WHOLE_SIMULATED, WHOLE_MEASURED),
     }
     recorders.get(sys.argv[1].rpartition("-")[0], record_release)()

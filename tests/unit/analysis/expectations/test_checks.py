@@ -219,3 +219,18 @@ def test_dasgd_on_busy_links_and_alone(tmp_path):
     assert alone.verdict == answers["same-model"].verdict == NOT_CHECKED
     assert [finding.verdict for finding in busy] == [HOLDS, HOLDS]
     assert all(finding.high < 1.75 * finding.measured for finding in busy)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lr", [1e-3, 1e-6])
+def test_rounding_fails_no_check_of_equal_replicas(lr, tmp_path):
+    study = {
+        "study": {"ranks": 3, "budget": {"steps": 30}},
+        "problem": {"kind": "mlp", "data": "digits", "hidden": [8]},
+        "optimizer": {"kind": "adamw", "lr": lr},
+        "algorithm": [{"kind": "dasgd"}, {"kind": "odsgd-colocated", "warmup": 2}],
+        "compute": {"mode": "emulated", "seconds": 0.004},
+    }
+    results = db.simulate(study, results=tmp_path, progress=False)
+    answers = {a.expectation.name: a for a in results.report.studies[0].answers}
+    assert [each.verdict for each in answers["same-model"].findings] == [HOLDS, HOLDS]

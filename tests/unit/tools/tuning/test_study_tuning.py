@@ -37,7 +37,9 @@ def test_every_algorithm_gets_the_same_trials_with_its_default_first(tmp_path, r
 @pytest.mark.usefixtures("runs")
 def test_each_condition_gets_its_own_settings(tmp_path):
     slowdown = {"kind": "constant", "ranks": [0], "factor": [1, 16]}
-    text = tune(make_study(slowdown=slowdown, tune=ONLY_LR), tmp_path).text
+    algorithm = {"kind": "allreduce-balanced"}
+    study = make_study(algorithm=algorithm, slowdown=slowdown, tune=ONLY_LR)
+    text = tune(study, tmp_path).text
     trials = read_back(text, tmp_path).trials
     chosen = {trial.slowdown.factor: trial.optimizer.lr for trial in trials}
     assert chosen == {1: BEST_LR, 16: BEST_LR / 16}

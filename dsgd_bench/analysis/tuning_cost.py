@@ -1,0 +1,89 @@
+"""The CPU time of simulated searches, and the conditions that can share one."""
+
+from collections.abc import Hashable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.spec.tuning import MAX_CHECKED_SEEDS, TuneSpec
+
+if TYPE_CHECKING:
+    from dsgd_bench.analysis.metrics.run_record import RunMetrics
+
+RUN_SECONDS = 0.03
+"""CPU time to set up a simulated run."""
+
+STEP_SECONDS, SECONDS_PER_BYTE = 2.5e-4, 1e-9
+"""CPU time to simulate one step of one rank, and its part per byte of the model."""
+
+TRANSFER_SECONDS = 8e-5
+"""Further CPU time of a step for each bucket, or each peer that it sends to."""
+
+GRADIENT_SECONDS, TORCH_GRADIENT_SECONDS = 5e-5, 6e-4
+"""CPU time of a small model's gradient, for results whose problem is not loaded."""
+
+RUNS_PER_CANDIDATE_SEED = 1.2
+"""Mean number of runs per candidate and seed, since weak candidates stop early."""
+
+USED_BUDGET = 0.45
+"""Mean fraction of the budget after which a run of a search ends."""
+
+TIMING_KEYS = ("algorithm.every", "algorithm.density", "algorithm.r", "budget.seconds")
+"""Settings with which the best choice depends on the duration of a step."""
+
+
+def estimate_step_overhead(
+    settings: Mapping[str, Any], facts: Facts | None, model_bytes: int
+) -> float:
+    """Return the CPU time of one simulated step of one rank, without its gradient."""
+    transfers = 0
+    if facts is not None and "eventually-identical" in facts.traits:
+        transfers = settings["ranks"] - 1
+    elif isinstance(buckets := settings.get("algorithm.buckets"), int):
+        transfers = buckets
+    return STEP_SECONDS + TRANSFER_SECONDS * transfers + SECONDS_PER_BYTE * model_bytes
+
+
+def identify_search(settings: Mapping[str, Any], facts: Facts | None) -> Hashable:
+    """Return a key that is equal for the trials that can share a search.
+
+    A synchronous algorithm takes the same steps under any slowdown, so its best
+    optimizer is the same. That does not hold if it has any of `TIMING_KEYS`.
+    """
+    ignored: tuple[str, ...] = ("seed", "repeat")
+    is_fixed = facts is not None and facts.synchronous and not facts.balances
+    if is_fixed and not any(map(settings.get, TIMING_KEYS)):
+        ignored += ("slowdown.",)
+    return tuple(
+        (key, repr(value))
+        for key, value in sorted(settings.items())
+        if not key.startswith(ignored) or key.startswith("slowdown.links.")
+    )
+
+
+def count_budgets(candidates: int, seeds: int, checked_seeds: int) -> float:
+    """Return the work of a search, in trials that use their whole budget."""
+    runs = RUNS_PER_CANDIDATE_SEED * candidates * seeds + 2 * checked_seeds
+    return USED_BUDGET * runs
+
+
+def estimate_tuning_seconds(runs: Iterable["RunMetrics"]) -> float:
+    """Return the rough CPU seconds of the searches that ``--tune`` makes for runs."""
+    options, total = TuneSpec(), 0.0
+    searched: set[Hashable] = set()
+    for run in {run.trial.config_id: run for run in runs}.values():
+        settings = run.trial.factors
+        key = run.trial.label, identify_search(settings, run.trial.facts)
+        candidates = 0 if key in searched else options.trials
+        searched.add(key)
+        is_emulated = settings.get("compute.parameters") or settings.get(
+            "network.wire_bytes"
+        )
+        model_bytes = 0 if is_emulated else run.traffic.model_bytes
+        is_torch = settings.get("problem.kind") == "torch"
+        gradient = TORCH_GRADIENT_SECONDS if is_torch else GRADIENT_SECONDS
+        gradient += SECONDS_PER_BYTE * model_bytes
+        step = estimate_step_overhead(settings, run.trial.facts, model_bytes)
+        step += run.trial.accumulation * gradient
+        budgets = count_budgets(candidates, options.seeds, MAX_CHECKED_SEEDS)
+        total += budgets * (RUN_SECONDS + run.times.gradients * step)
+    return total

@@ -1,0 +1,129 @@
+"""Wall-clock estimates for trials that train, from a timed gradient and evaluation."""
+
+import math
+import statistics
+import time
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+
+import numpy as np
+from msgspec import structs
+from threadpoolctl import threadpool_limits
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis import tuning_cost
+from dsgd_bench.host import provenance
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, MeasureSpec, Trial
+from dsgd_bench.study import memory, plan
+from dsgd_bench.trial.scoring.evaluation_limits import (
+    BISECTION_EVALUATIONS,
+    PASSES_PER_GRADIENT,
+)
+
+TIMED_CALLS, TIMING_SECONDS = 5, 0.1
+"""A function is timed this often, unless the calls have taken this long."""
+
+SLOW_GRADIENT_SECONDS = 0.02
+"""Gradient time above which an evaluation would take too long to be timed."""
+
+MPI_OVERHEAD_SECONDS = 0.5
+"""Time for the set-up and the trace of a trial on ranks that are reused."""
+
+
+def estimate_trials(trials: Sequence[Trial]) -> list[float | None]:
+    """Return `estimate_trial` for each trial, building each problem only once."""
+    order = sorted(range(len(trials)), key=lambda index: repr(trials[index].problem))
+    estimates = {index: estimate_trial(trials[index]) for index in order}
+    return [estimates[index] for index in range(len(trials))]
+
+
+def estimate_trial(trial: Trial, *, is_search: bool = False) -> float | None:
+    """Return the seconds that a trial takes; None if only a run tells.
+
+    A run of a search is charged its whole budget, but evaluates few models.
+    """
+    first = structs.replace(trial, seed=trial.seed - trial.repeat, repeat=0)
+    try:
+        return _estimate(first, is_search=is_search)
+    except Exception:  # noqa: BLE001 (the trial reports a fault of the user's code)
+        return None
+
+
+def _estimate(trial: Trial, *, is_search: bool) -> float | None:
+    if trial.compute.device != "cpu" or trial.reads_images:
+        return None if trial.network else plan.estimate_cost(trial).seconds
+    gradient, evaluation, model_bytes = _time_problem(_isolate_problem(trial).to_json())
+    if trial.compute.mode == "measured":
+        compute = structs.replace(trial.compute, mode="emulated", seconds=gradient)
+        trial = structs.replace(trial, compute=compute)
+    cost = plan.estimate_cost(trial)
+    steps = trial.ranks * (cost.max_steps or 0.0)
+    if trial.measure.stop_at_target and not is_search:
+        steps *= tuning_cost.USED_BUDGET
+    computing = steps * trial.ranks_per_worker * trial.compute.accumulation * gradient
+    evaluating = evaluation * _count_evaluations(cost, is_search=is_search)
+    if trial.network is not None:
+        facts = ALGORITHMS[trial.algorithm.kind]
+        step = tuning_cost.estimate_step_overhead(trial.flat(), facts, model_bytes)
+        return tuning_cost.RUN_SECONDS + steps * step + computing + evaluating
+    if cost.seconds is None:
+        return None
+    cores = float(trial.mpi_ranks)
+    if trial.planned_nodes <= 1 and memory.runs_on_this_host(Machine()):
+        cores = min(cores, provenance.usable_cores())
+    training = max(cost.seconds - plan.TRIAL_OVERHEAD_SECONDS, computing / cores)
+    training = min(training, trial.budget.seconds or math.inf)
+    return MPI_OVERHEAD_SECONDS + training + evaluating / cores
+
+
+def _count_evaluations(cost: plan.TrialCost, *, is_search: bool) -> float:
+    trial, limits = cost.trial, cost.evaluation
+    points = limits.intervals(trial.measure) + 1
+    bisections = BISECTION_EVALUATIONS if trial.measure.has_target else 0
+    if "identical" in ALGORITHMS[trial.algorithm.kind].traits:
+        return points + bisections
+    local_points = 0 if is_search else min(points, limits.local_points)
+    workers = min(trial.ranks, limits.workers)
+    return points + bisections + workers * (local_points + bisections / 2)
+
+
+def _isolate_problem(trial: Trial) -> Trial:
+    """Return a trial without the settings that do not affect `_time_problem`."""
+    return Trial(
+        ranks=1,
+        seed=trial.seed,
+        algorithm=AlgorithmSpec("allreduce"),
+        problem=structs.replace(trial.problem, batch=trial.rank_batch),
+        budget=BudgetSpec(),
+        measure=MeasureSpec(sample=trial.measure.sample),
+        inputs=trial.inputs,
+    )
+
+
+@lru_cache
+@np.errstate(all="ignore")
+def _time_problem(encoded_trial: str) -> tuple[float, float, int]:
+    """Return the seconds of a gradient and of an evaluation, and the model's bytes."""
+    trial = Trial.from_json(encoded_trial)
+    problem, sample = plan.build_problem(trial), trial.measure.sample
+    x = problem.initial()
+    out, indices = np.zeros_like(x), np.arange(trial.rank_batch) % problem.samples
+    with threadpool_limits(1):
+        gradient = _time_call(lambda: problem.gradient(x, indices, out))
+        if gradient < SLOW_GRADIENT_SECONDS:
+            evaluation = _time_call(lambda: problem.evaluate([x], sample))
+        else:
+            samples = min(problem.samples, sample or math.inf)
+            evaluation = gradient * samples / len(indices) / PASSES_PER_GRADIENT
+    return gradient, evaluation, x.nbytes
+
+
+def _time_call(function: Callable[[], object]) -> float:
+    """Return the median CPU time of a call, which other processes do not disturb."""
+    times: list[float] = []
+    while len(times) < TIMED_CALLS and sum(times) < TIMING_SECONDS:
+        started = time.process_time()
+        function()
+        times.append(time.process_time() - started)
+    return statistics.median_low(times)

@@ -1,0 +1,1 @@
+"""The pilot that chooses a target, a learning rate and a budget for a new problem."""

@@ -1,0 +1,204 @@
+"""The pilot of a copy of the sweep: when it runs, and what it leaves."""
+
+import math
+import shlex
+import tomllib
+from pathlib import Path
+
+import numpy as np
+import pytest
+from msgspec import structs
+
+from dsgd_bench.cli import login_node
+from dsgd_bench.cli.dispatch import main
+from dsgd_bench.config import networks, read_study
+from dsgd_bench.config.rate_scaling import scale_optimizer
+from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.spec.trial import ComputeSpec
+from dsgd_bench.study import simulation
+from dsgd_bench.study.pilot import rules
+from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
+from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.trace import merging
+from tests.support.studies.tuning_studies import ids
+
+STUDY = """
+problem = { kind = "mlp", file = "mine.csv", hidden = [4], batch = 2 }
+study = { ranks = 4, reference_ranks = 4 }
+compute = { mode = "emulated", seconds = 0.004 }
+algorithm = { kind = ["allreduce", "sgp"] }
+tune = { pilot = true }
+"""
+
+
+def write_table(seed=0):
+    x = np.random.default_rng(seed).normal(size=(100, 2))
+    rows = np.column_stack([x, np.sin(x).sum(axis=1)])
+    np.savetxt("mine.csv", rows, delimiter=",", header="a,b,price", comments="")
+
+
+@pytest.fixture(autouse=True)
+def _own_problem(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("mine.toml").write_text(STUDY)
+    write_table()
+
+
+@pytest.fixture
+def pilots(monkeypatch):
+    """Replace the rules by ones that choose another target each time."""
+    choices = []
+
+    def choose(_train, lr, *, has_target, **_):
+        choices.append(rules.Choice(lr or 0.25, None if has_target else len(choices)))
+        return choices[-1]
+
+    monkeypatch.setattr(rules, "choose", choose)
+    return choices
+
+
+def calibrated(*changes, announce=lambda _: None):
+    study = read_study("mine.toml", changes)
+    return calibrate(study, PilotSetup(Path("results"), announce=announce))
+
+
+def test_other_sizes_repeats_and_conditions_share_the_choice(pilots):
+    for change in (
+        *("study.ranks=1,3,16", "study.repeats=2", "study.seed=5", "study.nodes=2"),
+        *("algorithm.kind=dasgd", "compute.seconds=1", "network.preset=cloud-tcp"),
+    ):
+        assert {t.measure.target_loss for t in calibrated(change).trials} == {0}
+    assert len(pilots) == 1
+
+
+def test_other_data_models_and_optimizers_get_a_new_pilot(pilots):
+    calibrated()
+    write_table(seed=1)
+    for changes in (), ["problem.hidden=[5]"], ["optimizer.kind=adamw"]:
+        calibrated(*changes)
+    assert len(pilots) == 4
+
+
+@pytest.mark.usefixtures("pilots")
+@pytest.mark.parametrize(
+    "key",
+    ["optimizer.lr", "optimizer.momentum", "measure.target.loss", "budget.epochs"],
+)
+def test_a_written_value_stands(key):
+    for trial in calibrated(f"{key.replace('budget', 'study.budget')}=0.7").trials:
+        assert trial.flat()[key] == 0.7
+        assert trial.measure.has_target
+        assert (trial.budget.samples is None) == (key == "budget.epochs")
+
+
+@pytest.mark.parametrize("optimizer", ["optimizer.kind=sgd", "optimizer.kind=adamw"])
+def test_the_pasted_lines_give_the_same_trials_without_a_pilot(pilots, optimizer):
+    lines, pasted = [], []
+    study = calibrated(optimizer, announce=lines.append)
+    for line in lines:
+        setting, _, table = line.partition("# in ")
+        if table:
+            assert tomllib.loads(line)
+            pasted.append(f"{table[1:-1]}.{setting.strip()}")
+    assert ids(calibrated(optimizer, *pasted).trials) == ids(study.trials)
+    assert len(pilots) == 1
+
+
+@pytest.mark.parametrize(
+    ("raised", "expected", "message"),
+    [
+        (KeyboardInterrupt(), KeyboardInterrupt, None),
+        (rules.NoAnswerError("flat"), ConfigError, "flat.*regression of 'price'"),
+        (ZeroDivisionError(), ConfigError, "pilot failed.*ZeroDivisionError"),
+    ],
+)
+def test_an_unfinished_pilot_leaves_no_file(monkeypatch, raised, expected, message):
+    def fail(*_, **__):
+        raise raised
+
+    monkeypatch.setattr(PilotRuns, "train", fail)
+    with pytest.raises(expected, match=message):
+        calibrated()
+    assert not list(Path("results/mine/pilot").iterdir())
+
+
+@pytest.mark.usefixtures("pilots")
+@pytest.mark.parametrize(
+    ("text", "remedy"), [('{"lr": 0.', "delete it"), ('{"dsgd_format": 99}', "update")]
+)
+def test_an_unreadable_record_is_not_replaced_in_silence(text, remedy):
+    calibrated()
+    (path,) = Path("results").rglob("*.json")
+    path.write_text(text)
+    with pytest.raises(TraceError, match=remedy):
+        calibrated()
+
+
+@pytest.mark.usefixtures("pilots")
+@pytest.mark.parametrize("ranks", [1, 3, 4, 9])
+def test_adamw_follows_the_rule_of_the_manual(ranks):
+    changes = "optimizer.kind=adamw", "optimizer.weight_decay=0.1"
+    for trial in calibrated(*changes, f"study.ranks={ranks}").trials:
+        adams = ranks if trial.algorithm.kind == "sgp" else 1
+        applied = scale_optimizer(trial, ranks)
+        assert applied.lr == pytest.approx(0.25 * math.sqrt(adams * min(ranks / 4, 1)))
+        assert applied.weight_decay == pytest.approx(0.1 / math.sqrt(adams))
+
+
+@pytest.mark.usefixtures("pilots")
+def test_the_rate_of_one_algorithm_is_not_raised():
+    study = calibrated("optimizer.kind=adamw", "algorithm.optimizer.lr=0.01")
+    assert {scale_optimizer(trial, 4).lr for trial in study.trials} == {0.01}
+
+
+@pytest.mark.usefixtures("pilots")
+@pytest.mark.parametrize(("width", "sizes"), [(4, {0, 2000}), (900, {0})])
+def test_large_messages_are_never_smaller_than_the_model(width, sizes):
+    study = calibrated("large_messages.parameters=2000", f"problem.hidden=[{width}]")
+    assert {trial.compute.parameters for trial in study.trials} == sizes
+
+
+def test_one_rank_takes_the_steps_of_all_reduce():
+    (trial,) = list_references(read_study("mine.toml", ["study.budget.steps=8"]))
+    curve = PilotRuns(trial, Path()).train(trial.optimizer.lr, 1, rules.DEFAULT_SEED)
+    network, compute = networks.network_for(trial, None, 1), ComputeSpec("emulated", 1)
+    trial = structs.replace(trial, network=network, compute=compute)
+    losses = merging.assemble(simulation.simulate_curve(trial))["loss_of_mean"]
+    assert curve.final == pytest.approx(losses[-1], rel=1e-5)
+
+
+def test_a_preview_runs_no_pilot(pilots, capsys):
+    for command in ["plan"], ["simulate", "--dry-run"]:
+        assert main([*command, "mine.toml"]) == 0
+        assert "a pilot will first choose" in capsys.readouterr().err
+    assert not pilots
+    assert not Path("results").exists()
+
+
+@pytest.mark.usefixtures("pilots")
+@pytest.mark.parametrize("work", ["pilot", "search"])
+def test_long_work_is_sent_from_a_login_node_to_a_job(work, monkeypatch, capsys):
+    if work == "search":
+        calibrated()
+    monkeypatch.setattr(login_node, "MAX_SECONDS", 0.0)
+    words = ["submit", "mine.toml", "--machine", "slurm-cpu", "--tune"]
+    assert main(words) == 2
+    error = " ".join(capsys.readouterr().err.split())
+    assert f"the {work} would take about" in error
+    command = shlex.split(error[error.index("sbatch") :])
+    assert command[-2:] == ["--wrap", shlex.join(["dsgd-bench", *words])]
+
+
+@pytest.mark.slow
+def test_the_first_command_is_announced_and_reaches_the_target(capsys):
+    assert main(["simulate", "mine.toml", "-j1", "--set=study.budget.steps=96"]) == 0
+    output = capsys.readouterr()
+    assert "2 trials on 4 simulated ranks; about " in output.err
+    assert "FOM trials_at_target 2 " in output.out
+
+
+@pytest.mark.slow
+def test_the_progress_names_a_diverged_trial(capsys):
+    changes = "study.budget.steps=30", "optimizer.lr=1e6", "measure.target.loss=0.1"
+    main(["simulate", "mine.toml", "-j1", *(f"--set={each}" for each in changes)])
+    assert capsys.readouterr().err.count("repeat 0: diverged") == 2

@@ -1,0 +1,67 @@
+"""The pilot's rules, on loss curves with a known edge of stability."""
+
+import math
+
+import numpy as np
+import pytest
+
+from dsgd_bench.study.pilot.rules import LossCurve, NoAnswerError, choose
+
+PROGRESS = np.linspace(0, 1, 25)
+
+
+def training(edge=1.0, *, alone=math.inf, floor=0.2, speed=8.0, target=-math.inf):
+    """Return runs that approach `floor` exponentially, and diverge above an edge."""
+
+    def train(lr, length, _seed, *, is_alone=False):
+        losses = floor + (1 - floor) * np.exp(-speed * lr / edge * length * PROGRESS)
+        if lr > edge or (is_alone and lr > alone):
+            losses[1:] = math.inf
+        reached_at = min(PROGRESS[losses <= target], default=math.inf)
+        return LossCurve(PROGRESS, losses, reached_at)
+
+    return train
+
+
+def choose_open(train, lr=None):
+    return choose(train, lr, has_target=False, has_budget=False)
+
+
+@pytest.mark.parametrize("edge", [2.0**-24, 2.0**-7, 1.0, 8.0])
+@pytest.mark.parametrize("floor", [-5.0, 0.0, 0.9])
+def test_half_the_best_rate_reaches_the_target_in_half_the_budget(edge, floor):
+    choice = choose_open(training(edge, floor=floor))
+    assert choice.lr == edge / 2
+    assert choice.target - floor == pytest.approx((1 - floor) / math.e**2, rel=0.05)
+
+
+def test_the_rate_is_stable_with_the_batch_of_one_worker():
+    assert choose_open(training(alone=0.2)).lr == 0.125
+
+
+def test_a_given_rate_stands():
+    assert choose_open(training(), 0.03).lr == 0.03
+
+
+@pytest.mark.parametrize(
+    ("train", "lr", "message"),
+    [
+        (training(speed=0.0), None, "does not fall at any"),
+        (training(speed=0.0), 0.1, "does not fall at any"),
+        (training(floor=0.0, speed=200.0), None, "zero after a few steps"),
+        (training(), 3.0, r"diverges at optimizer\.lr = 3.*uses 0\.5"),
+        (training(), 1e-6, r"does not learn at optimizer\.lr = 1e-06.*uses 0\.5"),
+    ],
+)
+def test_a_problem_without_an_answer_is_rejected(train, lr, message):
+    with pytest.raises(NoAnswerError, match=message):
+        choose_open(train, lr)
+
+
+def test_only_an_open_budget_grows_for_a_hard_target():
+    train = training(floor=0.0, target=math.exp(-6))  # met after 1.5 budgets
+    grown = choose(train, None, has_target=True, has_budget=False)
+    assert (grown.target, grown.budget_factor, grown.warning) == (None, 4, "")
+    fixed = choose(train, None, has_target=True, has_budget=True)
+    assert fixed.budget_factor == 1
+    assert "misses measure.target" in fixed.warning
