@@ -9,7 +9,15 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.trial import OptimizerSpec, Trial
 
-EFFECTIVE_KEYS = ("lr", "reference_batch", "scaling", "clip", "schedule", "raw_lr", "options")
+EFFECTIVE_KEYS = (
+    "lr",
+    "reference_batch",
+    "scaling",
+    "clip",
+    "schedule",
+    "raw_lr",
+    "options",
+)
 """Keys of [optimizer] and its schedule that apply to a PyTorch class."""
 
 LIST_OPTIONS = {"betas", "etas", "milestones", "ns_coefficients", "step_sizes"}

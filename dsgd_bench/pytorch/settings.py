@@ -8,11 +8,11 @@ from typing import Any, Literal
 
 from msgspec import structs
 
-from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm, Steps, from_plugin
 from dsgd_bench.algorithms.support import LoopLayout, runs_in_lockstep, why_unsupported
 from dsgd_bench.config.pinning import resolve_name
+from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import communication, schema

@@ -16,9 +16,9 @@ from statistics import median
 
 from result_files import DATA, FIGURES, markdown, read_rows
 
+from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
 from dsgd_bench.report import read_report
-from dsgd_bench.report.display_names import name_kind
 
 TIMES, DURATIONS = "reference/sweep.csv", "reference/sweep-durations.csv"
 

@@ -4,10 +4,10 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import with_display_names
 from dsgd_bench.report.answer import lead, notes, table, verdict
+from dsgd_bench.report.answer.grid import list_standings, select_cases
 from dsgd_bench.report.answer.overview import Note, Overview
-from dsgd_bench.report.answer.standings import list_standings, select_cases
-from dsgd_bench.report.display_names import with_display_names
 
 EARLIER_RESULTS = (
     "The table and the warnings include this folder's results with other settings."

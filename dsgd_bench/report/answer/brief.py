@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import with_display_names
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.answer import answer_text, verdict
 from dsgd_bench.report.answer.overview import Note, Overview
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes
-from dsgd_bench.report.display_names import with_display_names
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     goodput,

@@ -7,7 +7,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.leader import Lead, find_leader
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names
-from dsgd_bench.report.answer.standings import (
+from dsgd_bench.report.answer.grid import (
     Standing,
     find_undisturbed,
     is_all_reduce,

@@ -8,8 +8,8 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import inflect, pluralize
+from dsgd_bench.report.answer.grid import Standing, find_undisturbed
 from dsgd_bench.report.answer.lead import join_algorithms
-from dsgd_bench.report.answer.standings import Standing, find_undisturbed
 from dsgd_bench.report.answer.table import MISSED, describe_miss
 from dsgd_bench.report.answer.verdict import Certainty
 from dsgd_bench.report.answer.verdict_reason import MIN_RATIO, find_cause

@@ -9,7 +9,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.alignment import GAP
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report.answer.standings import Standing, is_all_reduce
+from dsgd_bench.report.answer.grid import Standing, is_all_reduce
 from dsgd_bench.report.answer.verdict import SEARCH_PRECISION
 from dsgd_bench.report.tables.numbers import MISSING, choose_time_unit, format_number
 from dsgd_bench.report.tables.renderers import wrap_paragraph

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.analysis import labels, rollback
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.trace_metrics import (
@@ -27,6 +26,7 @@ from dsgd_bench.analysis.metrics.trace_metrics import (
 )
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.host.provenance_lookup import find_value
 
 if TYPE_CHECKING:

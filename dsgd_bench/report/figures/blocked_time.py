@@ -9,9 +9,9 @@ from matplotlib.colors import LinearSegmentedColormap, Normalize
 from matplotlib.figure import Figure
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.analysis.metrics.blocked_time import BlockedMap
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.report.display_names import name_label
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
 from dsgd_bench.report.figures import style

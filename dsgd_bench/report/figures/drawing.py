@@ -16,9 +16,9 @@ from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullLocator
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.io import files
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report.display_names import name_label
 from dsgd_bench.report.export.fields import Record
 from dsgd_bench.report.export.records import records_to_csv
 from dsgd_bench.report.figures import output_file, style

@@ -13,9 +13,9 @@ from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.analysis.labels import format_value
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.report.display_names import name_label
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
 from dsgd_bench.report.figures import loss_axis, style, time_axis

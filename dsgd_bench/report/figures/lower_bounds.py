@@ -9,8 +9,8 @@ from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.analysis.metrics.run_record import per_step
-from dsgd_bench.report.display_names import name_label
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
 from dsgd_bench.report.figures import style

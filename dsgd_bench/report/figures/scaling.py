@@ -12,6 +12,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
+from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.analysis.metrics.scaling import (
     ScalingCurve,
     average_model_excess,
@@ -20,7 +21,6 @@ from dsgd_bench.analysis.metrics.scaling import (
     scaling_curves,
     speedup,
 )
-from dsgd_bench.report.display_names import name_label
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind, add_legend

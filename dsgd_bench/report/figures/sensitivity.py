@@ -12,7 +12,7 @@ from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 from matplotlib.ticker import NullLocator
 
-from dsgd_bench.report.display_names import name_label
+from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind, add_legend

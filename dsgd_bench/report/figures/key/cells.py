@@ -6,11 +6,11 @@ from math import inf
 from typing import TypeAlias, TypeVar
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import name_algorithms, without_hashes
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.report.answer.standings import NO_SLOWDOWN, name_slowdowns
+from dsgd_bench.report.answer.grid import NO_SLOWDOWN, name_slowdowns
 from dsgd_bench.report.answer.table import FAILED, describe_miss
-from dsgd_bench.report.display_names import name_algorithms, without_hashes
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
 

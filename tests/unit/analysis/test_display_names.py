@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.aggregation import group_runs, row_without_trace
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.report.display_names import name_algorithms, name_kind
+from dsgd_bench.analysis.display_names import name_algorithms, name_kind
 from tests.support.runs import synthetic
 
 
